@@ -22,6 +22,7 @@ import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from itertools import count
 
 import trio
@@ -146,12 +147,12 @@ async def mixed(options: argparse.Namespace) -> Cycles:
     return await closed_loop(options, get_or_put)
 
 
-async def lock(options: argparse.Namespace) -> Cycles:
+async def lock(options: argparse.Namespace, *, release_in_background: bool = False) -> Cycles:
     async with connected(options, 1) as [client]:
-        return await lock_alone(client, options.seconds)
+        return await lock_alone(client, options.seconds, release_in_background=release_in_background)
 
 
-async def lock_alone(client: coord.Client, seconds: float) -> Cycles:
+async def lock_alone(client: coord.Client, seconds: float, *, release_in_background: bool = False) -> Cycles:
     """Lock and unlock repeatedly, without competition."""
     async with client.session(ttl=LOCK_TTL_S) as session:
         async with session.lock("bench/lock"):
@@ -159,7 +160,7 @@ async def lock_alone(client: coord.Client, seconds: float) -> Cycles:
         cycles = Cycles()
         while cycles.elapsed_s < seconds:
             began = time.perf_counter()
-            async with session.lock("bench/lock"):
+            async with session.lock("bench/lock", release_in_background=release_in_background):
                 pass
             cycles.done(time.perf_counter() - began)
     return cycles
@@ -272,6 +273,7 @@ MODES = {
     "txn": txns,
     "mixed": mixed,
     "lock": lock,
+    "lock-background": partial(lock, release_in_background=True),
     "handoff": handoff,
     "watch": watch,
     "failover": failover,

@@ -138,6 +138,7 @@ class Loads:
             "put-1-100": lambda: partial(self.callers, put, 100, 20),
             "get-1-100": lambda: partial(self.callers, get, 100, 20),
             "lock": lambda: partial(self.lock, 1, 100),
+            "lock-background": lambda: partial(self.lock, 1, 100, release_in_background=True),
             "handoff": lambda: partial(self.lock, len(self.sessions), 5),
             "grpc-put-1-1": partial(self.grpc, "Put", 1, 1, 200),
             "grpc-get-1-1": partial(self.grpc, "Range", 1, 1, 200),

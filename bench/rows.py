@@ -56,6 +56,7 @@ ROWS = (
     Row("get-100-1000", "get", 100, 1000, 3.5, 4.0),
     Row("get-10-1000", "get", 10, 1000, 3.5, 6.0),
     Row("lock", "lock", 1, 1, 1.0, 1.3),
+    Row("lock-background", "lock-background", 1, 1, 1.4, 2.0),
     Row("handoff", "handoff", 1, 20, 2.0, 3.0),
     Row("watch", "watch", 1, 100, 1.0, 1.5),
     Row("failover", "failover", 10, 100, None, None, (300.0, 150.0)),

@@ -148,6 +148,7 @@ func main() {
 		"mixed": mixed, "lock": lock, "handoff": handoff, "watch": watch, "failover": failover,
 		"k8s-create": creates, "k8s-list": lists, "keys-only": keyLists,
 	}
+	modes["lock-background"] = lock // etcd's Mutex always waits for its release
 	run, known := modes[*mode]
 	if !known {
 		check(fmt.Errorf("no such mode: %s", *mode))

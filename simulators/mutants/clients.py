@@ -14,6 +14,9 @@ def _mutant(name: str, rule: str, *patches: tuple[str, str, str], seeds_max: int
     return Mutant(name, rule, tuple(Patch(*patch) for patch in patches), seeds_max, setting=setting)
 
 
+_WAITS: Final = "coord.node.locks.waits"
+_LOCK_STEPS: Final = "coord.client.recipes.lock.steps"
+
 MUTANTS: Final = (
     _mutant(
         "accept an unknown client id",
@@ -112,7 +115,7 @@ MUTANTS: Final = (
     _mutant(
         "own by what a retried write did once",
         "S20",
-        ("coord.client.recipes.lock.steps", " and reply.was_sent_once", ""),
+        (_WAITS, "        if not self._has_key(wait):\n", "        if False:\n"),
         setting="a_retried_write_is_answered_from_the_record",
         seeds_max=5,
     ),
@@ -144,6 +147,81 @@ MUTANTS: Final = (
             "            yield self._change_to_await(ahead, revision + 1)\n            break\n",
         ),
         setting="owners",
+    ),
+    _mutant(
+        "repeat a wait without a ReadIndex",
+        "S20",
+        ("coord.node.dispatch", "        if wait.is_serializable:\n", "        if True:\n"),
+        setting="a_repeated_wait_meets_an_outdated_member",
+        seeds_max=5,
+    ),
+    _mutant(
+        "take the end of a wait for the lock",
+        "S25",
+        (_LOCK_STEPS, "while standing.state == LockState.QUEUED:", "while False:"),
+        (_LOCK_STEPS, "if standing.state == LockState.OWNED:", "if standing.state in (0, 1):"),
+        setting="a_waiter_keeps_its_place_after_kill",
+        seeds_max=5,
+    ),
+    _mutant(
+        "let a writer pass only the readers",
+        "S25",
+        (_WAITS, "waiter.rivals = waiter.rivals[1:]", "waiter.rivals = ()"),
+        setting="owners",
+    ),
+    _mutant(
+        "keep a waiter at a member without a leader",
+        "S30",
+        ("coord.node.node", "        if self.locks.load:\n", "        if False:\n"),
+        setting="a_waiter_keeps_its_place_after_isolate",
+        seeds_max=5,
+    ),
+    _mutant(
+        "keep the queues of locks over a snapshot",
+        "S6",
+        ("coord.node.node", "        self.locks.restart()\n", ""),
+        setting="a_release_comes_in_a_snapshot",
+        seeds_max=5,
+    ),
+    _mutant(
+        "release in the background without a guard",
+        "S26",
+        (_LOCK_STEPS, "None, False, KeyFence(self.key, self.create_revision))", "None, False)"),
+        setting="a_late_release_frees_no_holder",
+        seeds_max=5,
+    ),
+    _mutant(
+        "repeat a release without its guard",
+        "S26",
+        ("coord.client.recipes.lock.release", "lease_deadline.lease, delete.fence)", "lease_deadline.lease)"),
+        setting="a_repeated_release_frees_no_holder",
+        seeds_max=5,
+    ),
+    _mutant(
+        "adopt a released key",
+        "S26",
+        (
+            "coord.node.node",
+            "        self.locks.add(sink, request_id, wait)\n",
+            "        found = self.machine.index.state(wait.key)[2]\n"
+            "        self.locks.add(sink, request_id, wait._replace(create_revision=found))\n",
+        ),
+        setting="a_late_release_frees_no_holder",
+        seeds_max=5,
+    ),
+    _mutant(
+        "adopt a released key at an older node",
+        "S26",
+        (_LOCK_STEPS, "if self.lease_deadline.has_released_early:", "if False:"),
+        setting="a_late_release_frees_no_holder_at_older_nodes",
+        seeds_max=5,
+    ),
+    _mutant(
+        "give up a release that failed",
+        "S26",
+        ("coord.client.recipes.lock.release", "if not isinstance(error, FenceLost | ClientClosed):", "if False:"),
+        setting="a_release_outlasts_an_outage",
+        seeds_max=5,
     ),
     _mutant(
         "return before the contender's key is gone",
@@ -266,18 +344,21 @@ def hunt(seed: int, setting: str) -> SeedResult:
     from simulators.programs import (
         exactly_once_scenarios,
         exactly_once_sim,
+        lock_scenarios,
         recipe_scenarios,
         recipe_sim,
         watch_scenarios,
     )
 
     report: exactly_once_sim.Report | recipe_sim.Report
-    scenario = (exactly_once_scenarios.SCENARIOS | recipe_scenarios.SCENARIOS | watch_scenarios.SCENARIOS).get(setting)
+    modules = exactly_once_scenarios, lock_scenarios, recipe_scenarios, watch_scenarios
+    scenario = next((module.SCENARIOS[setting] for module in modules if setting in module.SCENARIOS), None)
+    options: dict[str, Any] = {**exactly_once_scenarios.OPTIONS, **lock_scenarios.OPTIONS}
     # Below, any exception counts as the bug.
     assert scenario or setting in (*PLANS, "owners"), f"there is no setting {setting!r}"
     try:
         if scenario:
-            scenarios.play(scenario, seed, **exactly_once_scenarios.OPTIONS.get(setting, {}))
+            scenarios.play(scenario, seed, **options.get(setting, {}))
             return SeedResult(1, "")
         if setting == "owners":
             drawn = recipe_sim.Plan.of(seed)

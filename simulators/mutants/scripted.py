@@ -22,6 +22,12 @@ _ASYNCIO: Final = "tests/client/test_asyncio.py::"
 
 MUTANTS: Final = (
     _mutant(
+        "own by a recorded answer at an older node",
+        "S20",
+        "tests/client/recipes/lock/test_contender.py::test_a_retried_write_proves_no_ownership",
+        ("coord.client.recipes.lock.steps", " and reply.was_sent_once", ""),
+    ),
+    _mutant(
         "count a loss that is held back on asyncio",
         "S24",
         _ASYNCIO + "test_a_loss_during_the_release_of_another_lock_is_not_swallowed_by_the_next_timeout",

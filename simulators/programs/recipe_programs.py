@@ -18,6 +18,7 @@ from coord.client.recipes.session.aio import Session
 from coord.errors import CoordError, LockTimeout, OutcomeUnknown, OwnershipLost, SessionLost
 from coord.testing.cluster import Cluster
 from simulators.programs.beliefs import Belief, Observer
+from simulators.programs.lock_scenarios import pretend_older
 
 TTL_S: Final = 5
 EFFECT: Final = "effect/"
@@ -76,9 +77,14 @@ class ProgramRun:
         name = "rw" if kind in ("read", "write") else kind
         wait = self.randomness.choice((None, 0.0, 0.5, 3.0, 20.0))
         limit_s = self.randomness.choice((0.004, 0.05, 1.0)) if self.randomness.random() < 0.2 else 60.0
+        in_background = self.randomness.random() < 0.4
+        if self.randomness.random() < 0.03:
+            # Until it connects again, it contends like a client of 0.2, or meets both kinds of nodes.
+            pretend_older(*client._core.connections[: self.randomness.choice((1, 2))])
+        self.observer.happened["tries without a wait on the node"] += not client._core.has_lock_wait
         with trio.move_on_after(limit_s):
             try:
-                async with lock_context(session, kind, name, wait, self.run) as owned:
+                async with lock_context(session, kind, name, wait, self.run, in_background) as owned:
                     self.observer.enter(Belief(owned, name, kind, self.run))
                     await self._work(client, owned, name, kind)
             except LockTimeout:
@@ -185,15 +191,16 @@ class ProgramRun:
 
 
 def lock_context(
-    session: Session, kind: str, name: str, wait: float | None, value: str
+    session: Session, kind: str, name: str, wait: float | None, value: str, in_background: bool = False
 ) -> AbstractAsyncContextManager[Any]:
     """Return what a program enters to own `name`."""
     text = value.encode()
+    options: dict[str, Any] = {"wait": wait, "value": text, "release_in_background": in_background}
     kinds: dict[str, Callable[[], AbstractAsyncContextManager[Any]]] = {
-        "lock": lambda: session.lock(name, wait=wait, value=text),
-        "read": lambda: session.read_lock(name, wait=wait, value=text),
-        "write": lambda: session.write_lock(name, wait=wait, value=text),
-        "semaphore": lambda: session.semaphore(name, 2, wait=wait, value=text),
+        "lock": lambda: session.lock(name, **options),
+        "read": lambda: session.read_lock(name, **options),
+        "write": lambda: session.write_lock(name, **options),
+        "semaphore": lambda: session.semaphore(name, 2, **options),
         "lead": lambda: session.lead(name, value=text, wait=wait),
     }
     return kinds[kind]()

@@ -60,6 +60,7 @@ MUST_HAPPEN: Final = (
     "semaphore owned",
     "lead owned",
     "resigned",
+    "tries without a wait on the node",
     "waits that timed out",
     "ownerships lost",
     "sessions lost",
@@ -202,7 +203,7 @@ async def _check_cleanup(report: Report, cluster: Cluster, observer: Observer) -
             report.found.append(f"{name} does not end")
     await cluster.advance(1.0)
     links = sum(member.host.listener.connections for member in cluster.members.values())
-    watches = sum(cluster.node(name).watches.watch_count for name in cluster.names)
+    watches = sum(cluster.node(name).watches.watch_count + cluster.node(name).locks.load for name in cluster.names)
     async with cluster.client("checker") as client:
         await drain(client, lambda item: observer.consumed.update([item]))
         left = [pair.key async for pair in client.range("", prefix=True, keys_only=True)]
@@ -213,7 +214,7 @@ async def _check_cleanup(report: Report, cluster: Cluster, observer: Observer) -
         # S30: if a client's node dies or is silent, it finds another in time.
         lost = {name: count for name, count in observer.happened.items() if name.endswith("lost") and count}
         report.found += [f"one fault at a time, and {count} {name}" for name, count in lost.items()]
-    report.found += [f"{links} links are left"] * (links > 0) + [f"{watches} watches are left"] * (watches > 0)
+    report.found += [f"{links} links are left"] * (links > 0) + [f"{watches} watches or waits are left"] * (watches > 0)
     report.found += [f"leases are left: {leases}"] * bool(leases)
     report.found += [f"{key!r} is left" for key in left if not key.startswith(EFFECT.encode()) and key != b"last"]
     _check_queue(report, observer)

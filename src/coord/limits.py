@@ -140,6 +140,12 @@ READS_PENDING_BYTES_MAX: Final = 64 * MIB
 """The memory of the requests of these reads, and of the large responses that are being sent."""
 READ_SMALL_BYTES: Final = READS_PENDING_BYTES_MAX // READS_PENDING_MAX
 """Such a read is never refused for its size, because the count bounds it."""
+LOCK_WAITERS_MAX: Final = 65_536
+"""Contenders that wait at one member. A large key counts once more for each KiB."""
+LOCK_CONTENDERS_MAX: Final = 65_536
+"""The keys that contend for one name."""
+LOCK_CHANGES_AT_ONCE_MAX: Final = 4_096
+"""After an entry that changes more keys, the contenders are read again in slices."""
 TURN_BUDGET_S: Final = 0.005
 OVERLAY_BYTES_MAX: Final = 128 * MIB
 """Records that are applied but not flushed. Above this, no more entries are applied until the store has caught up."""

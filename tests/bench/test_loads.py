@@ -13,7 +13,20 @@ import pytest
 
 from tests.bench.programs import run
 
-MODES = ["fill", "put", "get", "sget", "range", "txn", "mixed", "lock", "handoff", "watch", "failover"]
+MODES = [
+    "fill",
+    "put",
+    "get",
+    "sget",
+    "range",
+    "txn",
+    "mixed",
+    "lock",
+    "lock-background",
+    "handoff",
+    "watch",
+    "failover",
+]
 
 
 @pytest.fixture

@@ -39,6 +39,10 @@ def writes(*items: Any, ids: Any = None, client: Any = 0, low: Any = 0) -> bytes
     return encode([2, client, low, ids, encode(list(items))])
 
 
+def waiting(waits: Any, body: Any = ([1, 1, None, [b"a/1", b"", 1]],)) -> bytes:
+    return encode([2, 0, 0, [[1, 0]], encode(list(body)), waits])
+
+
 def error_of(message: Any) -> ApiError:
     assert isinstance(message, Refused), message
     return message.error
@@ -125,7 +129,13 @@ def test_message_without_readable_ids_is_answered_by_id_0(data: bytes, code: Cod
         (writes(PUT, client=-1), Code.INVALID_ARGUMENT, "client must be an unsigned integer"),
         (writes(PUT, low="1"), Code.INVALID_ARGUMENT, "low must be an unsigned integer"),
         (encode([2, 0, 0, [[1, 0]]]), Code.INVALID_ARGUMENT, "writes must have 5 items"),
-        (encode([2, 0, 0, [[1, 0]], encode([PUT]), 1]), Code.UNIMPLEMENTED, "no item 6 of writes"),
+        (encode([2, 0, 0, [[1, 0]], encode([PUT]), [], 1]), Code.UNIMPLEMENTED, "no item 7 of writes"),
+        (waiting(1), Code.INVALID_ARGUMENT, "item 6 of writes must be an array"),
+        (waiting([[0, 0, 1, False]], [0, b"a/1", b""]), Code.INVALID_ARGUMENT, "each leased put"),
+        (waiting([[0, 0, 1, False]], [PUT]), Code.INVALID_ARGUMENT, "write 0 must be a put with a lease"),
+        (waiting([[1, 0, 1, False]]), Code.INVALID_ARGUMENT, "write 1 must be a put with a lease"),
+        (waiting([[0, 0, 1]]), Code.INVALID_ARGUMENT, "put-wait lacks tries_once"),
+        (waiting([[0, 0, 0, False]]), Code.INVALID_ARGUMENT, "at least one permit"),
         (encode([2, 0, 0, [[1, 0]], [PUT]]), Code.INVALID_ARGUMENT, "must be a byte string, not an array"),
         (encode([2, 0, 0, [[1, 0]], b"\xff"]), Code.INVALID_ARGUMENT, "the body of writes: malformed CBOR"),
         (encode([2, 0, 0, [[1, 0]], b""]), Code.INVALID_ARGUMENT, "the body of writes: malformed CBOR"),
@@ -265,7 +275,7 @@ def test_bombs_are_refused_soon(data: bytes) -> None:
 
 def test_hello_and_shutdown_notice() -> None:
     wire = decode(hello(5, 7, "n1", "0.1.0", 1_572_864, 128))
-    assert wire == [0, 1, 5, 7, "n1", "0.1.0", 1_572_864, 128, 1024]
+    assert wire == [0, 1, 5, 7, "n1", "0.1.0", 1_572_864, 128, 1024, True]
     assert SCHEMA.allows("server-message", wire)
     wire = decode(shutdown_notice("upgrade"))
     assert wire == [3, "upgrade"]

@@ -8,6 +8,7 @@ from coord.codec import encode
 from coord.errors import ApiError, Unimplemented
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.ports import Sink
+from coord.protocol.locks import LockWait
 from coord.protocol.ops import Method, Op
 from coord.protocol.write_batches import writes_of
 
@@ -56,6 +57,9 @@ class FakeNode:
                 self._reply(sink, reply_error(request_id, 0, Unimplemented(f"op {op}")))
         if not self.is_lazy:
             sink.flush()
+
+    def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:
+        sink.reply(reply_value(request_id, wait.create_revision, list(wait)))
 
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
         self._meet(sink)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
-from typing import Any, Final, Generic, TypedDict, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypedDict, TypeVar
 
 from attrs import frozen
 
@@ -57,6 +57,8 @@ class Request(Generic[Answer]):
     """After this time without an answer, another node is asked; only for calls that may be repeated."""
     fence: Fence | None = None
     """For a write: it is applied only while this is held; otherwise the answer is `FenceLost` (S27)."""
+    lock_wait: Sequence[int] | None = None
+    """See `Call.lock_wait`."""
 
 
 class RangeOptions(TypedDict, total=False):
@@ -256,10 +258,35 @@ def compare_and_set(key: Key, current: KeyValue | None, value: bytes | None) -> 
     return txn([is_same], change, [Operation(Op.RANGE, [start])])
 
 
+class Standing(NamedTuple):
+    """Where a contender stood at `revision`. `state` is a `LockState`, or None from a node that knows no locks."""
+
+    state: int | None
+    create_revision: int
+    revision: int
+
+
+def queue_and_wait(
+    key: bytes, value: bytes, lease: int, kind: int, permits: int, tries_once: bool
+) -> Request[Standing]:
+    """Put the key of a lock's contender, and wait on the node until it owns the name."""
+    return Request(True, Op.PUT, [key, value, lease], _standing, inf, None, (kind, permits, tries_once))
+
+
+def lock_wait(key: bytes, create_revision: int, kind: int, permits: int, tries_once: bool) -> Request[Standing]:
+    """Wait on the node for a contender that is queued already."""
+    return Request(False, Method.LOCK_WAIT, [key, create_revision, kind, permits, tries_once], _standing, lock_wait=())
+
+
+def _standing(header: r.Header, wire: Any) -> Standing:
+    state, create_revision = (None, 0) if wire is None else wire[:2]
+    return Standing(state, create_revision, header.revision)
+
+
 def contend(
     key: bytes, value: bytes, lease: int, rivals: Iterable[tuple[bytes, bytes]], limit: int
 ) -> Request[r.TxnResponse]:
-    """Put the key of a lock's contender behind the keys in the rivals' intervals.
+    """Put the key of a lock's contender behind the keys in the rivals' intervals, at a node that cannot wait.
 
     If there are any, the newest `limit` of each interval are read too. The message is written directly as bytes. Built
     from operations, it would cost a free lock a tenth more time.

@@ -86,6 +86,10 @@ class Requester(ClientSink, SlicedSink):
             self.submit_requests([(request_id, code, 0, arguments)])
         return request_id
 
+    def expect_another_reply(self, on_reply: OnReply) -> None:
+        """Call `on_reply` with the second reply to the last request."""
+        self._waiting[self._last_id] = on_reply
+
     def cancel(self, request_id: int) -> None:
         """Tell the node that nobody waits for a reply any more. It still sends one, perhaps an error."""
         self.submit_requests([(0, int(Method.CANCEL), 0, [request_id])])

@@ -27,6 +27,7 @@ from coord.node.clients.replies import reply_error, reply_value
 from coord.node.leader_proxy import LeaderProxy, PeerCaller
 from coord.node.leases.lessor import Lessor
 from coord.node.leases.lookahead import Lookahead
+from coord.node.locks.waits import LockWaits
 from coord.node.members.change_requests import ChangeRequests
 from coord.node.members.listing import Listing
 from coord.node.ports import Sink
@@ -39,6 +40,7 @@ from coord.node.snapshots.backups import Backups
 from coord.node.watches.broadcaster import Broadcaster
 from coord.node.watches.watcher import Watch, WatchFilter, WatchSet
 from coord.node.writes.audit import Audit
+from coord.protocol.locks import LockWait, check_lock
 from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.ranges import RangeRequest, parse_range
 from coord.protocol.requests import SHAPES, Privilege, check_request
@@ -77,6 +79,7 @@ class Dispatcher:
     audit: Audit
     lookahead: Lookahead
     listing: Listing
+    locks: LockWaits
     _handlers: dict[int, _Handler] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -90,6 +93,7 @@ class Dispatcher:
             Method.WATCH_CREATE: self._watch_create,
             Method.WATCH_CANCEL: self._watch_cancel,
             Method.WATCH_PROGRESS: self._watch_progress,
+            Method.LOCK_WAIT: self._lock_wait,
             Method.CANCEL: self._cancel,
             Method.STATUS: self._status,
             Method.MEMBER_LIST: self._member_list,
@@ -307,10 +311,23 @@ class Dispatcher:
 
         self.watches.when_synced(sink, deadline, answer)
 
+    def _lock_wait(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        wait = LockWait(*arguments)
+        check_lock(wait.key, wait.kind, wait.permits)
+        read = Read(sink, request_id, deadline, partial(self.locks.add, sink, request_id, wait))
+        read.method, read.arguments, read.size_bytes = Method.LOCK_WAIT, arguments, len(wait.key)
+        if wait.is_serializable:
+            read.min_revision = wait.create_revision
+            self.reader.serializable(read)
+        else:
+            # S20: the key may be long gone, and this member may not know it yet.
+            self.reader.linearizable(read)
+
     def _cancel(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         # A cancel has no reply. A write cannot be cancelled, and is answered as usual.
         if arguments and type(arguments[0]) is int:
             self.reader.cancel(sink, arguments[0])
+            self.locks.cancel(sink, arguments[0])
             self.leader_proxy.cancel(sink, arguments[0])
 
     def _change(self, method: Method, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:

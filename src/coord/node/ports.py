@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from coord.node.identity.hello_check import BootId, Introduction, LocalView, Responder
     from coord.protocol.entries import Member
     from coord.protocol.id_run import Ids
+    from coord.protocol.locks import LockWait
     from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
     from coord.protocol.peer.messages import PeerMessage, SnapshotReceived
     from coord.protocol.peer.rollback_evidence import Knowledge
@@ -139,6 +140,9 @@ class NodePort(Protocol):
 
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
         """Handle any other request. One reply follows, except for CANCEL."""
+
+    def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:
+        """Go on with a `lock-wait` for a write that the node is answering just now. One or two replies follow."""
 
     def verify_token(self, token: str, address: str) -> Login:
         """Return whom a token belongs to, and prolong it. Raises `ApiError`."""

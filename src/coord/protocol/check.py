@@ -69,6 +69,11 @@ def _check_put(arguments: Any) -> None:
         key, value = arguments
         if type(key) is bytes and type(value) is bytes and key:
             return
+    elif type(arguments) is list and len(arguments) == 3:
+        # And one for puts with a lease, such as that of a lock.
+        key, value, lease = arguments
+        if type(key) is bytes and type(value) is bytes and key and type(lease) is int and 0 <= lease <= LEASE_ID_MAX:
+            return
     check_request(Op.PUT, arguments)
     if not arguments[0]:
         raise errors.empty_key()
@@ -83,7 +88,8 @@ def _check_put(arguments: Any) -> None:
 
 
 def _check_delete(arguments: Any) -> None:
-    check_request(Op.DELETE_RANGE, arguments)
+    if type(arguments) is not list or len(arguments) != 1 or type(arguments[0]) is not bytes:
+        check_request(Op.DELETE_RANGE, arguments)
     if not arguments[0]:
         raise errors.empty_key()
 

@@ -41,6 +41,7 @@ _SHUTDOWN: Final = int(ServerMessage.SHUTDOWN)
 _NOTIFICATIONS_KIND: Final = encode(_NOTIFICATIONS)
 _REQUESTS_HEAD: Final = b"\x82" + encode(int(ClientMessage.REQUESTS))
 _WRITES_HEAD: Final = b"\x85" + encode(int(ClientMessage.WRITES))
+_WAITING_WRITES_HEAD: Final = b"\x86" + _WRITES_HEAD[1:]
 
 
 @frozen
@@ -55,6 +56,7 @@ class ServerHello:
     max_request_bytes: int
     max_txn_ops: int
     window: int
+    has_lock_wait: bool = False
 
 
 class Frame(NamedTuple):
@@ -125,14 +127,19 @@ def requests_frame(requests: Sequence[Request], bytes_max: int = FRAME_BYTES_MAX
 
 
 def writes_frame(
-    ids: Sequence[WriteId], writes: Sequence[Write], client: int = 0, low: int = 0, bytes_max: int = FRAME_BYTES_MAX
+    ids: Sequence[WriteId],
+    writes: Sequence[Write],
+    client: int = 0,
+    low: int = 0,
+    bytes_max: int = FRAME_BYTES_MAX,
+    waits: Sequence[Sequence[int]] = (),
 ) -> bytes:
     """Return the frame with `writes`, in order. Their body is one byte string, which the node keeps unchanged.
 
-    Raises `InvalidArgument` if the frame is too large for a node.
+    Each of `waits` is a `put-wait`. Raises `InvalidArgument` if the frame is too large for a node.
     """
     body = encode_body(writes)
-    parts = [_WRITES_HEAD, uint(client), uint(low)]
+    parts = [_WAITING_WRITES_HEAD if waits else _WRITES_HEAD, uint(client), uint(low)]
     (first, timeout_ms), count = ids[0], len(ids)
     if count > 1 and all(map(eq, ids, zip(range(first, first + count), repeat(timeout_ms)))):
         parts += (b"\x83", uint(first), uint(timeout_ms), uint(count))
@@ -141,6 +148,8 @@ def writes_frame(
         for request_id, timeout_ms in ids:
             parts += (b"\x82", uint(request_id), uint(timeout_ms))
     parts += (bytes_head(len(body)), body)
+    if waits:
+        parts.append(encode(waits))
     frame = b"".join(parts)
     if len(frame) > bytes_max:
         raise request_too_large()
@@ -166,7 +175,7 @@ def decode_message(data: bytes) -> ServerHello | Frame | ShutdownNotice | None:
         if kind == _NOTIFICATIONS:
             return _make_frame(message[:_FRAME_ITEMS])
         if kind == _HELLO:
-            return ServerHello(*message[1:9])
+            return ServerHello(*message[1:9], has_lock_wait=len(message) > 9 and message[9] is True)  # type: ignore[misc]
         return ShutdownNotice(message[1]) if kind == _SHUTDOWN else None
     except (TypeError, IndexError, KeyError) as error:
         raise ProtocolViolation(f"not a message of coord.v1: {error}") from error

@@ -125,6 +125,19 @@ GIVEN_PEER_URLS: Final = Feature("given-peer-urls", 3, ("coord.cddl member",))
 RANGE_PAGES: Final = Feature(
     "range-pages", 1, ("coord.cddl range-page", "coord.cddl range-page-result", "coord.cddl result")
 )
+LOCK_WAITS: Final = Feature(
+    "lock-waits",
+    1,
+    (
+        "coord.cddl lock-kind",
+        "coord.cddl lock-wait",
+        "coord.cddl lock-wait-result",
+        "coord.cddl put-wait",
+        "coord.cddl result",
+        "coord.cddl server-hello",
+        "coord.cddl writes",
+    ),
+)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -150,6 +163,7 @@ FEATURES: Final = (
     AUTH_RESET,
     GIVEN_PEER_URLS,
     RANGE_PAGES,
+    LOCK_WAITS,
 )
 
 

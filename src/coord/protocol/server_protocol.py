@@ -14,17 +14,22 @@ from attrs import define, frozen
 from coord.codec import array_head, decode, encode, uint
 from coord.errors import ApiError, DecodeError, InvalidArgument, Unimplemented
 from coord.limits import CLIENT_WINDOW, REQUESTS_OPEN_PER_CONNECTION, SHORT_MESSAGE_BYTES
-from coord.protocol.fields import name_of
+from coord.protocol.fields import BOOL, UINT, Field, check_fields, name_of
 from coord.protocol.id_run import IdRun, Ids
-from coord.protocol.ops import PROTOCOL_VERSION, ClientMessage, ServerMessage
-from coord.protocol.write_batches import check_body
+from coord.protocol.locks import check_lock
+from coord.protocol.ops import PROTOCOL_VERSION, ClientMessage, Op, ServerMessage
+from coord.protocol.write_batches import check_body, is_run
 
 _UINT64: Final = 1 << 64
 _HELLO: Final = int(ClientMessage.HELLO)
 _REQUESTS: Final = int(ClientMessage.REQUESTS)
 _WRITES: Final = int(ClientMessage.WRITES)
+_PUT: Final = int(Op.PUT)
+_PUT_WAIT: Final = (Field("position", UINT), Field("kind", UINT), Field("permits", UINT), Field("tries_once", BOOL))
 _IDS_MAX: Final = 2 * REQUESTS_OPEN_PER_CONNECTION
 """In one message. If there are more than can be open, each gets an error. So their number needs a limit."""
+PutWait = tuple[bytes, int, int, bool]
+"""`(key, kind, permits, tries_once)`: a `LockWait` whose create revision is not known yet."""
 
 
 @frozen
@@ -56,6 +61,8 @@ class Writes:
     ids: Ids
     body: bytes
     decoded: list[Any]
+    waits: dict[int, PutWait] | None = None
+    """By the ids of the puts that queue a contender."""
 
 
 @frozen
@@ -99,13 +106,13 @@ def _decode_writes(message: list[Any], admit: Callable[[], None]) -> Message:
         return Refused([], InvalidArgument(text))
     if len(ids) > _IDS_MAX:
         return _too_many(len(ids))
-    if isinstance(ids, IdRun) and not (len(message) == 5 and type(message[4]) is bytes and len(ids) <= len(message[4])):
+    if isinstance(ids, IdRun) and not (len(message) > 4 and type(message[4]) is bytes and len(ids) <= len(message[4])):
         # Otherwise, a few bytes could name any number of ids, and each would get an answer.
         return Refused([], InvalidArgument(f"coord: a run of {len(ids)} ids needs a body of as many writes"))
     try:
-        if len(message) != 5:
-            _refuse_length("writes", 5, len(message))
-        _, client, low, _, body = message
+        if not 5 <= len(message) <= 6:
+            _refuse_length("writes", 5 if len(message) < 5 else 6, len(message))
+        _, client, low, _, body = message[:5]
         if not (type(client) is int and type(low) is int and 0 <= client < _UINT64 and 0 <= low < _UINT64):
             _check_uint("client", client)
             _check_uint("low", low)
@@ -120,9 +127,26 @@ def _decode_writes(message: list[Any], admit: Callable[[], None]) -> Message:
         count = check_body(decoded)
         if count != len(ids):
             raise InvalidArgument(f"coord: {len(ids)} ids for {count} writes")
+        waits = _decode_waits(message[5], ids, decoded) if len(message) > 5 else None
     except ApiError as error:
         return Refused([request_id for request_id, _ in ids], error)
-    return Writes(client, low, ids, body, decoded)
+    return Writes(client, low, ids, body, decoded, waits)
+
+
+def _decode_waits(items: Any, ids: Ids, writes: list[Any]) -> dict[int, PutWait]:
+    if type(items) is not list or not 0 < len(items) <= len(ids) or is_run(writes):
+        raise InvalidArgument("coord: item 6 of writes must be an array with at most one put-wait for each leased put")
+    waits = {}
+    for item in items:
+        check_fields("put-wait", item, _PUT_WAIT, required=4)
+        position, kind, permits, tries_once = item
+        _, op, _, arguments = writes[position] if position < len(writes) else (None,) * 4
+        if op != _PUT or type(arguments) is not list or len(arguments) < 3:
+            raise InvalidArgument(f"coord: write {position} must be a put with a lease, because it has a put-wait")
+        check_lock(arguments[0], kind, permits)
+        request_id = ids.ids[position] if isinstance(ids, IdRun) else ids[position][0]
+        waits[request_id] = arguments[0], kind, permits, tries_once
+    return waits
 
 
 def write_ids(items: Any) -> list[tuple[int, int]] | IdRun | None:
@@ -245,6 +269,7 @@ def hello(cluster: int, member: int, name: str, server_version: str, max_request
             max_request_bytes,
             max_txn_ops,
             CLIENT_WINDOW,
+            True,
         ]
     )
 

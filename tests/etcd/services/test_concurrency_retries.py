@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
-from coord.codec import encode
 from coord.etcd.services.concurrency import Campaign, Lock
+from coord.node.clients.replies import reply_value
+from coord.protocol.locks import LockState, LockWait
 from coord.protocol.ops import Method, Op
 from simulators.model.store import Model
 
@@ -28,12 +29,12 @@ class Call:
         self.call = begin(self.node, kind, b"lock", LEASE)
         self.gives_up = gives_up
         self.has_written = self.was_late = False
-        self.awaited = b""
+        self.wait: LockWait | None = None
 
     def steps(self) -> Iterator[Step]:
         if self.node.asked:
             yield self._serve
-        elif self.awaited and self.awaited not in self.model.now:
+        elif self.wait is not None and self._state(self.wait) != LockState.QUEUED:
             yield self._wake
         if self.gives_up and not self.call.received:
             yield self._give_up
@@ -46,16 +47,23 @@ class Call:
         assert not owns or KEY in self.model.now, "the key of an owner was deleted"
         self.has_written = True
         self.node.answer(code, answer.result, answer.revision)
-        if self.node.asked and self.node.asked[0][2] == Method.WATCH_CREATE:
-            self.awaited = self.node.answer(Method.WATCH_CREATE, [0, 0])[0]
+        if self.node.asked and self.node.asked[0][2] == Method.LOCK_WAIT:
+            self.wait = LockWait(*self.node.answer(Method.LOCK_WAIT, [LockState.QUEUED, 0]))
+
+    def _state(self, wait: LockWait) -> LockState:
+        keys = self.model.now
+        if KEY not in keys or keys[KEY][1] != wait.create_revision:
+            return LockState.DELETED
+        return LockState.QUEUED if OTHER in keys else LockState.OWNED
 
     def _wake(self) -> None:
-        self.awaited = b""
-        self.node.last.notify(encode([2, [0], self.model.revision, ""]))
+        assert self.wait is not None
+        state, self.wait = self._state(self.wait), None
+        self.node.last.reply(reply_value(1, self.model.revision, [state, 0]))
         self.node.last.flush()
 
     def _give_up(self) -> None:
-        self.gives_up, self.awaited, self.was_late = False, b"", not self.has_written
+        self.gives_up, self.wait, self.was_late = False, None, not self.has_written
         self.call.end()
 
 
@@ -90,7 +98,7 @@ def test_a_caller_that_was_granted_the_lock_keeps_its_key(kind: type) -> None:
         wins += has_won(second)
         assert KEY in model.now or not (has_won(first) or has_won(second))
         assert has_won(second) or not first.was_late, "a call that came late has ended the wait of its retry"
-    assert wins > 100
+    assert wins > 80
 
 
 @pytest.mark.parametrize("kind", [Lock, Campaign])

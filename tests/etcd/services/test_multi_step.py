@@ -9,13 +9,14 @@ from typing import Any
 import pytest
 
 from coord.codec import encode
-from coord.errors import NotFound
+from coord.errors import NotFound, Unavailable
 from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
 from coord.etcd.services.concurrency import Lock, Observe
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.ports import Sink
 from coord.observe.metrics import Metrics
+from coord.protocol.locks import LockKind, LockState
 from coord.protocol.ops import Method, Op
 from tests.server.fake_node import FakeNode
 
@@ -97,21 +98,15 @@ def begin(node: ManualNode, kind: type, *request: Any) -> SimpleNamespace:
     return SimpleNamespace(received=connection.received, end=call.end)
 
 
-def entered(first: bytes) -> list[Any]:
-    found = [[20, 5, [[pair(key, 5)], False, 1]] for key in (KEY, first)]
-    return [True, [[1, 5, None], *found]]
-
-
-def ahead(*keys: bytes) -> list[Any]:
-    return [True, [[20, 5, [[pair(key, 3) for key in keys], False, 1]], [20, 5, [[pair(KEY, 5)], False, 1]]]]
+ENTERED = [True, [[1, 5, None], [20, 5, [[pair(KEY, 5)], False, 1]]]]
 
 
 def waiting(node: ManualNode) -> SimpleNamespace:
     call = begin(node, Lock, b"lock", LEASE)
-    node.answer(Op.TXN, entered(OTHER))
-    node.answer(Method.TXN, ahead(OTHER))
-    assert node.answer(Method.WATCH_CREATE, [0, 6])[:3] == [OTHER, b"", 6]
+    node.answer(Op.TXN, ENTERED)
+    assert node.answer(Method.LOCK_WAIT, [LockState.QUEUED, 5]) == [KEY, 5, LockKind.ETCD, 1, False, True]
     assert not call.received
+    assert not node.asked
     return call
 
 
@@ -126,8 +121,7 @@ def assert_leaves(node: ManualNode) -> None:
 def test_a_call_cancelled_before_its_key_is_written_leaves_no_key(node: ManualNode) -> None:
     call = begin(node, Lock, b"lock", LEASE)
     call.end()
-    node.answer(Op.TXN, entered(OTHER))
-    node.answer(Method.TXN, ahead(OTHER))
+    node.answer(Op.TXN, ENTERED)
     assert_leaves(node)
     assert not call.received
 
@@ -135,27 +129,43 @@ def test_a_call_cancelled_before_its_key_is_written_leaves_no_key(node: ManualNo
 def test_a_lost_leader_ends_the_wait_at_once_as_unavailable(node: ManualNode) -> None:
     call = waiting(node)
     watcher = node.last
-    watcher.notify(encode([2, [0], 0, "etcdserver: no leader"]))
+    watcher.reply(reply_error(1, 5, Unavailable("etcdserver: no leader")))
     watcher.flush()
     assert call.received == [(14, "etcdserver: no leader")]
     assert node.forgotten == [watcher]
     assert_leaves(node)
 
 
-@pytest.mark.parametrize(
-    "change", [[0, [0], 6, [[1, pair(OTHER, 6), None]]], [2, [0], 9, ""]], ids=["deleted", "compacted"]
-)
-def test_after_a_change_a_waiter_reads_again(node: ManualNode, change: list[Any]) -> None:
+def test_a_waiter_is_answered_without_another_request(node: ManualNode) -> None:
     call = waiting(node)
+    node.last.reply(reply_value(1, 6, [LockState.OWNED, 5]))
+    node.last.flush()
+    assert call.received == [KEY]
+    assert not node.asked
+
+
+def test_a_waiter_that_gives_up_ends_its_wait_and_leaves(node: ManualNode) -> None:
+    call = waiting(node)
+    call.end()
+    assert node.forgotten == [node.last]
+    assert_leaves(node)
+
+
+@pytest.mark.parametrize(
+    "change", [[0, [0], 6, [[1, pair(KEY, 6), None]]], [2, [0], 9, ""]], ids=["deleted", "compacted"]
+)
+def test_after_a_change_an_observer_reads_again(node: ManualNode, change: list[Any]) -> None:
+    call = begin(node, Observe, b"lock")
+    node.answer(Method.RANGE, [[pair(KEY, 3)], False, 1])
+    node.answer(Method.WATCH_CREATE, [0, 6])
     watcher = node.last
     watcher.notify(encode([1, [], 6]))
     watcher.flush()
     assert not node.asked, "a progress notification is no change"
     watcher.notify(encode(change))
     watcher.flush()
-    node.answer(Method.TXN, ahead())
-    assert call.received == [KEY]
-    assert not node.asked
+    node.answer(Method.RANGE, [[pair(OTHER, 4)], False, 1])
+    assert call.received == [KEY, OTHER]
 
 
 def test_an_error_of_the_node_is_the_answer(node: ManualNode) -> None:

@@ -13,10 +13,10 @@ from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptib
 from coord.cli.stdio import exit_when_reader_closes, show
 from coord.client import responses as r
 from coord.client.recipes.cache.sync import BlockingRangeCache
-from coord.client.recipes.lock.steps import interval_of
 from coord.client.recipes.observer.state import owner_among
 from coord.client.recipes.runner.sync import POLL_S
 from coord.client.sync.client import BlockingClient
+from coord.protocol.locks import interval_of
 from coord.tools.errors import CommandError, bad_arguments
 from coord.types import KeyValue
 

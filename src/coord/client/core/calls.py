@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from attrs import define, field
@@ -60,6 +60,10 @@ class Call:
     """How often it was sent. S20: the answer to a write that was sent more than once may be a recorded one."""
     doubt: str = ""
     """For a write: why an attempt was not answered. That attempt may have been applied, or may still be."""
+    lock_wait: Sequence[int] | None = None
+    """For a call that waits for a lock on the node: the `put-wait` of a put without its position, or else empty."""
+    on_error: Callable[[Exception], object] | None = None
+    """For a call without a waiter: called if it fails."""
 
     @property
     def is_in_doubt(self) -> bool:
@@ -89,6 +93,11 @@ class Call:
         if self.sequence is not None:
             self.sequence.close(self.number)
             self.sequence = None
+
+    def close_number(self) -> None:
+        """Close the sequence number of a write that is applied, and whose caller still waits."""
+        self.close()
+        self.is_done = False
 
     def header(self) -> Header:
         """Return the header of the answer; only for a call that is done without an error."""
@@ -125,6 +134,8 @@ class Connection:
     hello: protocol.ServerHello | None = None
     frame_bytes_max: int = protocol.frame_bytes_max(0)
     pending: dict[int, Call] = field(factory=dict)
+    queued: dict[int, Call] = field(factory=dict)
+    """Contenders that wait for a lock at this node. Like watches, they have no deadline, and are not `pending`."""
     control_requests: list[protocol.Request] = field(factory=list)
     """Requests to send without waiting for their replies."""
     subscriptions: dict[int, Subscription] = field(factory=dict)
@@ -138,6 +149,11 @@ class Connection:
     """The node is shutting down. It may still answer pending calls, but gets no new ones."""
     is_silent: bool = False
     """A call was not answered here, and nothing has arrived since."""
+
+    @property
+    def has_lock_wait(self) -> bool:
+        """True if contenders can wait for a lock at this node."""
+        return self.hello is not None and self.hello.has_lock_wait
 
     @property
     def is_responsive(self) -> bool:

@@ -38,6 +38,7 @@ from coord.client.log import LOG, SENT_AGAIN
 from coord.errors import OutcomeUnknown, ProtocolViolation
 from coord.limits import REQUEST_TIMEOUT_MS_DEFAULT, REQUESTS_OPEN_PER_CONNECTION
 from coord.protocol import client_protocol as protocol
+from coord.protocol.locks import LockState
 from coord.protocol.ops import UNNUMBERED, Method, Op, ServerMessage
 
 _WATCH_CREATE: Final = int(Method.WATCH_CREATE)
@@ -46,6 +47,7 @@ _CANCEL: Final = int(Method.CANCEL)
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 _LOGIN_TRIES: Final = 5
 _REGISTER: Final = int(Op.REGISTER)
+_QUEUED: Final = int(LockState.QUEUED)
 _REPLIES: Final = int(ServerMessage.REPLIES)
 
 
@@ -95,6 +97,11 @@ class ClientCore:
         else:
             self.outbox.append(call)
         self._note_due(call)
+
+    @property
+    def has_lock_wait(self) -> bool:
+        """False if the node for new calls is too old to wait for a lock."""
+        return self.active is None or self.active.has_lock_wait
 
     def _note_due(self, call: Call) -> None:
         due = call.deadline if call.deadline < call.attempt_deadline else call.attempt_deadline
@@ -148,9 +155,10 @@ class ClientCore:
 
     def _withdraw(self, call: Call) -> None:
         connection = call.connection
-        if connection is None or connection.pending.pop(call.id, None) is None:
+        if connection is None:
             return
-        if not call.is_write:
+        was_pending = connection.pending.pop(call.id, None) is not None
+        if connection.queued.pop(call.id, None) is not None or (was_pending and not call.is_write):
             connection.control_requests.append((self.next_id(), _CANCEL, 0, (call.id,)))
 
     def frame_of(self, call: Call, connection: Connection) -> bytes | None:
@@ -163,7 +171,7 @@ class ClientCore:
         if call.is_write and self.exactly_once and not self.sequencer.try_number(call):
             return None
         try:
-            frame = _single_call_frame(call, connection.frame_bytes_max)
+            frame = _single_call_frame(call, connection)
         except Exception:
             call.close()
             raise
@@ -236,6 +244,30 @@ class ClientCore:
             self.wakes.append(call.waiter)
         elif call.subscription is not None and error is not None:
             self.watches.fail(call.subscription, error)
+        elif call.on_error is not None and error is not None:
+            call.on_error(error)
+
+    # -- contenders that wait on a node
+
+    def _queue(self, connection: Connection, call: Call, frame: protocol.Frame, reply: Any) -> None:
+        """Keep a call until its second reply. If that fails to come, the first one is its answer."""
+        call.reply, call.frame = reply, frame
+        # S18: an open number would soon hold up all later writes.
+        call.close_number()
+        call.deadline = call.attempt_deadline = NEVER
+        connection.queued[call.id] = call
+
+    def _end_wait(self, call: Call) -> None:
+        if not call.is_done:
+            call.close()
+            self.counters.calls += 1
+            self.wakes.append(call.waiter)
+
+    def _end_waits(self, connection: Connection) -> None:
+        """Let the contenders that wait at a node ask again."""
+        for call in tuple(connection.queued.values()):
+            self._withdraw(call)
+            self._end_wait(call)
 
     # -- time
 
@@ -264,7 +296,11 @@ class ClientCore:
 
     def _open_calls(self) -> Iterator[Call]:
         waiting = chain(self.outbox, self.sequencer.waiting, (call for _, _, call in self._backing_off))
-        sent = (call for connection in self.connections for call in connection.pending.values())
+        sent = (
+            call
+            for connection in self.connections
+            for call in (*connection.pending.values(), *connection.queued.values())
+        )
         return (call for call in chain(waiting, sent) if not call.is_done)
 
     def _try_other_node(self, call: Call, now: float) -> None:
@@ -279,6 +315,7 @@ class ClientCore:
         ):
             return
         silent.is_silent = True
+        self._end_waits(silent)
         self._withdraw(call)
         self._send_again(call, now, f"no answer from {silent.endpoint}")
         # The old id may still be open at the silent node.
@@ -327,6 +364,7 @@ class ClientCore:
         self.rotation.failed(connection.endpoint, why, is_standby=connection.is_standby)
         pending, connection.pending = connection.pending, {}
         self.watches.lost(connection)
+        self._end_waits(connection)
         for call in pending.values():
             if not call.may_repeat:
                 self._finish(call, lost_after_sending(connection.endpoint, why))
@@ -396,11 +434,7 @@ class ClientCore:
             for reply in frame.items:
                 call = pending.pop(reply[0], None)
                 if call is None:
-                    # The caller has left, or this answers a message that the node could not read.
-                    if reply[0] == 0 and len(reply) > 3:
-                        raise ProtocolViolation(f"the node could not read a request: {reply[3][1]}")
-                    if len(reply) < 4:
-                        connection.refusals = 0
+                    highest = max(highest, self._handle_other_reply(connection, frame, reply))
                     continue
                 if len(reply) > 3 and reply[3] is not None:
                     self._handle_error(connection, call, reply, now)
@@ -409,6 +443,9 @@ class ClientCore:
                     highest = reply[1]
                 connection.refusals = 0
                 if call.subscription is not None and not self._handle_watch_reply(connection, call, reply[2], now):
+                    continue
+                if call.lock_wait is not None and reply[2] is not None and reply[2][0] == _QUEUED:
+                    self._queue(connection, call, frame, reply)
                     continue
                 call.reply = reply
                 call.frame = frame
@@ -426,6 +463,22 @@ class ClientCore:
             raise
         self.revision = highest
         self.counters.calls += ended
+
+    def _handle_other_reply(self, connection: Connection, frame: protocol.Frame, reply: Any) -> int:
+        """Handle a reply to no pending call. Return its revision if a caller gets it, or else 0."""
+        call, is_error = connection.queued.get(reply[0]), len(reply) > 3 and reply[3] is not None
+        if not is_error:
+            connection.refusals = 0
+        if call is None:
+            # The caller has left, or this answers a message that the node could not read.
+            if reply[0] == 0 and is_error:
+                raise ProtocolViolation(f"the node could not read a request: {reply[3][1]}")
+            return 0
+        if not is_error:
+            call.reply, call.frame = reply, frame
+        del connection.queued[call.id]
+        self._end_wait(call)
+        return int(call.reply[1])
 
     def _handle_watch_reply(self, connection: Connection, call: Call, result: Any, now: float) -> bool:
         assert call.subscription is not None
@@ -477,14 +530,16 @@ def _shorten(call: Call, now: float) -> None:
     call.timeout_ms = min(call.timeout_ms, protocol.milliseconds(call.deadline - now))
 
 
-def _single_call_frame(call: Call, bytes_max: int) -> bytes:
+def _single_call_frame(call: Call, connection: Connection) -> bytes:
     """Do the same as the two functions below, without lists of one item."""
+    bytes_max = connection.frame_bytes_max
     if not call.is_write:
         return protocol.requests_frame(((call.id, call.code, call.timeout_ms, call.arguments),), bytes_max)
     sequence = call.sequence
     client, low = (sequence.client_id, sequence.low) if sequence is not None else (0, 0)
     write = (call.number, call.code, call.guard, call.arguments)
-    return protocol.writes_frame(((call.id, call.timeout_ms),), (write,), client, low, bytes_max)
+    waits = [[0, *call.lock_wait]] if call.lock_wait and connection.has_lock_wait else ()
+    return protocol.writes_frame(((call.id, call.timeout_ms),), (write,), client, low, bytes_max, waits)
 
 
 def _requests_frame(calls: list[Call], bytes_max: int) -> bytes:
@@ -496,4 +551,7 @@ def _writes_frame(calls: list[Call], bytes_max: int) -> bytes:
     client, low = (sequence.client_id, sequence.low) if sequence is not None else (0, 0)
     ids = [(call.id, call.timeout_ms) for call in calls]
     writes = [(call.number, call.code, call.guard, call.arguments) for call in calls]
-    return protocol.writes_frame(ids, writes, client, low, bytes_max)
+    waits = [[position, *call.lock_wait] for position, call in enumerate(calls) if call.lock_wait]
+    # An older node gets the same write without the wait, so that a repeat is recognized on either kind (S18).
+    is_known = waits and calls[0].connection is not None and calls[0].connection.has_lock_wait
+    return protocol.writes_frame(ids, writes, client, low, bytes_max, waits if is_known else ())

@@ -31,9 +31,10 @@ ATTEMPT_TIMEOUT_S_MIN: Final = 0.25
 ATTEMPT_TIMEOUT_S_MAX: Final = 1.0
 _ATTEMPT_SHARE: Final = 0.25
 _RELEASE_WITH_ALL_CALLS: Final = max(
-    (shape.release for code, shape in SHAPES.items() if code != Method.RANGE_PAGE), key=numbers_of
+    (shape.release for code, shape in SHAPES.items() if code not in (Method.RANGE_PAGE, Method.LOCK_WAIT)),
+    key=numbers_of,
 )
-"""Clients do without `range-page` where it is unknown."""
+"""Clients do without `range-page` and `lock-wait` where they are unknown."""
 _LEADER_IS_OLDER: Final = "no member calls method"
 """The start of the answer if the leader does not know a method that another member has passed on."""
 

@@ -1,7 +1,7 @@
-"""etcd's Lock and Election services. They use the same requests as Go's `concurrency` package.
+"""etcd's Lock and Election services. They use the same keys as Go's `concurrency` package.
 
-The key of a contender is `name/<lease in hex>`. The oldest key below `name/` owns the name, and each contender waits
-for the one before it. So locks and elections work across all clients, including coord's own.
+The key of a contender is `name/<lease in hex>`. The oldest key below `name/` owns the name, and the others wait in
+`node/locks/`. So locks and elections work across all clients, including coord's own.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from coord.errors import ApiError
 from coord.etcd.services.multi_step import AwaitChange, CallerGone, MultiStepCall, Request, Steps
 from coord.etcd.services.unary import key_value
 from coord.etcd.status import UNAVAILABLE, UNKNOWN, Status, status_of
+from coord.protocol.locks import LockKind, LockState, LockWait
 from coord.protocol.ops import Method, Op
 from coord.types import EventType, SortOrder, SortTarget
 
@@ -33,7 +34,6 @@ class Contender:
     revision: int
     """The revision at which this call wrote the key."""
     create_revision: int
-    is_first: bool
 
 
 def _oldest(prefix: bytes) -> list[Any]:
@@ -58,39 +58,23 @@ def _enqueue(name: bytes, lease: int, value: bytes | None) -> Steps[Contender]:
         _, (lease, _) = yield Request(Op.LEASE_GRANT, [_LEASE_S])
     prefix = name + b"/"
     key = b"%b%x" % (prefix, lease)
-    reads = [[int(Method.RANGE), [key]], [int(Method.RANGE), _oldest(prefix)]]
+    read = [int(Method.RANGE), [key]]
     put = [int(Op.PUT), [key, value or b"", lease]]
     # The key is always written. `_withdraw` then recognizes whether another call of the same contender came later.
     again = [int(Op.PUT), [key, value or b"", 0, False, value is None, True]]
-    revision, (_, results) = yield Request(Op.TXN, [[[_CREATE, _EQUAL, key, 0]], [put, *reads], [again, *reads]])
-    (own,), (first,) = (result[0] for _, _, result in results[1:])
-    return Contender(prefix, key, lease, revision, own[1], first[0] == key)
+    revision, (_, results) = yield Request(Op.TXN, [[[_CREATE, _EQUAL, key, 0]], [put, read], [again, read]])
+    (own,) = results[1][2][0]
+    return Contender(prefix, key, lease, revision, own[1])
 
 
 def _await_turn(contender: Contender, lost: str) -> Steps[int]:
     """Wait until no older contender is left. Return the revision of that moment."""
-    if contender.is_first:
-        return contender.revision
-    before = [
-        contender.prefix,
-        _end(contender.prefix),
-        1,
-        0,
-        int(SortOrder.DESCEND),
-        int(SortTarget.CREATE),
-        False,
-        True,
-    ]
-    before += [False, 0, 0, 0, contender.create_revision - 1]
-    reads = [[int(Method.RANGE), before], [int(Method.RANGE), [contender.key]]]
-    while True:
-        revision, (_, results) = yield Request(Method.TXN, [[], reads, []])
-        older, own = (result[0] for _, _, result in results)
-        if not own or own[0][1] != contender.create_revision:
-            raise ApiError(lost)
-        if not older:
-            return revision
-        yield AwaitChange(older[0][0], revision + 1, only_deletes=True)
+    # S20: this member has just applied the write of this call, so its state needs no ReadIndex.
+    wait = LockWait(contender.key, contender.create_revision, int(LockKind.ETCD), 1, is_serializable=True)
+    revision, (state, _) = yield wait
+    if state != LockState.OWNED:
+        raise ApiError(lost)
+    return revision
 
 
 def _withdraw(contender: Contender) -> Steps[None]:

@@ -18,6 +18,7 @@ from coord.errors import ApiError, Unavailable
 from coord.etcd.requester import Requester
 from coord.etcd.services.handler import Connection, StreamHandler
 from coord.etcd.status import status_of
+from coord.protocol.locks import LockState, LockWait
 from coord.protocol.ops import Method, Notification
 
 T = TypeVar("T")
@@ -51,7 +52,8 @@ class Pause:
     seconds: float
 
 
-Steps = Generator[Request | AwaitChange | Pause, tuple[int, Any], T]
+Steps = Generator[Request | AwaitChange | LockWait | Pause, tuple[int, Any], T]
+"""For a `LockWait`, the generator gets its last reply. `CallerGone` is raised in it if the caller has gone."""
 
 
 class CallerGone(Exception):
@@ -71,7 +73,7 @@ class MultiStepCall(StreamHandler):
         self._login = connection.requester_for(metadata).login if self.needs_login else connection.login
         self._requester = Requester(connection.node, connection.metrics, self, login=self._login)
         self._watcher: Requester | None = None
-        """For the watch of an `AwaitChange`. It ends with the watch."""
+        """For an `AwaitChange` or a `LockWait`. It ends with that step."""
         self._steps: Steps[None] | None = None
         self._outcome: tuple[Any, Exception | None] | None = None
         """The result that the generator waits for."""
@@ -137,7 +139,7 @@ class MultiStepCall(StreamHandler):
                 return
             self._perform(step)
 
-    def _perform(self, step: Request | AwaitChange | Pause) -> None:
+    def _perform(self, step: Request | AwaitChange | LockWait | Pause) -> None:
         if isinstance(step, Request):
             self._requester.request(step.code, step.arguments, self._on_reply)
             self._requester.send_writes()
@@ -145,6 +147,9 @@ class MultiStepCall(StreamHandler):
             trio.lowlevel.spawn_system_task(self._sleep, step.seconds, name="coord.etcd.pause")
         elif self.is_gone:
             self._outcome = None, CallerGone()
+        elif isinstance(step, LockWait):
+            self._watcher = Requester(self.connection.node, self.connection.metrics, self, login=self._login)
+            self._watcher.request(Method.LOCK_WAIT, list(step), self._on_lock_reply)
         else:
             connection = self.connection
             self._watcher = Requester(connection.node, connection.metrics, self, self._on_notification, self._login)
@@ -159,6 +164,12 @@ class MultiStepCall(StreamHandler):
 
     def _on_reply(self, revision: int, result: Any, error: ApiError | None) -> None:
         self._outcome = (revision, result), error
+
+    def _on_lock_reply(self, revision: int, result: Any, error: ApiError | None) -> None:
+        if error is None and result[0] == LockState.QUEUED and self._watcher is not None:
+            self._watcher.expect_another_reply(self._on_reply)
+        else:
+            self._on_reply(revision, result, error)
 
     def _on_watch_created(self, revision: int, result: Any, error: ApiError | None) -> None:
         if error is not None:

@@ -47,18 +47,18 @@ class ClientSink(ABC):
         self._has_cluster = False
         """True once the node has a cluster. It keeps that for good."""
 
-    def submit_writes(self, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
-        """Pass on writes that came together, or refuse all of them. `decoded` is `body` decoded."""
+    def submit_writes(self, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> bool:
+        """Pass on writes that came together, or refuse all of them and return False. `decoded` is `body` decoded."""
         still_open = self.open
         new = set(ids.ids) if type(ids) is IdRun else {request_id for request_id, _ in ids}
         if len(new) < len(ids) or not still_open.isdisjoint(new):
             # The replies could not be told apart from those still to come, so the refusal has id 0.
             twice = new & still_open or {one for one, count in Counter(item[0] for item in ids).items() if count > 1}
             self.refuse([0], InvalidArgument(f"coord: request id {min(twice)} is already open"))
-            return
+            return False
         if len(still_open) + len(new) > REQUESTS_OPEN_PER_CONNECTION:
             self.refuse([request_id for request_id, _ in ids], too_many_requests())
-            return
+            return False
         still_open |= new
         counts = self.metrics.client_requests_total
         if is_run(decoded):
@@ -68,8 +68,9 @@ class ClientSink(ABC):
                 counts[_OP_NAMES.get(op, _UNKNOWN) if type(op) is int else _UNKNOWN] += 1
         if self._has_cluster or self._is_clustered():
             self.node.writes(self, client, low, ids, body, decoded)
-        else:
-            self._refuse_without_cluster([request_id for request_id, _ in ids])
+            return True
+        self._refuse_without_cluster([request_id for request_id, _ in ids])
+        return False
 
     def submit_requests(self, requests: Sequence[tuple[int, int, int, list[Any]]]) -> None:
         """Pass on requests that are not writes, each `(id, method, timeout_ms, arguments)`."""

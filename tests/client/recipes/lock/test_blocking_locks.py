@@ -43,6 +43,21 @@ def test_a_session_is_a_lease_that_lives_as_long_as_its_block() -> None:
             session.__enter__()
 
 
+def test_a_release_in_the_background_needs_no_answer_and_each_block_has_a_new_fence() -> None:
+    with served() as (node, listener), a_client(listener) as client, client.session(ttl=9) as session:
+        lock, fences = session.lock("a", release_in_background=True), []
+        for _ in range(3):
+            with lock as held:
+                fences.append(held.fence)
+        assert fences == sorted(set(fences))
+        wait_until(lambda: not node.keys_below(b"a/"))
+        with lock as held:
+            node.is_silent = True
+        assert held.is_lost
+        assert not session.claims._claims, "a release that waited in vain would have left a pending delete"
+        node.is_silent = False
+
+
 def test_sessions_of_one_client_share_renewals() -> None:
     clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client:

@@ -18,10 +18,11 @@ from attrs import define, field
 from coord.client import op, requests
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_with_lease
-from coord.client.recipes.lock.steps import contender_key, is_contender
+from coord.client.recipes.lock.steps import is_contender
 from coord.client.recipes.runner.steps import AwaitChange, Steps, call, read_with_retry
 from coord.client.txn import Key, create_revision, integer, key_bytes, mod_revision
 from coord.errors import NotFound, SessionLost
+from coord.protocol.locks import contender_key
 from coord.types import KeyValue, Revision, prefix_end
 
 PARTIES_MAX: Final = 10_000

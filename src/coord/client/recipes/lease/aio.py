@@ -149,6 +149,10 @@ class LeaseHolder(LeaseState):
                 self.nursery.start_soon(self._retry_delete, claimant)
         return is_removed
 
+    def unclaim(self, claimant: Claimant) -> None:
+        """Let the next task have a key at once. The caller sees to its delete."""
+        self._claims.leave(claimant)
+
     async def _remove(self, claimant: Claimant, when_sent: Callable[[], object] | None) -> bool:
         with suppress(CoordError, StepsTimeout):
             await run(self.driver, claimant.leave(), CLEANUP_TIMEOUT_S, when_sent)

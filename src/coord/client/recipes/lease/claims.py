@@ -13,6 +13,7 @@ from typing import Protocol
 from attrs import define, field
 
 from coord.client import requests
+from coord.client.fence import Fence
 from coord.client.recipes.runner.steps import Steps, call
 from coord.errors import PermissionDenied
 
@@ -36,10 +37,10 @@ class Claimant(Protocol):
         """Remove the key."""
 
 
-def remove_key(key: bytes, lease: int) -> Steps[bool]:
+def remove_key(key: bytes, lease: int, fence: Fence | None = None) -> Steps[bool]:
     """Remove a claimant's key. Return False if there is none, because the user may not write it."""
     try:
-        yield from call(requests.delete(key, False, None, False))
+        yield from call(requests.delete(key, False, None, False, fence))
     except PermissionDenied:
         # S26: the permission may have been revoked after the put, and then the key must still be deleted. Only the
         # lease shows that, because the user may not read the key either.

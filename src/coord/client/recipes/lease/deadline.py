@@ -44,6 +44,8 @@ class LeaseDeadline:
     expires_at: float = math.inf
     """A time on `clock`; after it the lease counts as lost."""
     why_lost: str = ""
+    has_released_early: bool = False
+    """True once a release under this lease did not wait. Its key may still be there (S26)."""
     _forks: int = field(factory=forks.count)
 
     def acknowledged(self, sent_at: float, ttl_s: int) -> None:

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from coord.client.forks import Unpicklable
 from coord.client.recipes.lease.aio import LeaseHolder
+from coord.client.recipes.lock.release import send_release
 from coord.client.recipes.lock.state import Held, Reusable, timeout_text
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
@@ -100,8 +101,9 @@ class LockContext(Reusable, AbstractAsyncContextManager[Owned]):
         kind: Callable[[LeaseHolder, Contender], Owned],
         template: Contender,
         wait: float | None,
+        releases_in_background: bool = False,
     ) -> None:
-        super().__init__(template, wait)
+        super().__init__(template, wait, releases_in_background)
         self._session = session
         self._key_watchers = key_watchers
         self._kind = kind
@@ -148,7 +150,7 @@ class LockContext(Reusable, AbstractAsyncContextManager[Owned]):
         if error is not None:
             left = _error_to_raise(owned, owned._scope.leave_with(error))
         was_lost = owned.has_failed
-        await _leave(owned)
+        await _leave(owned, self._releases_in_background)
         if left is not None and left is not error:
             raise left
         if left is None and was_lost:
@@ -157,7 +159,8 @@ class LockContext(Reusable, AbstractAsyncContextManager[Owned]):
 
 
 async def _enter(owned: Ownership, deadline: float, tries_once: bool) -> bool:
-    steps, driver = owned._contender.enter(tries_once=tries_once), owned._session.driver
+    driver = owned._session.driver
+    steps = owned._contender.enter(tries_once=tries_once, on_node=driver.core.has_lock_wait)
     if deadline == math.inf:
         return await run(driver, steps, when_sent=owned._scope.enter)
     owned._scope.enter()
@@ -166,14 +169,19 @@ async def _enter(owned: Ownership, deadline: float, tries_once: bool) -> bool:
     return False
 
 
-async def _leave(owned: Ownership) -> bool:
+async def _leave(owned: Ownership, in_background: bool = False) -> bool:
     """Release the lock, and return whether the cluster has removed the key."""
-    session = owned._session
+    session, contender = owned._session, owned._contender
     # Code that kept the object must see it as released before anybody else can hold the lock.
     owned.mark_released()
     session.dependents.pop(owned)
+    is_removed = False
     try:
-        is_removed = await session.leave(owned._contender, owned._scope.leave)
+        if in_background and not session.is_lost:
+            send_release(session.driver, session.nursery, contender, contender.release())
+            session.unclaim(contender)
+        else:
+            is_removed = await session.leave(contender, owned._scope.leave)
     finally:
         owned._scope.leave()
         owned._left.set()

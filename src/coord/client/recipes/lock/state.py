@@ -66,14 +66,15 @@ class Reusable:
     Several tasks may enter it, again and again.
     """
 
-    __slots__ = ("_template", "_wait")
+    __slots__ = ("_releases_in_background", "_template", "_wait")
 
-    def __init__(self, template: Contender, wait: float | None) -> None:
+    def __init__(self, template: Contender, wait: float | None, releases_in_background: bool) -> None:
         if wait is not None and not isinstance(wait, int | float):
             raise bad_timeout(wait)
         self._template = template
         """The template for the contender of each block."""
         self._wait = wait
+        self._releases_in_background = releases_in_background
 
     def __repr__(self) -> str:
         return f"<{self._template.name}, to be entered>"

@@ -1,7 +1,7 @@
 """The steps of locks, read-write locks, semaphores and elections. Pure.
 
-A contender is a key with its session's lease. The create revisions of the keys say who came first. Each contender waits
-until one other contender is gone, and then reads again.
+A contender is a key with its session's lease. The create revisions of the keys say who came first. The node answers a
+contender when it owns the name. With a node before 0.3, each contender watches one other, and then reads again.
 
 | kind | key | owns the name when |
 | --- | --- | --- |
@@ -22,33 +22,22 @@ from coord.client.fence import KeyFence
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_with_lease
 from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps
-from coord.client.requests import Answer, RangeOptions, Request
-from coord.client.responses import PutResponse, RangeResponse, TxnResponse
+from coord.client.requests import Answer, RangeOptions, Request, Standing
+from coord.client.responses import DeleteResponse, PutResponse, RangeResponse, TxnResponse
 from coord.client.txn import Key, Operation, integer, key_bytes, value_bytes
-from coord.errors import AnswerGone, FenceLost, LeadershipLost, LockLost, NotFound, OwnershipLost
+from coord.errors import AnswerGone, FenceLost, LeadershipLost, LockLost, NotFound, OwnershipLost, Unimplemented
+from coord.protocol.locks import READ, WRITE, LockKind, LockState, contender_key, interval_of, rivals_of
 from coord.types import KeyValue, Revision, SortOrder, SortTarget
 
-_READ: Final = b"read/"
-_WRITE: Final = b"write/"
 _NEAREST_FIRST: Final[RangeOptions] = {"sort_target": SortTarget.CREATE, "sort_order": SortOrder.DESCEND}
+_PLAIN: Final = int(LockKind.PLAIN)
 _GROWTH: Final = 8
 """If keys that are no contenders fill a read, the next read is larger by this factor."""
-
-
-def contender_key(prefix: bytes, lease: int) -> bytes:
-    """Return the key of a lease's contender below `prefix`. etcd's clients use the same form (S25)."""
-    return prefix + b"%x" % lease
 
 
 def is_contender(prefix: bytes, kv: KeyValue) -> bool:
     """Return whether a key below `prefix` is a contender: its name is the id of its own lease (S25)."""
     return kv.lease > 0 and kv.key == contender_key(prefix, kv.lease)
-
-
-def interval_of(prefix: bytes) -> tuple[bytes, bytes]:
-    """Return a key range that has all contenders below `prefix`, and perhaps other keys."""
-    # Lower-case hex without leading zeros starts with 1 to f. This leaves out many keys of locks below `prefix`.
-    return prefix + b"1", prefix + b"g"
 
 
 @define(eq=False)
@@ -59,8 +48,8 @@ class Contender:
     name: str
     """Its kind and name, for messages."""
     prefix: bytes
-    rivals: tuple[bytes, ...]
-    """The prefixes of the contenders that go first if they came first."""
+    kind: int
+    """A `LockKind`."""
     value: bytes = b""
     permits: int = 1
     """How many may own the name at the same time."""
@@ -76,52 +65,51 @@ class Contender:
 
     def clone(self, lease_deadline: LeaseDeadline) -> Contender:
         """Return a new contender like this one, under the current lease of its session."""
-        return Contender(lease_deadline, self.name, self.prefix, self.rivals, self.value, self.permits, self.lost)
+        return Contender(lease_deadline, self.name, self.prefix, self.kind, self.value, self.permits, self.lost)
+
+    @property
+    def rivals(self) -> tuple[bytes, ...]:
+        """The prefixes of the contenders that go first if they came first."""
+        return rivals_of(self.prefix, self.kind)
 
     @property
     def _ahead_needed(self) -> int:
         """How many contenders ahead it must know to choose what to wait for."""
         return self.permits if self.permits == 1 else self.permits + 1
 
-    def enter(self, *, tries_once: bool = False) -> Steps[bool]:
+    def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
         """Queue, and wait until it owns the name. With `tries_once`, return False if it does not own it at once.
 
-        Raises `SessionLost`, or the error in `lost`, if it cannot own the name any more. In any case, `leave` removes
-        the key.
+        `on_node` says that the node probably can wait. Raises `SessionLost`, or the error in `lost`, if it cannot own
+        the name any more. In any case, `leave` removes the key.
         """
-        reply = yield from self._enqueue(tries_once)
-        # S20: the answer to a repeated write may be a recorded one. It says that nobody was ahead at that time. Since
-        # then the key may have been deleted, and others may have come.
-        if reply is not None and reply.answer.succeeded and reply.was_sent_once:
-            return True
-        if reply is not None and not reply.answer.succeeded and not tries_once:
-            # Even a recorded answer can say whom to wait for, because the watch shows what has happened since. It
-            # cannot say that nobody is ahead: keys that are no contenders may have filled it.
-            ahead = self._ahead_in(reply.answer)
-            if len(ahead) >= self.permits:
-                yield self._change_to_await(ahead, reply.answer.header.revision + 1)
-        was_seen_waiting = False
-        while True:
-            revision, ahead = yield from self._read_ahead(tries_once)
-            # Another contender that read after this one's put may have seen it waiting.
-            was_seen_waiting = was_seen_waiting or revision > self.create_revision
-            if len(ahead) < self.permits:
-                break
-            if tries_once:
-                return False
-            yield self._change_to_await(ahead, revision + 1)
-        if was_seen_waiting and self.permits > 1:
-            # This shows those behind that they have moved up; see `_change_to_await`.
+        if on_node:
+            revision = yield from self._enter_on_node(tries_once)
+        else:
+            if self.lease_deadline.has_released_early:
+                yield from self.leave()  # S26: the transaction would keep a released key
+            revision = yield from self._enter_by_watching(tries_once)
+        # Another contender that read after this one's put may have seen it waiting.
+        if revision > self.create_revision and self.permits > 1:
+            # This shows those who watch behind it that they have moved up; see `_change_to_await`.
             touch = requests.put(self.key, b"", 0, False, True, True, KeyFence(self.key, self.create_revision))
             try:
                 yield from self._call(touch)
             except FenceLost:
                 raise self._key_deleted() from None
-        return True
+        return revision > 0
 
     def leave(self) -> Steps[None]:
         """Remove the key. If its put is still in flight, that is applied before this delete, or never."""
         yield from remove_key(self.key, self.lease_deadline.lease)
+
+    def release(self) -> Request[DeleteResponse]:
+        """Return the delete of an owner's key, for a release that does not wait.
+
+        S26: it may arrive after the session's next put. The guard spares a newer key, and `enter` keeps no older one.
+        """
+        self.lease_deadline.has_released_early = True
+        return requests.delete(self.key, False, None, False, KeyFence(self.key, self.create_revision))
 
     def watch_key(self) -> Steps[None]:
         """Return once the key of an owner is deleted or replaced (S25)."""
@@ -153,7 +141,61 @@ class Contender:
             return any(map(self.is_fenced_off, error.exceptions))
         return isinstance(error, FenceLost) and error.details[:2] == (self.key, self.create_revision)
 
-    # -- single steps
+    # -- waiting on the node
+
+    def _enter_on_node(self, tries_once: bool) -> Steps[int]:
+        """Return the revision at which it owned the name, or 0."""
+        put = requests.queue_and_wait(
+            self.key, self.value, self.lease_deadline.lease, self.kind, self.permits, tries_once
+        )
+        standing: Standing = (yield from self._put(put, tries_once)).answer
+        while standing.state in (None, LockState.ABSENT):
+            # S26: the put may have found a key that was released, and whose delete is still on its way. Only a key
+            # that this put has created is safe from that, and an older node does not say so.
+            yield from self.leave()
+            if standing.state is None:
+                return (yield from self._enter_by_watching(tries_once))
+            standing = (yield from self._put(put, tries_once)).answer
+        self.create_revision = standing.create_revision
+        while standing.state == LockState.QUEUED:
+            # The wait has ended without an answer, for example with its connection. The key keeps its place.
+            again = requests.lock_wait(self.key, self.create_revision, self.kind, self.permits, tries_once)
+            try:
+                standing = (yield from self._call(again, tries_once)).answer
+            except Unimplemented:
+                return (yield from self._watch_until_owned(tries_once))
+        if standing.state == LockState.OWNED:
+            return standing.revision
+        if standing.state == LockState.BEHIND:
+            return 0
+        raise self._key_deleted()
+
+    # -- waiting by watches, with older nodes
+
+    def _enter_by_watching(self, tries_once: bool) -> Steps[int]:
+        """Return the revision at which it owned the name, or 0."""
+        reply = yield from self._enqueue(tries_once)
+        # S20: the answer to a repeated write may be a recorded one. It says that nobody was ahead at that time. Since
+        # then the key may have been deleted, and others may have come.
+        if reply is not None and reply.answer.succeeded and reply.was_sent_once:
+            return self.create_revision
+        if reply is not None and not reply.answer.succeeded and not tries_once:
+            # Even a recorded answer can say whom to wait for, because the watch shows what has happened since. It
+            # cannot say that nobody is ahead: keys that are no contenders may have filled it.
+            ahead = self._ahead_in(reply.answer)
+            if len(ahead) >= self.permits:
+                yield self._change_to_await(ahead, reply.answer.header.revision + 1)
+        return (yield from self._watch_until_owned(tries_once))
+
+    def _watch_until_owned(self, tries_once: bool) -> Steps[int]:
+        while True:
+            revision, ahead = yield from self._read_ahead(tries_once)
+            if len(ahead) < self.permits:
+                break
+            if tries_once:
+                return 0
+            yield self._change_to_await(ahead, revision + 1)
+        return revision
 
     def _enqueue(self, tries_once: bool) -> Steps[Reply[TxnResponse] | None]:
         # Usually nobody contends, and this takes one round trip without a scan. Otherwise the answer shows who is
@@ -162,14 +204,10 @@ class Contender:
             self.key, self.value, self.lease_deadline.lease, map(interval_of, self.rivals), self._ahead_needed
         )
         try:
-            reply = yield from self._call(request, tries_once)
+            reply = yield from self._put(request, tries_once)
         except AnswerGone:
             # The write was repeated, and its answer was not kept because the name is longer than a kilobyte.
             return None
-        except NotFound:
-            self.lease_deadline.lose("the cluster has ended its lease")
-            self.lease_deadline.check()
-            raise
         own = reply.answer.responses[-1]
         assert isinstance(own, PutResponse)
         self.create_revision = reply.answer.header.revision if own.prev_kv is None else own.prev_kv.create_revision
@@ -251,6 +289,14 @@ class Contender:
             bool(kvs) and kvs[0].create_revision == self.create_revision and kvs[0].lease == self.lease_deadline.lease
         )
 
+    def _put(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
+        try:
+            return (yield from call_with_lease(self.lease_deadline, request, waits_out_outage=not tries_once))
+        except NotFound:
+            self.lease_deadline.lose("the cluster has ended its lease")
+            self.lease_deadline.check()
+            raise
+
     def _call(self, request: Request[Answer], tries_once: bool = False) -> Steps[Reply[Answer]]:
         return call_with_lease(self.lease_deadline, request, waits_out_outage=not tries_once)
 
@@ -266,14 +312,14 @@ def _quoted(name: Key) -> str:
 def lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
     """Return a contender for a lock."""
     prefix = key_bytes(name) + b"/"
-    return Contender(lease_deadline, f"lock {_quoted(name)}", prefix, (prefix,), value_bytes(value))
+    return Contender(lease_deadline, f"lock {_quoted(name)}", prefix, _PLAIN, value_bytes(value))
 
 
 def election_of(lease_deadline: LeaseDeadline, name: Key, value: bytes) -> Contender:
     """Return a candidate of an election."""
     prefix = key_bytes(name) + b"/"
     title = f"election {_quoted(name)}"
-    return Contender(lease_deadline, title, prefix, (prefix,), value_bytes(value), lost=LeadershipLost)
+    return Contender(lease_deadline, title, prefix, _PLAIN, value_bytes(value), lost=LeadershipLost)
 
 
 def semaphore_of(lease_deadline: LeaseDeadline, name: Key, permits: int, value: bytes = b"") -> Contender:
@@ -281,19 +327,20 @@ def semaphore_of(lease_deadline: LeaseDeadline, name: Key, permits: int, value: 
     if integer(permits) < 1:
         raise ValueError(f"a semaphore has at least one permit, not {permits}")
     prefix = key_bytes(name) + b"/"
-    return Contender(lease_deadline, f"semaphore {_quoted(name)}", prefix, (prefix,), value_bytes(value), permits)
+    return Contender(lease_deadline, f"semaphore {_quoted(name)}", prefix, _PLAIN, value_bytes(value), permits)
 
 
 def read_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
     """Return a contender for a share of a read-write lock."""
     prefix = key_bytes(name) + b"/"
     return Contender(
-        lease_deadline, f"read lock {_quoted(name)}", prefix + _READ, (prefix + _WRITE,), value_bytes(value)
+        lease_deadline, f"read lock {_quoted(name)}", prefix + READ, int(LockKind.READ), value_bytes(value)
     )
 
 
 def write_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
     """Return a contender for the whole of a read-write lock."""
     prefix = key_bytes(name) + b"/"
-    rivals = (prefix + _READ, prefix + _WRITE)
-    return Contender(lease_deadline, f"write lock {_quoted(name)}", prefix + _WRITE, rivals, value_bytes(value))
+    return Contender(
+        lease_deadline, f"write lock {_quoted(name)}", prefix + WRITE, int(LockKind.WRITE), value_bytes(value)
+    )

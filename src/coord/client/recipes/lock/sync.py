@@ -9,11 +9,13 @@ import time
 import warnings
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
+from functools import partial
 from types import FrameType, TracebackType
 from typing import Any, Final, Generic, TypeVar
 
 from coord.client.driver import Driver
 from coord.client.recipes.lease.sync import BlockingLeaseHolder, LossEvent
+from coord.client.recipes.lock.release import send_release
 from coord.client.recipes.lock.state import Held, Reusable, timeout_text
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
@@ -77,14 +79,20 @@ class BlockingOwnership(Held):
         self._why_lost = ""
         self._stop_watching = self._session.driver.start(_watch_key, self)
 
-    def leave(self, why: str) -> bool:
+    def leave(self, why: str, in_background: bool = False) -> bool:
         """Release it, and remove its key; return whether the key is gone."""
         # In this order: nobody else may hold it while a thread here still sees it as held.
         self.end(why)
         self._stop_watching()
         self._has_left = True
-        self._session.dependents.discard(self)
-        return self._session.claims.leave(self._contender)
+        session, contender = self._session, self._contender
+        session.dependents.discard(self)
+        if not in_background or session.is_lost:
+            return session.claims.leave(contender)
+        portal = session.driver.portal
+        portal.post(partial(send_release, portal.driver, portal.nursery, contender, contender.release()))
+        session.claims.finish_leaving(contender, True)
+        return False
 
 
 async def _watch_key(driver: Driver, owned: BlockingOwnership) -> None:
@@ -133,8 +141,9 @@ class BlockingLockContext(Reusable, AbstractContextManager[Owned], Generic[Owned
         kind: Callable[[BlockingLeaseHolder, Contender], Owned],
         template: Contender,
         wait: float | None,
+        releases_in_background: bool = False,
     ) -> None:
-        super().__init__(template, wait)
+        super().__init__(template, wait, releases_in_background)
         self._session = session
         self._kind = kind
         self._this_thread = _ThreadState()
@@ -153,7 +162,8 @@ class BlockingLockContext(Reusable, AbstractContextManager[Owned], Generic[Owned
             session.claims.claim(contender, self, deadline)
             with suppress(StepsTimeout):
                 runner = Runner(session.driver, lambda: session.is_lost)
-                is_owner = runner.run(contender.enter(tries_once=tries_once), math.inf if tries_once else deadline)
+                steps = contender.enter(tries_once=tries_once, on_node=session.driver.core.has_lock_wait)
+                is_owner = runner.run(steps, math.inf if tries_once else deadline)
             if is_owner:
                 owned.mark_held()
                 session.dependents.add(owned)
@@ -194,7 +204,7 @@ class BlockingLockContext(Reusable, AbstractContextManager[Owned], Generic[Owned
             if contender.is_fenced_off(error):
                 owned.end("the cluster refused a write with its fence")
             why_lost = owned._why_lost if owned.is_lost else ""
-            owned.leave("it was released")
+            owned.leave("it was released", self._releases_in_background)
         except BaseException:
             # S26: finish in the background what Ctrl-C interrupted.
             owned._session.claims.finish_leaving(contender, False)

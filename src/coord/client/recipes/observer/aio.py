@@ -7,9 +7,9 @@ from typing import Self
 
 from coord.client.driver import Driver
 from coord.client.recipes.cache.aio import RangeCache
-from coord.client.recipes.lock.steps import interval_of
 from coord.client.recipes.observer.state import Owner, owner_among
 from coord.client.txn import Key, key_bytes
+from coord.protocol.locks import interval_of
 
 
 class Observation(AbstractAsyncContextManager["Observation"]):

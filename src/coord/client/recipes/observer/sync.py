@@ -8,11 +8,11 @@ from typing import Self
 
 from coord.client.clock import ends_at
 from coord.client.recipes.cache.sync import BlockingRangeCache
-from coord.client.recipes.lock.steps import interval_of
 from coord.client.recipes.observer.state import Owner, owner_among
 from coord.client.recipes.runner.sync import POLL_S
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, key_bytes
+from coord.protocol.locks import interval_of
 
 
 class BlockingObservation(AbstractContextManager["BlockingObservation"]):

@@ -66,6 +66,7 @@ async def _call(
         request.attempt_timeout_s,
         is_shielded=is_shielded,
         when_sent=when_sent,
+        lock_wait=request.lock_wait,
     )
     return Reply(request.parse(call.header(), call.reply[2]), was_sent_once=call.sends == 1)
 

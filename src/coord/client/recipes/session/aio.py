@@ -51,12 +51,16 @@ class Session(LeaseHolder):
 
     # -- locks
 
-    def lock(self, name: Key, *, wait: float | None = None, value: bytes = b"") -> AbstractAsyncContextManager[Lock]:
+    def lock(
+        self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
+    ) -> AbstractAsyncContextManager[Lock]:
         """Hold the lock `name` while the block runs: `async with session.lock("jobs/nightly", wait=30) as lock: ...`.
 
         - `wait`: how many seconds to wait for earlier contenders before `LockTimeout` is raised. None waits forever, 0
           tries once.
         - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
+        - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
+          find the lock taken for a moment longer.
 
         If the lock is lost, the block is cancelled, and raises `LockLost`.
 
@@ -64,26 +68,38 @@ class Session(LeaseHolder):
         objects for one name of one session, the second task gets `ValueError`. Entering raises `SessionLost` if the
         session is lost.
         """
-        return LockContext(self, self._key_watchers, Lock, lock_of(self.lease_deadline, name, value), wait)
+        return LockContext(
+            self, self._key_watchers, Lock, lock_of(self.lease_deadline, name, value), wait, release_in_background
+        )
 
     def read_lock(
-        self, name: Key, *, wait: float | None = None, value: bytes = b""
+        self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
     ) -> AbstractAsyncContextManager[Lock]:
         """Share the read-write lock `name` with other readers while the block runs; otherwise as `lock`.
 
         Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
         fence is higher than that of every earlier writer. Readers at the same time are not ordered by their fences.
         """
-        return LockContext(self, self._key_watchers, Lock, read_lock_of(self.lease_deadline, name, value), wait)
+        return LockContext(
+            self, self._key_watchers, Lock, read_lock_of(self.lease_deadline, name, value), wait, release_in_background
+        )
 
     def write_lock(
-        self, name: Key, *, wait: float | None = None, value: bytes = b""
+        self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
     ) -> AbstractAsyncContextManager[Lock]:
         """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
-        return LockContext(self, self._key_watchers, Lock, write_lock_of(self.lease_deadline, name, value), wait)
+        return LockContext(
+            self, self._key_watchers, Lock, write_lock_of(self.lease_deadline, name, value), wait, release_in_background
+        )
 
     def semaphore(
-        self, name: Key, permits: int, *, wait: float | None = None, value: bytes = b""
+        self,
+        name: Key,
+        permits: int,
+        *,
+        wait: float | None = None,
+        value: bytes = b"",
+        release_in_background: bool = False,
     ) -> AbstractAsyncContextManager[Lock]:
         """Hold one of the `permits` of the semaphore `name` while the block runs; otherwise as `lock`.
 
@@ -91,7 +107,12 @@ class Session(LeaseHolder):
         are not ordered by their fences.
         """
         return LockContext(
-            self, self._key_watchers, Lock, semaphore_of(self.lease_deadline, name, permits, value), wait
+            self,
+            self._key_watchers,
+            Lock,
+            semaphore_of(self.lease_deadline, name, permits, value),
+            wait,
+            release_in_background,
         )
 
     # -- elections

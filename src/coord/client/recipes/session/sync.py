@@ -35,12 +35,16 @@ class BlockingSession(BlockingLeaseHolder):
 
     # -- locks
 
-    def lock(self, name: Key, *, wait: float | None = None, value: bytes = b"") -> AbstractContextManager[BlockingLock]:
+    def lock(
+        self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
+    ) -> AbstractContextManager[BlockingLock]:
         """Hold the lock `name` while the block runs: `with session.lock("jobs/nightly", wait=30) as lock: ...`.
 
         - `wait`: how many seconds to wait for earlier contenders before `LockTimeout` is raised. None waits forever, 0
           tries once.
         - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
+        - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
+          find the lock taken for a moment longer.
 
         If the lock is lost, `lock.lost` is set. Calls that depend on the lock raise `LockLost`, and so does the end of
         the block.
@@ -49,33 +53,47 @@ class BlockingSession(BlockingLeaseHolder):
         objects for one name of one session, the second thread gets `ValueError`. Entering raises `SessionLost` if the
         session is lost.
         """
-        return BlockingLockContext(self, BlockingLock, lock_of(self.lease_deadline, name, value), wait)
+        return BlockingLockContext(
+            self, BlockingLock, lock_of(self.lease_deadline, name, value), wait, release_in_background
+        )
 
     def read_lock(
-        self, name: Key, *, wait: float | None = None, value: bytes = b""
+        self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
     ) -> AbstractContextManager[BlockingLock]:
         """Share the read-write lock `name` with other readers while the block runs; otherwise as `lock`.
 
         Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
         fence is higher than that of every earlier writer. Readers at the same time are not ordered by their fences.
         """
-        return BlockingLockContext(self, BlockingLock, read_lock_of(self.lease_deadline, name, value), wait)
+        return BlockingLockContext(
+            self, BlockingLock, read_lock_of(self.lease_deadline, name, value), wait, release_in_background
+        )
 
     def write_lock(
-        self, name: Key, *, wait: float | None = None, value: bytes = b""
+        self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
     ) -> AbstractContextManager[BlockingLock]:
         """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
-        return BlockingLockContext(self, BlockingLock, write_lock_of(self.lease_deadline, name, value), wait)
+        return BlockingLockContext(
+            self, BlockingLock, write_lock_of(self.lease_deadline, name, value), wait, release_in_background
+        )
 
     def semaphore(
-        self, name: Key, permits: int, *, wait: float | None = None, value: bytes = b""
+        self,
+        name: Key,
+        permits: int,
+        *,
+        wait: float | None = None,
+        value: bytes = b"",
+        release_in_background: bool = False,
     ) -> AbstractContextManager[BlockingLock]:
         """Hold one of the `permits` of the semaphore `name` while the block runs; otherwise as `lock`.
 
         All users of the name must give the same number, because each client counts for itself. Holders at the same time
         are not ordered by their fences.
         """
-        return BlockingLockContext(self, BlockingLock, semaphore_of(self.lease_deadline, name, permits, value), wait)
+        return BlockingLockContext(
+            self, BlockingLock, semaphore_of(self.lease_deadline, name, permits, value), wait, release_in_background
+        )
 
     def double_barrier(self, name: Key, parties: int) -> BlockingDoubleBarrier:
         """Enter and leave a block together with others: `with session.double_barrier("step-1", 3): ...`.

@@ -1,0 +1,1 @@
+"""Contenders that wait at this member until they own a lock."""

@@ -1,0 +1,101 @@
+"""The contenders below one prefix in the order of their creation, and who waits for them here. Pure."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from operator import attrgetter
+from typing import Final
+
+from attrs import define, field
+
+from coord.mvcc.key_index import KeyIndex
+from coord.node.ports import Sink
+from coord.protocol.locks import LockKind, LockWait, contender_key, interval_of
+
+SCAN_SLICE_KEYS: Final = 256
+_CREATED: Final = attrgetter("wait.create_revision")
+
+
+@define(eq=False)
+class LockWaiter:
+    """A `lock-wait`, until its last reply."""
+
+    sink: Sink
+    request_id: int
+    wait: LockWait
+    rivals: tuple[bytes, ...]
+    """The prefixes below which it may still be behind. Nobody can get ahead later, so it passes them one by one."""
+    queue: Queue | None = None
+    """That of the first of `rivals`."""
+    is_parked: bool = False
+    is_queued: bool = False
+    """True once its client was told that it waits."""
+
+
+@define(eq=False)
+class Queue:
+    """A copy of what the key index says of a prefix. It lives while somebody waits, so that a release needs no scan."""
+
+    prefix: bytes
+    kind: int
+    """`PLAIN`, or `ETCD` if every key counts."""
+    waiters: dict[LockWaiter, None] = field(factory=dict)
+    _created: dict[bytes, int] = field(factory=dict)
+    _order: list[int] = field(factory=list)
+    """The values of `_created`, sorted."""
+    _parked: dict[int, list[LockWaiter]] = field(factory=dict)
+    """By their permits, the oldest first."""
+    _unread: tuple[bytes, bytes] | None = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._unread = interval_of(self.prefix, self.kind)
+
+    @property
+    def key_count(self) -> int:
+        """How many contenders it knows."""
+        return len(self._order)
+
+    def scan(self, index: KeyIndex) -> bool:
+        """Read one more slice of the keys, and return whether all are known. Meanwhile, `update` each that changes."""
+        if self._unread is not None:
+            start, end = self._unread
+            keys = index.keys.slice(start, end, SCAN_SLICE_KEYS)
+            for key in keys:
+                self.update(key, index)
+            self._unread = (keys[-1] + b"\0", end) if len(keys) == SCAN_SLICE_KEYS else None
+        return self._unread is None
+
+    def update(self, key: bytes, index: KeyIndex) -> None:
+        """Take over the present state of a key."""
+        if old := self._created.pop(key, 0):
+            del self._order[bisect_left(self._order, old)]
+        state = index.state(key)
+        # S25: other keys below the name do not count.
+        if state is not None and (key == contender_key(self.prefix, state[4]) or self.kind == LockKind.ETCD):
+            self._created[key] = state[2]
+            insort(self._order, state[2])
+
+    def is_behind(self, wait: LockWait) -> bool:
+        """Return whether as many keys as there are permits are older than the waiting one."""
+        return bisect_left(self._order, wait.create_revision) >= wait.permits
+
+    def park(self, waiter: LockWaiter) -> None:
+        """Keep a waiter for `ready`."""
+        waiter.is_parked = True
+        insort(self._parked.setdefault(waiter.wait.permits, []), waiter, key=_CREATED)
+
+    def unpark(self, waiter: LockWaiter) -> None:
+        """Undo `park`."""
+        waiter.is_parked = False
+        parked = self._parked[waiter.wait.permits]
+        del parked[parked.index(waiter, bisect_left(parked, waiter.wait.create_revision, key=_CREATED))]
+        if not parked:
+            del self._parked[waiter.wait.permits]
+
+    def ready(self) -> list[LockWaiter]:
+        """Return the parked waiters that are behind no more."""
+        ready: list[LockWaiter] = []
+        for permits, parked in self._parked.items():
+            is_full = len(self._order) >= permits
+            ready += parked[: bisect_right(parked, self._order[permits - 1], key=_CREATED)] if is_full else parked
+        return ready

@@ -1,0 +1,221 @@
+"""Answers each `lock-wait` in the pass that applies the release. Nothing here is replicated.
+
+S20: an answer says what the keys are now, never what a write once found. A wait begins after its own write was applied
+here, or after a ReadIndex. So the state is no older than the request. Nobody can get ahead of a key later, so a key
+that owns a name in this state owns it until it is deleted.
+
+A wait has no deadline, like a watch. It ends with its key, its connection, its permission, or the leader (S30).
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from itertools import chain
+
+from attrs import define, field
+
+from coord import errors
+from coord.codec import uint
+from coord.errors import ApiError, ResourceExhausted
+from coord.limits import KIB, LOCK_CHANGES_AT_ONCE_MAX, LOCK_CONTENDERS_MAX, LOCK_WAITERS_MAX, TURN_BUDGET_S
+from coord.mvcc.apply_result import ApplyResult, PutRun
+from coord.mvcc.machine import StateMachine
+from coord.mvcc.watch_index import WatchIndex
+from coord.node.clients.outbox import Outbox
+from coord.node.clients.replies import reply_error, reply_ok
+from coord.node.locks.queue import LockWaiter, Queue
+from coord.node.ports import Refused, Sink
+from coord.protocol.locks import LockKind, LockState, LockWait, contender_key, interval_of, prefix_of, rivals_of
+from coord.protocol.ops import Method
+from coord.types import prefix_end
+
+
+@define
+class LockWaits:
+    """Owns all contenders that wait at this member."""
+
+    machine: StateMachine
+    outbox: Outbox
+    clock: Callable[[], float]
+    on_refused: Refused = lambda login, method, error: None
+    is_paused: bool = False
+    """True while a snapshot replaces the state."""
+    is_stopping: bool = False
+    load: int = 0
+    """How many clients were told that they wait. A large key counts once more for each KiB."""
+    _waiters: dict[Sink, dict[int, LockWaiter]] = field(factory=dict)
+    due: OrderedDict[LockWaiter, None] = field(factory=OrderedDict)
+    """Those that the next turn examines. All others are parked in a queue."""
+    queues: dict[tuple[bytes, int], Queue] = field(factory=dict)
+    _by_key: WatchIndex[Queue | LockWaiter] = field(factory=WatchIndex)
+    """The queues by their prefixes, and the queued waiters by their own keys."""
+
+    def add(self, sink: Sink, request_id: int, wait: LockWait) -> None:
+        """Begin a checked wait. Call it earlier in a pass than `turn`, because it does not wake the loop."""
+        if sink in self._waiters and request_id in self._waiters[sink]:
+            self._remove(self._waiters[sink][request_id])  # the client uses the id again, so it has given that one up
+        waiter = LockWaiter(sink, request_id, wait, rivals_of(prefix_of(wait.key), wait.kind))
+        self._waiters.setdefault(sink, {})[request_id] = waiter
+        self.due[waiter] = None
+
+    def on_applied(self, applied: ApplyResult) -> None:
+        """Find the waiters that an entry concerns. Call it for each entry while there are `queues`."""
+        changes = applied.changes
+        count = sum([len(one.keys) if isinstance(one, PutRun) else len(one.items) >> 2 for one in changes])
+        if count > LOCK_CHANGES_AT_ONCE_MAX or applied.auth_changed:
+            self.restart()
+            return
+        index, changed = self.machine.index, dict[Queue, None]()
+        for change in changes:
+            for key in change.keys if isinstance(change, PutRun) else change.items[::4]:
+                for found in self._by_key.match(key):
+                    if isinstance(found, Queue):
+                        found.update(key, index)
+                        changed[found] = None
+                    else:
+                        self.due[found] = None
+        for queue in changed:
+            for waiter in queue.waiters if queue.key_count > LOCK_CONTENDERS_MAX else queue.ready():
+                self.due[waiter] = None
+
+    def restart(self) -> None:
+        """Forget the queues, and examine all waiters again: anything may have changed."""
+        for queue in self.queues.values():
+            self._by_key.remove(queue.prefix, prefix_end(queue.prefix), queue)
+        self.queues.clear()
+        for waiter in self._all():
+            waiter.queue, waiter.is_parked = None, False
+            self.due[waiter] = None
+
+    def turn(self) -> bool:
+        """Examine waiters until the turn's time is up. Return True if more are due."""
+        due = self.due
+        if not due or self.is_paused or self.machine.is_applying:
+            return False
+        ends = self.clock() + TURN_BUDGET_S
+        while True:
+            waiter, _ = due.popitem(last=False)
+            try:
+                self._examine(waiter)
+            except ApiError as error:
+                self.on_refused(waiter.sink.login, Method.LOCK_WAIT, error)
+                self._fail(waiter, error)
+            if not due or self.clock() >= ends:
+                return bool(due)
+
+    def cancel(self, sink: Sink, request_id: int) -> None:
+        """Answer a wait with Canceled. Its key stays."""
+        if (waiter := self._waiters.get(sink, {}).get(request_id)) is not None:
+            self._fail(waiter, ApiError("request canceled", code=errors.Code.CANCELED))
+
+    def forget(self, sink: Sink) -> None:
+        """Drop the waits of a connection that has gone. Their keys stay, because the client may go on elsewhere."""
+        for waiter in list(self._waiters.get(sink, {}).values()):
+            self._remove(waiter)
+
+    def fail_all(self, error: ApiError) -> None:
+        """End all waits with `error`."""
+        for waiter in list(self._all()):
+            self._fail(waiter, error)
+
+    def _all(self) -> Iterator[LockWaiter]:
+        return chain.from_iterable(map(dict.values, self._waiters.values()))
+
+    def _examine(self, waiter: LockWaiter) -> None:
+        """Answer a waiter, park it, or make it due again. Raises `ApiError`."""
+        wait, auth = waiter.wait, self.machine.auth
+        if waiter.is_parked and waiter.queue is not None:
+            waiter.queue.unpark(waiter)
+        if auth.is_enabled:
+            login = waiter.sink.login
+            auth.check_login(login)
+            if not auth.merge_slice(login.name):
+                self.due[waiter] = None
+                return
+            auth.check(login.name, Method.LOCK_WAIT, list(wait))
+        if not self._has_key(wait):
+            self._answer(waiter, LockState.DELETED if waiter.is_queued else LockState.ABSENT)
+            return
+        while waiter.rivals:
+            if (queue := waiter.queue or self._join(waiter)) is not None:
+                is_complete = queue.scan(self.machine.index)
+                if queue.key_count > LOCK_CONTENDERS_MAX:
+                    raise ResourceExhausted(f"coord: more than {LOCK_CONTENDERS_MAX} keys contend for this name")
+                if not is_complete:
+                    self.due[waiter] = None
+                    return
+                if queue.is_behind(wait):
+                    self._hold(waiter, queue)
+                    return
+                self._leave(waiter, queue)
+            waiter.rivals = waiter.rivals[1:]
+        self._answer(waiter, LockState.OWNED)
+
+    def _has_key(self, wait: LockWait) -> bool:
+        state = self.machine.index.state(wait.key)
+        # S25: a key that was deleted and created again has lost its place. Nobody waits for one with another lease.
+        if state is None or state[2] != wait.create_revision:
+            return False
+        return wait.key == contender_key(prefix_of(wait.key), state[4]) or wait.kind == LockKind.ETCD
+
+    def _join(self, waiter: LockWaiter) -> Queue | None:
+        """Add a waiter to the queue of its next rivals. Return None if there are none, as for most locks."""
+        prefix, kind = waiter.rivals[0], LockKind.ETCD if waiter.wait.kind == LockKind.ETCD else LockKind.PLAIN
+        queue = self.queues.get((prefix, kind))
+        if queue is None:
+            if self.machine.index.keys.slice(*interval_of(prefix, kind), 2) in ([waiter.wait.key], []):
+                return None
+            queue = self.queues[prefix, kind] = Queue(prefix, kind)
+            self._by_key.add(prefix, prefix_end(prefix), queue)
+        waiter.queue, queue.waiters[waiter] = queue, None
+        return queue
+
+    def _leave(self, waiter: LockWaiter, queue: Queue) -> None:
+        if waiter.is_parked:
+            queue.unpark(waiter)
+        waiter.queue = None
+        del queue.waiters[waiter]
+        if not queue.waiters:
+            del self.queues[queue.prefix, queue.kind]
+            self._by_key.remove(queue.prefix, prefix_end(queue.prefix), queue)
+
+    def _hold(self, waiter: LockWaiter, queue: Queue) -> None:
+        """Let a waiter wait behind others."""
+        if waiter.wait.tries_once:
+            self._answer(waiter, LockState.BEHIND)
+            return
+        if self.is_stopping:
+            raise errors.server_stopped()
+        if not waiter.is_queued:
+            if self.load >= LOCK_WAITERS_MAX:
+                raise errors.too_many_requests()
+            waiter.is_queued = True
+            self.load += 1 + len(waiter.wait.key) // KIB
+            self._by_key.add(waiter.wait.key, b"", waiter)
+            self._reply(waiter, LockState.QUEUED)
+        queue.park(waiter)
+
+    def _reply(self, waiter: LockWaiter, state: LockState) -> None:
+        result = b"\x82" + uint(state) + uint(waiter.wait.create_revision)
+        self.outbox.reply(waiter.sink, reply_ok(waiter.request_id, self.machine.revision, result))
+
+    def _answer(self, waiter: LockWaiter, state: LockState) -> None:
+        self._remove(waiter)
+        self._reply(waiter, state)
+
+    def _fail(self, waiter: LockWaiter, error: ApiError) -> None:
+        self._remove(waiter)
+        self.outbox.reply(waiter.sink, reply_error(waiter.request_id, self.machine.revision, error))
+
+    def _remove(self, waiter: LockWaiter) -> None:
+        of_sink = self._waiters[waiter.sink]
+        del of_sink[waiter.request_id]
+        if not of_sink:
+            del self._waiters[waiter.sink]
+        self.due.pop(waiter, None)
+        if waiter.queue is not None:
+            self._leave(waiter, waiter.queue)
+        if waiter.is_queued:
+            self.load -= 1 + len(waiter.wait.key) // KIB
+            self._by_key.remove(waiter.wait.key, b"", waiter)

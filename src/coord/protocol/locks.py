@@ -1,0 +1,90 @@
+"""What clients and nodes agree on about locks: which keys contend (S25), and the codes of `lock-wait`."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Any, Final, NamedTuple
+
+from coord.errors import InvalidArgument
+
+READ: Final = b"read/"
+WRITE: Final = b"write/"
+
+
+class LockKind(IntEnum):
+    """Which keys go first if they came first."""
+
+    PLAIN = 0
+    """The contenders beside the key: a lock, a semaphore or an election."""
+    READ = 1
+    """The key is below `name/read/`, and waits for the contenders below `name/write/`."""
+    WRITE = 2
+    """The key is below `name/write/`, and waits for the contenders below both."""
+    ETCD = 3
+    """All keys that begin with `name/`, as in etcd's Lock and Election services."""
+
+
+class LockState(IntEnum):
+    """The result of a `lock-wait`."""
+
+    OWNED = 0
+    QUEUED = 1
+    """Others are ahead. A second reply follows."""
+    BEHIND = 2
+    """Others are ahead, and the node does not wait."""
+    DELETED = 3
+    """The key was deleted while it waited."""
+    ABSENT = 4
+    """When the wait began, there was no such key with this create revision."""
+
+
+class LockWait(NamedTuple):
+    """The arguments of a `lock-wait`."""
+
+    key: bytes
+    create_revision: int
+    kind: int
+    permits: int
+    tries_once: bool = False
+    is_serializable: bool = False
+
+
+_PLAIN_KINDS: Final = (int(LockKind.PLAIN), int(LockKind.ETCD))
+_READ_KIND: Final = int(LockKind.READ)
+_KIND_MAX: Final = int(max(LockKind))
+
+
+def contender_key(prefix: bytes, lease: int) -> bytes:
+    """Return the key of a lease's contender below `prefix`. etcd's clients use the same form (S25)."""
+    return prefix + b"%x" % lease
+
+
+def interval_of(prefix: bytes, kind: int = LockKind.PLAIN) -> tuple[bytes, bytes]:
+    """Return a key range that has all contenders below `prefix`, and perhaps other keys."""
+    if kind == LockKind.ETCD:
+        return prefix, prefix[:-1] + b"0"
+    # Lower-case hex without leading zeros starts with 1 to f. This leaves out many keys of locks below `prefix`.
+    return prefix + b"1", prefix + b"g"
+
+
+def rivals_of(prefix: bytes, kind: int) -> tuple[bytes, ...]:
+    """Return the prefixes of the keys that a contender below `prefix` waits for."""
+    if kind in _PLAIN_KINDS:
+        return (prefix,)
+    name = prefix_of(prefix[:-1])
+    return (name + WRITE,) if kind == _READ_KIND else (name + READ, name + WRITE)
+
+
+def prefix_of(key: bytes) -> bytes:
+    """Return a key up to its last slash."""
+    return key[: key.rfind(b"/") + 1]
+
+
+def check_lock(key: Any, kind: Any, permits: Any) -> None:
+    """Raise `InvalidArgument` unless a node can wait with these arguments."""
+    if type(key) is not bytes or b"/" not in key:
+        raise InvalidArgument("coord: the key of a lock-wait must be a name, a slash and a lease id")
+    if type(kind) is not int or not 0 <= kind <= _KIND_MAX:
+        raise InvalidArgument(f"coord: the kind of a lock-wait must be 0 … {_KIND_MAX}")
+    if type(permits) is not int or permits < 1:
+        raise InvalidArgument("coord: a lock-wait needs at least one permit")
