@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,7 +13,7 @@ from attrs import field, frozen
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
 from coord.cli.passwords import ask_password, clean_password
 from coord.cli.stdio import show, show_message
-from coord.errors import ApiError, ClientError
+from coord.errors import ApiError, ClientError, PermissionDenied
 from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError, describe_error
 
 if TYPE_CHECKING:
@@ -159,6 +159,18 @@ class Settings:
             )
             with client:
                 yield client
+
+    @contextmanager
+    def writer(self) -> Iterator[BlockingClient]:
+        """Open a client for one write, as `client` does, once a leader has answered.
+
+        Such a write is never repeated. If a member forwarded it to a leader that hangs, its outcome would be unknown. A
+        linearizable read is repeated until the next leader is elected.
+        """
+        with self.client() as client:
+            with suppress(PermissionDenied):
+                client.member_list()
+            yield client
 
     def change_auth(self, request: Callable[[BlockingClient], AuthResponse], text: str) -> None:
         """Make a request that changes users, roles or authentication, and show `text` or the response."""

@@ -39,7 +39,7 @@ def parse_delete(line: Parsed) -> DeleteArguments:
 def _delete(line: Parsed, settings: Settings) -> None:
     arguments = parse_delete(line)
     printer = settings.printer("delete")
-    with settings.client() as client:
+    with settings.writer() as client:
         response = client.delete_response(**arguments)
     show(printer.delete(response))
 

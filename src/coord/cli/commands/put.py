@@ -61,7 +61,7 @@ def parse_put(line: Parsed, *, may_read_stdin: bool) -> PutArguments:
 def _put(line: Parsed, settings: Settings) -> None:
     arguments = parse_put(line, may_read_stdin=True)
     printer = settings.printer("put")
-    with settings.client() as client:
+    with settings.writer() as client:
         response = client.put_response(**arguments)
     show(printer.put(response))
 

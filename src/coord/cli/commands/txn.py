@@ -197,7 +197,7 @@ def _txn(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("txn command does not accept argument", "the transaction is read from standard input")
     printer = settings.printer("txn")
     when, then, orelse = read_transaction(show if line.on("interactive") else lambda _: None)
-    with settings.client() as client:
+    with settings.writer() as client:
         response = client.txn(when=when, then=then, orelse=orelse)
     show(printer.txn(response))
 
