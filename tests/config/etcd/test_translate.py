@@ -111,8 +111,9 @@ def test_the_file_of_k3s_names_the_same_member_at_each_start() -> None:
     assert config.unrecognized == ()
 
 
-def test_the_variables_of_debian() -> None:
-    config = etcd(ETCD_NAME="host7", ETCD_DATA_DIR="/nowhere/default")
+@pytest.mark.parametrize("end", ["", "\r"])
+def test_the_variables_of_debian(end: str) -> None:
+    config = etcd(ETCD_NAME=f"host7{end}", ETCD_DATA_DIR=f"/nowhere/default{end}", ETCD_CONFIG_FILE=end)
     assert config.initial_cluster == (("host7", (Url("localhost", 2380),)),)
     assert config.data_dir == "/nowhere/default"
 

@@ -69,7 +69,9 @@ def _why_no_flag(word: str) -> str:
 
 def gather(flags: Given, environ: Mapping[str, str], read_file: Callable[[str], str]) -> Given:
     """Return the settings that count, by etcd's rules. Raises `ConfigError`."""
-    variables = {name: text for name, text in sorted(environ.items()) if name.startswith(_PREFIX) and text}
+    # A file of variables with Windows' line ends leaves a carriage return in each value.
+    texts = ((name, text.rstrip("\r")) for name, text in sorted(environ.items()) if name.startswith(_PREFIX))
+    variables = {name: text for name, text in texts if text}
     file = flags.settings.get("config-file")
     path = (file.text if file else "") or variables.get("ETCD_CONFIG_FILE", "")
     variables.pop("ETCD_CONFIG_FILE", None)
