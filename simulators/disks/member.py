@@ -30,7 +30,7 @@ _LISTEN_TICKS: Final = 75
 
 
 class Fault(StrEnum):
-    """A way to get the protocol wrong. Release 0.2 has all five."""
+    """A way to get the protocol wrong. Release 0.2 has the first five. The others concern `--auto-rejoin`."""
 
     NONE = "none"
     INDEX_ALONE = "index-alone"
@@ -43,6 +43,12 @@ class Fault(StrEnum):
     """A restarted member waits only for the voters that it knows (S34)."""
     NEVER_COUNTS_AGAIN = "never-counts-again"
     """A rejoining member never counts before it is published again (S35)."""
+    MAJORITY_FOUNDS = "majority-founds"
+    """A majority of empty members founds a cluster."""
+    VOTES_AT_ONCE = "votes-at-once"
+    """A lost member is replaced by a voter, not by a learner."""
+    TAKES_ID_EARLY = "takes-id-early"
+    """An empty node takes an id before the cluster has published its data directory."""
 
 
 class Entry(NamedTuple):

@@ -3,7 +3,7 @@
     python -m simulators.disks.search                                all searches
     python -m simulators.disks.search one-disk --fault index-alone   one search, with a fault of release 0.2
 
-docs/internals/disk_rollback.md explains the protocol, and what is checked.
+docs/internals/disk_rollback.md and auto_rejoin.md explain the protocols, and what is checked.
 """
 
 from __future__ import annotations
@@ -12,18 +12,20 @@ import argparse
 import gc
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from itertools import chain, repeat
-from typing import Final
+from typing import Final, TypeVar
 
 from attrs import evolve, frozen
 
+from simulators.disks.lost.steps import Losses, LossProtocol
 from simulators.disks.member import Fault, changed, view
 from simulators.disks.pairs import Violation
 from simulators.disks.steps import Bounds, Protocol, Step, World, has_quorum
 
-SEARCHES: Final = {
+SEARCHES: Final[dict[str, Bounds | Losses]] = {
     "grown-and-two-disks": Bounds(entries=1, rollbacks=(1, 2), at_once=True, grows=True),
     "one-disk": Bounds(entries=2, rollbacks=(1,)),
     "two-disks": Bounds(entries=1, rollbacks=(1, 2), copies_first=True),
@@ -34,10 +36,18 @@ SEARCHES: Final = {
     "one-disk-and-a-wiped-one": Bounds(entries=1, rollbacks=(1,), wiped=2),
     "late-hello": Bounds(entries=1, late_hellos=1, restarts=1),
     "grown": Bounds(entries=2, rollbacks=(1,), grows=True),
+    "lost-at-founding": Losses(entries=1, places=(0,), is_founded=False, late_answers=1),
+    "two-lost-at-founding": Losses(entries=2, places=(0, 1), is_founded=False),
+    "lost-disk": Losses(entries=2, places=(0,)),
+    "lost-twice": Losses(entries=1, places=(0, 0), late_answers=1),
+    "lost-disk-returns": Losses(entries=1, places=(0,), returns=True),
+    "all-lost": Losses(entries=1, places=(0, 1, 2), returns=True),
 }
 """The longest comes first, so that the processes end together."""
 _CALM_STEPS_MAX: Final = 200
 _JOBS: Final = 2
+W = TypeVar("W")
+"""The state of a model."""
 
 
 @frozen
@@ -49,22 +59,34 @@ class Result:
     way: tuple[str, ...] = ()
 
 
-def search(bounds: Bounds, fault: Fault = Fault.NONE) -> Result:
+def search(bounds: Bounds | Losses, fault: Fault = Fault.NONE) -> Result:
     """Check safety in every state within the bounds, and that the cluster can recover from each."""
+    if isinstance(bounds, Losses):
+        losses = LossProtocol(bounds, fault)
+        return _visit(losses.beginnings(), losses.steps, losses.check, losses.recover)
     protocol = Protocol(bounds, fault)
-    came_from: dict[World, tuple[World, str] | None] = dict.fromkeys(protocol.beginnings())
-    waiting, recovering, later = deque(came_from), set[World](), list[str]()
+    return _visit(protocol.beginnings(), protocol.steps, protocol.check, partial(_recover, protocol))
+
+
+def _visit(
+    beginnings: Iterable[W],
+    steps: Callable[[W], Iterable[tuple[str, W]]],
+    check: Callable[[W], None],
+    recover: Callable[[W, set[W], list[str]], None],
+) -> Result:
+    came_from: dict[W, tuple[W, str] | None] = dict.fromkeys(beginnings)
+    waiting, recovering, later = deque(came_from), set[W](), list[str]()
     try:
         while waiting:
             world = waiting.popleft()
-            protocol.check(world)
-            for text, after in protocol.steps(world):
+            check(world)
+            for text, after in steps(world):
                 if after not in came_from:
                     came_from[after] = world, text
                     waiting.append(after)
         for world in came_from:
             later.clear()
-            _recover(protocol, world, recovering, later)
+            recover(world, recovering, later)
     except Violation as violation:
         while (step := came_from[world]) is not None:
             world, text = step

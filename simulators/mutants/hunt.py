@@ -30,6 +30,7 @@ LISTS: Final = (
     "simulators.mutants.clients",
     "simulators.mutants.loops",
     "simulators.mutants.rollback",
+    "simulators.mutants.lost_disks",
     "simulators.mutants.features",
     "simulators.mutants.reads",
     "simulators.mutants.entries",

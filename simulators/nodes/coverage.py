@@ -30,6 +30,7 @@ EVENTS: Final = {
     "cluster.member.added": "members added",
     "cluster.member.promoted": "learners promoted",
     "cluster.member.removed": "members removed",
+    "cluster.member.emptied": "members replaced after a lost disk",
     "peer.hello.refused": "hellos refused",
     "watch.client.lagging": "slow watchers",
     "watch.stream.ended": "watches ended without a leader",

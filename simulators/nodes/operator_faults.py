@@ -47,7 +47,7 @@ async def _shrink(nemesis: Nemesis) -> None:
     """Remove a member, the leader more often than others."""
     cluster = nemesis.cluster
     name = nemesis.victim()
-    if name is None or len(cluster.names) <= VOTERS_MIN or not _have_all_joined(nemesis) or not nemesis.begin_change():
+    if name is None or len(cluster.names) <= VOTERS_MIN or not have_all_joined(nemesis) or not nemesis.begin_change():
         return
 
     async def body() -> None:
@@ -61,7 +61,7 @@ async def _replace(nemesis: Nemesis) -> None:
     """A member loses its disk. It is removed and added again, and sometimes started with an empty disk before."""
     cluster, randomness = nemesis.cluster, nemesis.randomness
     name = nemesis.victim()
-    if name is None or not _have_all_joined(nemesis) or not nemesis.begin_change():
+    if name is None or not have_all_joined(nemesis) or not nemesis.begin_change():
         return
     operator = operator_of(nemesis)
 
@@ -137,7 +137,7 @@ def operator_of(nemesis: Nemesis) -> Operator:
     return Operator(nemesis.cluster, fork(nemesis.randomness), lambda: trio.current_time() >= nemesis.ends_at)
 
 
-def _have_all_joined(nemesis: Nemesis) -> bool:
+def have_all_joined(nemesis: Nemesis) -> bool:
     """Return True if all members know every member's incarnation.
 
     Before that, the loss of a disk may need more help.

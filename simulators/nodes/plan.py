@@ -9,10 +9,11 @@ from attrs import define
 
 from coord.protocol.features import NEWEST, USERS
 from simulators.nodes.faults import FAULTS, PARTIAL_FAULTS, Fault
+from simulators.nodes.lost_disks import LOSSES
 from simulators.nodes.operator_faults import CHANGES
 from simulators.nodes.restores import RestoreMethod
 
-EVERYTHING: Final[dict[str, Fault]] = {**FAULTS, **CHANGES, **PARTIAL_FAULTS}
+EVERYTHING: Final[dict[str, Fault]] = {**FAULTS, **CHANGES, **PARTIAL_FAULTS, **LOSSES}
 ALONE: Final = ("kill", "crash", "blackout", "pause", "slow disk", "fail disk", "stop", "grow", "silence", "starve")
 """The faults for a single member."""
 FEATURES: Final = ("users", "etcd", "locks", "imports", "restore", "releases", "slices")
@@ -75,6 +76,9 @@ class Plan:
             randomness.choice(tuple(RestoreMethod)),
             randomness.randint(USERS.since, NEWEST),
         )
+        # An older release as the leader replaces nobody.
+        if plan.size > 1 and "releases" not in plan.features and randomness.random() < 0.6:
+            plan.faults += tuple(LOSSES)
         # The features bring clients of their own.
         plan.workers = max(2, plan.workers - len(plan.features) // 2)
         return plan

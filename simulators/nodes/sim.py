@@ -4,6 +4,7 @@
     python -m simulators.nodes.sim --seeds 0:100
     python -m simulators.nodes.sim --seeds 0:100 --mixed      releases and the cluster version change often
     python -m simulators.nodes.sim --seeds 0:100 --rollbacks  several disks are rolled back at once
+    python -m simulators.nodes.sim --seeds 0:100 --losses     members lose their disks, and rejoin by themselves
 
 A run fails if a check finds an error, if the members differ at the end, or if the cluster does not recover. It also
 fails if too little happened to check.
@@ -32,6 +33,7 @@ from simulators.nodes.convergence import check_end, converge
 from simulators.nodes.coverage import ALL_FEATURES, count_events, must_happen
 from simulators.nodes.faults import Nemesis
 from simulators.nodes.imports import check_imports
+from simulators.nodes.lost_disks import LOSSES
 from simulators.nodes.old_release import COMPARED, OldRelease
 from simulators.nodes.plan import EVERYTHING, FEATURES, Plan
 from simulators.nodes.releases import release_faults
@@ -95,18 +97,28 @@ def run_mixed(seed: int, show: Callable[[str], None] | None = None) -> Report:
     """Run a seed with members of several releases."""
     plan = Plan.of(seed)
     # There are few other faults, so that releases change often.
-    plan.features, plan.faults = tuple(dict.fromkeys((*plan.features, "releases"))), plan.faults[:3]
+    plan.features = tuple(dict.fromkeys((*plan.features, "releases")))
+    plan.faults = tuple(name for name in plan.faults[:3] if name not in LOSSES)
     return run(seed, show, plan)
 
 
 def run_rollbacks(seed: int, show: Callable[[str], None] | None = None) -> Report:
     """Run a seed with three or five members, several of whose disks are rolled back at once."""
+    return run(seed, show, _plan_for("rollback", seed))
+
+
+def run_losses(seed: int, show: Callable[[str], None] | None = None) -> Report:
+    """Run a seed with three or five members that lose their disks, and rejoin by themselves."""
+    return run(seed, show, _plan_for("lost disk", seed))
+
+
+def _plan_for(fault: str, seed: int) -> Plan:
     plan = Plan.plain(seed)
-    # There are few other faults and few clients, so that this happens often.
-    others = [name for name in plan.faults if name != "rollback"]
-    plan.faults = ("rollback", *others[: seed % 3])
+    # There are few other faults and few clients, so that this one happens often.
+    others = [name for name in plan.faults if name != fault]
+    plan.faults = (fault, *others[: seed % 3])
     plan.size, plan.workers, plan.watchers, plan.tracks = (3, 5)[seed % 2], 3, 1, 2
-    return run(seed, show, plan)
+    return plan
 
 
 async def _play(report: Report, trace: Trace) -> None:
@@ -136,6 +148,8 @@ def _options(plan: Plan) -> dict[str, Any]:
         options["archive"] = ARCHIVE
     if plan.features and "releases" not in plan.features:
         options["founds_newest"] = True
+    if LOSSES.keys() & plan.faults:
+        options["auto_rejoin"] = True
     return options
 
 
@@ -206,8 +220,9 @@ def main(arguments: list[str] | None = None) -> int:
     """See the module's docstring. Return the number of failed seeds."""
     given = sys.argv[1:] if arguments is None else arguments
     # The narrower modes cannot cover most events.
-    expected = () if {"--mixed", "--rollbacks"} & set(given) else must_happen()
-    return play(arguments, run, expected, COVERAGE_SEEDS, {"mixed": run_mixed, "rollbacks": run_rollbacks})
+    modes = {"mixed": run_mixed, "rollbacks": run_rollbacks, "losses": run_losses}
+    expected = () if any(f"--{mode}" in given for mode in modes) else must_happen()
+    return play(arguments, run, expected, COVERAGE_SEEDS, modes)
 
 
 if __name__ == "__main__":

@@ -7,16 +7,23 @@ from __future__ import annotations
 
 import pytest
 
+from simulators.disks.lost.steps import Losses
 from simulators.disks.member import Fault
 from simulators.disks.search import main, search
 from simulators.disks.steps import Bounds
 
-FOUND = {
+FOUND: dict[Fault, tuple[Bounds | Losses, str]] = {
     Fault.INDEX_ALONE: (Bounds(entries=2, rollbacks=(1,)), "has committed another entry"),
     Fault.STALE_EVIDENCE: (Bounds(entries=1, late_hellos=1), "whose disk is intact"),
     Fault.CONFIRMS_AT_ONCE: (Bounds(entries=1, rollbacks=(1,)), "misses an acknowledged write"),
     Fault.DOES_NOT_LISTEN: (Bounds(entries=1, rollbacks=(1,), grows=True), "n1 can elect n1"),
     Fault.NEVER_COUNTS_AGAIN: (Bounds(entries=0, rollbacks=(1, 2)), "do not all follow one leader"),
+    Fault.MAJORITY_FOUNDS: (Losses(entries=1, places=(0, 1)), "lacks an acknowledged write"),
+    Fault.VOTES_AT_ONCE: (Losses(entries=0, places=(0,)), "before it has caught up"),
+    Fault.TAKES_ID_EARLY: (
+        Losses(entries=1, places=(0,), is_founded=False, late_answers=1),
+        "do not all become voters",
+    ),
 }
 
 

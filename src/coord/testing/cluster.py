@@ -134,6 +134,7 @@ class Cluster:
         self.login = ANONYMOUS
         """The user of each `connection`, as if a certificate named it."""
         self._nursery = nursery
+        self._auto_rejoin: bool = options.pop("auto_rejoin", False)
         self._options = options
         self.happened: Counter[str] = Counter()
         """How often the nodes have logged each event."""
@@ -149,6 +150,7 @@ class Cluster:
         settings = SimSettings(
             name, names, self.network, is_existing, options=self._options, on_node=self._observe_commits
         )
+        settings.auto_rejoin = self._auto_rejoin
         log = TracingLog(name, self.trace, self.happened)
         member = Member(name, SimHost(self.randomness.getrandbits(64), settings, log))
         self.members[name] = member

@@ -1,0 +1,1 @@
+"""The model of `--auto-rejoin`: three hosts found a cluster, and lose their disks."""

@@ -1,0 +1,45 @@
+"""Real nodes with `--auto-rejoin` have one command line: at the first start, and after a lost data directory."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from .cluster import START_TIMEOUT_S, NodeProcess
+from .processes import ProcessCluster, until
+
+pytestmark = pytest.mark.slow
+
+
+def wait_until_ready(node: NodeProcess) -> None:
+    def is_ready() -> bool:
+        with suppress(OSError):
+            return node.http("/readyz")[0] == 200
+        return False
+
+    until(is_ready, START_TIMEOUT_S, f"{node.name} is ready")
+
+
+def test_a_node_says_what_it_waits_for_and_rejoins_after_a_lost_directory(tmp_path: Path) -> None:
+    cluster = ProcessCluster(tmp_path, flags=("--auto-rejoin",))
+    first = cluster["n1"]
+    try:
+        first.spawn()
+        first.wait_for_event("node.arrival.waiting")
+        assert first.http("/livez")[0] == 200
+        status, text = first.http("/readyz")
+        assert status == 503
+        assert "n2, n3 did not" in text
+        cluster.start()
+        for node in cluster.nodes.values():
+            wait_until_ready(node)
+        cluster.put("a")
+        first.kill()
+        cluster.wipe("n1")
+        first.start()
+        wait_until_ready(first)
+        cluster.check_agreement()
+    finally:
+        cluster.cleanup()
