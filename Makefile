@@ -105,7 +105,7 @@ sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one 
 	$(BIN)/python -m simulators.raft.sim $(if $(filter file,$(origin SEED)),--seeds 0:1500 --jobs 2,--seed $(SEED) --trace)
 	SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal -m sim --hypothesis-seed=$(SEED) </dev/null
 
-model: $(VENV)/.dev ## visit every state of the model of disk rollback (two minutes)
+model: $(VENV)/.dev ## visit every state of the models of disk rollback and of lost disks (two minutes)
 	$(BIN)/python -m simulators.disks.search
 
 mutants: $(VENV)/.dev ## plant known bugs, one by one, and check that the simulators find each (a quarter of an hour)

@@ -42,6 +42,7 @@ def why(cluster: ClusterRig, name: str) -> str:
     return str(cluster.hosts[name].log.of("node.arrival.waiting")[-1]["reasons"])
 
 
+@pytest.mark.slow
 def test_founding_waits_for_every_initial_member() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         cluster.nursery.start_soon(cluster.start, "n1", "n2")
@@ -118,6 +119,7 @@ def test_two_empty_members_wait_beside_the_third_and_three_found_a_new_cluster()
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_removed_member_stays_out_until_it_is_added() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
@@ -134,6 +136,7 @@ def test_a_removed_member_stays_out_until_it_is_added() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_leader_without_the_setting_replaces_nobody() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
@@ -147,6 +150,7 @@ def test_a_leader_without_the_setting_replaces_nobody() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
 def test_an_empty_node_at_another_address_replaces_nobody() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
@@ -161,6 +165,7 @@ def test_an_empty_node_at_another_address_replaces_nobody() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_the_former_disk_of_a_replaced_member_ends_its_node() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
