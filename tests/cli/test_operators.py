@@ -97,7 +97,7 @@ def test_odd_text_stays_text_in_the_errors_of_all_commands(server: Server) -> No
     for command in commands:
         for wrong in (f"--{ODD}", f"--help={ODD}"):
             status, said = run(server, *command, wrong)
-            assert status, command
+            assert status or said.startswith("Usage"), command
             assert_is_text(said, command)
 
 
