@@ -16,6 +16,7 @@ import trio
 import coord
 from coord.client.endpoints import Rotation, parse_endpoints
 from coord.errors import ConnectionFailed
+from coord.transport.link import LinkFailed
 
 from .fake_node import FakeNode
 from .threaded_fakes import listening
@@ -173,3 +174,20 @@ def test_two_addresses_of_one_member_are_no_standby_for_each_other() -> None:
     for target, member_id in zip(rotation.targets, (7, 7, 8), strict=True):
         rotation.reached(target, member_id)
     assert rotation.same_member(rotation.targets[0]) == rotation.targets[:2]
+
+
+def test_a_wrong_certificate_fails_a_client_at_once_though_another_address_is_down(
+    ports: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def open_link(*_: object, address: tuple[str, int], **__: object) -> None:
+        await trio.lowlevel.checkpoint()
+        raise LinkFailed("refused", is_certificate_error=address[1] == 1)
+
+    async def test() -> None:
+        async with coord.connect("all.example:1", timeout=20):
+            raise AssertionError
+
+    monkeypatch.setattr("coord.client.reconnect.open_link", open_link)
+    ports += [1, 2]
+    with pytest.raises(ConnectionFailed, match=r"^no endpoint reached: all\.example:1: refused"):
+        trio.run(test)
