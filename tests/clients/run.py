@@ -28,12 +28,14 @@ from . import (
     run_etcd_files,
     run_etcdctl,
     run_go,
+    run_h2spec,
     run_java,
     run_kubernetes,
     run_mirror,
     run_node,
     run_patroni,
     run_pods,
+    run_promtool,
     run_rust,
 )
 from .etcd import EtcdCluster
@@ -68,6 +70,8 @@ CLIENTS = {
     "mirror": Client(run_mirror.check_installed, ("etcd",)),
     "mirror-newest": Client(run_mirror.check_newest, ("go",)),
     "curl": Client(run_curl.check, ("curl", "etcd")),
+    "h2spec": Client(run_h2spec.check, ("go",)),
+    "promtool": Client(run_promtool.check, ("promtool",)),
     "node": Client(run_node.check, ("node", "npm")),
     "java": Client(run_java.check, ("java", "mvn")),
     "rust": Client(run_rust.check, ("cargo", "protoc"), run_rust.lacks),

@@ -91,7 +91,7 @@ def test_a_watch_in_json_ends_with_its_stream_and_with_its_connection() -> None:
 def test_incomplete_bodies_are_counted_and_bounded() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = GrpcClient(node)
-        client.server.message_bytes_max = 10_000
+        client.server.message_bytes_max = 5_000
         stream = client.request("POST", "/v3/kv/put", bytes(6_000), end=False)
         await client.run(0.1)
         assert client.socket.incomplete_bytes() == 6_000

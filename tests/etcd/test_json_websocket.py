@@ -16,7 +16,7 @@ from coord.transport.http2.events import Called, Ended, Event, HalfClosed, Messa
 
 
 class Browser:
-    """A WebSocket of the package `websockets` to a server that takes messages of 1 000 bytes."""
+    """A WebSocket of the package `websockets` to a server that takes messages of 1 000 bytes, before base64."""
 
     def __init__(self, path: str, server: JsonServer | None = None, cookie: str = "", **options: Any) -> None:
         self.server = server or JsonServer(1_000, lambda request: None)
@@ -100,7 +100,7 @@ def test_a_message_that_is_no_object_is_passed_on_to_be_refused() -> None:
 
 def test_a_message_above_the_limit_closes_the_websocket() -> None:
     browser = Browser("/v3/watch")
-    assert (browser.say(bytes(1_001)), browser.close_code) == ([Ended("")], 1009)
+    assert (browser.say(bytes(1_334)), browser.close_code) == ([Ended("")], 1009)
 
 
 def test_a_close_of_the_client_ends_the_call() -> None:

@@ -108,7 +108,8 @@ class JsonGateway(ABC):
     needs_size = False
 
     def __init__(self, message_bytes_max: int) -> None:
-        self.message_bytes_max = message_bytes_max
+        self.message_bytes_max = message_bytes_max * 4 // 3
+        """Keys and values are in base64 here, and what fits into gRPC must fit too."""
         self._calls: dict[int, _Call] = {}
         self._events: list[Event] = []
         self._incomplete_bytes = 0

@@ -1,0 +1,235 @@
+# For `promtool test rules`. Each alert fires for the node n1, and stays silent for n2.
+rule_files:
+  - ../../../configs/monitoring/alerts.yml
+tests:
+  - input_series:
+      - {series: 'up{instance="n1"}', values: 1 0x40}
+      - {series: 'coord_server_has_leader{instance="n1"}', values: 1 stale}
+      - {series: 'up{instance="n2"}', values: 0x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordNodeDown
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "n1 does not answer."
+              description: "Start the node, or replace its member. One more failure may cost the quorum."
+  - input_series:
+      - {series: 'coord_server_has_leader{instance="n1"}', values: 0x40}
+      - {series: 'coord_server_has_leader{instance="n2"}', values: 1x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordNoLeader
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n1}
+            exp_annotations:
+              summary: "n1 has no leader."
+              description: "Too few members run, or reach each other. /readyz says whom this one misses."
+  - input_series:
+      - {series: 'coord_server_leader_changes_seen_total{instance="n1"}', values: 0+1x40}
+      - {series: 'coord_server_leader_changes_seen_total{instance="n2"}', values: 2x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordLeaderChangesOften
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "n1 sees frequent elections."
+              description: "Look for an overloaded host, disk or network."
+  - input_series:
+      - {series: 'coord_network_active_peers{instance="n1",remote="b"}', values: 0x40}
+      - {series: 'coord_network_active_peers{instance="n2",remote="b"}', values: 1x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordMemberUnreachable
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1, remote: b}
+            exp_annotations:
+              summary: "n1 does not reach member b."
+              description: "That member, or the network to it, is down."
+  - input_series:
+      - {series: 'coord_raft_follower_lag_entries{instance="n1",remote="b"}', values: 20000x40}
+      - {series: 'coord_raft_follower_lag_entries{instance="n2",remote="b"}', values: 50x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordMemberLags
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1, remote: b}
+            exp_annotations:
+              summary: "Member b is far behind the leader."
+              description: "Its disk or its network is too slow for the writes."
+  - input_series:
+      - {series: 'coord_network_peer_round_trip_time_seconds_bucket{instance="n1",To="b",le="0.2048"}', values: 0x40}
+      - {series: 'coord_network_peer_round_trip_time_seconds_bucket{instance="n1",To="b",le="+Inf"}', values: 0+60x40}
+      - {series: 'coord_network_peer_round_trip_time_seconds_bucket{instance="n2",To="b",le="0.001"}', values: 0+60x40}
+      - {series: 'coord_network_peer_round_trip_time_seconds_bucket{instance="n2",To="b",le="+Inf"}', values: 0+60x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordSlowRoundTrips
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1, To: b}
+            exp_annotations:
+              summary: "Pings from n1 to member b are slow."
+              description: "The network is slow, or one of the two nodes is overloaded."
+  - input_series:
+      - {series: 'coord_server_alarms{instance="n1",alarm="NOSPACE"}', values: 1x40}
+      - {series: 'up{instance="n2"}', values: 1x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordStoreFull
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n1, alarm: NOSPACE}
+            exp_annotations:
+              summary: "n1 refuses puts for lack of space."
+              description: "Delete keys and compact, raise the quota, or free the disk."
+  - input_series:
+      - {series: 'coord_server_alarms{instance="n1",alarm="CORRUPT"}', values: 1x40}
+      - {series: 'up{instance="n2"}', values: 1x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordMembersDiffer
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n1, alarm: CORRUPT}
+            exp_annotations:
+              summary: "n1 refuses writes, because members have different data."
+              description: "/readyz names the member to replace."
+  - input_series:
+      - {series: 'coord_mvcc_db_total_size_in_use_in_bytes{instance="n1"}', values: 90x40}
+      - {series: 'coord_server_quota_backend_bytes{instance="n1"}', values: 100x40}
+      - {series: 'coord_mvcc_db_total_size_in_use_in_bytes{instance="n2"}', values: 90x40}
+      - {series: 'coord_server_quota_backend_bytes{instance="n2"}', values: -1x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordStoreFillsUp
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "n1 uses more than 80 % of its quota."
+              description: "Delete keys and compact, or raise the quota."
+  - input_series:
+      - {series: 'coord_disk_wal_fsync_duration_seconds_bucket{instance="n1",le="0.256"}', values: 0x40}
+      - {series: 'coord_disk_wal_fsync_duration_seconds_bucket{instance="n1",le="+Inf"}', values: 0+60x40}
+      - {series: 'coord_disk_wal_fsync_duration_seconds_bucket{instance="n2",le="0.001"}', values: 0+60x40}
+      - {series: 'coord_disk_wal_fsync_duration_seconds_bucket{instance="n2",le="+Inf"}', values: 0+60x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordSlowLog
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "n1 syncs its log slowly."
+              description: "Every write waits for this disk. Give the node a faster one, or one of its own."
+  - input_series:
+      - {series: 'coord_disk_backend_commit_duration_seconds_bucket{instance="n1",le="1.024"}', values: 0x40}
+      - {series: 'coord_disk_backend_commit_duration_seconds_bucket{instance="n1",le="+Inf"}', values: 0+60x40}
+      - {series: 'coord_disk_backend_commit_duration_seconds_bucket{instance="n2",le="0.001"}', values: 0+60x40}
+      - {series: 'coord_disk_backend_commit_duration_seconds_bucket{instance="n2",le="+Inf"}', values: 0+60x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordSlowStore
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "n1 commits its store slowly."
+              description: "Give the node a faster disk."
+  - input_series:
+      - {series: 'coord_server_proposals_failed_total{instance="n1"}', values: 0+600x40}
+      - {series: 'coord_server_proposals_failed_total{instance="n2"}', values: 5x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordWritesFail
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "Writes at n1 are refused or time out."
+              description: "Clients write more than the disks take, or the leader changes often."
+  - input_series:
+      - {series: 'grpc_server_handled_total{instance="n1",grpc_type="unary",grpc_code="Unavailable"}', values: 0+10x40}
+      - {series: 'grpc_server_handled_total{instance="n1",grpc_type="unary",grpc_code="OK"}', values: 0+90x40}
+      - {series: 'coord_server_has_leader{instance="n1"}', values: 1x40}
+      - {series: 'grpc_server_handled_total{instance="n2",grpc_type="unary",grpc_code="NotFound"}', values: 0+10x40}
+      - {series: 'coord_server_has_leader{instance="n2"}', values: 1x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordCallsFail
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "More than 5 % of the calls of etcd's API fail at n1."
+              description: "The labels grpc_method and grpc_code of grpc_server_handled_total say which, and why."
+  - input_series:
+      - {series: 'coord_mvcc_slow_watcher_total{instance="n1"}', values: 2x40}
+      - {series: 'coord_mvcc_slow_watcher_total{instance="n2"}', values: 0x20 2x3 0x20}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordWatchersLag
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "Watches at n1 lag."
+              description: "A client does not read its watch. After a compaction it loses that watch."
+  - input_series:
+      - {series: 'coord_backup_missed{instance="n1"}', values: 1x40}
+      - {series: 'coord_backup_missed{instance="n2"}', values: 0x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordBackupMissed
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "A backup of n1 failed, or is late."
+              description: "The node's log has the reason."
+  - input_series:
+      - {series: 'coord_archive_missing_entries_total{instance="n1"}', values: 0x10 7x30}
+      - {series: 'coord_archive_missing_entries_total{instance="n2"}', values: 0x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordArchiveHasGap
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "n1 could not archive a part of its log."
+              description: "Repair the disk of the archive, and make a new backup."
+  - input_series:
+      - {series: 'coord_server_certificate_ends_at_seconds{instance="n1",used_for="clients"}', values: 86400x40}
+      - {series: 'coord_server_certificate_ends_at_seconds{instance="n2",used_for="clients"}', values: 8640000x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordCertificateExpires
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1, used_for: clients}
+            exp_annotations:
+              summary: "A certificate of n1 expires within two weeks."
+              description: "Replace its files. The node reads them without a restart."
+  - input_series:
+      - {series: 'process_open_fds{instance="n1"}', values: 90x40}
+      - {series: 'process_max_fds{instance="n1"}', values: 100x40}
+      - {series: 'coord_server_has_leader{instance="n1"}', values: 1x40}
+      - {series: 'process_open_fds{instance="n2"}', values: 90x40}
+      - {series: 'process_max_fds{instance="n2"}', values: 100x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordDescriptorsRunOut
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "n1 uses more than 80 % of its file descriptors."
+              description: "Raise the limit, or connect fewer clients."

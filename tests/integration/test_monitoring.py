@@ -1,0 +1,135 @@
+"""A real scrape has each metric that coord's alerts and dashboard use, and each that etcd's use."""
+
+from __future__ import annotations
+
+import json
+import re
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+from prometheus_client.parser import text_string_to_metric_families
+from prometheus_client.samples import Sample
+
+from .certificates import Files
+from .cluster import NodeProcess
+from .processes import ProcessCluster, until
+
+pytestmark = pytest.mark.slow
+
+MONITORING = Path(__file__).parents[2] / "configs" / "monitoring"
+ALERTS = MONITORING / "alerts.yml"
+TIMEOUT_S = 60
+GRPC = {"grpc_type", "grpc_service", "grpc_method"}
+OF_ETCD = {
+    "etcd_server_has_leader": set(),
+    "etcd_server_leader_changes_seen_total": set(),
+    "etcd_server_proposals_failed_total": set(),
+    "etcd_server_proposals_pending": set(),
+    "etcd_server_proposals_committed_total": set(),
+    "etcd_server_proposals_applied_total": set(),
+    "etcd_server_quota_backend_bytes": set(),
+    "etcd_mvcc_db_total_size_in_bytes": set(),
+    "etcd_mvcc_db_total_size_in_use_in_bytes": set(),
+    "etcd_debugging_mvcc_db_total_size_in_bytes": set(),
+    "etcd_disk_wal_fsync_duration_seconds_bucket": {"le"},
+    "etcd_disk_backend_commit_duration_seconds_bucket": {"le"},
+    "etcd_network_client_grpc_received_bytes_total": set(),
+    "etcd_network_client_grpc_sent_bytes_total": set(),
+    "etcd_network_peer_received_bytes_total": {"From"},
+    "etcd_network_peer_sent_bytes_total": {"To"},
+    "etcd_network_peer_sent_failures_total": {"To"},
+    "etcd_network_peer_round_trip_time_seconds_bucket": {"To", "le"},
+    "etcd_network_active_peers": {"Local", "Remote"},
+    "grpc_server_started_total": GRPC,
+    "grpc_server_handled_total": GRPC | {"grpc_code"},
+    "grpc_server_handling_seconds_bucket": GRPC | {"le"},
+    "process_resident_memory_bytes": set(),
+}
+"""What etcd's mixin and the copies in kube-prometheus-stack ask for, old and new, with the labels."""
+
+
+def dashboard_queries() -> list[str]:
+    panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
+    return [target["expr"] for panel in panels for target in panel["targets"]]
+
+
+def scrape(node: NodeProcess) -> list[Sample]:
+    text = until(lambda: node.http("/metrics")[1], TIMEOUT_S, "a scrape")
+    return [sample for family in text_string_to_metric_families(text) for sample in family.samples]
+
+
+def total(node: NodeProcess, name: str) -> float:
+    return sum(sample.value for sample in scrape(node) if sample.name == name)
+
+
+def post(node: NodeProcess, path: str, **body: object) -> None:
+    with urllib.request.urlopen(f"http://{node.endpoint}/v3/{path}", json.dumps(body).encode(), TIMEOUT_S):
+        pass
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    """Two members with a certificate and an alarm, after one transaction."""
+    directory = tmp_path_factory.mktemp("monitored")
+    certificate, key = Files(directory).issue("node", "127.0.0.1")
+    cluster = ProcessCluster(directory, 2, ("--etcd-metrics", f"--cert-file={certificate}", f"--key-file={key}"))
+    try:
+        cluster.start()
+        leader = cluster[cluster.leader()]
+        operations = [{"request_put": {"key": key}} for key in ("YQ==", "Yg==")]
+        post(leader, "kv/txn", success=[*operations, {"request_delete_range": {"key": "Yw=="}}])
+        member = str(cluster.status(leader.name).header.member_id)
+        post(leader, "maintenance/alarm", action="ACTIVATE", alarm="CORRUPT", memberID=member)
+        yield cluster
+    finally:
+        cluster.cleanup()
+
+
+def leader_scrape(cluster: ProcessCluster) -> list[Sample]:
+    """Only the leader knows how far the others lag."""
+
+    def find() -> list[Sample] | None:
+        scrapes = (scrape(node) for node in cluster.running)
+        return next((one for one in scrapes if Sample("coord_server_is_leader", {}, 1) in one), None)
+
+    return until(find, TIMEOUT_S, "a leader")
+
+
+def test_the_alerts_and_the_dashboard_find_their_metrics_and_labels(cluster: ProcessCluster) -> None:
+    labels = {sample.name: {"job", *sample.labels} for sample in leader_scrape(cluster)}
+    (group,) = yaml.safe_load(ALERTS.read_text())["groups"]
+    text = " ".join([*(rule["expr"] for rule in group["rules"]), *dashboard_queries()])
+    used = re.findall(r"\b((?:coord|grpc_server|process)_\w+)(\{[^}]*\})?", text)
+    assert len(used) > 40
+    for name, selector in used:
+        assert name in labels
+        assert set(re.findall(r"(\w+)[=!]", selector)) <= labels[name], name
+
+
+def test_the_alerts_and_the_dashboard_of_etcd_find_theirs(cluster: ProcessCluster) -> None:
+    labels = {sample.name: set(sample.labels) for sample in leader_scrape(cluster)}
+    assert {name: labels.get(name) for name in OF_ETCD} == OF_ETCD
+
+
+def test_the_metrics_count_what_those_of_etcd_count(cluster: ProcessCluster) -> None:
+    for node in cluster.running:
+        until(lambda: total(node, "etcd_mvcc_put_total") == 2, TIMEOUT_S, "the puts of the transaction")  # noqa: B023
+        assert total(node, "etcd_mvcc_delete_total") == 1
+        until(lambda: total(node, "etcd_network_peer_round_trip_time_seconds_count"), TIMEOUT_S, "a pong")  # noqa: B023
+    for direction in ("sent", "received"):
+        assert sum(total(node, f"etcd_network_client_grpc_{direction}_bytes_total") for node in cluster.running) > 0
+
+
+def test_a_member_that_is_down_shows_as_failures_to_send(tmp_path: Path) -> None:
+    cluster = ProcessCluster(tmp_path, 2)
+    try:
+        cluster.start()
+        before = total(cluster["n1"], "coord_network_peer_sent_failures_total")
+        cluster["n2"].kill()
+        until(lambda: total(cluster["n1"], "coord_network_peer_sent_failures_total") > before, TIMEOUT_S, "a failure")
+        assert not [sample for sample in scrape(cluster["n1"]) if sample.name.startswith("etcd_")]
+    finally:
+        cluster.cleanup()
