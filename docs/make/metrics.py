@@ -19,7 +19,7 @@ OPENING: Final = """# Metrics
 
 Every node serves its metrics as Prometheus text at `/metrics` of its client URLs: `curl http://127.0.0.1:7379/metrics`.
 A metric that etcd has too is called as there, with `coord_` in place of `etcd_`. With `--etcd-metrics`, a node also
-exports it under [etcd's name](#names-of-etcd).
+exports it under [etcd's name](#names-of-etcd). [Monitoring](../monitoring.md) has alerts and a dashboard.
 
 - Counters start at 0 with the process.
 - Some names end in `_total` though they are gauges, as in etcd.

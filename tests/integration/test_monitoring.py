@@ -121,15 +121,3 @@ def test_the_metrics_count_what_those_of_etcd_count(cluster: ProcessCluster) -> 
         until(lambda: total(node, "etcd_network_peer_round_trip_time_seconds_count"), TIMEOUT_S, "a pong")  # noqa: B023
     for direction in ("sent", "received"):
         assert sum(total(node, f"etcd_network_client_grpc_{direction}_bytes_total") for node in cluster.running) > 0
-
-
-def test_a_member_that_is_down_shows_as_failures_to_send(tmp_path: Path) -> None:
-    cluster = ProcessCluster(tmp_path, 2)
-    try:
-        cluster.start()
-        before = total(cluster["n1"], "coord_network_peer_sent_failures_total")
-        cluster["n2"].kill()
-        until(lambda: total(cluster["n1"], "coord_network_peer_sent_failures_total") > before, TIMEOUT_S, "a failure")
-        assert not [sample for sample in scrape(cluster["n1"]) if sample.name.startswith("etcd_")]
-    finally:
-        cluster.cleanup()

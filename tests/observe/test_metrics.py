@@ -111,3 +111,16 @@ def test_the_process_metrics_are_plausible() -> None:
     found = samples(render_process())
     assert found["process_cpu_seconds_total"] > 0
     assert 1e6 < found.get("process_resident_memory_bytes", 1e7) < 1e10
+
+
+def test_the_names_of_etcd_come_only_with_the_setting() -> None:
+    metrics = Metrics(mvcc_keys_total=3, server_id={"a": 1}, network_active_peers={"b": 1}, etcd_release="3.7.0")
+    own = samples(render(metrics))
+    assert own["coord_mvcc_keys_total"] == own["coord_debugging_mvcc_keys_total"] == 3
+    assert not [name for name in own if name.startswith("etcd_")]
+    metrics.has_etcd_names = True
+    found = samples(render(metrics))
+    assert found.items() >= own.items()
+    assert found["etcd_debugging_mvcc_keys_total"] == 3
+    assert found['etcd_network_active_peers{Local="a",Remote="b"}'] == 1
+    assert found['etcd_cluster_version{cluster_version="3.7"}'] == 1

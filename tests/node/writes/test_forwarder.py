@@ -396,6 +396,7 @@ def test_an_unanswered_write_has_an_unknown_outcome_at_its_deadline() -> None:
     assert rig.answers[1].startswith("OutcomeUnknown: etcdserver: request timed out")
     assert not rig.waiters.sent
     assert rig.waiters.sent_load == Load()
+    assert rig.waiters.failed == 1
 
 
 def test_entry_is_waited_for_while_one_of_its_callers_waits() -> None:
