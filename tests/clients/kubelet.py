@@ -122,6 +122,11 @@ class Pod:
             assert self.stop() == 0, f"{self.name} does not end cleanly"
         run("ip", "link", "delete", f"pod{self.number}")
 
+    def lose_host(self) -> None:
+        """End as in a power cut: nobody learns that the connections are gone."""
+        run("ip", "link", "set", f"pod{self.number}", "down")
+        self.stop(signal.SIGKILL)
+
     def port(self, name: str) -> int:
         return int(next(port["containerPort"] for port in self.container["ports"] if port["name"] == name))
 

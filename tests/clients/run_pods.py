@@ -157,6 +157,7 @@ def live_through_failures(members: StatefulSet) -> None:
     members.pods[second].stop(signal.SIGKILL)
     members.pods[second].start()
     members.check("a restart")
+    members.pods[third].lose_host()
     members.create(third)
     members.check("a new address")
 
@@ -195,9 +196,10 @@ def restored(members: StatefulSet, in_backup: list[str]) -> None:
 
 
 def run_default_command(image: Image, scratch: Path) -> None:
-    """Without a word, the image runs a single node, as its own user."""
+    """Without a word, the image runs a single node, as its own user. It also has `etcd`."""
     root, _ = image.mount(scratch)
     assert run(*image.command(root, ["id", "-u"], {})).strip() != "0", "the image runs as root"
+    run(*image.command(root, ["etcd", "--version"], {}))
     with started(*image.command(root, image.entrypoint + image.arguments, {}), stderr=subprocess.DEVNULL):
         run(*image.command(root, [*image.entrypoint, "put", "key", "value", f"--dial-timeout={WAIT_S}s"], {}))
 
