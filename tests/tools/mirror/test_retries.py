@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from attrs import define, field
@@ -13,6 +13,7 @@ from attrs import define, field
 from coord.client.endpoints import parse_endpoints
 from coord.limits import MIB
 from coord.tools.errors import CommandError
+from coord.tools.importer.keys import LeaseGranter
 from coord.tools.mirror import engine
 from coord.tools.mirror.changes import TxnLimits
 from coord.tools.mirror.checkpoint import Checkpoint
@@ -180,6 +181,11 @@ def test_the_cutover_outlasts_a_restart_at_any_call(run: Run, calls_before: int)
     assert finish(mirror, lambda: end_mirror(mirror)).keys == 1
     assert run.failures
     assert list(run.target.at()) == [b"key"]
+
+
+def test_the_cutover_names_a_lease_that_only_etcd_can_have() -> None:
+    with pytest.raises(CommandError, match="cannot have the lease -5"):
+        LeaseGranter(cast(Any, None), lambda _: 60, set()).need(-5)
 
 
 def test_the_cutover_gives_up_on_a_source_that_stays_away(run: Run) -> None:

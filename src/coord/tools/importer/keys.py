@@ -13,6 +13,7 @@ from coord.client.responses import RangeResponse
 from coord.client.sync.client import BlockingClient
 from coord.errors import DeadlineExceeded, ResourceExhausted
 from coord.protocol.ops import Op
+from coord.tools.errors import CommandError
 from coord.tools.importer.batch import Batch, Item
 from coord.types import KeyValue
 
@@ -52,7 +53,9 @@ class LeaseGranter:
     existing: set[int]
 
     def need(self, lease: int) -> None:
-        """Make sure that the lease exists."""
+        """Make sure that the lease exists. Raises `CommandError` for an id that only etcd takes."""
+        if lease < 0:
+            raise CommandError(f"coord cannot have the lease {lease:x}", hint="revoke it in etcd, and repeat this")
         if lease not in self.existing:
             self.changes.write(Op.LEASE_GRANT, self.ttl_s_of(lease), lease)
             self.existing.add(lease)

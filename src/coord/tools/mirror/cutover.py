@@ -69,6 +69,8 @@ def end_mirror(mirror: Mirror) -> int:
         try:
             mirror.target.call("lease/grant", {"ID": str(lease), "TTL": str(ttl_s_of(mirror.source, lease))})
         except MirrorError as error:
+            if lease < 0 and "lease id" in error.text:
+                raise CommandError(error.text, hint=f"revoke the lease {lease:x} in the source") from error
             if "lease already exists" not in error.text:
                 raise
         for group in mirror.txn_limits.fill(changes):
