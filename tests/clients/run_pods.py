@@ -99,6 +99,12 @@ class StatefulSet:
             self.pods.pop(name).delete()
         self._publish()
 
+    def wipe(self, *names: str) -> None:
+        """Delete pods with their data."""
+        self.delete(*names)
+        for name in names:
+            shutil.rmtree(self.scratch / f"data-{name}")
+
     def _publish(self, service_address: str = "") -> None:
         headless = self.spec["serviceName"]
         assert self.manifest[f"Service/{headless}"]["spec"]["publishNotReadyAddresses"]
@@ -111,7 +117,8 @@ class StatefulSet:
             until(lambda pod=pod: pod.passes("readiness"), WAIT_S, f"{pod.name} is ready after {after}")
             assert pod.passes("liveness"), f"{pod.name} is ready, but not live"
         (port,) = self.manifest["Service/coord"]["spec"]["ports"]
-        for pod in self.pods.values():
+        # The first pod comes last, so that it has all writes when the others are lost.
+        for _, pod in sorted(self.pods.items(), reverse=True):
             self._publish(service_address=pod.address)
             for name in searched("coord"):
                 with coord.connect_sync(
@@ -161,38 +168,30 @@ def live_through_failures(members: StatefulSet) -> None:
     members.create(third)
     members.check("a new address")
 
-    # Without its backups too, it makes a new one, which has what was written so far.
-    in_backup = list(members.written)
-    members.delete(first)
-    for volume in ("data", "backups"):
-        shutil.rmtree(members.scratch / f"{volume}-{first}")
+    backup = until(lambda: next((members.scratch / f"backups-{first}").glob("*.snapshot"), None), WAIT_S, "a backup")
+    members.pods[first].execute("coord", "snapshot", "verify", f"/backups/{backup.name}")
+
+    members.wipe(first)
     members.create(first)
     members.check("a lost volume")
     members.pods[first].execute("coord", "endpoint", "health", "--cluster")
-    backups = members.scratch / f"backups-{first}"
-    backup = until(lambda: next(backups.glob("*.snapshot"), None), WAIT_S, "a backup")
     # The two others are a quorum only if the first one votes again.
     members.delete(second)
     members.check("the loss of another pod")
     members.create(*MEMBERS)
     members.check("new addresses of all")
 
-    members.delete(*MEMBERS)
-    for name in MEMBERS:
-        shutil.rmtree(members.scratch / f"data-{name}")
-    members.restore(backup.name)
+    members.wipe(second, third)
+    members.create(second, third)
+    for name in (second, third):
+        until(lambda name=name: members.pods[name].passes("startup"), WAIT_S, f"{name} starts")
+    members.pods[first].execute("coord", "snapshot", "save", "--consistency=s", "/backups/last.snapshot")
+    assert not members.pods[second].passes("readiness"), "two empty pods have founded another cluster"
+    members.wipe(*MEMBERS)
+    members.restore("last.snapshot")
     members.create(*MEMBERS)
-    restored(members, in_backup)
-    members.delete(*MEMBERS)
-
-
-def restored(members: StatefulSet, in_backup: list[str]) -> None:
-    """Check a cluster that has at least these keys from a backup."""
-    pod = members.pods[MEMBERS[0]]
-    until(lambda: pod.passes("readiness"), WAIT_S, "the restored member is ready")
-    members.written = pod.execute("coord", "get", "--prefix", "--keys-only", "written/").split()
-    assert members.written[: len(in_backup)] == in_backup, f"the backup has {members.written}"
     members.check("a restore")
+    members.delete(*MEMBERS)
 
 
 def run_default_command(image: Image, scratch: Path) -> None:
