@@ -17,6 +17,9 @@ GIB: Final = 1024 * MIB
 MAX_REQUEST_BYTES_DEFAULT: Final = 1536 * KIB
 MAX_REQUEST_BYTES_MAX: Final = 10 * MIB
 """The most that etcd recommends. An entry must fit into a batch of the log, also on members of earlier releases."""
+MAX_REQUEST_BYTES_MAX_OF_0_2: Final = 7 * MIB
+WRITE_BYTES_SAFE_FOR_0_2: Final = 3 * MIB
+"""Release 0.2 refuses a snapshot with a chunk above 5 MiB, so a larger value could keep it from catching up."""
 MAX_TXN_OPS_DEFAULT: Final = 128
 LEASE_TTL_S_MAX: Final = 9_000_000_000
 REQUEST_TIMEOUT_MS_DEFAULT: Final = 5_000

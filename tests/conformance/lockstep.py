@@ -9,7 +9,24 @@ from attrs import define, evolve
 
 from .machine import MachineDriver
 from .runner import Driver, without_others
-from .vocabulary import Created, Happened, Name, NextEvents, PrefixEnd, Remaining, Request, Scope, Watch
+from .short_forms import COMPACTED, FUTURE, KEY_NOT_FOUND, LEASE_NOT_FOUND
+from .vocabulary import (
+    Created,
+    Found,
+    Happened,
+    Name,
+    NextEvents,
+    PrefixEnd,
+    Range,
+    Remaining,
+    Request,
+    Scope,
+    Txn,
+    TxnDone,
+    Watch,
+)
+
+_STATE_REFUSALS = (COMPACTED, FUTURE, KEY_NOT_FOUND, LEASE_NOT_FOUND)
 
 
 @define
@@ -22,6 +39,8 @@ class Lockstep:
     machine: MachineDriver
     other: Driver
     sequences: int = 0
+    is_etcd: bool = False
+    """Then the replies may differ as the rows `range.keys-only-lease` and `txn.two-state-refusals` say."""
 
     def run(self, requests: Sequence[Request]) -> Scope:
         """Send the requests to both. Raise `AssertionError` if a reply differs. Return the scope of the requests."""
@@ -33,6 +52,10 @@ class Lockstep:
             ours, theirs = (
                 _clockless(without_others(server.call(bound), lease_base)) for server in (self.machine, self.other)
             )
+            if self.is_etcd:
+                if isinstance(bound, Txn) and ours in _STATE_REFUSALS and theirs in _STATE_REFUSALS:
+                    continue
+                ours = _without_leases(bound, ours)
             assert ours == theirs, f"{bound}\n  machine {ours}\n  other   {theirs}"
         return scope
 
@@ -64,3 +87,13 @@ def _clockless(reply: Any) -> Any:
 
 def _pairless(events: list[Happened]) -> list[Happened]:
     return [evolve(event, previous=None) for event in events]
+
+
+def _without_leases(request: Request, reply: Any) -> Any:
+    """Return a reply without the leases that etcd leaves out of keys-only ranges."""
+    if isinstance(request, Range) and isinstance(reply, Found) and request.keys_only and request.target != "VALUE":
+        return evolve(reply, pairs=tuple(evolve(pair, lease=0) for pair in reply.pairs))
+    if isinstance(request, Txn) and isinstance(reply, TxnDone):
+        branch = request.success if reply.succeeded else request.failure
+        return evolve(reply, replies=tuple(map(_without_leases, branch, reply.replies)))
+    return reply

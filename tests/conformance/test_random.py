@@ -29,7 +29,7 @@ def beside_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lockstep]:
 def beside_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lockstep]:
     with EtcdServer(tmp_path_factory.mktemp("etcd")) as server:
         driver = EtcdDriver(server.port)
-        yield Lockstep(MachineDriver(), driver)
+        yield Lockstep(MachineDriver(), driver, is_etcd=True)
         driver.close()
 
 

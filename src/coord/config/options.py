@@ -415,7 +415,8 @@ _OTHERS: Final = (
     ),
     Option(
         "auth-token-ttl", "Security", "DURATION", "1h",
-        "How long an auth token is valid for new connections. A plain number is seconds.", _token_ttl, "_ms",
+        "How long an auth token is valid after its login, or its last use on this node. A plain number is seconds.",
+        _token_ttl, "_ms",
     ),
     Option(
         "audit", "Security", "", "false",

@@ -138,6 +138,7 @@ LOCK_WAITS: Final = Feature(
         "coord.cddl writes",
     ),
 )
+LARGE_WRITES: Final = Feature("large-writes", 3)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -162,6 +163,7 @@ FEATURES: Final = (
     IMPORTS,
     AUTH_RESET,
     GIVEN_PEER_URLS,
+    LARGE_WRITES,
     RANGE_PAGES,
     LOCK_WAITS,
 )

@@ -18,10 +18,13 @@ from coord.codec import encode
 from coord.errors import ApiError
 from coord.limits import (
     INTERNAL_RESERVE,
+    MAX_REQUEST_BYTES_MAX_OF_0_2,
+    MIB,
     PROPOSAL_BYTES_PENDING_MAX,
     PROPOSALS_PENDING_MAX,
     REQUEST_TIMEOUT_MS_MAX,
     TURN_BUDGET_S,
+    WRITE_BYTES_SAFE_FOR_0_2,
 )
 from coord.mvcc.txn import has_put
 from coord.node.clients.outbox import Outbox
@@ -32,7 +35,7 @@ from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting
 from coord.protocol.check import check_write
 from coord.protocol.entries import NOTHING, Frame, Resolutions
-from coord.protocol.features import IMPORTS, USERS, Feature
+from coord.protocol.features import IMPORTS, LARGE_WRITES, USERS, Feature
 from coord.protocol.id_run import IdRun, Ids
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op, Resolved
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed, RaftMessage
@@ -326,6 +329,15 @@ class Consensus:
             return errors.too_many_requests()
         return None
 
+    def _check_size(self, size_bytes: int) -> ApiError | None:
+        limit = self.settings.max_request_bytes
+        if size_bytes > limit:
+            return errors.request_too_large()
+        # A limit that release 0.2 allowed stays in force, or an upgrade would refuse what a program has always written.
+        if size_bytes > WRITE_BYTES_SAFE_FOR_0_2 and limit > MAX_REQUEST_BYTES_MAX_OF_0_2:
+            return self.check_feature(LARGE_WRITES, f"writes above {WRITE_BYTES_SAFE_FOR_0_2 // MIB} MiB")
+        return None
+
     def _resolve(self, decoded: list[Any], count: int, size: int) -> tuple[Resolutions, dict[int, Copied] | None]:
         """Check each of `count` writes, and resolve what depends on this node, by position (S15).
 
@@ -334,8 +346,8 @@ class Consensus:
         has_space: bool | None = None
         max_txn_ops = self.settings.max_txn_ops
         # Only a frame above the limit can hold a write above it, so smaller frames are not measured.
-        size_max = self.settings.max_request_bytes if size > self.settings.max_request_bytes else None
-        if is_run(decoded) and size_max is None:
+        is_measured = size > self.settings.max_request_bytes or size > WRITE_BYTES_SAFE_FOR_0_2
+        if is_run(decoded) and not is_measured:
             # Most frames are runs of plain puts. These pass the check, and need nothing but space.
             has_space = self.has_space(size + 256 * count)
             if has_space:
@@ -343,8 +355,8 @@ class Consensus:
         resolved: dict[int, tuple[Any, ...]] = {}
         for position, write in enumerate(writes_of(decoded)):
             error = check_write(write, max_txn_ops)
-            if size_max is not None and len(encode(write)) > size_max:
-                error = errors.request_too_large()
+            if is_measured:
+                error = self._check_size(len(encode(write))) or error
             if error is None and write[1] in _REQUIRED_FEATURE:
                 error = self.check_feature(*_REQUIRED_FEATURE[write[1]])
             if error is None and _grows(write):
