@@ -265,15 +265,15 @@ _NESTED = section(
     ),
     row(
         "txn.order-of-state-refusals",
-        "In a transaction all puts are checked before all reads.",
-        txn(then=(get("a", revision=At(9)), put("a", lease=Lease(9)))) >> LEASE_NOT_FOUND,
+        "In a transaction the puts are checked in their order.",
         txn(then=(put("a", lease=Lease(9)), put("b", ignore_value=True))) >> LEASE_NOT_FOUND,
     ),
     row(
-        "txn.absent-key-and-lease",
-        "In a transaction, a put with `ignore_value` that lacks both its key and its lease reports the key.",
+        "txn.two-state-refusals",
+        "A transaction with two faults reports an absent key before a missing lease, and a put before a read.",
+        txn(then=(get("a", revision=At(9)), put("a", lease=Lease(9)))) >> either(coord=LEASE_NOT_FOUND, etcd=FUTURE),
         txn(then=(put("a", ignore_value=True, lease=Lease(9)),)) >> either(coord=KEY_NOT_FOUND, etcd=LEASE_NOT_FOUND),
-        differs="It reports the lease.",
+        differs="It reports the first operation, and its lease before its key. 3.4 did as coord.",
     ),
     row(
         "txn.nested-deep",

@@ -10,10 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.errors import DecodeError
+from coord.errors import DecodeError, InvalidArgument
 from coord.etcd.encoding.json import JsonEncoding, ObjectSplitter
 from coord.etcd.encoding.schema import MESSAGES
 from coord.etcd.json_server import JsonServer
+from coord.limits import TXN_DEPTH_MAX
 from coord.transport.http2.events import Called, Event, HalfClosed, Message
 from tests.server.fake_node import FakeNode
 
@@ -91,8 +92,8 @@ def test_a_message_is_read_as_it_was_written() -> None:
 
 
 def test_transaction_nesting_is_bounded() -> None:
-    deep = '{"success":[{"request_txn":' * 40 + "{}" + "}]}" * 40
-    with pytest.raises(DecodeError, match="messages deep"):
+    deep = '{"success":[{"request_txn":' * TXN_DEPTH_MAX + '{"success":[{"request_put":{}}]}' + "}]}" * TXN_DEPTH_MAX
+    with pytest.raises(InvalidArgument, match=f"the last of {TXN_DEPTH_MAX} levels"):
         JsonEncoding(FakeNode()).read("TxnRequest", deep.encode())
 
 

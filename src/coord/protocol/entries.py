@@ -64,7 +64,7 @@ class Member:
     @staticmethod
     def from_wire(wire: Sequence[Any]) -> Member:
         """Read coord.cddl's `member`. The last three items may be missing."""
-        rest = [*wire[4:7], *map(tuple, wire[7:8])]
+        rest: list[Any] = [*wire[4:7], *map(tuple, wire[7:8])]
         return Member(wire[0], wire[1], tuple(wire[2]), tuple(wire[3]), *rest)
 
 
