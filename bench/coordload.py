@@ -22,7 +22,6 @@ import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
 from itertools import count
 
 import trio
@@ -152,6 +151,10 @@ async def lock(options: argparse.Namespace, *, release_in_background: bool = Fal
         return await lock_alone(client, options.seconds, release_in_background=release_in_background)
 
 
+async def lock_in_background(options: argparse.Namespace) -> Cycles:
+    return await lock(options, release_in_background=True)
+
+
 async def lock_alone(client: coord.Client, seconds: float, *, release_in_background: bool = False) -> Cycles:
     """Lock and unlock repeatedly, without competition."""
     async with client.session(ttl=LOCK_TTL_S) as session:
@@ -273,7 +276,7 @@ MODES = {
     "txn": txns,
     "mixed": mixed,
     "lock": lock,
-    "lock-background": partial(lock, release_in_background=True),
+    "lock-background": lock_in_background,
     "handoff": handoff,
     "watch": watch,
     "failover": failover,

@@ -139,16 +139,6 @@ MUTANTS: Final = (
         seeds_max=5,
     ),
     _mutant(
-        "wait for a contender by its name",
-        "S25",
-        (
-            "coord.client.recipes.lock.steps",
-            "            yield self._change_to_await(ahead, revision + 1)\n",
-            "            yield self._change_to_await(ahead, revision + 1)\n            break\n",
-        ),
-        setting="owners",
-    ),
-    _mutant(
         "repeat a wait without a ReadIndex",
         "S20",
         ("coord.node.dispatch", "        if wait.is_serializable:\n", "        if True:\n"),
@@ -164,9 +154,9 @@ MUTANTS: Final = (
         seeds_max=5,
     ),
     _mutant(
-        "let a writer pass only the readers",
+        "give out one permit too many",
         "S25",
-        (_WAITS, "waiter.rivals = waiter.rivals[1:]", "waiter.rivals = ()"),
+        ("coord.node.locks.queue", ">= wait.permits", "> wait.permits"),
         setting="owners",
     ),
     _mutant(
@@ -212,7 +202,7 @@ MUTANTS: Final = (
     _mutant(
         "adopt a released key at an older node",
         "S26",
-        (_LOCK_STEPS, "if self.lease_deadline.has_released_early:", "if False:"),
+        (_LOCK_STEPS, "while may_be_released and ", "while False and "),
         setting="a_late_release_frees_no_holder_at_older_nodes",
         seeds_max=5,
     ),

@@ -19,8 +19,42 @@ _STREAMS: Final = "tests/etcd/test_slow_streams.py::"
 _TXN: Final = "tests/cli/commands/test_txn.py::test_random_extra_input_is_obeyed_or_refused"
 _MIRROR: Final = "tests/tools/mirror/test_json_client.py::"
 _ASYNCIO: Final = "tests/client/test_asyncio.py::"
+_WAITS: Final = "tests/node/locks/test_waits.py::"
 
 MUTANTS: Final = (
+    _mutant(
+        "wait for a contender by its name",
+        "S25",
+        "tests/client/recipes/lock/test_contender.py::test_a_contender_that_gives_up_is_skipped",
+        (
+            "coord.client.recipes.lock.steps",
+            "            yield self._change_to_await(ahead, revision + 1)\n",
+            "            yield self._change_to_await(ahead, revision + 1)\n            break\n",
+        ),
+        (
+            "coord.client.recipes.lock.steps",
+            "reply.answer.header.revision + 1)\n        return (",
+            "reply.answer.header.revision + 1)\n                return self.create_revision\n        return (",
+        ),
+    ),
+    _mutant(
+        "know a waiter's key by its name",
+        "S25",
+        _WAITS + "test_a_key_that_was_created_again_or_lost_its_lease_owns_nothing",
+        ("coord.node.locks.waits", " or state[2] != wait.create_revision:", ":"),
+    ),
+    _mutant(
+        "let a writer wait only for readers",
+        "S25",
+        _WAITS + "test_a_waiter_owns_exactly_when_few_enough_are_ahead",
+        ("coord.node.locks.waits", "waiter.rivals = waiter.rivals[1:]", "waiter.rivals = ()"),
+    ),
+    _mutant(
+        "let a waiter outlive its permission",
+        "S30",
+        "tests/simulation/test_lock_waits.py::test_a_waiter_needs_to_read_its_rivals_for_as_long_as_it_waits",
+        ("coord.node.locks.waits", " or applied.auth_changed:", ":"),
+    ),
     _mutant(
         "own by a recorded answer at an older node",
         "S20",

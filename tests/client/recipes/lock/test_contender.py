@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from coord.client import requests
+from coord.client.fence import guard_of
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.lock.steps import (
     Contender,
@@ -19,7 +20,7 @@ from coord.client.recipes.lock.steps import (
 )
 from coord.client.recipes.runner.steps import AwaitChange
 from coord.codec import encode
-from coord.errors import AnswerGone, LockLost, SessionLost
+from coord.errors import AnswerGone, FenceLost, LockLost, SessionLost
 from coord.protocol.ops import Op
 from coord.types import LeaseId
 from tests.client.recipes.machine_node import MachineNode, RecipeStepper
@@ -151,6 +152,33 @@ def test_a_leftover_key_waits_only_for_older_contenders() -> None:
     assert entering(node, again).outcome is True
     assert again.create_revision == contenders[1].create_revision
     assert entering(node, last).step.key == again.key
+
+
+@pytest.mark.parametrize("on_node", [False, True])
+def test_no_late_delete_frees_the_next_holder_of_a_session(on_node: bool) -> None:
+    """S26: neither the release itself, nor the delete by which the next try has made room."""
+    node = MachineNode()
+    first = a_lock(node, 5)
+    entering(node, first)
+    release, second = first.release(), lock_of(first.lease_deadline, "a")
+    stepper = entering(node, second, on_node=on_node)
+    assert (stepper.outcome, second.create_revision) == (True, node.revision)
+    with pytest.raises(FenceLost):
+        node.guarded(guard_of(release.fence), release.code, release.arguments)
+    node.guarded(None, stepper.asked[1].code, stepper.asked[1].arguments)
+    assert node.keys_below(b"a/") == [second.key]
+
+
+def test_a_released_key_is_not_adopted_after_an_answer_that_was_too_large() -> None:
+    node = MachineNode()
+    first = a_lock(node, 5)
+    entering(node, first)
+    first.release()
+    stepper = RecipeStepper(node, lock_of(first.lease_deadline, "a").enter())
+    node.guarded(None, stepper.step.request.code, stepper.step.request.arguments)
+    stepper._advance(lambda: stepper.steps.throw(AnswerGone("gone", node.revision, False)))
+    stepper.go_on()
+    assert isinstance(stepper.error, LockLost)
 
 
 def test_a_key_that_is_no_contender_does_not_count() -> None:

@@ -24,7 +24,7 @@ from coord.client.recipes.lease.deadline import LeaseDeadline, call_with_lease
 from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps
 from coord.client.requests import Answer, RangeOptions, Request, Standing
 from coord.client.responses import DeleteResponse, PutResponse, RangeResponse, TxnResponse
-from coord.client.txn import Key, Operation, integer, key_bytes, value_bytes
+from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, value_bytes
 from coord.errors import AnswerGone, FenceLost, LeadershipLost, LockLost, NotFound, OwnershipLost, Unimplemented
 from coord.protocol.locks import READ, WRITE, LockKind, LockState, contender_key, interval_of, rivals_of
 from coord.types import KeyValue, Revision, SortOrder, SortTarget
@@ -83,12 +83,7 @@ class Contender:
         `on_node` says that the node probably can wait. Raises `SessionLost`, or the error in `lost`, if it cannot own
         the name any more. In any case, `leave` removes the key.
         """
-        if on_node:
-            revision = yield from self._enter_on_node(tries_once)
-        else:
-            if self.lease_deadline.has_released_early:
-                yield from self.leave()  # S26: the transaction would keep a released key
-            revision = yield from self._enter_by_watching(tries_once)
+        revision = yield from (self._enter_on_node if on_node else self._enter_by_watching)(tries_once)
         # Another contender that read after this one's put may have seen it waiting.
         if revision > self.create_revision and self.permits > 1:
             # This shows those who watch behind it that they have moved up; see `_change_to_await`.
@@ -152,7 +147,7 @@ class Contender:
         while standing.state in (None, LockState.ABSENT):
             # S26: the put may have found a key that was released, and whose delete is still on its way. Only a key
             # that this put has created is safe from that, and an older node does not say so.
-            yield from self.leave()
+            yield from self._remove_up_to(standing.revision, tries_once)
             if standing.state is None:
                 return (yield from self._enter_by_watching(tries_once))
             standing = (yield from self._put(put, tries_once)).answer
@@ -170,11 +165,21 @@ class Contender:
             return 0
         raise self._key_deleted()
 
+    def _remove_up_to(self, revision: int, tries_once: bool) -> Steps[None]:
+        """Delete the key unless it is newer than `revision`. If the caller gives up, this delete may come late too."""
+        is_old = create_revision(self.key) < revision + 1
+        yield from self._call(requests.txn([is_old], [op.delete(self.key)], []), tries_once)
+
     # -- waiting by watches, with older nodes
 
     def _enter_by_watching(self, tries_once: bool) -> Steps[int]:
         """Return the revision at which it owned the name, or 0."""
         reply = yield from self._enqueue(tries_once)
+        may_be_released = self.lease_deadline.has_released_early
+        while may_be_released and reply is not None and self.create_revision < reply.answer.header.revision:
+            # S26: the put has found a key, and the delete of that may still be on its way.
+            yield from self._remove_up_to(self.create_revision, tries_once)
+            reply = yield from self._enqueue(tries_once)
         # S20: the answer to a repeated write may be a recorded one. It says that nobody was ahead at that time. Since
         # then the key may have been deleted, and others may have come.
         if reply is not None and reply.answer.succeeded and reply.was_sent_once:
@@ -205,8 +210,10 @@ class Contender:
         )
         try:
             reply = yield from self._put(request, tries_once)
-        except AnswerGone:
+        except AnswerGone as error:
             # The write was repeated, and its answer was not kept because the name is longer than a kilobyte.
+            # S26: if an older key may be a released one, only a key of this write counts.
+            self.create_revision = error.details[0] if self.lease_deadline.has_released_early else 0
             return None
         own = reply.answer.responses[-1]
         assert isinstance(own, PutResponse)
