@@ -96,12 +96,13 @@ class _PlainStreams(JsonGateway):
 
 
 class _JsonCalls(EtcdConnection):
-    """The calls in JSON. They have an encoding of their own, and share logins and output with the whole connection."""
+    """The calls in JSON. They have their own encoding. Logins, deadlines and output are the connection's."""
 
     def __init__(self, whole: EtcdConnection, streams: _PlainStreams) -> None:
         super().__init__(whole.link, whole.node, streams, JsonEncoding(whole.node), whole.metrics, whole.login)
         self._whole = whole
         self._streams = streams
+        self._calls = whole._calls
 
     def take(self, event: Requested | Body | Cancelled) -> Steps:
         """Handle an event of a stream that is no gRPC call."""
@@ -145,6 +146,12 @@ class Http2Connection(EtcdConnection):
             json = self._json = _JsonCalls(self, _PlainStreams(self._http2, self.link.plain))
             self.link.incomplete_bytes = lambda: self._server.incomplete_bytes + json._server.incomplete_bytes
         return self._json.take(event)
+
+    def _abort(self, stream: int, status: int, text: str) -> None:
+        if self._json is not None and self._json.is_open(stream):
+            self._json._abort(stream, status, text)
+        else:
+            super()._abort(stream, status, text)
 
     def _on_any_cancel(self, event: Cancelled) -> Steps | None:
         self._on_cancel(event)

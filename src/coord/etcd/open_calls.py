@@ -42,6 +42,10 @@ class OpenCalls:
         self._on_expired = on_expired
         self._open: dict[int, tuple[GrpcMethod, float, float]] = {}
         """By stream: the method, the start, and the deadline on Trio's clock."""
+        self.arrived_at = 0.0
+        """When the current read began, by `perf_counter`. Its calls share one look at the clock."""
+        self.succeeded: list[int] = []
+        """Streams whose unary calls were answered. `settle` ends them together, which costs less than `end`."""
         self._wake_at = inf
         self._sleep: trio.CancelScope | None = None
 
@@ -50,7 +54,7 @@ class OpenCalls:
         method = self._methods.get(path, _UNKNOWN)
         method.started += 1
         deadline = inf if timeout_ms is None else trio.current_time() + timeout_ms / 1000
-        self._open[stream] = method, perf_counter(), deadline
+        self._open[stream] = method, self.arrived_at, deadline
         if deadline < self._wake_at:
             self._wake(deadline)
 
@@ -65,13 +69,23 @@ class OpenCalls:
         if (call := self._open.pop(stream, None)) is not None:
             method, began_at, _ = call
             method.handled[status] += 1
-            # This is `observe`, without the cost of calling it.
-            took_s, durations = perf_counter() - began_at, method.durations
-            durations.counts[bisect_left(GRPC_BUCKETS_S, took_s)] += 1
-            durations.sum += took_s
+            method.durations.observe(perf_counter() - began_at)
+
+    def settle(self) -> None:
+        """End the calls in `succeeded`."""
+        now, pop = perf_counter(), self._open.pop
+        for stream in self.succeeded:
+            if (call := pop(stream, None)) is not None:
+                method, began_at, _ = call
+                method.handled[OK] += 1
+                took_s, durations = now - began_at, method.durations
+                durations.counts[bisect_left(GRPC_BUCKETS_S, took_s)] += 1
+                durations.sum += took_s
+        self.succeeded.clear()
 
     def close(self) -> None:
         """End all calls, because the connection has ended."""
+        self.settle()
         for stream in list(self._open):
             self.end(stream, CANCELED)
         if self._sleep is not None:
@@ -87,6 +101,7 @@ class OpenCalls:
     async def _expire(self, sleep: trio.CancelScope) -> None:
         with sleep:
             await trio.sleep_forever()
+        self.settle()
         self._sleep, self._wake_at, now = None, inf, trio.current_time()
         if expired := [stream for stream, (_, _, deadline) in self._open.items() if deadline <= now]:
             self._on_expired(expired)
