@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 
 from coord.config import parse_urls
+from coord.errors import ConfigError
 from coord.server.listen_sockets import ListenSockets
 from tests.integration.cluster import free_port
 
@@ -37,3 +38,15 @@ def test_a_wildcard_leaves_the_other_family_to_a_url_that_names_it() -> None:
     urls = parse_urls(",".join([f"https://0.0.0.0:{port}", *(f"http://[{host}]:{port}" for host in LOOPBACKS[1:])]))
     with closing(ListenSockets()) as sockets:
         assert sockets.bind(urls) == list(urls)
+
+
+def test_a_wildcard_leaves_the_other_family_to_a_program_that_has_it() -> None:
+    for host in LOOPBACKS:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        with socket.create_server((host, free_port()), family=family) as other, closing(ListenSockets()) as sockets:
+            four, six = (parse_urls(f"{wildcard}:{other.getsockname()[1]}") for wildcard in ("0.0.0.0", "[::]"))
+            taken, free = (six, four) if family == socket.AF_INET6 else (four, six)
+            with pytest.raises(ConfigError, match="cannot listen"):
+                sockets.bind(taken)
+            if len(LOOPBACKS) > 1:
+                assert sockets.bind(free) == list(free)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -30,7 +31,7 @@ class ListenSockets:
         bound: list[Url] = []
         for url, host in _hosts_to_bind(urls):
             try:
-                sockets = listen(host, url.port)
+                sockets = _listen(url, host)
             except OSError as error:
                 self.close()
                 raise ConfigError(f"cannot listen on {url}: {error.strerror or error}") from error
@@ -57,6 +58,16 @@ class ListenSockets:
         for _, sock in self._sockets:
             sock.close()
         self._sockets.clear()
+
+
+def _listen(url: Url, host: str | None) -> list[socket.socket]:
+    """Listen at `host`. A wildcard leaves the other address family to a program that has the port there."""
+    try:
+        return listen(host, url.port)
+    except OSError as error:
+        if host is not None or error.errno != errno.EADDRINUSE:
+            raise
+    return listen(url.host, url.port)
 
 
 def _hosts_to_bind(urls: Sequence[Url]) -> Iterator[tuple[Url, str | None]]:
