@@ -106,3 +106,25 @@ def test_a_node_that_waits_for_its_cluster_is_alive_and_not_ready(tmp_path: Path
         finally:
             node.terminate()
         assert b'"names":["ETCD_NAME"]' in node.communicate()[1]
+
+
+@pytest.mark.slow
+def test_the_initial_flags_count_only_at_the_first_start(tmp_path: Path) -> None:
+    clients, peers = free_port(), free_port()
+    command = [
+        *(PROGRAMS / "coord", "etcd", f"--data-dir={tmp_path / 'var/lib/etcd'}"),
+        *(f"--listen-client-urls=http://127.0.0.1:{clients}", f"--listen-peer-urls=http://127.0.0.1:{peers}"),
+    ]
+    headers = []
+    for more in (["--initial-cluster-token=first"], []):
+        with subprocess.Popen([*command, *more], stderr=subprocess.DEVNULL) as node:
+            try:
+                until(lambda: node.poll() is not None or status_of(clients, "/readyz") == 200, START_TIMEOUT_S, "ready")
+                assert node.poll() is None, more
+                with coord.connect_sync(f"127.0.0.1:{clients}", timeout=START_TIMEOUT_S) as client:
+                    client.put("k", b"v")
+                    headers.append(client.status().header)
+            finally:
+                node.terminate()
+    assert [header.revision for header in headers] == [2, 3]
+    assert len({(header.cluster_id, header.member_id) for header in headers}) == 1

@@ -93,6 +93,12 @@ def _name(text: str) -> str:
     return text
 
 
+def _token(text: str) -> str:
+    if not text or not text.isprintable():
+        raise ValueError("a text, not empty, without control character")
+    return text
+
+
 def _names(text: str) -> tuple[str, ...]:
     return tuple(item.strip() for item in text.split(",") if item.strip())
 
@@ -224,7 +230,7 @@ _CLUSTER: Final = (
     ),
     Option(
         "initial-cluster-token", "Cluster", "TEXT", "coord-cluster",
-        "Distinguishes clusters that were started with the same names and URLs.", _name,
+        "Distinguishes clusters that were started with the same names and URLs.", _token,
     ),
     Option(
         "initial-cluster-state", "Cluster", "STATE", "new",

@@ -101,7 +101,7 @@ class ServeConfig:
     without_effect: tuple[str, ...] = field(default=(), eq=False)
     """Settings of etcd that were accepted, and mean nothing here."""
     is_restart: bool = field(default=False, eq=False)
-    """True if `coord etcd` has found a member in the data directory. It then needs no others to ask."""
+    """True if `coord etcd` has found a member in the data directory. As in etcd, `--initial-…` may then differ."""
 
     @advertise_client_urls.default
     def _default_client_urls(self) -> tuple[Url, ...]:

@@ -189,6 +189,7 @@ def open_data_directory(
     random64: Callable[[], int],
     log: Path | None = None,
     knows: int = NEWEST,
+    may_change_token: bool = False,
 ) -> DataDirectory:
     """Lock a data directory, and begin a new boot of it. Create it if needed. All is durable on return.
 
@@ -217,7 +218,8 @@ def open_data_directory(
                 found = evolve(
                     found, member=0, token_sha256=token_sha256, join_mode=JoinMode.UNDECIDED, is_id_assigned=False
                 )
-            _check_owner(path, found, token_sha256)
+            if not may_change_token:
+                _check_owner(path, found, token_sha256)
             identity = evolve(found, member=found.member or member, boot=found.boot + 1, nonce=random64())
         peers, history = _read_peers(disk, path), _read_history(disk, path)
         if identity.incarnation in history.former:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 
 import click
 
@@ -14,7 +15,8 @@ from coord.cli.stdio import show
 from coord.config import read_file
 from coord.config.etcd.sources import parse_flags
 from coord.config.etcd.translate import load_etcd
-from coord.errors import ConfigError
+from coord.disk import RealDisk
+from coord.errors import ConfigError, DiskError
 from coord.tools.errors import CommandError
 
 _HINT = "Run 'coord etcd --help' for usage."
@@ -40,7 +42,20 @@ def _etcd(line: Parsed, settings: Settings) -> None:
         config, ignored = load_etcd(flags, os.environ, read_file)
     except ConfigError as error:
         raise CommandError(str(error), hint=_HINT) from None
+    _make_parents(Path(config.data_dir).absolute())
     run_node(config, ignored)
+
+
+def _make_parents(path: Path) -> None:
+    """Make the directories above the data directory, as etcd does. A crash must not lose them with what is below."""
+    disk = RealDisk()
+    try:
+        for parent in reversed(path.parents):
+            if not os.path.lexists(parent):
+                disk.make_directory(parent)
+                disk.sync_directory(parent.parent)
+    except DiskError as error:
+        raise CommandError(str(error)) from None
 
 
 def _show_version() -> None:

@@ -46,7 +46,7 @@ def _progress_interval(text: str) -> str:
 
 
 def _log_level(text: str) -> str:
-    return "error" if text.lower() in ("dpanic", "panic", "fatal") else text
+    return {"warning": "warn", "dpanic": "error", "panic": "error", "fatal": "error"}.get(text.lower(), text)
 
 
 def _list(text: str) -> str:
@@ -162,6 +162,10 @@ REFUSED: Final = {
     "proxy": Refusal(
         "coord is no proxy, and this node would keep data of its own: give clients the URLs of the members",
         ("off", "false"),
+    ),
+    "allowed-cn": Refusal(
+        "coord does not check the common names of clients, and would let in all that the CA has signed: use "
+        "allowed-hostname in client-transport-security, or users and roles"
     ),
     **dict.fromkeys(("discovery", "discovery-srv", "discovery-token", "discovery-endpoints"), _NO_DISCOVERY),
 }

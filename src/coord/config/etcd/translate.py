@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -47,7 +48,8 @@ def load_etcd(
     settings |= _converted(given)
     _translate_others(settings)
     settings.setdefault("data-dir", _default(f"{settings['name'].text}.etcd"))
-    is_restart = Path(settings["data-dir"].text, "identity").exists()
+    # This does not raise if the directory belongs to another user. The node then says so.
+    is_restart = os.path.lexists(Path(settings["data-dir"].text, "identity"))
     unused = [name for name in given.settings if name in WITHOUT_EFFECT or name in ("feature-gates", "auth-token")]
     # `config_of` reports a URL that is none, with its place.
     with suppress(ValueError):

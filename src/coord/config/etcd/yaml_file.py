@@ -24,6 +24,7 @@ _RENAMED: Final = {
 }
 _EXPONENTIAL: Final = re.compile(r"[0-9]\.?[0-9]{0,18}[eE]\+?[0-9]{1,2}")
 """Helm writes large numbers like this."""
+_ANY_TEXT: Final = ("name", "initial-cluster-token")
 _WANTED: Final = "YAML is wanted, with lines such as name: n1. `coord serve` reads TOML"
 
 
@@ -78,7 +79,7 @@ def _text(key: str, node: Any) -> str:
     if any(part.id != "scalar" for part in parts):
         raise ValueError(f"line {node.start_mark.line + 1}: {key} takes a text, a number, true or false, or a list")
     text = ",".join(part.value.strip() for part in parts if not _is_null(part))
-    if node.id == "scalar" and node.style is None and _EXPONENTIAL.fullmatch(text) and key.endswith("-bytes"):
+    if node.id == "scalar" and node.style is None and _EXPONENTIAL.fullmatch(text) and key not in _ANY_TEXT:
         text = str(int(Decimal(text)))
     return f"{text}ns" if key.removeprefix(EXPERIMENTAL) in DURATIONS and text.isdigit() else text
 
