@@ -23,7 +23,6 @@ LATER_WORDS = "coord says it as etcd 3.5 and later do"
 ROOT_COMPACTS = "only root may compact coord, as with etcd 3.5 and later"
 SAME_REFUSAL = "coord does not tell a stranger that a user has no password"
 NO_PASSWORD = "coord refuses a password for a user without one, which etcd drops"
-NOTHING_TO_DEFRAGMENT = "coord has nothing to defragment, and lets everybody ask"
 OTHER_RELEASES = "releases of coord are other ones"
 
 
@@ -238,7 +237,7 @@ def users(ctl: Transcript) -> None:
         ctl(f"snapshot save {ctl.cluster.directory}/{user} --user={user}", at="n1", why_other=LATER_WORDS)
     ctl("get app/1 --user=alice:wrong")
     ctl("get app/1 --user=nobody:nothing")
-    ctl("defrag --user=alice:secret", why_other=NOTHING_TO_DEFRAGMENT)
+    ctl("defrag --user=alice:secret", why_other=LATER_WORDS)
     ctl("get app/1 --user=bob:new", why_other=SAME_REFUSAL)
     for line in (
         "user revoke-role alice app",

@@ -49,6 +49,7 @@ async def ask(client: GrpcClient, method: str, *fields: Any, **metadata: str) ->
 # ---- leaders
 
 
+@pytest.mark.slow
 def test_a_caller_that_needs_a_leader_is_told_that_there_is_none() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         name, other = cluster.followers()
@@ -82,6 +83,7 @@ def test_a_caller_that_needs_a_leader_is_told_that_there_is_none() -> None:
 # ---- the order on a watch stream
 
 
+@pytest.mark.slow
 def test_the_requests_of_a_watch_stream_take_effect_in_order() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         client = GrpcClient(cluster.nodes[cluster.followers()[0]])
@@ -172,6 +174,9 @@ def test_a_node_prolongs_only_the_tokens_that_were_used_last(monkeypatch: pytest
             assert await status(GrpcClient(node), "KV/Range", b"k", token=token) == OK
         await trio.sleep(2.5)
         assert await status(GrpcClient(node), "KV/Range", b"k", token=first) == BAD_TOKEN
+        for _ in range(2):
+            assert await status(GrpcClient(node), "KV/Range", b"k", token=second) == OK
+            await trio.sleep(2.5)
 
     play(scenario)
 
@@ -184,9 +189,13 @@ def test_no_write_is_dropped_with_the_tokens_of_a_connection(monkeypatch: pytest
         first = await token_of_root(node, client)
         await trio.sleep(1)
         second = (await ask(client, "Auth/Authenticate", "root", "top"))[1]
-        streams = [begin(client, "KV/Put", b"k", token=token) for token in (first, second)]
+        await trio.sleep(1)
+        third = (await ask(client, "Auth/Authenticate", "root", "top"))[1]
+        late = client.call(end=False, token=first, **{":path": "/etcdserverpb.KV/Put"})
+        streams = [begin(client, "KV/Put", b"k", token=token) for token in (second, third)]
+        client.send(late, prefixed(write("PutRequest", [b"k"])), end=True)
         await client.run()
-        assert [client.answers[stream].status for stream in streams] == [OK, OK]
+        assert [client.answers[stream].status for stream in (late, *streams)] == [OK] * 3
 
     play(scenario)
 
@@ -254,16 +263,41 @@ def test_the_space_of_a_compaction_is_free_when_defragment_returns() -> None:
             await own.write(Op.PUT, [b"k", bytes(10 * KIB)])
         await trio.sleep(2)
         before = node.quota.in_use_bytes
+        free_at = trio.current_time() + 1
+        node.compactor.is_needed = lambda revision: trio.current_time() < free_at
         await own.write(Op.COMPACT, [node.revision])
         await ask(client, "Maintenance/Defragment")
-        assert node.quota.in_use_bytes < before / 4
+        after = node.quota.in_use_bytes
+        assert after < before / 4
 
     play(scenario)
+
+
+@pytest.mark.slow
+def test_the_leader_hears_of_freed_space_before_an_operator_disarms_the_alarm() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = cluster.nodes[await cluster.leader()]
+        client = GrpcClient(leader)
+        for _ in range(8):
+            await ask(client, "KV/Put", b"k", bytes(10 * KIB))
+        await trio.sleep(2)
+        follower = cluster.nodes[cluster.followers()[0]]
+        follower.quota.quota_bytes = follower.quota.in_use_bytes
+        await until(leader.quota.is_raised)
+        await ask(client, "KV/Compact", leader.revision)
+        await ask(GrpcClient(follower), "Maintenance/Defragment")
+        await ask(client, "Maintenance/Alarm", 2, follower.member_id, 1)
+        leader.quota.check()
+        await client.run(0.1)
+        assert await status(client, "KV/Put", b"k") == OK
+
+    play_on_cluster(scenario)
 
 
 # ---- members
 
 
+@pytest.mark.slow
 def test_peer_urls_are_listed_as_they_were_given_and_dialed_in_their_plain_form() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         node = cluster.nodes[cluster.followers()[0]]
