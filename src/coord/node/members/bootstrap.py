@@ -26,7 +26,7 @@ from coord.node.peers.links import Peers
 from coord.node.ports import Directory, Log, Network
 from coord.protocol.entries import Member, decode_entry, initial_member_id
 from coord.protocol.ops import EntryKind
-from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
+from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.peer.messages import PeerMessage
 from coord.protocol.peer.rollback_evidence import Knowledge
 from coord.protocol.release import OWN, Release
@@ -35,6 +35,8 @@ from coord.wal.recovery import Recovery
 
 RETRY_S = 1.0
 """How long a joining member waits before it asks again."""
+_OTHER_ID_CODES = (RefusalCode.REMOVED, RefusalCode.UNKNOWN_MEMBER, RefusalCode.OTHER_FLAGS)
+"""The refusals of a cluster that may know this node by another id than its flags give it."""
 
 
 @frozen
@@ -246,7 +248,7 @@ async def found_or_join(
         answers = await peers.probe(flags.other_urls, timeout_s)
         welcomes = [answer for answer in answers if isinstance(answer, Welcome) and answer.cluster_id]
         refusals = [answer for answer in answers if isinstance(answer, Refusal)]
-        if refusals and not flags.is_existing:
+        if not flags.is_existing and any(refusal.code in _OTHER_ID_CODES for refusal in refusals):
             await _check_not_added(directory, flags, network, release)
         if final := [refusal for refusal in refusals if refusal.code.is_final]:
             raise DataDirError(final[0].text)
