@@ -207,6 +207,20 @@ MUTANTS: Final = (
         seeds_max=5,
     ),
     _mutant(
+        "let a delete overtake a cancelled put",
+        "S26",
+        ("coord.client.core.exactly_once", "return call.code == _DELETE and ", "return False and "),
+        setting="a_cancelled_put_arrives_late",
+        seeds_max=5,
+    ),
+    _mutant(
+        "keep waiters at a member whose disk hangs",
+        "S30",
+        ("coord.node.node", "if self.locks.load and not self.leadership.is_leading and ", "if False and "),
+        setting="the_disk_of_a_waiters_member_hangs",
+        seeds_max=5,
+    ),
+    _mutant(
         "give up a release that failed",
         "S26",
         ("coord.client.recipes.lock.release", "if not isinstance(error, FenceLost | ClientClosed):", "if False:"),

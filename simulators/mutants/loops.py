@@ -20,9 +20,9 @@ _CORE: Final = (
         "reuse the sequence number of a cancelled write",
         (
             "coord.client.core.client_core",
-            "            call.close()\n            self._withdraw(call)\n",
+            "            call.give_up()\n            self._withdraw(call)\n",
             "            sequence, number = call.sequence, call.number\n"
-            "            call.close()\n"
+            "            call.give_up()\n"
             "            if sequence is not None and sequence._next == number + 1:\n"
             "                sequence._next = sequence.low = number\n"
             "            self._withdraw(call)\n",

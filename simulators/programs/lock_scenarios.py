@@ -124,6 +124,45 @@ async def a_release_outlasts_an_outage(cluster: Cluster) -> None:
         assert not [pair async for pair in client.range(LOCK, prefix=True)], "the key is left to its lease"
 
 
+async def a_cancelled_put_arrives_late(cluster: Cluster) -> None:
+    """S26: the delete of a cancelled wait takes a faster way than its put, while the release before both is open."""
+    leader, *followers = await others(cluster)
+    async with cluster.client(WAITER, endpoints=followers) as client, client.session(TTL_S) as session:
+        await cluster.advance(1.0)
+        lock = session.lock(LOCK, release_in_background=True)
+        async with lock:
+            assert client._core.active is not None
+            slow = client._core.active.endpoint.host
+            cluster.slow(slow, leader, 0.5)
+
+        async def break_link() -> None:
+            await cluster.advance(0.1)
+            cluster.reset(WAITER, slow)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(break_link)
+            with trio.move_on_after(0.05):
+                await lock.__aenter__()
+        await cluster.advance(3.0)
+        cluster.heal()
+        assert not [pair async for pair in client.range(LOCK, prefix=True)], "a key holds the lock for nobody"
+
+
+async def the_disk_of_a_waiters_member_hangs(cluster: Cluster) -> None:
+    """S30: that member hears the leader, and confirms reads. But it never gets the entry with the release."""
+    leader, *followers = await others(cluster)
+    async with contending(cluster, "first", leader) as first, contending(cluster, WAITER, *followers) as waiter:
+        (member,) = (name for name in followers if cluster.node(name).locks.load)
+        cluster.slow_disk(member, 1e6, log_only=True)
+        while cluster.node(member).revision >= cluster.node(leader).revision - 5:
+            await first.client.put("filler", b"")
+            await cluster.advance(0.005)
+        first.scope.cancel()
+        await cluster.advance(cluster.node(member).options.request_timeout_s + 4.0)
+        assert waiter.fence, "it still waits"
+        await cluster.kill(member)
+
+
 async def a_repeated_wait_meets_an_outdated_member(cluster: Cluster) -> None:
     """S20: there, the waiter's key is the oldest. But it was deleted since, and another program has the lock."""
     leader, outdated, _ = await others(cluster)
@@ -182,6 +221,8 @@ SCENARIOS: Final[dict[str, Scenario]] = {
     "a_late_release_frees_no_holder_at_older_nodes": partial(a_late_release_frees_no_holder, is_older=True),
     "a_repeated_release_frees_no_holder": a_repeated_release_frees_no_holder,
     "a_release_outlasts_an_outage": a_release_outlasts_an_outage,
+    "a_cancelled_put_arrives_late": a_cancelled_put_arrives_late,
+    "the_disk_of_a_waiters_member_hangs": the_disk_of_a_waiters_member_hangs,
     "a_repeated_wait_meets_an_outdated_member": a_repeated_wait_meets_an_outdated_member,
     "a_release_comes_in_a_snapshot": a_release_comes_in_a_snapshot,
     **{

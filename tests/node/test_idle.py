@@ -85,6 +85,19 @@ def test_sleeping_followers_campaign_in_time_when_the_leader_stalls() -> None:
     play_on_cluster(scenario)
 
 
+def test_a_sleeping_follower_notices_in_time_that_it_is_cut_off() -> None:
+    """S41. With the shortest election timeout, a long sleep would count as a stall."""
+
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        await trio.sleep(1.5)
+        follower = cluster.followers()[0]
+        cluster.network.cut(follower, leader)
+        await until(lambda: cluster.nodes[follower].is_leaderless, 2.7)
+
+    play_on_cluster(scenario, options={"election_s": 0.5})
+
+
 def test_flushed_entries_stay_in_memory_only_for_a_member_that_is_away(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_ALL_PRESENT_MAX", 2_000)
 

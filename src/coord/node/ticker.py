@@ -28,6 +28,8 @@ class Ticker:
     raft: Raft
     clock: Callable[[], float]
     tick_s: float
+    sleep_s_max: float
+    """`on_tick` is called at least this often, or for each tick."""
     on_tick: Callable[[bool, bool], None]
     is_idle: Callable[[], bool]
     """Returns True if nothing waits for a tick or a deadline, apart from Raft."""
@@ -78,7 +80,9 @@ class Ticker:
     def _quiet_ticks(self) -> int:
         self._idle_ticks = 0 if self._has_work() else self._idle_ticks + 1
         self._work_seen = self.work_done()
-        return self.raft.quiet_ticks if self._idle_ticks >= _IDLE_TICKS else 0
+        if self._idle_ticks < _IDLE_TICKS:
+            return 0
+        return max(0, min(self.raft.quiet_ticks, int(self.sleep_s_max / self.tick_s) - 1))
 
     def _has_work(self) -> bool:
         return self.work_done() != self._work_seen or not self.is_idle()

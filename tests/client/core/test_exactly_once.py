@@ -11,6 +11,8 @@ import trio
 
 import coord
 from coord.client import forks
+from coord.client.core.calls import NEVER, Call
+from coord.client.core.exactly_once import Sequencer
 from coord.client.core.sequence import SequenceNumbers
 from coord.codec import decode
 from coord.errors import (
@@ -65,6 +67,28 @@ def test_at_most_a_window_of_sequence_numbers_is_open() -> None:
     sequence.close(1)
     assert sequence.capacity == 2
     assert SequenceNumbers().capacity == 0, "nothing is numbered before the client is registered"
+
+
+def test_a_delete_gets_its_number_once_low_has_passed_the_writes_that_were_given_up() -> None:
+    """S26."""
+    sequencer = Sequencer(print, int, sequence=SequenceNumbers(client_id=9))
+    codes = (Op.PUT, Op.PUT, Op.DELETE_RANGE, Op.PUT, Op.PUT, Op.DELETE_RANGE)
+    older, answered, first_delete, cancelled, put, delete = (Call(0, True, op, (), 0, NEVER, None) for op in codes)
+    assert sequencer.try_number(older)
+    assert sequencer.try_number(answered)
+    answered.close()
+    assert sequencer.try_number(first_delete), "a slow write alone holds up no delete"
+    first_delete.close()
+    assert sequencer.try_number(cancelled)
+    cancelled.give_up()
+    assert not sequencer.try_number(delete)
+    sequencer.submit(put)
+    sequencer.submit(delete)
+    assert sequencer.take(9) == [put]
+    assert not sequencer.has_work
+    older.close()
+    assert sequencer.has_work
+    assert sequencer.take(9) == [delete]
 
 
 # -- the Trio client

@@ -94,6 +94,12 @@ class Call:
             self.sequence.close(self.number)
             self.sequence = None
 
+    def give_up(self) -> None:
+        """End it with an unknown outcome. If it is a write, an attempt may still be applied."""
+        if self.sequence is not None:
+            self.sequence.given_up = max(self.sequence.given_up, self.number)
+        self.close()
+
     def close_number(self) -> None:
         """Close the sequence number of a write that is applied, and whose caller still waits."""
         self.close()

@@ -149,8 +149,7 @@ class ClientCore:
     def abandon(self, call: Call) -> None:
         """Forget a call whose caller was cancelled. A write that was sent may still be applied."""
         if not call.is_done:
-            # S18: close the sequence number. Once the next write has arrived, this one cannot be applied any more.
-            call.close()
+            call.give_up()
             self._withdraw(call)
 
     def _withdraw(self, call: Call) -> None:
@@ -233,7 +232,10 @@ class ClientCore:
     def _finish(self, call: Call, error: Exception | None) -> None:
         if call.is_done:
             return
-        call.close()
+        if isinstance(error, OutcomeUnknown):
+            call.give_up()
+        else:
+            call.close()
         call.error = error
         if call.is_register:
             for write in self.sequencer.registration_failed():

@@ -15,6 +15,7 @@ from coord.errors import ApiError, OutcomeUnknown
 from coord.protocol.ops import Op
 
 _REGISTER: Final = int(Op.REGISTER)
+_DELETE: Final = int(Op.DELETE_RANGE)
 
 
 @define(eq=False)
@@ -40,14 +41,15 @@ class Sequencer:
     @property
     def has_work(self) -> bool:
         """True if `take` would return something."""
-        return bool(self.waiting) and self.sequence.capacity > 0
+        return bool(self.waiting) and self.sequence.capacity > 0 and not self._must_wait(self.waiting[0])
 
     def take(self, capacity: int) -> list[Call]:
         """Return up to `capacity` writes to send now, each with its number."""
         waiting, sequence = self.waiting, self.sequence
         taken: list[Call] = []
         capacity = min(capacity, sequence.capacity)
-        while waiting and len(taken) < capacity:
+        is_in_doubt = sequence.given_up > sequence.low
+        while waiting and len(taken) < capacity and not (is_in_doubt and self._must_wait(waiting[0])):
             call = waiting.popleft()
             if not call.is_done:
                 call.number = sequence.issue()
@@ -58,7 +60,7 @@ class Sequencer:
     def try_number(self, call: Call) -> bool:
         """Give a write its number at once. Returns False if it has to wait for the registration, or for the window."""
         sequence = self.sequence
-        if not sequence.capacity:
+        if not sequence.capacity or (sequence.given_up > sequence.low and self._must_wait(call)):
             return False
         call.number, call.sequence = sequence.issue(), sequence
         return True
@@ -94,6 +96,13 @@ class Sequencer:
         """Drop the writes that ended while they waited."""
         if any(call.is_done for call in self.waiting):
             self.waiting = deque(call for call in self.waiting if not call.is_done)
+
+    def _must_wait(self, call: Call) -> bool:
+        """Return True for a delete that would not settle the writes that were given up, because an older one is open.
+
+        S26: a contender's put could otherwise arrive after its delete, and the key would hold the lock for nobody.
+        """
+        return call.code == _DELETE and self.sequence.given_up > self.sequence.low and not call.is_done
 
     def _register(self, first: Call) -> None:
         # It is tried while writes wait for it. A node reports a refusal before the first of them times out.

@@ -12,14 +12,16 @@ class SequenceNumbers:
     """The sequence numbers of one registration. If the cluster forgets the client, it registers again.
 
     A number is open until it has an answer, or until nobody waits for one. Every frame of writes carries `low`. The
-    cluster never applies a lower number. So once a later write arrives, it is certain that a write that was given up is
-    not applied any more.
+    cluster never applies a lower number. So a write that was given up may still be applied until a frame arrives whose
+    `low` is above it.
     """
 
     client_id: int = 0
     """0 until the cluster has given an id."""
     low: int = 1
     """The lowest open number, or the next one to be issued."""
+    given_up: int = 0
+    """The highest number that was closed with an unknown outcome."""
     _next: int = 1
     _closed: set[int] = field(factory=set)
     """The closed numbers above `low`."""

@@ -4,7 +4,8 @@ S20: an answer says what the keys are now, never what a write once found. A wait
 here, or after a ReadIndex. So the state is no older than the request. Nobody can get ahead of a key later, so a key
 that owns a name in this state owns it until it is deleted.
 
-A wait has no deadline, like a watch. It ends with its key, its connection, its permission, or the leader (S30).
+A wait has no deadline, like a watch. It ends with its key, its connection or its permission. It also ends when this
+member has no leader, or cannot write its log (S30).
 """
 
 from __future__ import annotations

@@ -63,6 +63,11 @@ class Readiness:
         return max(self.election_s, _ROUND_INTERVAL_S_MIN)
 
     @property
+    def tick_gap_s_max(self) -> float:
+        """A longer time between two ticks is a stall, and counts only up to this."""
+        return self.election_s / 4
+
+    @property
     def is_cut_off(self) -> bool:
         """True if this member knows a leader, but has not been ready for an election timeout (S41)."""
         return self._unconfirmed_s >= 2 * self._round_interval_s + self.election_s
@@ -130,7 +135,7 @@ class Readiness:
         """Ask for a round if none was confirmed lately. Report it if this member is cut off."""
         now = self.clock()
         # S11: a member that stalled has had no chance to ask.
-        passed_s, self._ticked_at = min(now - self._ticked_at, self.election_s / 4), now
+        passed_s, self._ticked_at = min(now - self._ticked_at, self.tick_gap_s_max), now
         if self.leader_id():
             self._leaderless_since = None
             self._unconfirmed_s += passed_s
