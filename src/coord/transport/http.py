@@ -141,7 +141,7 @@ class Router:
     client that asks for another subprotocol.
 
     `answer` handles plain requests. `on_refused(peer, status, reason)` and `on_answered(peer, path, status)` are called
-    for each connection that does not become a link.
+    for each connection that does not become a link, unless the other side just hangs up.
     """
 
     subprotocol: str
@@ -184,6 +184,8 @@ class Router:
                 link = await self._route(sock, received)
             if scope.cancelled_caught:
                 self.on_refused(peer, 408, "no complete request in time")
+        except (BrokenPipeError, ConnectionResetError):
+            pass  # a starting kube-apiserver gives up dozens of its dials, and nothing is wrong
         except OSError as error:
             self.on_refused(peer, 0, error.strerror or str(error))
         finally:

@@ -13,6 +13,7 @@ import pytest
 import trio
 import trustme
 
+from coord.transport.http import HttpResponse, Router
 from coord.transport.tls.context import ReloadingContext, ServerTls, Tls
 from coord.transport.tls.socket import TlsSocket, secure
 from tests.transport.helpers import run
@@ -257,3 +258,23 @@ def test_http2_is_chosen_whenever_it_is_offered(
 
     contexts[1].set_alpn_protocols(offered)
     between(contexts, scenario)
+
+
+@pytest.mark.parametrize("case", ["half a hello", "a hello", "a hello, then it only listens", "no TLS"])
+def test_a_client_that_hangs_up_in_its_handshake_is_reported_only_for_a_fault(
+    contexts: tuple[ssl.SSLContext, ssl.SSLContext], case: str
+) -> None:
+    outgoing = ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        contexts[1].wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="localhost").do_handshake()
+    hello = outgoing.read()
+    refusals: list[object] = []
+    router = Router("x", lambda _: HttpResponse(200, b""), (), tls=lambda: contexts[0])
+    router.on_refused = lambda *refusal: refusals.append(refusal)
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.setblocking(False)
+        theirs.sendall({"half a hello": hello[:50], "no TLS": b"\x16\3\1\0\4\xff\0\0\0"}.get(case, hello))
+        theirs.shutdown(socket.SHUT_WR if case.endswith("listens") else socket.SHUT_RDWR)
+        assert trio.run(router.route, ours) is None
+    assert len(refusals) == (case == "no TLS")

@@ -69,6 +69,8 @@ def explain(error: ssl.SSLError, host: str | None = None) -> str:
 
 
 def _failure(error: ssl.SSLError, host: str | None = None, details: str = "") -> ConnectionError:
+    if isinstance(error, ssl.SSLEOFError):
+        return ConnectionResetError(explain(error))
     reason = error.reason or ""
     kind = CertificateRefused if "CERTIFICATE" in reason or reason.endswith("UNKNOWN_CA") else ConnectionError
     return kind(explain(error, host) + details)
@@ -118,8 +120,9 @@ class TlsSocket(socket.socket):
             except ssl.SSLWantReadError:
                 self._push()
             except ssl.SSLError as error:
-                # An alert tells the other side why.
-                self._push()
+                # An alert tells the other side why. If that has hung up, the reason still belongs in the log.
+                with suppress(OSError):
+                    self._push()
                 is_verify_error = isinstance(error, ssl.SSLCertVerificationError)
                 raise _failure(
                     error, self._host, _describe_certificate(self._tls) if is_verify_error else ""
