@@ -153,6 +153,39 @@ def test_a_cancelled_stream_leaves_nothing_behind() -> None:
     play(scenario)
 
 
+def test_a_stream_that_is_cancelled_while_it_waits_is_not_read() -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        client = GrpcClient(node)
+        node.reader.is_paused = True
+        stream = ask(client, *ALL)
+        await client.run(0.1)
+        assert client.connection.requester.open
+        client.machine.reset_stream(stream)
+        await client.run(0.1)
+        node.reader.is_paused, served = False, node.reader.ranges_served
+        node.reader.wake()
+        await client.run(0.1)
+        assert not client.connection.requester.open
+        assert node.reader.ranges_served == served
+
+    play(scenario)
+
+
+def test_a_short_list_does_not_wait_for_slow_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.etcd.services.large_response.LARGE_ANSWERS_MAX", 1)
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        await stalled(node)
+        client, keys_only = GrpcClient(node), (*ALL, 0, 0, 0, 0, False, True)
+        long = ask(client, *ALL)
+        short = [ask(client, *keys_only), client.open("/etcdserverpb.KV/Range", "RangeRequest", *keys_only)]
+        await client.run(0.2)
+        assert [client.answers[stream].status for stream in short] == [("0", "")] * 2
+        assert not chunks(client, long)
+
+    play(scenario)
+
+
 @pytest.mark.slow
 def test_a_stream_needs_the_permission_for_its_whole_range() -> None:
     async def scenario(host: SimHost, node: Node) -> None:

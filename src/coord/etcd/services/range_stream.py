@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from coord.errors import ApiError, DecodeError, Unimplemented
+from coord.errors import ApiError, Unimplemented
 from coord.etcd.encoding.base import Encoding
 from coord.etcd.requester import OnLargeReply
 from coord.etcd.services.handler import Connection, StreamHandler
@@ -48,11 +48,6 @@ class RangeStream(StreamHandler, OnLargeReply):
             self.connection.finish(self.stream, *status_of(error))
         else:
             self._request_id = self._requester.request(Method.RANGE, request, self)
-
-    def on_half_close(self) -> None:
-        if not self._request_id:
-            error = DecodeError("the call has ended without a request")
-            self.connection.finish(self.stream, *self.connection.encoding.decode_error_status(error))
 
     def __call__(self, revision: int, result: Any, error: ApiError | None) -> None:
         assert error is not None, "a streamed range is answered by a view"
