@@ -95,11 +95,11 @@ def test_a_disconnect_ends_watches_and_waiting_calls(leave: Leave) -> None:
             client.open("/v3electionpb.Election/Observe", "LeaderRequest", b"lock", end=True),
         ]
         await client.run()
-        assert node.watches.watch_count == 3
+        assert (node.watches.watch_count, node.locks.load) == (2, 1)
         for stream in streams:
             leave(client, stream)
         await trio.sleep(0.5)
-        assert node.watches.watch_count == 0
+        assert (node.watches.watch_count, node.locks.load) == (0, 0)
         assert await writer.get(b"lock/%x" % waiter) is None
 
     play(scenario)
