@@ -51,6 +51,11 @@ def test_an_event_without_a_template_is_shown_by_its_name() -> None:
     assert line == "03:04:05.678 n2  wal.segment.rolled  term=4 segment=3 index=5"
 
 
+def test_the_text_of_users_stays_text() -> None:
+    odd = "x\x1b[2J\nFORGED"
+    assert format_event(record("node.process.failed", error=odd, keys=[odd]), "36", {}, is_colored=False).isprintable()
+
+
 def test_colours_change_nothing_else() -> None:
     given = record("raft.role.changed", from_role="follower", to_role="leader", reason="elected")
     colored = format_event(given, "36", {}, is_colored=True)

@@ -17,6 +17,7 @@ from attrs import define, field
 import coord
 from coord.client.responses import StatusResponse
 from coord.errors import CoordError
+from coord.printable import printable
 from coord.protocol.entries import initial_member_id
 from coord.tools.dev.board import Action, Board, Condition, KeyCommand, NodeState
 from coord.tools.dev.fault_proxy import HEALTHY, HOST, LinkFault, Relay
@@ -221,7 +222,7 @@ class DevCluster:
             record: dict[str, Any] = json.loads(line)
         except ValueError:
             # Output of Python itself, such as a traceback.
-            self.write_line(f"{node.name}  {line}")
+            self.write_line(f"{node.name}  {printable(line)}")
             return
         if is_shown(record, self.board.shows_all):
             self.write_line(format_event(record, color, self.board.names, self.is_colored))

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from string import Formatter
 from typing import Any, Final
 
+from coord.printable import printable
+
 COLORS: Final = ("36", "33", "35", "32", "34", "96", "93")
 """One for each node, as terminals number them (SGR)."""
 _DIM: Final = "2"
@@ -82,4 +84,4 @@ def _shown(value: Any, names: Mapping[str, str]) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     text = str(value)
-    return names.get(text, text)
+    return printable(names.get(text, text))
