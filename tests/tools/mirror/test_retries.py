@@ -154,6 +154,26 @@ def test_a_user_who_was_served_may_be_refused_for_a_while(run: Run) -> None:
     assert len(run.failures) == 2 * DENIALS_MAX
 
 
+def test_a_user_may_be_refused_right_after_the_first_copy(run: Run) -> None:
+    with pytest.raises(Stopped):
+        run.mirror(*SERVED[:2], DENIED, *SERVED).run()
+    assert run.failures == [DENIED.text]
+
+
+def test_a_user_may_be_refused_during_the_first_copy(run: Run) -> None:
+    run.source.history.append({b"%d" % number: b"" for number in range(40)})
+    mirror = run.mirror(*SERVED, *SERVED)
+
+    def refuse_once() -> None:
+        if mirror.written and not run.failures:
+            raise DENIED
+
+    run.target.before = refuse_once
+    with pytest.raises(Stopped):
+        mirror.run()
+    assert (run.target.values(), run.failures) == (run.source.values(), [DENIED.text])
+
+
 def test_a_user_who_was_never_served_is_told_at_once(run: Run) -> None:
     with pytest.raises(MirrorError, match="permission denied"):
         run.mirror(None, DENIED, DENIED).run()

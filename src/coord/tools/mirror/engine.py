@@ -103,6 +103,7 @@ class Mirror:
         while True:
             if not self.checkpoint.revision:
                 self.compare()
+                self.retries.served()
             self._source_revision()
             try:
                 with suppress(WatchIdle), self.source.watch(self.mapping.source, self.checkpoint.since) as stream:
@@ -144,6 +145,7 @@ class Mirror:
         for group in self.txn_limits.fill(changes):
             if last:
                 self._write(last, self.checkpoint.at(0))
+                self.retries.served()
                 self.on_progress("")
             last = group
         self._write(last, self.checkpoint.at(revision))

@@ -27,7 +27,7 @@ class Retries:
     _denials_left: int = 0
 
     def served(self) -> None:
-        """Note that the users of both clusters have all permissions that the work needs."""
+        """Note that the users of both clusters were allowed to copy keys."""
         self._denials_left = DENIALS_MAX
 
     def run(self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
@@ -38,9 +38,8 @@ class Retries:
                 return work()
             except MirrorError as error:
                 failures += 1
-                if error.is_denied and self._denials_left:
-                    self._denials_left -= 1
-                elif not error.is_transient or failures > failures_max:
+                if failures > failures_max or not (error.is_transient or (error.is_denied and self._denials_left)):
                     raise
+                self._denials_left -= error.is_denied
                 self.on_failure(error.text)
             time.sleep(self.pause_s)
