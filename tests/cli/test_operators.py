@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import codecs
 import json
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import pytest
@@ -16,6 +18,9 @@ import coord
 from coord.cli.commands.watch import FLAGS, parse_watch
 from coord.cli.flags import parse
 from coord.cli.main import root
+from coord.client.responses import Health
+from coord.client.sync.client import BlockingClient
+from coord.errors import ConnectionFailed
 from coord.observe.log import Log, LogContext
 from coord.observe.output import MemoryOutput
 from coord.protocol.ops import Op
@@ -191,3 +196,32 @@ def test_status_and_health_tell_what_is_public_without_a_login(secured: Server) 
         finally:
             assert run(secured, "alarm", "disarm", "--user=root: secret ")[0] == 0
     assert (status, "alarm:CORRUPT" in said) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("members", "shown"),
+    [
+        ({"127.0.0.1": 1, "127.0.0.3": 2}, [" at 127.0.0.1", " at 127.0.0.2", " at 127.0.0.3"]),
+        ({"127.0.0.1": 1, "127.0.0.3": 1}, [""]),
+    ],
+    ids=["several members", "one machine"],
+)
+def test_each_member_behind_a_name_is_checked(
+    members: dict[str, int], shown: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real = socket.getaddrinfo
+
+    def look_up(_: str, port: int, **options: int) -> object:
+        return [row for host in ("::1", "127.0.0.3", "127.0.0.2", "127.0.0.1") for row in real(host, port, **options)]
+
+    def status(_: object, endpoint: str, timeout: float) -> object:
+        if (member := members.get(endpoint.partition(" at ")[2])) is None:
+            raise ConnectionFailed("refused")
+        return SimpleNamespace(header=SimpleNamespace(member_id=member))
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    monkeypatch.setattr(BlockingClient, "status", status)
+    monkeypatch.setattr(BlockingClient, "health", lambda _, endpoint: Health(endpoint, True, 0.0, ""))
+    words = ["endpoint", "health", "--endpoints=all.example:1", "--dial-timeout=30s", "-w", "json"]
+    rows = json.loads(run_here(words, clean_environ())[1])
+    assert [row["endpoint"].removeprefix("all.example:1") for row in rows] == shown

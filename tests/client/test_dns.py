@@ -191,3 +191,12 @@ def test_a_wrong_certificate_fails_a_client_at_once_though_another_address_is_do
     ports += [1, 2]
     with pytest.raises(ConnectionFailed, match=r"^no endpoint reached: all\.example:1: refused"):
         trio.run(test)
+
+
+def test_an_endpoint_with_an_address_needs_no_name_server(asked: list[object]) -> None:
+    with listening(FakeNode()) as (listener,):
+        with coord.connect_sync(f"silent.example:{listener.port} at 127.0.0.1", timeout=20) as client:
+            client.put("k", b"v")
+        assert not asked
+    with pytest.raises(ValueError, match="not an IP address"):
+        parse_endpoints("a:1 at b")

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 import re
+import socket
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from http.client import HTTPConnection, HTTPException
 from typing import Final
 
 from attrs import frozen
@@ -61,11 +62,10 @@ def public_status(settings: Settings, endpoint: str) -> PublicStatus | None:
 
 def _get(settings: Settings, endpoint: str, path: str) -> str:
     where, timeout_s = parse_endpoint(endpoint), settings.command_timeout_s
-    if where.is_tls or settings.tls is not None:
-        context = (settings.tls or Tls()).context()
-        connection: HTTPConnection = HTTPSConnection(where.host, where.port, timeout=timeout_s, context=context)
-    else:
-        connection = HTTPConnection(where.host, where.port, timeout=timeout_s)
-    with closing(connection):
+    with closing(HTTPConnection(where.host, where.port)) as connection:
+        connection.sock = socket.create_connection(where.address or (where.host, where.port), timeout_s)
+        if where.is_tls or settings.tls is not None:
+            context = (settings.tls or Tls()).context()
+            connection.sock = context.wrap_socket(connection.sock, server_hostname=where.host)
         connection.request("GET", path)
         return connection.getresponse().read(_PAGE_BYTES_MAX).decode()

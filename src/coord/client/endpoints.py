@@ -11,7 +11,7 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from coord.client.log import LOG
-from coord.transport.resolver import is_resolving
+from coord.transport.resolver import address_of, is_resolving
 
 PORT_DEFAULT: Final = 7379
 ENDPOINTS_DEFAULT: Final = f"127.0.0.1:{PORT_DEFAULT}"
@@ -59,9 +59,15 @@ class Endpoint:
 def parse_endpoint(text: str) -> Endpoint:
     """Parse `host:port`, `[v6]:port`, or an `http(s)://` or `ws(s)://` URL. The default port is 7379.
 
-    Raises `ValueError`, which says what is wrong.
+    `NAME:PORT at ADDRESS` is one address of a name. Raises `ValueError`, which says what is wrong.
     """
     _refuse_login(text)
+    name, is_one, chosen = text.strip().partition(" at ")
+    if is_one:
+        endpoint = parse_endpoint(name)
+        if not address_of(chosen.partition("%")[0], endpoint.port):
+            raise ValueError(f"endpoint {text!r}: {chosen!r} is not an IP address")
+        return evolve(endpoint, address=(chosen, endpoint.port))
     scheme, separator, rest = text.strip().rpartition("://")
     if separator and scheme.lower() not in _SCHEMES:
         raise ValueError(f"endpoint {text!r}: unknown scheme {scheme!r}, use one of {', '.join(_SCHEMES)}")
@@ -155,7 +161,7 @@ class Rotation:
 
     def targets_of(self, given: Endpoint) -> list[Endpoint]:
         """Return what is dialed for an endpoint that the program gave."""
-        return [target for target in self.targets if target.given == given]
+        return [target for target in self.targets if given in (target, target.given)]
 
     def resolved(self, given: Endpoint, addresses: Collection[tuple[str, int]]) -> None:
         """Note the addresses that a name has now. Each is an endpoint, because each may be another member."""

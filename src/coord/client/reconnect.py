@@ -166,7 +166,7 @@ class Reconnector:
             return endpoint
         if endpoint.address is not None:
             # The known addresses are dialed meanwhile, so a name server that fails causes no outage.
-            if given not in self._refreshing:
+            if given in rotation.endpoints and given not in self._refreshing:
                 self._refreshing.add(given)
                 self.nursery.start_soon(self._refresh, given)
             return endpoint

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import select
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final, TypeVar
 
 from attrs import evolve
@@ -15,11 +17,13 @@ from coord.cli.output.printer import EndpointHash, EndpointStatus, Report
 from coord.cli.output.rows import STATUS_HEADER, status_rows
 from coord.cli.public_pages import public_status
 from coord.cli.stdio import show, show_message
+from coord.client.endpoints import parse_endpoint
 from coord.client.responses import Health
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ClientError
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, describe_error
+from coord.transport.resolver import address_of, look_up, numeric
 
 T = TypeVar("T")
 _NO_LOGIN: Final = "user name is empty"
@@ -31,7 +35,7 @@ def _endpoints(line: Parsed, settings: Settings) -> tuple[Sequence[str], Command
     """Return the endpoints to ask. If they may not be all that are meant, also return the error to end with."""
     refuse_extra_arguments(line, 0, "name the nodes with --endpoints")
     if not line.on("cluster"):
-        return settings.endpoints, None
+        return [one for endpoint in settings.endpoints for one in _by_address(endpoint, settings)], None
     try:
         with settings.client() as client, cluster_errors(template=_NO_MEMBERS):
             return [url for member in _members(client) for url in member.client_urls], None
@@ -39,6 +43,36 @@ def _endpoints(line: Parsed, settings: Settings) -> tuple[Sequence[str], Command
         if _NO_LOGIN not in failure.text:
             raise
         return settings.endpoints, failure
+
+
+def _by_address(endpoint: str, settings: Settings) -> list[str]:
+    """Return an endpoint for each address of a name that stands for several members, or else `endpoint` alone.
+
+    The name of one machine may have addresses at which its node does not listen. Those are no failure.
+    """
+    each = [f"{endpoint} at {address}" for address in _addresses(endpoint, settings.dial_timeout_s)]
+    members = set()
+    if len(each) > 1:
+        with settings.client() as client:
+            for one in each:
+                with suppress(ApiError, ClientError):
+                    members.add(client.status(one, timeout=settings.dial_timeout_s).header.member_id)
+    return each if len(members) > 1 else [endpoint]
+
+
+def _addresses(endpoint: str, timeout_s: float) -> list[str]:
+    """Return the addresses of an endpoint in one family, because each member may have one in both."""
+    try:
+        where = parse_endpoint(endpoint)
+        if where.address or address_of(where.host, where.port):
+            return []
+        lookup = look_up(where.host, where.port, may_block=True)
+    except (OSError, ValueError):
+        # The call to this endpoint says what is wrong.
+        return []
+    select.select([lookup], [], [], timeout_s)
+    found = {numeric(row)[0] for row in lookup.result} if isinstance(lookup.result, list) else set()
+    return sorted({address for address in found if ":" not in address} or found)
 
 
 def _members(client: BlockingClient) -> Sequence[Member]:

@@ -334,7 +334,7 @@ class Cluster:
     def _connect(self) -> tuple[socket.socket, Connection]:
         endpoint, is_grpc = self.endpoint, self._lacks_gateway
         context = (self.tls or Tls()).context() if endpoint.is_tls or self.tls is not None else None
-        sock = socket.create_connection((endpoint.host, endpoint.port), self.connect_timeout_s)
+        sock = socket.create_connection(endpoint.address or (endpoint.host, endpoint.port), self.connect_timeout_s)
         try:
             for option, value in _TCP_OPTIONS:
                 sock.setsockopt(*option, value)
