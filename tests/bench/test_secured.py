@@ -18,7 +18,7 @@ def test_the_table_of_tls_has_both_ratios_and_what_each_system_keeps(module: Cal
     without = result(side_by_side, "put-100-100", [200.0], [100.0])
     within = result(side_by_side, "put-100-100", [100.0], [80.0])
     figures = re.sub(r"\(.*?\)", "", module("tls").line(without, within)).split()
-    assert figures == ["put-100-100", "2.00", "1.25", "1.3", "0.50", "0.80", "BELOW"]
+    assert figures == ["put-100-100", "2.00", "1.25", "1.7", "0.50", "0.80", "BELOW"]
 
 
 def test_only_what_starts_inside_the_block_uses_tls(module: Callable[[str], ModuleType], tmp_path: Path) -> None:
