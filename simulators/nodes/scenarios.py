@@ -244,8 +244,9 @@ async def a_snapshot_is_taken_within_a_compaction(cluster: Cluster) -> None:
     """S7: the member that installs the snapshot has the same keys as the others."""
     leader, behind, _ = await others(cluster)
     await cluster.kill(behind)
-    # This way, it needs a snapshot instead of entries.
+    # This way, it needs a snapshot instead of entries. The leader keeps them for members that it has heard lately.
     cluster.node(leader).flusher.catch_up_entries = 0
+    await cluster.advance(2.0)
     await _compact(cluster, leader)
     await cluster.start(behind)
     await _assert_same_hash(cluster)
