@@ -58,6 +58,8 @@ def test_the_version_is_in_the_first_line_as_with_etcd(capsys: pytest.CaptureFix
 @pytest.mark.slow
 def test_the_commands_of_the_message_move_the_data(tmp_path: Path) -> None:
     data, (clients, peers, probes) = etcd_directory(tmp_path / "the data"), (free_port() for _ in range(3))
+    (data / "wal").mkdir()
+    (data / "wal/0000000000000000-0000000000000000.wal").touch()
     # k3s keeps this file in the data directory.
     (data / "config").write_text(
         f"name: n1\ndata-dir: {data}\nlisten-client-urls: http://127.0.0.1:{clients}\nmax-wals: 5\nlogger: zap\n"
