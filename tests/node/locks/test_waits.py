@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from coord.codec import decode
+from coord.errors import Unavailable
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.node.clients.outbox import Outbox
@@ -140,9 +141,20 @@ def test_a_wait_ends_with_its_request_or_its_connection() -> None:
     member = queued(3)
     member.waits.cancel(member, 2)  # type: ignore[arg-type]
     member.waits.forget(member)  # type: ignore[arg-type]
-    assert member.is_empty
     member.leave(1)
     assert member.settled() == [OWNED, "request canceled", QUEUED]
+    assert member.is_empty
+
+
+@pytest.mark.parametrize("is_gone", [False, True])
+def test_many_waits_end_in_slices_and_even_during_a_snapshot(is_gone: bool) -> None:
+    member = queued(4)
+    member.waits.is_paused = True
+    member.waits.forget(member) if is_gone else member.waits.fail_all(Unavailable("ended"))  # type: ignore[arg-type]
+    assert member.waits.turn()
+    assert member.waits.load == 2
+    assert member.settled() == [OWNED, *3 * [QUEUED if is_gone else "ended"]]
+    assert member.is_empty
 
 
 def test_waiters_are_bounded_and_a_free_lock_is_still_granted(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ from typing import Final
 
 from attrs import define, field
 
+from coord.errors import ApiError
 from coord.mvcc.key_index import KeyIndex
 from coord.node.ports import Sink
 from coord.protocol.locks import LockKind, LockWait, contender_key, interval_of
@@ -30,6 +31,8 @@ class LockWaiter:
     is_parked: bool = False
     is_queued: bool = False
     """True once its client was told that it waits."""
+    error: ApiError | None = None
+    """Ends it when it is next due."""
 
 
 @define(eq=False)

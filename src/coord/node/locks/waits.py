@@ -11,8 +11,9 @@ member has no leader, or cannot write its log (S30).
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
+from typing import Final
 
 from attrs import define, field
 
@@ -30,6 +31,8 @@ from coord.node.ports import Refused, Sink
 from coord.protocol.locks import LockKind, LockState, LockWait, contender_key, interval_of, prefix_of, rivals_of
 from coord.protocol.ops import Method
 from coord.types import prefix_end
+
+_GONE: Final = ApiError("the connection has gone")
 
 
 @define
@@ -92,16 +95,22 @@ class LockWaits:
     def turn(self) -> bool:
         """Examine waiters until the turn's time is up. Return True if more are due."""
         due = self.due
-        if not due or self.is_paused or self.machine.is_applying:
+        if not due:
             return False
         ends = self.clock() + TURN_BUDGET_S
         while True:
             waiter, _ = due.popitem(last=False)
-            try:
-                self._examine(waiter)
-            except ApiError as error:
-                self.on_refused(waiter.sink.login, Method.LOCK_WAIT, error)
-                self._fail(waiter, error)
+            if waiter.error is not None:
+                self._fail(waiter, waiter.error)
+            elif self.is_paused or self.machine.is_applying:
+                self._put_first(waiter)
+                return False
+            else:
+                try:
+                    self._examine(waiter)
+                except ApiError as error:
+                    self.on_refused(waiter.sink.login, Method.LOCK_WAIT, error)
+                    self._fail(waiter, error)
             if not due or self.clock() >= ends:
                 return bool(due)
 
@@ -112,13 +121,22 @@ class LockWaits:
 
     def forget(self, sink: Sink) -> None:
         """Drop the waits of a connection that has gone. Their keys stay, because the client may go on elsewhere."""
-        for waiter in list(self._waiters.get(sink, {}).values()):
-            self._remove(waiter)
+        if sink in self._waiters:
+            self._end(self._waiters[sink].values(), _GONE)
 
     def fail_all(self, error: ApiError) -> None:
-        """End all waits with `error`."""
-        for waiter in list(self._all()):
-            self._fail(waiter, error)
+        """End all waits with `error` in the next turns."""
+        self._end(self._all(), error)
+
+    def _end(self, waiters: Iterable[LockWaiter], error: ApiError) -> None:
+        """Leave the work to the turns, because many would stall the loop. They go first, since they need no state."""
+        for waiter in waiters:
+            waiter.error = waiter.error or error
+            self._put_first(waiter)
+
+    def _put_first(self, waiter: LockWaiter) -> None:
+        self.due[waiter] = None
+        self.due.move_to_end(waiter, last=False)
 
     def _all(self) -> Iterator[LockWaiter]:
         return chain.from_iterable(map(dict.values, self._waiters.values()))
@@ -207,7 +225,8 @@ class LockWaits:
 
     def _fail(self, waiter: LockWaiter, error: ApiError) -> None:
         self._remove(waiter)
-        self.outbox.reply(waiter.sink, reply_error(waiter.request_id, self.machine.revision, error))
+        if error is not _GONE:
+            self.outbox.reply(waiter.sink, reply_error(waiter.request_id, self.machine.revision, error))
 
     def _remove(self, waiter: LockWaiter) -> None:
         of_sink = self._waiters[waiter.sink]
