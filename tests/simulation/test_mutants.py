@@ -41,7 +41,7 @@ QUICK = {
         "run the other branch where a fence is lost",
         "send a write without its fence",
         "take the refusal of a retry for final",
-        "wait for a contender by its name",
+        "take the end of a wait for the lock",
     ),
     "simulators.mutants.loops": (
         "shield nothing on asyncio",
