@@ -87,6 +87,8 @@ def test_a_client_whose_password_was_set_again_logs_in_again() -> None:
         async with cluster.client("c", user="1", password="old") as client:
             await client.put("k", b"1")
             await root._driver.send(requests.auth_change(Op.USER_PASSWORD, "1", hashed("old")), None)
+            # A member that has not applied the change would still take the old token.
+            await cluster.advance(2.0)
             # The token was refused while no call was under way.
             for name in cluster.names:
                 await cluster.kill(name)

@@ -218,9 +218,10 @@ def users(ctl: Transcript) -> None:
     ctl("user passwd alice --interactive=false --user=root:top", stdin="secret\n")
     for line in (
         "auth status", "auth enable", "user list", "user get alice", "user get alice --detail", "role list",
-        "role get app", "role get app --write-out=json", "role get root", "user get alice --write-out=json",
+        "role get app", "role get app --write-out=json", "user get alice --write-out=json",
     ):  # fmt: skip
         ctl(f"{line} --user=root:top")
+    ctl("role get root --user=root:top", why_other=LATER_WORDS)
     for line in (
         "put app/1 one", "put app/1 two --prev-kv", "get app/ --prefix", "get one", "put one 1", "get other",
         "del other", "get --prefix ap", "get --from-key app/", "user list", "user get alice", "user get bob",

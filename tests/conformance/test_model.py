@@ -12,12 +12,15 @@ from .machine import MachineDriver
 from .model import ModelDriver
 from .runner import run
 from .sequences import SEQUENCES
+from .short_forms import INVALID_SORT
 from .table import ROWS
 from .vocabulary import Alarm, Either, Refused, Request, Row
 
 
 def is_about_request_shape(row: Row) -> bool:
     """Return whether a row is about malformed requests. The model expects that these were rejected before."""
+    if any(step.expected == INVALID_SORT for step in row.steps):
+        return True
     expected = [step.expected.coord for step in row.steps if isinstance(step.expected, Either)]
     return any(isinstance(one, Refused) and one.code is Code.INVALID_ARGUMENT for one in expected)
 

@@ -71,7 +71,7 @@ async def works(link: Link, value: bytes = b"v") -> None:
 def test_serves_with_hello_first() -> None:
     async def main() -> None:
         async with served() as made, await made.connect() as link:
-            assert decode(await link.recv()) == [0, 1, 0xC0FFEE, 7, "n1", __version__, 1536 * 1024, 128, 1024]
+            assert decode(await link.recv()) == [0, 1, 0xC0FFEE, 7, "n1", __version__, 1536 * 1024, 128, 1024, True]
             await works(link)
             assert made.metrics.client_connections == made.listener.connections == 1
         assert made.log.names[0] == "client.listener.opened"

@@ -70,9 +70,9 @@ def test_errors_arrive_with_code_and_text() -> None:
         text = "grpc: received message larger than max (2097153 vs. 2097152)"
         message = bytes(2_097_153)
         assert failure(lambda: echo_back(message, timeout=30)) == (grpc.StatusCode.RESOURCE_EXHAUSTED, text)
-        text = 'grpc: Decompressor is not installed for grpc-encoding "gzip"'
-        gzip = grpc.Compression.Gzip
-        got = failure(lambda: echo_back(b"x" * 10_000, timeout=30, compression=gzip))
+        text = 'grpc: Decompressor is not installed for grpc-encoding "deflate"'
+        deflate = grpc.Compression.Deflate
+        got = failure(lambda: echo_back(b"x" * 10_000, timeout=30, compression=deflate))
         assert got == (grpc.StatusCode.UNIMPLEMENTED, text)
         # The connection can still be used.
         assert echo_back(b"still here", timeout=30) == b"still here"
