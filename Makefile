@@ -13,7 +13,7 @@ PYTEST := $(BIN)/python -m pytest -q -n 2
 USUAL := not sim and not conformance and not torture
 # These tests run clusters of processes and mostly wait. Two at a time leave CPU to those that depend on real time.
 # The tests of a file share a cluster, so one worker runs them.
-PROCESSES := tests/integration tests/docs/test_walkthrough.py tests/docs/test_members.py
+PROCESSES := tests/integration tests/docs/test_walkthrough.py tests/docs/test_members.py tests/docs/test_runbooks.py
 # These tests exercise coord's dependencies: links, CBOR, LMDB, logs, the command line, and a whole node.
 OF_LIBRARIES := tests/test_libraries.py tests/runtime tests/transport tests/protocol tests/observe tests/cli/test_flags.py \
 	tests/cli/test_command.py tests/cli/commands/test_cert.py tests/client/sync/test_client.py tests/server/test_real_node.py \
