@@ -13,9 +13,9 @@ import pytest
 from attrs import field, frozen
 
 from coord.cli.commands.snapshot.download import fetch, to_file, to_pipe
-from coord.cli.global_flags import Settings
+from coord.cli.global_flags import Settings, cluster_errors
 from coord.client.responses import Header, SnapshotResponse
-from coord.errors import DamageError
+from coord.errors import ApiError, DamageError, DeadlineExceeded, InvalidArgument, no_leader
 from coord.tools.errors import CommandError
 from tests.kill_points import kill_at_every_step
 from tests.store.offline.test_restore import make_snapshot
@@ -120,3 +120,30 @@ def test_a_backup_has_no_overall_timeout(data: bytes, monkeypatch: pytest.Monkey
     node = SlowNode(data)
     monkeypatch.setattr(time, "sleep", node.polls.append)
     assert b"".join(fetch(cast(Settings, node), serializable=False)) == data
+
+
+@frozen
+class RefusingNode:
+    """Stands for the settings of a command whose node answers with an error."""
+
+    error: ApiError
+    endpoints: tuple[str, ...] = ("n1",)
+
+    def client(self) -> None:
+        with cluster_errors():
+            raise self.error
+
+
+@pytest.mark.parametrize(
+    ("error", "serializable", "hint"),
+    [
+        (no_leader(), False, "--consistency=s"),
+        (DeadlineExceeded("no answer"), False, "--consistency=s"),
+        (DeadlineExceeded("no answer"), True, "--command-timeout"),
+        (InvalidArgument("etcdserver: user name is empty"), False, "--user"),
+    ],
+)
+def test_the_hint_of_a_failed_save_fits_its_cause(error: ApiError, serializable: bool, hint: str) -> None:
+    with pytest.raises(CommandError) as raised:
+        next(fetch(cast(Settings, RefusingNode(error)), serializable=serializable))
+    assert hint in raised.value.hint

@@ -16,7 +16,7 @@ from attrs import define, evolve
 
 from coord.cli.global_flags import Settings
 from coord.cli.output.rows import human_bytes
-from coord.errors import CoordError
+from coord.errors import CoordError, DeadlineExceeded, Unavailable
 from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
 from coord.tools.errors import CommandError
@@ -32,19 +32,22 @@ def fetch(settings: Settings, *, serializable: bool) -> Iterator[bytes]:
     """Yield the chunks of a new backup, all from the first endpoint that can begin one."""
     # Once glibc has freed a block this large, it keeps smaller ones. Allocating each took a third of the time.
     bytes(8 * MIB)
-    failures: list[str] = []
+    failures: list[CommandError] = []
     for endpoint in settings.endpoints:
         chunks = _fetch(evolve(settings, endpoints=(endpoint,)), serializable)
         try:
             first = next(chunks)
         except CommandError as failure:
-            failures.append(failure.text)
+            failures.append(failure)
             continue
         # From here on no other node can help, because its file has other bytes.
         yield first
         yield from chunks
         return
-    raise CommandError("; ".join(failures), hint="--consistency=s saves what a node has, without a leader")
+    hint = next((one.hint for one in failures), "")
+    if not serializable and any(isinstance(one.__cause__, Unavailable | DeadlineExceeded) for one in failures):
+        hint = "--consistency=s saves what a node has, without a leader"
+    raise CommandError("; ".join(one.text for one in failures), hint=hint)
 
 
 def _fetch(settings: Settings, serializable: bool) -> Iterator[bytes]:
