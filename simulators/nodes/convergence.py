@@ -66,11 +66,15 @@ async def upgrade_outdated(cluster: Cluster, *, but: Collection[str] = ()) -> No
     # A member that is still starting has no node yet.
     version = max((node.machine.version for node in nodes if node is not None), default=OLDEST)
     for name in cluster.in_state(State.UP):
-        host = cluster.members[name].host
-        if host.release.knows < version and name not in but:
-            await cluster.kill(name)
-            host.release = OWN
-            await cluster.start(name)
+        if cluster.members[name].host.release.knows < version and name not in but:
+            await upgrade(cluster, name)
+
+
+async def upgrade(cluster: Cluster, name: str) -> None:
+    """Restart a member with this release."""
+    await cluster.kill(name)
+    cluster.members[name].host.release = OWN
+    await cluster.start(name)
 
 
 async def _write_through(cluster: Cluster, world: World, name: str) -> None:

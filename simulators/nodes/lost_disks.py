@@ -3,24 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import trio
 
 from coord.errors import ApiError
 from coord.protocol.ops import Method
+from coord.protocol.release import OWN
 from coord.testing.cluster import Cluster, State
 from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.node import peer_url
+from simulators.nodes.convergence import upgrade
 from simulators.nodes.faults import Fault, Nemesis
 from simulators.nodes.operator_faults import VOTERS_MIN, have_all_joined
 
 _POLL_S: Final = 0.05
+_PATIENCE_S: Final = 3.0
 _WRITES: Final = 30
 
 
 async def _lose_disk(nemesis: Nemesis) -> None:
-    """A member loses its disk, and starts with the same flags. No operator helps.
+    """A member loses its disk, and starts with the same flags. An operator only helps with older releases.
 
     On its way back it may crash at any step, lose the next disk too, or get the first one back for a while.
     """
@@ -34,6 +38,8 @@ async def _lose_disk(nemesis: Nemesis) -> None:
         await cluster.kill(name)
         first = member.host.image()
         await cluster.wipe(name)
+        # Older releases lack the setting.
+        member.host.release = OWN
         for _ in range(randomness.choice((0, 0, 1, 2))):
             mishap = randomness.choice(("crash", "second loss", "return"))
             await _run_for(cluster, name, randomness.uniform(0.0, 3.0))
@@ -44,10 +50,27 @@ async def _lose_disk(nemesis: Nemesis) -> None:
             if mishap != "crash":
                 await cluster.wipe(name)
         await nemesis.wait(0.0, 1.0)
-        await rejoin(cluster, name)
+        has_rejoined = trio.Event()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_upgrade_until, nemesis, has_rejoined)
+            await rejoin(cluster, name)
+            has_rejoined.set()
 
     await nemesis.while_busy(name, body)
     nemesis.is_changing = False
+
+
+async def _upgrade_until(nemesis: Nemesis, has_rejoined: trio.Event) -> None:
+    """Upgrade the other members while the wait lasts. A leader with an older release replaces nobody."""
+    cluster = nemesis.cluster
+    while True:
+        with trio.move_on_after(_PATIENCE_S):
+            await has_rejoined.wait()
+            return
+        for name in cluster.names:
+            member = cluster.members[name]
+            if member.host.release is not OWN and member.state is State.UP and name not in nemesis.busy:
+                await nemesis.while_busy(name, partial(upgrade, cluster, name))
 
 
 async def _run_for(cluster: Cluster, name: str, seconds: float) -> None:

@@ -76,8 +76,7 @@ class Plan:
             randomness.choice(tuple(RestoreMethod)),
             randomness.randint(USERS.since, NEWEST),
         )
-        # An older release as the leader replaces nobody.
-        if plan.size > 1 and "releases" not in plan.features and randomness.random() < 0.6:
+        if plan.size > 1 and randomness.random() < 0.6:
             plan.faults += tuple(LOSSES)
         # The features bring clients of their own.
         plan.workers = max(2, plan.workers - len(plan.features) // 2)

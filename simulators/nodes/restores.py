@@ -213,7 +213,11 @@ class Disaster:
             member.host.release, member.is_wiped, member.disks_before_rollback = OWN, False, []
             if member.name != first:
                 member.host.wipe()
-                member.host.settings = evolve(member.host.settings, names=tuple(cluster.names), is_existing=True)
+                # With `--auto-rejoin`, the flags are those of a first start.
+                settings = member.host.settings
+                member.host.settings = evolve(
+                    settings, names=tuple(cluster.names), is_existing=not settings.auto_rejoin
+                )
         with trio.fail_after(RECOVERY_TIMEOUT_S):
             await cluster.start(first)
             for name in cluster.in_state(State.DOWN):

@@ -98,7 +98,7 @@ def run_mixed(seed: int, show: Callable[[str], None] | None = None) -> Report:
     plan = Plan.of(seed)
     # There are few other faults, so that releases change often.
     plan.features = tuple(dict.fromkeys((*plan.features, "releases")))
-    plan.faults = tuple(name for name in plan.faults[:3] if name not in LOSSES)
+    plan.faults = plan.faults[:3]
     return run(seed, show, plan)
 
 

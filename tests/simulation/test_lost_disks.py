@@ -7,9 +7,10 @@ import pytest
 from simulators.disks.lost.steps import Losses
 from simulators.disks.member import Fault
 from simulators.disks.search import search
-from simulators.nodes.lost_disks import LOSS_SCENARIOS
+from simulators.nodes.lost_disks import LOSS_SCENARIOS, LOSSES
+from simulators.nodes.plan import Plan
 from simulators.nodes.scenarios import play
-from simulators.nodes.sim import run_losses
+from simulators.nodes.sim import run, run_losses
 
 
 @pytest.mark.slow
@@ -25,6 +26,17 @@ def test_members_rejoin_under_load(seed: int) -> None:
     report = run_losses(seed)
     assert report.found == []
     assert report.happened["members replaced after a lost disk"] or seed % 3, "every third seed has no other fault"
+
+
+@pytest.mark.slow
+def test_a_member_rejoins_among_older_releases() -> None:
+    plan = Plan.plain(20)
+    plan.features, plan.faults = ("releases",), tuple(LOSSES)
+    plan.size, plan.workers, plan.watchers, plan.holders, plan.leavers = 3, 2, 1, 0, 0
+    report = run(plan.seed, plan=plan)
+    assert report.found == []
+    assert report.happened["members replaced after a lost disk"]
+    assert report.happened["entries that an older release applied"]
 
 
 @pytest.mark.slow

@@ -240,7 +240,8 @@ class SimHost:
     async def _arrive(self) -> None:
         settings, directory, network = self.settings, self.directory, self._network()
         flags, at, url = settings.flags, settings.network, peer_url(settings.location)
-        if at is None or not flags.auto_rejoin or try_decide_alone(directory, flags):
+        # Older releases lack the setting.
+        if at is None or not flags.auto_rejoin or self.release is not OWN or try_decide_alone(directory, flags):
             randomness, clock = fork(self.randomness), trio.current_time
             await found_or_join(
                 directory, flags, network, self.log, randomness, clock, _JOIN_TIMEOUT_S, release=self.release
