@@ -202,6 +202,30 @@ def test_the_only_initial_member_rejoins_the_cluster_that_has_grown_from_it() ->
     play(scenario, ("n1",))
 
 
+@pytest.mark.slow
+def test_a_cluster_grows_as_a_stateful_set_does() -> None:
+    """Both members are added before either starts, and the initial members get the longer list one after the other."""
+    five = (*NAMES, "n4", "n5")
+
+    async def scenario(cluster: ClusterRig) -> None:
+        client = cluster.client(await cluster.leader())
+        await client.put(b"a", b"1")
+        for name in ("n4", "n5"):
+            await client.request(Method.MEMBER_ADD, [[peer_url(name)]])
+            cluster.add_host(name, five, auto_rejoin=True)
+        await cluster.start("n4", "n5")
+        for name in reversed(NAMES):
+            await whole(cluster, 5)
+            await cluster.kill(name)
+            cluster.hosts[name].settings.names = five
+            await cluster.start(name)
+        await lose(cluster, "n1", "n4")
+        await whole(cluster, 5)
+        assert await cluster.client("n4").get(b"a") == b"1"
+
+    play(scenario)
+
+
 def test_an_initial_member_joins_under_a_leader_of_the_release_before() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         for name in ("n1", "n2"):
