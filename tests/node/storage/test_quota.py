@@ -187,3 +187,17 @@ def test_the_alarm_of_a_member_that_is_gone_does_not_stay() -> None:
         await cluster.client(third).put(b"a", b"1")
 
     play_on_cluster(scenario)
+
+
+def test_a_refused_client_sees_the_alarm_at_once_and_can_disarm_it_for_good() -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        client, alarm = SimClient(node), [node.member_id, int(AlarmType.NOSPACE)]
+        node.quota.quota_bytes = 2 * node.quota.in_use_bytes + 10_000
+        with pytest.raises(ApiError, match="space exceeded"):
+            await client.put(b"large", bytes(node.quota.quota_bytes))
+        assert await client.request(Method.ALARM_LIST, []) == [alarm]
+        await client.write(Op.ALARM, [int(AlarmAction.DEACTIVATE), *alarm])
+        await trio.sleep(2)
+        await client.put(b"small", b"")
+
+    play(scenario)

@@ -127,15 +127,20 @@ class QuotaMonitor:
         if not self._pending:
             self._changed_manually_at = self.clock()
         self._pending.clear()
+        # Otherwise that refusal would raise the alarm again, after an operator has made space and disarmed it.
+        self._has_refused = False
 
     def is_raised(self) -> bool:
         """Return whether a NOSPACE alarm is on, for any member."""
         return bool(self._raised())
 
     def alarms(self) -> list[tuple[int, int]]:
-        """Return the alarms that are on, and also members whose full disk restricts nobody."""
-        full = {(member, int(AlarmType.NOSPACE)) for member in self._full()}
-        return sorted(self.machine.alarms | full)
+        """Return the alarms that are on, and also members whose full disk restricts nobody.
+
+        A proposed alarm counts, because the client that was just refused may ask before its entry is applied.
+        """
+        proposed = {member for action, member in self._pending if action is AlarmAction.ACTIVATE}
+        return sorted(self.machine.alarms | {(member, int(AlarmType.NOSPACE)) for member in proposed | self._full()})
 
     def _full(self) -> Set[int]:
         """Return the members that have reported a full disk lately."""
