@@ -33,6 +33,8 @@ def reset_environment() -> None:
         if name.startswith(("COORD_", "_COORD_", "ETCD", "NOTIFY_SOCKET", "WATCHDOG_")):
             del os.environ[name]
     os.environ["no_proxy"] = os.environ["NO_PROXY"] = "*"
+    # `coord snapshot` lowers its priority. Run in this process, it would starve all later tests and their nodes.
+    os.nice = lambda increment: 0
     # Child processes inherit ignored signals: SIGINT and SIGQUIT from a shell's background jobs, SIGHUP from `nohup`.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGQUIT, signal.SIG_DFL)

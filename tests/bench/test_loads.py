@@ -55,11 +55,11 @@ def test_every_load_runs_and_ends(endpoint: str, mode: str) -> None:
 
 @pytest.mark.slow
 def test_many_waiters_are_no_thundering_herd() -> None:
-    """A released lock wakes one waiter, which sends one request. No session misses a renewal."""
+    """The node answers the next waiter, which needs no event and no read. No session misses a renewal."""
     output = run("recipes.py", "waiters", "--waiters=40", "--json", "--check").stdout
     figures = {figure["what"].partition(": ")[2]: figure["value"] for figure in json.loads(output)}
-    assert 0.9 < figures["watch events a hand-off"] < 1.5
-    assert 0.9 < figures["transactions and ranges a hand-off"] < 1.5
+    assert figures["watch events a hand-off"] < 0.1
+    assert figures["transactions and ranges a hand-off"] < 0.1
     assert figures["hand-offs a second"] > 0
 
 

@@ -161,8 +161,8 @@ def test_key_history_matches_a_list_model(changes: list[tuple[int, bool, int]], 
                 assert found == ([] if position is None else [(key, position)])
     known = [b"k%d" % which for which, model in enumerate(models) if model.positions]
     alive = [b"k%d" % which for which, model in enumerate(models) if model.positions and not model.positions[-1][2]]
-    assert index.slice(b"", None, 99, mod - 1) == known
-    assert index.slice(b"", None, 2, mod - 1) == known[:2]
+    assert index.slice(b"", None, 99, 1) == known
+    assert index.slice(b"", None, 2, 1) == known[:2]
     assert index.slice(b"", None, 99, mod) == index.keys.slice(b"", None, 99) == alive
     assert len(index) == len(known)
 

@@ -108,6 +108,11 @@ class Flusher:
             self._run_flush(job)
         return False
 
+    def tick(self) -> None:
+        """Start a flush that is due, even if only puts and gets wake the loop."""
+        if not self._is_working and self.clock() >= self._next_flush_at:
+            self.wake()
+
     def switched(self) -> None:
         """Learn that another store has replaced the one that was flushed so far, and go on."""
         self.is_held = False
