@@ -51,7 +51,7 @@ KEYS: Final = [b"%08d" % number for number in range(1_000)]
 OPERATION_S: Final = 0.0005
 """The virtual time of a lone operation, so that ticks and flushes have their usual share."""
 WIDE_WINDOWS: Final = frame(SETTINGS, 0, 0, b"\0\4\x7f\xff\xff\xff") + frame(WINDOW_UPDATE, 0, 0, b"\x7f\0\0\0")
-BANDWIDTH_PING: Final = b"bandwdth"
+BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 COUNTED: Final = {
     "messages": ("'send' of '_socket", "'sendmsg' of '_socket"),
     "log writes": ("write_without_sync",),

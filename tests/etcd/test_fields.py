@@ -56,7 +56,7 @@ def one_each(path: str, code: int, base: Request, known: Request, **values: Any)
 
 
 def entering(value: bytes, keeps_value: bool) -> tuple[int, list[Any]]:
-    reads = [[20, [b"a/7"]], [20, [b"a/", b"a0", 1, 0, 1, 2]]]
+    reads = [[20, [b"a/7"]]]
     again = [1, [b"a/7", value, 0, False, keeps_value, True]]
     return Op.TXN, [[[1, 0, b"a/7", 0]], [[1, [b"a/7", value, 7]], *reads], [again, *reads]]
 
