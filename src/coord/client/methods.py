@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import Final, Unpack
 
+from coord.client import incidents as explained
 from coord.client import requests
 from coord.client import responses as r
 from coord.client.core.counters import Counters
@@ -251,6 +252,15 @@ class Methods:
         With `user`, only the clients of that user. Users may ask for their own, and those with the role `root` for all.
         """
         return await self._send_to(endpoint, requests.client_list(user), timeout)
+
+    async def incidents(
+        self, *, limit: int = 0, evidence: bool = False, timeout: float | None = None
+    ) -> explained.IncidentsResponse:
+        """Return what went wrong lately, as `coord explain` tells it. This needs no quorum, but the role `root`.
+
+        `limit` keeps only the newest explained. `evidence` adds the log events that show each.
+        """
+        return await self._driver.send(explained.request(limit, evidence), timeout)
 
     async def member_list(self, *, linearizable: bool = True, timeout: float | None = None) -> r.MemberListResponse:
         """Return the members of the cluster."""

@@ -139,6 +139,17 @@ LOCK_WAITS: Final = Feature(
     ),
 )
 LARGE_WRITES: Final = Feature("large-writes", 3)
+INCIDENTS: Final = Feature(
+    "incidents",
+    1,
+    (
+        "coord.cddl evidence",
+        "coord.cddl incident",
+        "coord.cddl incidents",
+        "coord.cddl incidents-result",
+        "coord.cddl result",
+    ),
+)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -166,6 +177,7 @@ FEATURES: Final = (
     LARGE_WRITES,
     RANGE_PAGES,
     LOCK_WAITS,
+    INCIDENTS,
 )
 
 

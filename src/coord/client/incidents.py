@@ -1,0 +1,58 @@
+"""The request for a cluster's incidents, and its response."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from attrs import frozen
+
+from coord.client.requests import Request
+from coord.client.responses import Header
+from coord.client.txn import integer
+from coord.protocol.ops import Method
+
+
+@frozen
+class Evidence:
+    """A log event of the member `node`. `text` says in words what happened. `time_ms` is Unix time."""
+
+    node: str
+    time_ms: int
+    event: str
+    text: str
+
+
+@frozen
+class Incident:
+    """Something that went wrong. `node` is the member that caused it, or empty. `ended_ms` is None while it goes on."""
+
+    kind: str
+    node: str
+    began_ms: int
+    ended_ms: int | None
+    summary: str
+    advice: str
+    evidence: list[Evidence]
+
+
+@frozen
+class IncidentsResponse:
+    """Incidents, the oldest first. `more` is True if older ones were left out.
+
+    `silent` names the members that gave no events, each with the reason.
+    """
+
+    header: Header
+    incidents: list[Incident]
+    more: bool
+    silent: dict[str, str]
+
+
+def request(limit: int, with_evidence: bool) -> Request[IncidentsResponse]:
+    """Ask one node for the incidents of all members."""
+    return Request(False, Method.INCIDENTS, [integer(limit), bool(with_evidence)], _response)
+
+
+def _response(header: Header, wire: Any) -> IncidentsResponse:
+    found = [Incident(*[*item[:6], [Evidence(*row[:4]) for row in item[6]]]) for item in wire[0]]
+    return IncidentsResponse(header, found, wire[1], {row[0]: row[1] for row in wire[2]})
