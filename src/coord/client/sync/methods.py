@@ -241,7 +241,7 @@ class BlockingMethods:
     ) -> explained.IncidentsResponse:
         """Return what went wrong lately, as `coord explain` tells it. This needs no quorum, but the role `root`.
 
-        `limit` keeps only the newest explained. `evidence` adds the log events that show each.
+        `limit` keeps only the newest incidents. `evidence` adds the log events that show each.
         """
         return self._driver.send(explained.request(limit, evidence), timeout)
 
