@@ -139,6 +139,22 @@ LOCK_WAITS: Final = Feature(
     ),
 )
 LARGE_WRITES: Final = Feature("large-writes", 3)
+CLIENTS_AND_SPACE: Final = Feature(
+    "clients-and-space",
+    1,
+    (
+        "coord.cddl connection",
+        "coord.cddl connections",
+        "coord.cddl connections-result",
+        "coord.cddl disk-usage",
+        "coord.cddl disk-usage-result",
+        "coord.cddl key-list",
+        "coord.cddl key-list-result",
+        "coord.cddl listed",
+        "coord.cddl result",
+        "coord.cddl usage",
+    ),
+)
 INCIDENTS: Final = Feature(
     "incidents",
     1,
@@ -178,6 +194,7 @@ FEATURES: Final = (
     RANGE_PAGES,
     LOCK_WAITS,
     INCIDENTS,
+    CLIENTS_AND_SPACE,
 )
 
 
