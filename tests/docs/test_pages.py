@@ -66,6 +66,7 @@ SHOWN_AS_DEFAULT = {
     "finish-upgrade-after",
     "insecure",
     "auth-token-ttl",
+    "ui",
     "log-level",
     "log-format",
 }

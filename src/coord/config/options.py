@@ -444,6 +444,12 @@ _OTHERS: Final = (
         "Web origins whose pages may connect, such as https://ui.example. * allows any.", parse_origins,
     ),
     Option(
+        "ui", "Security", "MODE", "on",
+        "The web page at /ui of the client URLs. on: it may do what its user may. read-only: the node refuses its "
+        "writes. off: there is no page.",
+        _choice("on", "read-only", "off"),
+    ),
+    Option(
         "log-level", "Logging", "LEVEL", "info", "Lowest level that is logged.",
         _choice("debug", "info", "warn", "error"),
     ),

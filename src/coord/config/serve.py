@@ -89,6 +89,7 @@ class ServeConfig:
     audit_strict: bool = False
     host_whitelist: tuple[str, ...] = ()
     cors: tuple[str, ...] = ()
+    ui: str = "on"
     log_level: str = "info"
     log_format: str = "auto"
     etcd_metrics: bool = False

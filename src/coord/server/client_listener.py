@@ -37,8 +37,9 @@ from coord.protocol.server_protocol import FrameHeads, hello
 from coord.server.connection import Connection
 from coord.server.listen_sockets import ListenSockets
 from coord.server.pages import Pages
+from coord.server.ui import ReadOnlyConnection, Ui
 from coord.transport.budget import BufferBudget
-from coord.transport.http import AllowedNames, Router
+from coord.transport.http import AllowedNames, PageLink, Router
 from coord.transport.http2.server import Http2Server
 from coord.transport.link import CLOSE_INTERNAL, CLOSE_RESTART, CLOSE_TRY_LATER, Link, LinkEnd
 from coord.transport.tcp import peer_name
@@ -80,6 +81,8 @@ class ClientListener:
     """True if the common name in a certificate is that of a user."""
     allowed_hosts: Iterable[str] = ()
     """The hosts whose certificates are allowed; if empty, all."""
+    ui: str = "on"
+    """The value of `--ui`."""
     connected: ConnectedClients = field(factory=lambda: ConnectedClients(trio.current_time))
     budget: BufferBudget = field(init=False)
     _heads: FrameHeads = field(init=False)
@@ -184,11 +187,11 @@ class ClientListener:
 
     def _router(self, is_tls: bool) -> Router:
         """Return the router for `https://` URLs, which allow only TLS, or that for `http://` URLs."""
-        pages = Pages(self.node, self.metrics, self.log)
+        pages, ui = Pages(self.node, self.metrics, self.log), Ui(self.ui)
         urls = [url.host for url in self._listeners.urls]
         return Router(
             subprotocol=SUBPROTOCOL,
-            answer=pages.answer,
+            answer=lambda request: ui.answer(request) or pages.answer(request),
             hosts=(*urls, *self.hosts),
             origins=frozenset(self.origins),
             max_message_bytes=frame_bytes_max(self.node.max_request_bytes),
@@ -203,6 +206,8 @@ class ClientListener:
             http2=ByteLink,
             api=JsonLink,
             is_api=is_api,
+            has_page=self.ui != "off",
+            lets_page_call=self.ui == "on",
         )
 
     async def _accept(self, nursery: trio.Nursery, routers: Mapping[bool, Router]) -> None:
@@ -296,7 +301,8 @@ class ClientListener:
                 node.max_txn_ops,
             )
         )
-        return Connection(link, node, self._heads, self.log, metrics, login)
+        is_read_only = self.ui == "read-only" and isinstance(link, PageLink)
+        return (ReadOnlyConnection if is_read_only else Connection)(link, node, self._heads, self.log, metrics, login)
 
     def _on_refused(self, peer: str, status: int, reason: str) -> None:
         self.metrics.client_refused_total += 1

@@ -74,6 +74,12 @@ AnswerPlain = Callable[[HttpRequest], HttpResponse | None]
 """Answers a request on a link, or returns None if it is a call of the API."""
 
 
+class PageLink(WebSocketLink):
+    """A WebSocket that a page of this server has opened."""
+
+    __slots__ = ()
+
+
 class RefusedError(Exception):
     """The request is refused. `response` says why."""
 
@@ -108,6 +114,15 @@ def _is_address(name: str) -> bool:
 
 def _host_names(values: Iterable[str]) -> frozenset[str]:
     return frozenset(map(_host_name, values))
+
+
+def _is_same_origin(request: HttpRequest, *schemes: str) -> bool:
+    """Return True if `Origin` names the request's own host and port, with one of `schemes`."""
+    scheme, _, authority = request.headers.get("origin", "").lower().partition("://")
+    if scheme not in schemes:
+        return False
+    default_port = ":443" if scheme == "https" else ":80"
+    return authority.removesuffix(default_port) == request.headers.get("host", "/").lower().removesuffix(default_port)
 
 
 def _ignore(*_: object) -> None:
@@ -170,6 +185,10 @@ class Router:
     allowed: AllowedNames = field(factory=AllowedNames)
     why_full: Callable[[], str] = str
     """Why no more links are possible, or an empty string. Plain requests are still answered."""
+    has_page: bool = False
+    """If True, the server's own origin is allowed too. Its WebSockets become `PageLink`s."""
+    lets_page_call: bool = False
+    """If True, that origin may also make the calls of `is_api`."""
 
     async def route(self, sock: socket.socket) -> Link | None:
         """Return the link that `sock` becomes, or None if it was answered and closed.
@@ -222,7 +241,7 @@ class Router:
                 self._check_upgrade(request)
                 if why := self.why_full():
                     raise RefusedError(503, why)
-                return self._upgrade(sock, request.headers["sec-websocket-key"], received)
+                return self._upgrade(sock, request, received)
             response = self.answer(request)
             self.on_answered(peer_name(sock), request.path, response.status)
             await _send_and_close(sock, _encode(response, head))
@@ -262,13 +281,15 @@ class Router:
             await write_all(sock, data)
             received = await _read_some(sock)
 
-    def _upgrade(self, sock: socket.socket, key: str, received: bytes) -> Link:
+    def _upgrade(self, sock: socket.socket, request: HttpRequest, received: bytes) -> Link:
         """Accept a WebSocket. A library would parse the request again, which is a third of the cost of a new client."""
-        return WebSocketLink(
+        # Either scheme: behind a proxy that ends TLS, the page has `https` on a plain socket, and `origins` allows it.
+        is_page = self.has_page and _is_same_origin(request, "http", "https")
+        return (PageLink if is_page else WebSocketLink)(
             sock,
             is_client=False,
             subprotocol=self.subprotocol,
-            answer=handshake_answer(key, self.subprotocol),
+            answer=handshake_answer(request.headers["sec-websocket-key"], self.subprotocol),
             received=received,
             max_message_bytes=self.max_message_bytes,
             ping_timeouts=self.ping_timeouts,
@@ -310,14 +331,31 @@ class Router:
         """
         origin = request.headers.get("origin")
         if origin is not None and origin not in self.origins and "*" not in self.origins:
-            raise RefusedError(403, f"origin {origin!r} is not allowed here: see --cors")
+            self._check_own_origin(request, sock)
         host = request.headers.get("host")
         if host is None or "*" in self.hosts:  # h11 allows this only for HTTP/1.0, which browsers do not use
             return
+        if not self._is_own_host(host):
+            raise RefusedError(403, f"host {host!r} is not this server's: see --host-whitelist")
+
+    def _check_own_origin(self, request: HttpRequest, sock: socket.socket) -> None:
+        """Refuse an origin unless it is that of this server's page.
+
+        A foreign page whose name was rebound has an origin equal to its host too. So the host must be known by name:
+        `"*"` in `hosts` is not enough.
+        """
+        refusal = f"origin {request.headers['origin']!r} is not allowed here"
+        if not self.has_page or not _is_same_origin(request, "https" if isinstance(sock, TlsSocket) else "http"):
+            raise RefusedError(403, f"{refusal}: see --cors")
+        if not self._is_own_host(request.headers["host"]):
+            raise RefusedError(403, f"{refusal}: name its host in --host-whitelist")
+        if not self.lets_page_call and self.is_api(request.path):
+            raise RefusedError(403, f"{refusal}: see --ui")
+
+    def _is_own_host(self, host: str) -> bool:
         name = _host_name(host)
         is_known = name == "localhost" or name in self.hosts or _is_address(name)
-        if not is_known and not is_certified(name, self.certified_hosts()):
-            raise RefusedError(403, f"host {host!r} is not this server's: see --host-whitelist")
+        return is_known or is_certified(name, self.certified_hosts())
 
     def _check_upgrade(self, request: HttpRequest) -> None:
         headers = request.headers

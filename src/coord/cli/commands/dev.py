@@ -34,6 +34,7 @@ _GREETING: Final = """
   {coord} watch --prefix '' &
   {coord} endpoint status -w table
 
+See the cluster in a browser: {first}/ui
 Health and metrics: {first}/readyz and /metrics
 {keys}"""
 _NO_KEYS: Final = "SIGTERM or Ctrl-C shuts all of them down."

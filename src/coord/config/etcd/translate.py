@@ -28,6 +28,8 @@ DEFAULTS: Final = {
     "host-whitelist": "*",
     "insecure": "true",
     "etcd-metrics": "true",
+    # Whoever swaps etcd for coord has not asked for a form that edits the data.
+    "ui": "read-only",
 }
 """Where etcd's defaults are not those of `coord serve`."""
 _PEER_TLS: Final = tuple(name for name in SAME if name.startswith("peer-"))
