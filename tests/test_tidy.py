@@ -33,7 +33,7 @@ LAYERS = (
     {"protocol", "observe"},
     {"transport"},
     {"runtime"},
-    {"_version", "types", "errors", "limits", "printable", "durations", "codec", "config", "disk", "moved"},
+    {"_version", "types", "errors", "limits", "printable", "durations", "moments", "codec", "config", "disk", "moved"},
 )
 """A package imports only from the layers below its own. The lowest layer may import from itself."""
 
@@ -47,6 +47,7 @@ OF_CLIENTS = {
     "limits",
     "printable",
     "durations",
+    "moments",
     "codec",
     "moved",
 }
