@@ -116,6 +116,10 @@ PEER_PING_IDLE_S: Final = 1.0
 PEER_PING_TIMEOUT_S: Final = 3.0
 PEER_LINKS_MAX: Final = 256
 """Links from members that are served at a time, including handshakes."""
+FAN_OUTS_OPEN_MAX: Final = 64
+"""Requests that a node has sent to all members, and whose answers it waits for."""
+MEMBER_ANSWER_BYTES_MAX: Final = 1 * MIB
+"""One member's answer to such a request. It shares a link with Raft's messages."""
 
 # Members.
 LEARNER_LAG_ENTRIES_MAX: Final = 5_000

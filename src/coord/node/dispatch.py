@@ -112,6 +112,17 @@ class Dispatcher:
         for method in CLUSTER_CHANGES:
             self._handlers[method] = partial(self._change, method)
 
+    def add(self, method: Method, handler: _Handler) -> None:
+        """Let `handler` serve a method. Arguments and rights are checked first, except for rights on keys."""
+
+        def checked(sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+            check_request(method, arguments)
+            if self.machine.auth.is_enabled and SHAPES[method].privilege is not Privilege.KEYS:
+                self.machine.auth.check(sink.login.name, method, arguments)
+            handler(sink, request_id, deadline, arguments)
+
+        self._handlers[method] = checked
+
     def dispatch(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
         """Handle one request. If it is wrong, the reply says so."""
         handler = self._handlers.get(method)

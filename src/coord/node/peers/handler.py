@@ -90,7 +90,8 @@ class NodePeerHandler:
         node = self.node
         for message in messages:
             if isinstance(message, (Call, CallReply)):
-                node.leader_proxy.receive(message)
+                if not node.fan_out.receive(message):
+                    node.leader_proxy.receive(message)
             elif isinstance(message, SpaceReport):
                 node.quota.on_report(message)
             elif isinstance(message, HashReport):
@@ -142,6 +143,7 @@ class NodePeerHandler:
     def link_broken(self, member: int, is_refused: bool) -> None:
         node = self.node
         node.leader_proxy.link_broken(member)
+        node.fan_out.link_broken(member)
         if not node.peers.is_linked(member):
             # What was sent to the member may be lost. If only the other link ended, at most an answer is lost, and
             # apply tells the outcome.

@@ -171,6 +171,11 @@ class Peers:
         dialer = self._dialers.get(member)
         return dialer is not None and dialer.link is not None
 
+    def buffered_bytes(self, member: int) -> int:
+        """Return how much waits to be sent on this node's link to `member`."""
+        dialer = self._dialers.get(member)
+        return 0 if dialer is None or dialer.link is None else dialer.link.buffered_bytes
+
     def is_linked_to(self, request: HashRequest) -> bool:
         """Return whether this node's link goes to exactly the process that a hash request names."""
         dialer = self._dialers.get(request.member)

@@ -1,0 +1,1 @@
+"""Answers who, what and why: what one node says about the whole cluster."""
