@@ -264,6 +264,7 @@ class DialerOwner(Protocol):
     log: Log
     clock: Callable[[], float]
     randomness: random.Random
+    is_stopping: bool
 
     async def open(self, member: int, urls: Sequence[str], purpose: Purpose) -> tuple[Link, Welcome, str]:
         """Return a new link to `member`, its welcome and the URL. Raises `LinkFailed`."""

@@ -203,8 +203,9 @@ _info("peer.link.accepted", "A member connected to this node.", member=ID, name=
 _warn("peer.link.lost", "A connection with a member ended. This node had opened it (`out`), or the member had (`in`).",
       member=ID, name=TEXT, direction=TEXT, end=TEXT, reason=TEXT)
 _warn("peer.link.failed",
-      "This node cannot connect to a member. It logs the first attempt, and later ones less and less often.",
-      member=ID, name=TEXT, error=TEXT, is_refused=BOOL, attempts=INT, ms=FLOAT)
+      "This node cannot connect to a member. It logs the first attempt, and later ones less and less often. With "
+      "`is_unanswered`, the host accepted the connection but no process answered, as when that is paused.",
+      member=ID, name=TEXT, error=TEXT, is_refused=BOOL, is_unanswered=BOOL, attempts=INT, ms=FLOAT)
 _warn("peer.process.gone", "The process of a member has died: its connection broke, and its port refuses new ones.",
       member=ID, name=TEXT, error=TEXT)
 _error("peer.link.refused", "A member refused the connection of this node. `reason` says what to do.",
@@ -272,6 +273,9 @@ _warn("alarm.disk.full", "The disk of a member is full. The others go on without
       member=ID)
 _info("alarm.disk.cleared", "The disk of a member has space again.", member=ID)
 _info("alarm.state.cleared", "The leader cleared an alarm.", alarm=TEXT, member=ID, reason=TEXT)
+_info("alarm.space.applied",
+      "The NOSPACE alarms have changed, by the leader or by a client. They are on for these `members` now.",
+      members=IDS)
 _info("state.check.passed",
       "All members that reported have the same data at this index. `silent` members did not report: they were down, "
       "or run a release that cannot.",

@@ -100,7 +100,8 @@ async def _open(where: Url, tls: ReloadingContext | None) -> Link:
         where.host,
         where.port,
         subprotocol=PEER_SUBPROTOCOL,
-        timeout=PEER_DIAL_TIMEOUT_S,
+        # The caller's own timeout must come second, because only this one knows how far the dial came.
+        timeout=PEER_DIAL_TIMEOUT_S - 0.1,
         max_message_bytes=PEER_FRAME_BYTES_MAX,
         ping_timeouts=PEER_PING_TIMEOUTS,
         tls=tls,

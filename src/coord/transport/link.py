@@ -69,12 +69,20 @@ class LinkFailed(CoordError):
 
     `is_refused` is True if the host answered, but nobody listens there (S10). `status` is the HTTP status of a refused
     handshake, or 0. `is_certificate_error` is True if a certificate is wrong or missing, so a retry is useless.
+    `is_unanswered` is True if the host accepted the connection, but no process answered the handshake.
     """
 
     def __init__(
-        self, text: str, *, is_refused: bool = False, status: int = 0, is_certificate_error: bool = False
+        self,
+        text: str,
+        *,
+        is_refused: bool = False,
+        status: int = 0,
+        is_certificate_error: bool = False,
+        is_unanswered: bool = False,
     ) -> None:
         super().__init__(text)
+        self.is_unanswered = is_unanswered
         self.is_certificate_error = is_certificate_error
         self.is_refused = is_refused
         self.status = status

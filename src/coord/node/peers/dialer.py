@@ -206,7 +206,7 @@ class Dialer:
             self.link = None
             self._outbox = []
             # Do not wait until the rest is sent: the next dial tells whether the process lives (S10).
-            link.close(CLOSE_GOING_AWAY)
+            link.close(CLOSE_GOING_AWAY, self._why_closed())
             link.abort()
         now = self._owner.clock()
         if now - opened_at >= STABLE_LINK_S:
@@ -218,6 +218,12 @@ class Dialer:
             "peer.link.lost", member=self.member, name=self.name, direction="out", end=end.end.value, reason=end.reason
         )
         self._owner.handler.link_broken(self.member, False)
+
+    def _why_closed(self) -> str:
+        """Return why an open link is cancelled. The other member logs it, and that log outlives this process."""
+        if self.scope.cancel_called:
+            return "no longer a member"
+        return "the node stops" if self._owner.is_stopping else "the node has failed"
 
     def _note_failure(self, error: LinkFailed) -> None:
         now = self._owner.clock()
@@ -247,6 +253,7 @@ class Dialer:
                 name=self.name,
                 error=str(error),
                 is_refused=error.is_refused,
+                is_unanswered=error.is_unanswered,
                 attempts=self._failures.count,
                 ms=round((now - self._failures.since) * 1000, 1),
             )

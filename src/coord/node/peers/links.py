@@ -82,6 +82,7 @@ class Peers:
     clock: Callable[[], float]
     randomness: random.Random
     snapshots: SnapshotLinkHandler | None = None
+    is_stopping: bool = False
     _dialers: dict[int, Dialer] = field(factory=dict)
     _inbound: dict[int, _Inbound] = field(factory=dict)
     touched: dict[Dialer, None] = field(factory=dict)
@@ -267,7 +268,11 @@ class Peers:
                 raise
             except LinkFailed as error:
                 failures.append(error)
-        raise LinkFailed("; ".join(map(str, failures)), is_refused=all(error.is_refused for error in failures))
+        raise LinkFailed(
+            "; ".join(map(str, failures)),
+            is_refused=all(error.is_refused for error in failures),
+            is_unanswered=any(error.is_unanswered for error in failures),
+        )
 
     async def _open(self, member: int, url: str, purpose: Purpose) -> tuple[Link, Welcome]:
         with trio.move_on_after(PEER_DIAL_TIMEOUT_S):

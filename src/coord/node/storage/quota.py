@@ -65,6 +65,7 @@ class QuotaMonitor:
     _has_refused: bool = False
     _is_full: bool = False
     """Whether this member's disk was full at the last check."""
+    _logged_raised: list[int] | None = None
     _known_full: Set[int] = frozenset()
     _lacks_quorum: bool = False
     """True if the members with free space on their disks are no quorum."""
@@ -129,6 +130,9 @@ class QuotaMonitor:
         self._pending.clear()
         # Otherwise that refusal would raise the alarm again, after an operator has made space and disarmed it.
         self._has_refused = False
+        if (raised := self._raised()) != self._logged_raised:
+            self._logged_raised = raised
+            self.log("alarm.space.applied", members=raised)
 
     def is_raised(self) -> bool:
         """Return whether a NOSPACE alarm is on, for any member."""

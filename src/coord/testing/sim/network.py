@@ -79,6 +79,8 @@ class SimNetwork:
     """Called with each message that leaves its process."""
     ports: dict[str, Port] = field(factory=dict)
     dialed: int = 0
+    handshake_timeout_s: float | None = None
+    """If set, a dial waits so long for a stopped process, as the handshake of a real link does."""
     _links: dict[MemoryLink, str] = field(factory=dict)
     """Both ends of every link that may still carry something, with the port that was dialed."""
     _cuts: set[tuple[str, str]] = field(factory=set)
@@ -175,6 +177,8 @@ class SimNetwork:
         owner = self._owner(url)
         while (name, owner) in self._cuts or (owner, name) in self._cuts or url in self._silenced:
             await self._changed.wait()
+        if owner in self._stopped and self.handshake_timeout_s is not None:
+            await self._wait_for_handshake(url, self.handshake_timeout_s)
         port = self.ports.get(url)
         if port is None:
             raise LinkFailed(f"{url}: connection refused", is_refused=True)
@@ -192,6 +196,13 @@ class SimNetwork:
         port.backlog.append(far)
         port.arrived.set()
         return near
+
+    async def _wait_for_handshake(self, url: str, timeout_s: float) -> None:
+        with trio.move_on_after(timeout_s):
+            while self._owner(url) in self._stopped:
+                await self._changed.wait()
+            return
+        raise LinkFailed(f"{url}: no answer within {timeout_s:g} s", is_unanswered=True)
 
     def _owner(self, url: str) -> str:
         """Return the host part of a URL. Even a dead process keeps its place in the network."""

@@ -74,7 +74,7 @@ async def open_link(
             )
             sock = None
             return link
-        raise LinkFailed(f"{where}: no answer within {timeout:g} s")
+        raise LinkFailed(f"{where}: no answer within {timeout:g} s", is_unanswered=sock is not None)
     except HeadTooLargeError:
         raise LinkFailed(f"{where}: the answer is no HTTP head") from None
     except OSError as error:
