@@ -153,6 +153,18 @@ LOCK_CONTENDERS_MAX: Final = 65_536
 """The keys that contend for one name."""
 LOCK_CHANGES_AT_ONCE_MAX: Final = 4_096
 """After an entry that changes more keys, the contenders are read again in slices."""
+LOCKS_LISTED_MAX: Final = 1_000
+"""The holders, and the waiters, that a list shows of one lock. It shows as many instances of one service."""
+LOCK_LIST_BYTES_MAX: Final = MIB
+LOCK_VALUE_BYTES_LISTED: Final = 256
+INSTANCE_METADATA_BYTES_LISTED: Final = 4 * KIB
+LOCK_NOTES_BYTES_PER_LEASE: Final = 32 * KIB
+"""What the row of a lease remembers of its locks. Each takes the size of its key, and 24 bytes."""
+LOCKS_NOTED_PER_COMPACTION: Final = 10_000
+"""How many locks one compaction searches for the times that it would forget. The next writes wait for that."""
+EXPIRIES_LOGGED_PER_S: Final = 10
+EXPIRIES_WITH_LOCKS_LOGGED_PER_S: Final = 100
+"""Further leases that expire are summed up."""
 TURN_BUDGET_S: Final = 0.005
 OVERLAY_BYTES_MAX: Final = 128 * MIB
 """Records that are applied but not flushed. Above this, no more entries are applied until the store has caught up."""
@@ -288,7 +300,7 @@ LOGIN_PASSWORD_LENGTH_MAX: Final = 1_024
 LOGIN_FAILURES_KEPT: Final = 10_000
 RECENT_CLIENTS_KEPT: Final = 1_000
 """Clients that have disconnected, and are remembered for an hour."""
-PROGRAM_NAME_CHARACTERS_MAX: Final = 64
+PROGRAM_NAME_CHARACTERS_MAX: Final = 128
 TOKEN_TTL_S_DEFAULT: Final = 3_600.0
 TOKENS_PROLONGED_MAX: Final = 65_536
 """Tokens whose last use a node remembers: some 16 MB. Beyond this, the one that was idle longest is not prolonged."""

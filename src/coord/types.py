@@ -6,6 +6,7 @@ Ids are NewTypes, so that mypy finds an index where a revision belongs. An *inde
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple, NewType, NoReturn
 
@@ -178,3 +179,36 @@ def prefix_end(prefix: bytes) -> bytes:
     if not stripped:
         return b"\0"
     return stripped[:-1] + bytes([stripped[-1] + 1])
+
+
+@frozen
+class Holder:
+    """The client that asked for a lease, and the Unix time at which it was granted.
+
+    For a client of etcd, `name` is its user agent. `user` is empty without a login.
+    """
+
+    name: str
+    user: str
+    address: str
+    granted_ms: int
+
+    def __str__(self) -> str:
+        who = f"{self.name or 'a client'} (user {self.user})" if self.user else self.name or "a client"
+        return f"{who} from {self.address}" if self.address else who
+
+    def to_wire(self) -> list[Any]:
+        """Return coord.cddl's `holder`."""
+        return [self.name, self.user, self.address, self.granted_ms]
+
+    @staticmethod
+    def from_wire(wire: Sequence[Any] | None) -> Holder | None:
+        """Read coord.cddl's `holder`, or null."""
+        return Holder(*wire[:4]) if wire else None
+
+
+def program_of(client_name: str) -> str:
+    """Return the program in a default name, `program[pid]@host`. Any other name is returned whole."""
+    process, is_default, _ = client_name.rpartition("]@")
+    program, _, pid = process.rpartition("[")
+    return program if is_default and program and pid.isdigit() else client_name

@@ -13,7 +13,9 @@ from coord.cli.global_flags import Settings
 from coord.tools.errors import CommandError
 
 if TYPE_CHECKING:
-    from coord.client.responses import ClientListResponse, ConnectedClient
+    from coord.client.name import client_name
+from coord.client.responses import ClientListResponse, ConnectedClient
+from coord.types import program_of
 
 
 @frozen
@@ -43,13 +45,13 @@ def connected_clients(settings: Settings, user: str = "") -> tuple[bool, list[Ca
         for client in answer.clients:
             if client.is_known:
                 users[client.address].add(client.user)
-    own_s = time.monotonic() - began + 1
+    own, own_s = program_of(client_name()), time.monotonic() - began + 1
     found = [
         Caller(member, client, " ".join(sorted(users[client.address])))
         for member, answer in answers
         for client in answer.clients
         # This command itself has asked for the members.
-        if client.connections or client.is_known or client.program != "coord" or client.left_s > own_s
+        if client.connections or client.is_known or client.program != own or client.left_s > own_s
     ]
     return has_old, found
 

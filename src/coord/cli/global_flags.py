@@ -151,7 +151,6 @@ class Settings:
                 self.endpoints,
                 timeout=self.command_timeout_s,
                 connect_timeout=self.dial_timeout_s,
-                name="coord",
                 exactly_once=exactly_once,
                 tls=self.tls,
                 user=user,

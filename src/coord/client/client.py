@@ -47,7 +47,8 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
     - `endpoints`: `host:port`, `[v6]:port`, `http://` or `ws://` URLs, as a sequence or separated by commas. Without
       them, the client takes those in `COORD_ENDPOINTS`, or a node on this machine.
     - `timeout`: seconds for connecting, and for each call that has no timeout of its own.
-    - `name`: appears in the nodes' logs.
+    - `name`: appears in `coord locks`, `coord clients` and the nodes' logs. Without it, the client takes the name in
+      `COORD_CLIENT_NAME`, or `program[pid]@host`.
     - `exactly_once`: if False, the first write saves one round trip, but the client never repeats a write that may have
       been applied.
     - `tls`: a `coord.Tls` with files for TLS. Then every endpoint is called by TLS, whatever its scheme. Without it,

@@ -11,6 +11,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from typing import Final, Unpack
 
 from coord.client import incidents as explained
+from coord.client import locks as held
 from coord.client import requests
 from coord.client import responses as r
 from coord.client.core.counters import Counters
@@ -252,6 +253,17 @@ class Methods:
         With `user`, only the clients of that user. Users may ask for their own, and those with the role `root` for all.
         """
         return await self._send_to(endpoint, requests.client_list(user), timeout)
+
+    async def locks(self, prefix: Key = b"", *, lease: int = 0, timeout: float | None = None) -> held.LocksResponse:
+        """Return the locks, semaphores and elections whose names begin with `prefix`: who holds each, and who waits.
+
+        With `lease`, return only those that this lease holds or waits for. A user sees those whose keys it may read.
+        """
+        return await self._driver.send(held.locks(prefix, lease), timeout)
+
+    async def services(self, prefix: Key = b"", *, timeout: float | None = None) -> held.ServicesResponse:
+        """Return the services whose names begin with `prefix`, with the holder and the TTL of each instance."""
+        return await self._driver.send(held.services(prefix), timeout)
 
     async def incidents(
         self, *, limit: int = 0, evidence: bool = False, timeout: float | None = None

@@ -12,6 +12,7 @@ from coord.client.core.calls import Connection
 from coord.client.core.retry import error_of, is_clear_refusal, knows, other_cluster
 from coord.client.driver import Driver
 from coord.client.endpoints import STAGGER_S, Endpoint
+from coord.client.name import client_name
 from coord.errors import ApiError, ConnectionFailed, CoordError, ProtocolViolation, Unauthenticated, Unimplemented
 from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_TTL_S_DEFAULT
 from coord.protocol import client_protocol as protocol
@@ -237,7 +238,7 @@ class Reconnector:
     async def _handshake(self, connection: Connection, link: Link, timeout: float) -> bool:
         """Exchange hellos; return whether the connection is used. Raises `LinkClosed`, `ProtocolViolation`."""
         core = self.driver.core
-        link.send(protocol.hello(self.name, core.cluster_id))
+        link.send(protocol.hello(client_name(self.name), core.cluster_id))
         messages: list[bytes] = []
         with self.driver.loop.within(timeout):
             messages = await link.recv_many()

@@ -10,10 +10,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from attrs import frozen
+from attrs import field, frozen
 
 from coord.protocol.entries import Member
-from coord.types import AlarmType, Event, EventType, KeyValue, LeaseId, PermissionType, Revision
+from coord.types import AlarmType, Event, EventType, Holder, KeyValue, LeaseId, PermissionType, Revision
 
 
 @frozen
@@ -104,7 +104,8 @@ class LeaseKeepAliveResponse:
 class LeaseTimeToLiveResponse:
     """The state of a lease: `ttl_s` is the remaining time, or -1 if there is no such lease.
 
-    `keys` are the attached keys, if they were asked for.
+    `keys` are the attached keys, if they were asked for. `holder` is None if it is unknown, or if the user may read
+    none of the keys.
     """
 
     header: Header
@@ -112,6 +113,7 @@ class LeaseTimeToLiveResponse:
     ttl_s: int
     granted_ttl_s: int
     keys: list[bytes]
+    holder: Holder | None = field(default=None, eq=False)
 
 
 @frozen

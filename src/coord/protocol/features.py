@@ -166,6 +166,23 @@ INCIDENTS: Final = Feature(
         "coord.cddl result",
     ),
 )
+LOCK_LISTS: Final = Feature(
+    "lock-lists",
+    1,
+    (
+        "coord.cddl contender",
+        "coord.cddl holder",
+        "coord.cddl lease-status",
+        "coord.cddl lock",
+        "coord.cddl locks",
+        "coord.cddl locks-result",
+        "coord.cddl result",
+        "coord.cddl service",
+        "coord.cddl services",
+        "coord.cddl services-result",
+    ),
+)
+LEASE_HOLDERS: Final = Feature("lease-holders", 3, ("coord.cddl lease-time-to-live-result", "coord.cddl settled"))
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -193,6 +210,8 @@ FEATURES: Final = (
     LARGE_WRITES,
     RANGE_PAGES,
     LOCK_WAITS,
+    LOCK_LISTS,
+    LEASE_HOLDERS,
     INCIDENTS,
     CLIENTS_AND_SPACE,
 )

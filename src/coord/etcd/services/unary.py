@@ -288,7 +288,10 @@ UNARY_CALLS: Final[Mapping[str, UnaryCall]] = {
         "LeaseRevokeRequest", "LeaseRevokeResponse", _trimmed_request(Op.LEASE_REVOKE), _nothing
     ),
     "/etcdserverpb.Lease/LeaseTimeToLive": UnaryCall(
-        "LeaseTimeToLiveRequest", "LeaseTimeToLiveResponse", _trimmed_request(Method.LEASE_TIME_TO_LIVE), list
+        "LeaseTimeToLiveRequest",
+        "LeaseTimeToLiveResponse",
+        _trimmed_request(Method.LEASE_TIME_TO_LIVE),
+        lambda result: result[:4],
     ),
     "/etcdserverpb.Lease/LeaseLeases": UnaryCall(
         "LeaseLeasesRequest",

@@ -33,12 +33,16 @@ class ClientSink(ABC):
     Whoever answers a request takes its id out of `open`.
     """
 
-    __slots__ = ("_has_cluster", "has_refused", "is_gone", "login", "metrics", "node", "open")
+    __slots__ = ("_has_cluster", "has_refused", "is_gone", "login", "metrics", "node", "open", "peer", "program")
 
     def __init__(self, node: NodePort, metrics: Metrics, login: Login = ANONYMOUS) -> None:
         self.node = node
         self.metrics = metrics
         self.login = login
+        self.program = ""
+        """The client's name. For a client of etcd, it is the user agent."""
+        self.peer = login.address
+        """The client's address, with its port if that is known."""
         self.open: set[int] = set()
         """The ids of requests that wait for their replies."""
         self.is_gone = False

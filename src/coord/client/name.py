@@ -1,0 +1,31 @@
+"""The name by which a client is known to the nodes."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from pathlib import PurePath
+from typing import Final
+
+from coord.limits import PROGRAM_NAME_CHARACTERS_MAX
+
+VARIABLE: Final = "COORD_CLIENT_NAME"
+_PROGRAM_CHARACTERS_MAX: Final = 48
+"""This leaves room for the process id and the host."""
+
+
+def client_name(given: str = "") -> str:
+    """Return `given`, or else the name in the environment, or else `program[pid]@host`.
+
+    Call it for each connection, because a forked child has another process id.
+    """
+    name = given or os.environ.get(VARIABLE, "").strip() or f"{_program()}[{os.getpid()}]@{socket.gethostname()}"
+    # File names and variables can have bytes that are no UTF-8, and a node would refuse the hello.
+    return name.encode(errors="backslashreplace").decode()[:PROGRAM_NAME_CHARACTERS_MAX]
+
+
+def _program() -> str:
+    path = PurePath(sys.argv[0] if sys.argv else "")
+    name = path.parent.name if path.name == "__main__.py" else path.name
+    return name[:_PROGRAM_CHARACTERS_MAX] if name not in ("", "-", "-c", "-m") else "python"
