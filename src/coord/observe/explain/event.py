@@ -2,24 +2,78 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
 from attrs import define
 
+from coord.printable import printable
+
+CONDITION_ENDED: Final = "log.condition.ended"
+_LISTED_MAX: Final = 5
+_NUMBER_MAX: Final = 10**12
 _YEAR_3000_S: Final = 32_503_680_000
 
 
 @define(eq=False)
 class Event:
-    """`logged_s` is the time by the clock of `node`. `at_s` is the same moment by the clock that all nodes share."""
+    """`logged_s` is the time by the clock of `node`. `at_s` is the same moment by the clock that all nodes share.
+
+    The end of a condition has the name of the condition, and the time of its last repeat.
+    """
 
     name: str
     node: str
     logged_s: float
     at_s: float
     line: Mapping[str, object]
+
+    def text(self, field: str) -> str:
+        """Return a field that is text, or an empty text."""
+        value = self.line.get(field)
+        return printable(value) if isinstance(value, str) else ""
+
+    def texts(self, field: str) -> list[str]:
+        """Return the texts in a field that is a list."""
+        values = self.line.get(field)
+        return [printable(one) for one in values if isinstance(one, str)] if isinstance(values, list) else []
+
+    def number(self, field: str) -> float:
+        """Return a field that is a count or a duration, or 0."""
+        value = self.line.get(field)
+        return value if isinstance(value, int | float) and 0 <= value < _NUMBER_MAX else 0
+
+    def seconds(self, field: str = "ms") -> float:
+        """Return a field with milliseconds in seconds."""
+        return self.number(field) / 1000
+
+    @property
+    def term(self) -> int:
+        """The Raft term of the node."""
+        return int(self.number("term"))
+
+    @property
+    def is_end(self) -> bool:
+        """True if this line ends a condition."""
+        return self.line.get("event") == CONDITION_ENDED
+
+
+def span(seconds: float) -> str:
+    """Return a duration for a sentence."""
+    if seconds < 1:
+        return f"{max(seconds, 0.001) * 1000:.0f} ms"
+    if seconds < 120:
+        return f"{seconds:.1f} s"
+    return f"{seconds / 60:.0f} min" if seconds < 7200 else f"{seconds / 3600:.1f} h"
+
+
+def listed(names: Iterable[str]) -> str:
+    """Return names for a sentence, each once: "a, b and c"."""
+    *most, last = list(dict.fromkeys(names)) or ["nobody"]
+    if len(most) >= _LISTED_MAX:
+        return f"{', '.join(most[:_LISTED_MAX])} and {len(most) + 1 - _LISTED_MAX} more"
+    return f"{', '.join(most)} and {last}" if most else last
 
 
 def parse_time(text: object) -> float | None:

@@ -1,0 +1,113 @@
+"""The evidence of an incident: its events in their true order, each with a few words."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Any, Final
+
+from coord.observe.explain.event import Event, show_time, span
+from coord.observe.explain.logs import Logs
+
+EVIDENCE_MAX: Final = 120
+_SKEW_S: Final = 0.06
+"""Clocks may still differ by so much, which is longer than an election."""
+
+SAYS: Final = {
+    "node.identity.loaded": "starts (boot {boot})",
+    "node.service.ready": "serves clients",
+    "node.shutdown.started": "is asked to stop: {reason}",
+    "node.shutdown.finished": "has stopped",
+    "node.process.failed": "ends: {error}",
+    "node.membership.ended": "was removed",
+    "node.past.lost": "learns that its disk was rolled back",
+    "node.past.regained": "is accepted again",
+    "node.load.high": "is overloaded: {requests} requests a second",
+    "loop.wake.delayed": "did not run for {ms}",
+    "loop.turn.stalled": "needs {ms} for one step",
+    "lease.clock.delayed": "did not run for {ms}",
+    "lease.holder.expired": "ends the lease of {client}, which held {locks}",
+    "lease.mass.expired": "ends {leases} leases, which held {locks}",
+    "cluster.member.published": "accepts {member}",
+    "cluster.member.removed": "removes {member}",
+    "cluster.leader.missing": "has no leader: {reason}",
+    "raft.state.restored": "restores its state",
+    "raft.configuration.applied": "has new members",
+    "raft.leader.found": "follows {leader} (term {term})",
+    "raft.leader.lost": "loses the leader {leader}: {reason}",
+    "raft.leader.stuck": "has waited {ms} for its disk, and hands over",
+    "raft.leader.full": "has a full disk, and hands over",
+    "raft.transfer.started": "hands over to {to}",
+    "raft.quorum.lost": "hears no quorum, and steps down",
+    "raft.election.started": "asks for {pre}votes: {reason}",
+    "raft.election.won": "wins term {term} with {votes} votes",
+    "raft.election.lost": "gets too few {pre}votes",
+    "raft.vote.granted": "gives {candidate} its {pre}vote",
+    "raft.vote.refused": "refuses {candidate} its {pre}vote: {reason}",
+    "raft.vote.received": "counts {granted} from {voter}: {votes} of {quorum} {pre}votes",
+    "peer.link.opened": "reaches {member}",
+    "peer.link.accepted": "is reached by {member}",
+    "peer.link.lost": "loses a link with {member}: {reason}",
+    "peer.link.failed": "cannot reach {member}: {error}",
+    "peer.link.refused": "is refused by {member}: {reason}",
+    "peer.hello.refused": "refuses {member}: {reason}",
+    "peer.process.gone": "finds that the process of {member} is gone",
+    "peer.connection.refused": "refuses {peer}: {reason}",
+    "client.connection.refused": "refuses {peer}: {reason}",
+    "client.connection.dropped": "drops {peer}: {reason}",
+    "client.connection.evicted": "drops {peer}, which holds {held_bytes} bytes",
+    "watch.client.lagging": "has {watches} watches that fall behind",
+    "wal.sync.slow": "needs {ms} for a sync",
+    "wal.sync.failed": "cannot sync: {error}",
+    "wal.disk.full": "has no space for its log",
+    "store.flush.slow": "needs {ms} for a flush",
+    "store.flush.failed": "cannot flush: {error}",
+    "store.disk.full": "has no space for its store",
+    "alarm.disk.full": "learns that the disk of {member} is full",
+    "alarm.disk.cleared": "learns that {member} has space again",
+    "alarm.state.raised": "raises the alarm {alarm}: {reason}",
+    "alarm.state.cleared": "clears the alarm {alarm}",
+    "alarm.space.applied": "applies a change of the alarm NOSPACE",
+}
+"""Every event that the rules read."""
+
+
+def _says(logs: Logs, event: Event) -> str:
+    words: dict[str, str] = defaultdict(lambda: "?")
+    for name, value in event.line.items():
+        words[name] = event.text(name) or ", ".join(event.texts(name)) or str(value)
+    for name in ("member", "leader", "candidate", "voter", "to"):
+        words[name] = logs.name(words[name])
+    words["ms"], words["reason"] = span(event.seconds()), event.text("reason")
+    words["pre"] = "pre-" if event.line.get("pre") is True else ""
+    words["granted"] = "a yes" if event.line.get("granted") is True else "a no"
+    text = SAYS[event.name].format_map(words).removesuffix(": ")
+    return f"{text} (the last of {event.number('count'):.0f} times)" if event.is_end else text
+
+
+def _step(event: Event) -> tuple[int, int]:
+    """Return the place of an event in an election. A pre-vote has the term before."""
+    steps = ("raft.election.started", "raft.vote.granted", "raft.vote.received", "raft.election.won")
+    name = event.name.replace("vote.refused", "vote.granted")
+    if name == "raft.leader.found":
+        return event.term, len(steps)
+    if name not in steps:
+        return 0, 0
+    return event.term, steps.index(name) + 10 * (event.line.get("pre") is True)
+
+
+def evidence(logs: Logs, events: list[Event]) -> tuple[dict[str, Any], ...]:
+    """Return the events as lines. Each node's are in the order of `seq`, and an election's in that of its steps."""
+    ordered = sorted(dict.fromkeys(events), key=lambda event: (event.at_s, event.number("seq")))
+    if len(ordered) > EVIDENCE_MAX:
+        ordered = ordered[: EVIDENCE_MAX * 3 // 4] + ordered[-EVIDENCE_MAX // 4 :]
+    lanes: dict[str, list[Event]] = defaultdict(list)
+    for event in reversed(ordered):
+        lanes[event.node].append(event)
+    lines, at_s = [], 0.0
+    while heads := [lane[-1] for lane in lanes.values() if lane]:
+        first_s = min(event.at_s for event in heads)
+        event = min((one for one in heads if one.at_s <= first_s + _SKEW_S), key=lambda one: (_step(one), one.at_s))
+        lanes[event.node].pop()
+        at_s = max(at_s, event.at_s)
+        lines.append({**event.line, "at": show_time(at_s), "says": _says(logs, event)})
+    return tuple(lines)

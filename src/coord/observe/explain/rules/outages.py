@@ -1,0 +1,111 @@
+"""The times in which one member did not hear another, as links and Raft show them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from math import inf
+from typing import Final
+
+from attrs import define
+
+from coord.limits import PEER_PING_TIMEOUT_S
+from coord.observe.explain.event import Event
+from coord.observe.explain.logs import Logs
+
+LINK_UP: Final = ("peer.link.opened", "peer.link.accepted")
+LEADER_KNOWN: Final = ("raft.leader.found", "raft.election.won")
+VOTES: Final = ("raft.vote.granted", "raft.vote.refused")
+TIMEOUT_S: Final = 1.0
+"""The default election timeout."""
+PROMPT_S: Final = 0.25
+"""A message that takes longer has waited for the end of a fault."""
+_START_S: Final = 60.0
+"""Members of a new cluster start so far apart."""
+
+
+@define(eq=False)
+class Outage:
+    """`receiver` got nothing from `sender`."""
+
+    sender: str
+    receiver: str
+    began_s: float
+    ended_s: float
+    events: list[Event]
+
+
+def _began_s(event: Event) -> float:
+    if event.name == "peer.link.lost":
+        return event.at_s - (PEER_PING_TIMEOUT_S if event.text("end") == "silent" else 0)
+    return event.at_s - event.seconds()
+
+
+def silent_since(logs: Logs, member: str, at_s: float) -> tuple[float, list[Event]]:
+    """Return since when the others had no link with a member that has just started, and their events."""
+    lost: list[Event] = []
+    for event in reversed(logs.named("peer.link.lost", *LINK_UP, since_s=at_s - 86_400, until_s=at_s - 1e-6)):
+        if logs.other(event) == member:
+            if event.name in LINK_UP:
+                break
+            lost.append(event)
+    return min(map(_began_s, lost), default=at_s), lost
+
+
+def link_outages(logs: Logs) -> Iterator[Outage]:
+    """Yield each time that a link was down for longer than a reset takes, as each of its two ends saw it."""
+    down: dict[tuple[str, str, str], Outage] = {}
+    accepted_s: dict[tuple[str, str], float] = {}
+    for event in logs.named("peer.link.lost", "peer.link.failed", *LINK_UP):
+        is_inbound = event.name == "peer.link.accepted" or event.text("direction") == "in"
+        node, other = event.node, logs.other(event)
+        link = (other, node) if is_inbound else (node, other)
+        if event.name in LINK_UP:
+            if is_inbound:
+                accepted_s[link] = event.at_s
+            for end in link:
+                outage = down.get((*link, end))
+                # The other end's log may be cut, so this end's word counts for both.
+                if outage and (end == node or event.at_s > outage.events[0].at_s + PROMPT_S):
+                    del down[*link, end]
+                    outage.ended_s = event.at_s
+                    was_up = outage.events[0].name == "peer.link.lost"
+                    outage.events.append(event)
+                    if outage.ended_s - outage.began_s >= (TIMEOUT_S if was_up else _START_S):
+                        yield outage
+        elif is_inbound and event.at_s < accepted_s.get(link, -inf) + PROMPT_S:
+            continue  # the end of the link that the new one has replaced
+        elif other and event.text("end") != "local" and event.text("ended_by") != "event":
+            down.setdefault((*link, node), Outage(*link, _began_s(event), inf, [])).events.append(event)
+    for outage in down.values():
+        if any(event.name == "peer.link.failed" or event.text("end") == "silent" for event in outage.events):
+            yield outage
+
+
+def _next_leader(logs: Logs, event: Event) -> list[Event]:
+    for within_s in (30, inf):
+        for later in logs.named(*LEADER_KNOWN, since_s=event.at_s, until_s=event.at_s + within_s):
+            if later.node == event.node:
+                return [later]
+    return []
+
+
+def raft_outages(logs: Logs) -> Iterator[Outage]:
+    """Yield what Raft missed. It notices sooner than a link."""
+    for event in logs.named("raft.quorum.lost", "raft.leader.lost"):
+        node, at_s = event.node, event.at_s
+        if event.name == "raft.quorum.lost":
+            unheard = logs.voters(at_s) - {node, *map(logs.name, event.texts("heard"))}
+        elif event.text("reason").startswith("no leader was heard"):
+            leader = logs.name(event.text("leader"))
+            # A leader that has stepped down sends nothing, although its links work.
+            if any(one.node == leader for one in logs.named("raft.quorum.lost", since_s=at_s - 3, until_s=at_s - 0.85)):
+                continue
+            answers = logs.named("raft.vote.received", since_s=at_s, until_s=at_s + PROMPT_S)
+            heard = {logs.name(one.text("voter")) for one in answers if one.node == node} - {node}
+            is_alone = not heard and not logs.named(*LEADER_KNOWN, since_s=at_s, until_s=at_s + PROMPT_S)
+            unheard = (logs.voters(at_s) - {node} if is_alone else {leader}) - heard
+        else:
+            continue
+        back = _next_leader(logs, event)
+        for sender in sorted(unheard):
+            yield Outage(sender, node, at_s - TIMEOUT_S, back[0].at_s if back else inf, [event, *back])

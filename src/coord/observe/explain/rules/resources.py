@@ -1,0 +1,123 @@
+"""Rules for disks, the quota and load."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from math import inf
+from typing import Final
+
+from coord.observe.explain.event import Event, listed, span
+from coord.observe.explain.logs import Finding, Logs, count_of, end_of, runs
+from coord.observe.explain.rules.processes import STALL_S_MIN, STALLS
+
+_SLOW_SYNC_S: Final = 1.0
+_SLOW_SYNCS_S: Final = 2.0
+"""A healthy disk is slow now and then. It counts if one sync, or all of a series together, took so long."""
+
+
+def slow_disks(logs: Logs) -> Iterator[Finding]:
+    """`slow_disk`. A sync that a pause has interrupted says nothing about the disk."""
+    slow = [
+        event
+        for event in logs.named("wal.sync.slow", "store.flush.slow", "raft.leader.stuck", *STALLS)
+        if event.name not in STALLS or event.text("cause") == "disk"
+        if not any(one.kind == "member_paused" for one in logs.causes([event.node], event.at_s))
+    ]
+    for run in runs(slow, 10):
+        syncs = [event for event in run if event.name == "wal.sync.slow"]
+        name, longest_s = run[0].node, max(event.seconds() for event in run)
+        total_s = max([sum(one.seconds() for one in syncs if not one.is_end), *(e.seconds("total_ms") for e in syncs)])
+        began_s, ended_s = run[0].at_s - run[0].seconds(), end_of(run)
+        is_often = total_s >= max(_SLOW_SYNCS_S, (run[-1].at_s - began_s) / 10)
+        is_stuck = any(event.name == "raft.leader.stuck" for event in run)
+        if longest_s < _SLOW_SYNC_S and not is_often and not is_stuck:
+            continue
+        if run[-1].name == "raft.leader.stuck" and not syncs:
+            ended_s = inf
+        cause = f"{name}'s disk took {span(longest_s)} for one sync."
+        if count_of(syncs) > 1:
+            cause += f" {count_of(syncs)} syncs were slow."
+        alone = frozenset({name})
+        # A loop that waits for the disk sends no heartbeats.
+        away = alone if any(event.name in STALLS and event.seconds() >= STALL_S_MIN for event in run) else frozenset()
+        yield Finding("slow_disk", name, began_s, ended_s, cause, f"Check the disk of {name}.", run, alone, away)
+
+
+def full_disks(logs: Logs) -> Iterator[Finding]:
+    """`disk_full`. Every member logs the alarm, so the full disk need not take a line of its own."""
+    about: dict[str, list[list[Event]]] = defaultdict(list)
+    for event in logs.named("wal.disk.full", "store.disk.full", "alarm.disk.full", "alarm.disk.cleared"):
+        times = about[logs.other(event) or event.node]
+        is_over = not times or (times[-1][-1].name == "alarm.disk.cleared" and event.at_s > times[-1][-1].at_s + 5)
+        if not is_over:
+            times[-1].append(event)
+        elif event.name != "alarm.disk.cleared" and not event.is_end:
+            times.append([event])
+    for name, times in about.items():
+        for run in times:
+            is_over = run[-1].name == "alarm.disk.cleared" or run[-1].text("ended_by") == "quiet"
+            began_s, ended_s = run[0].at_s, run[-1].at_s if is_over else inf
+            cause = f"The disk of {name} " + (f"was full for {span(ended_s - began_s)}." if is_over else "is full.")
+            alarms = logs.named("alarm.state.raised", since_s=began_s - 1, until_s=ended_s)
+            if alarms := [one for one in alarms if "no room" in one.text("reason")]:
+                cause += " The cluster refused writes that need space."
+            advice = f"Free space on the disk of {name}, or give it a larger one."
+            yield Finding("disk_full", name, began_s, ended_s, cause, advice, run + alarms, frozenset({name}))
+
+
+def _is_on(event: Event) -> bool:
+    return event.name == "alarm.state.raised" or bool(event.texts("members"))
+
+
+def full_quotas(logs: Logs) -> Iterator[Finding]:
+    """`quota_full`. The data is the same on all members, so none of them caused it."""
+    times: list[list[Event]] = []
+    for event in logs.named("alarm.state.raised", "alarm.state.cleared", "alarm.space.applied"):
+        if event.text("alarm") not in ("NOSPACE", ""):
+            continue
+        if times and (_is_on(times[-1][-1]) or event.at_s < times[-1][-1].at_s + 2):
+            times[-1].append(event)
+        elif _is_on(event):
+            times.append([event])
+    for run in times:
+        began_s, ended_s = run[0].at_s, inf if _is_on(run[-1]) else run[-1].at_s
+        raised = [event for event in run if event.name == "alarm.state.raised"]
+        members = [logs.name(member) for one in run for member in (one.text("member"), *one.texts("members")) if member]
+        is_disk = any(one.kind == "disk_full" for one in logs.causes(members, began_s))
+        # A member that replays its log applies old alarms within a moment.
+        if is_disk or (not raised and ended_s - began_s < 0.2):
+            continue
+        cause = f"The store of {listed(sorted(members))} reached its quota"
+        cause += f" ({raised[0].text('reason')})." if raised else "."
+        if ended_s == inf:
+            cause += " Writes that need space are refused."
+        else:
+            cause += f" Writes that need space were refused for {span(ended_s - began_s)}."
+        advice = "Run 'coord du' to see what fills it. Delete keys and compact, or raise --quota-backend-bytes."
+        yield Finding("quota_full", None, began_s, ended_s, cause, advice, run)
+
+
+def overloads(logs: Logs) -> Iterator[Finding]:
+    """`overload`. Requests also pile up behind another fault, and that is no overload."""
+    signs = [
+        event
+        for event in logs.named("node.load.high", *STALLS)
+        if event.name not in STALLS or (event.text("cause") == "work" and event.seconds() >= STALL_S_MIN)
+    ]
+    for run in runs(signs, 15, by_node=False):
+        if any(one.kind != "disk_full" for one in logs.causes(logs.voters(run[0].at_s), run[0].at_s)):
+            continue
+        nodes, worst = sorted({event.node for event in run}), max(run, key=lambda event: event.number("requests"))
+        cause = f"{listed(nodes)} had more work than time"
+        cause += f", with {worst.number('requests'):.0f} requests a second." if worst.number("requests") else "."
+        if stalls := [event.seconds() for event in run if event.name in STALLS]:
+            cause += f" One step took {span(max(stalls))}."
+        if any(event.number("refused") for event in run):
+            cause += " Requests were refused."
+        if clients := worst.texts("clients"):
+            cause += f" Most came from {'; '.join(clients[:3])}."
+        advice = "Slow the busiest clients down, or spread them over the members. 'coord clients' lists them."
+        away = frozenset(event.node for event in run if event.name in STALLS)
+        began_s = run[0].at_s - run[0].seconds()
+        yield Finding("overload", None, began_s, end_of(run), cause, advice, run, frozenset(nodes), away)
