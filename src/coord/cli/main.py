@@ -35,6 +35,7 @@ COMMANDS: Final = {
     "import": ("coord.cli.commands.import_export.import_:import_", "Put keys from JSON lines, or move from etcd."),
     "lease": ("coord.cli.commands.lease:lease", "Grant, renew, list and revoke leases."),
     "lock": ("coord.cli.commands.lock:lock", "Hold a lock, alone or while a command runs."),
+    "locks": ("coord.cli.commands.locks:locks", "List who holds which lock, and who waits."),
     "member": ("coord.cli.commands.member:member", "List, add, remove, update and promote members."),
     "mirror": ("coord.cli.commands.mirror:mirror", "Copy keys to another cluster, and keep them equal."),
     "move-leader": ("coord.cli.commands.move_leader:move_leader", "Make another member the leader."),

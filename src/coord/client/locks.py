@@ -6,10 +6,10 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from attrs import frozen
+from attrs import evolve, frozen
 
-from coord.client.requests import Request
-from coord.client.responses import Header
+from coord.client.requests import Request, lease_revoke
+from coord.client.responses import Header, LeaseRevokeResponse
 from coord.client.txn import Key, integer, key_bytes
 from coord.protocol.ops import Method
 from coord.types import Holder, LeaseId
@@ -94,9 +94,15 @@ class ServicesResponse:
     more: bool
 
 
-def locks(prefix: Key, lease: int = 0, limit: int = 0) -> Request[LocksResponse]:
+def locks(prefix: Key, lease: int = 0) -> Request[LocksResponse]:
     """Ask for the locks whose names begin with `prefix`."""
-    return Request(False, Method.LOCKS, [_prefix(prefix), integer(lease), integer(limit)], _locks)
+    return Request(False, Method.LOCKS, [_prefix(prefix), integer(lease)], _locks)
+
+
+def break_lock(holder: LockRequest) -> Request[LeaseRevokeResponse]:
+    """Revoke a holder's lease, if its key still has this fence (S27)."""
+    revoke = lease_revoke(holder.lease.id)
+    return evolve(revoke, guard=[holder.key, holder.fence])
 
 
 def services(prefix: Key) -> Request[ServicesResponse]:

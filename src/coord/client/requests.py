@@ -21,6 +21,7 @@ from coord.types import (
     AlarmType,
     CompareResult,
     CompareTarget,
+    Holder,
     KeyValue,
     PermissionType,
     Revision,
@@ -358,7 +359,9 @@ def lease_time_to_live(lease: int, keys: bool) -> Request[r.LeaseTimeToLiveRespo
         False,
         Method.LEASE_TIME_TO_LIVE,
         arguments,
-        lambda header, wire: r.LeaseTimeToLiveResponse(header, wire[0], wire[1], wire[2], wire[3]),
+        lambda header, wire: r.LeaseTimeToLiveResponse(
+            header, wire[0], wire[1], wire[2], wire[3], Holder.from_wire(wire[4] if len(wire) > 4 else None)
+        ),
     )
 
 

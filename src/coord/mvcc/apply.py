@@ -31,15 +31,18 @@ from coord.mvcc.exactly_once import (
     sequence_without_client,
 )
 from coord.mvcc.imports import Imports
+from coord.mvcc.leases import LockNote
+from coord.mvcc.locks import Locks
 from coord.mvcc.ranges import RangeReader
 from coord.mvcc.slicing import WRITE_WORK, Steps, run
 from coord.mvcc.txn import ResultBuffer, TooLarge, Transaction, delete_one, delete_range, has_put, is_single_key, put
 from coord.mvcc.writer import Writer
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame
-from coord.protocol.features import IMPORTS, USERS, Feature
+from coord.protocol.features import IMPORTS, LEASE_HOLDERS, USERS, Feature
 from coord.protocol.ops import AUTH_CHANGES, Op, Resolved
 from coord.protocol.write_batches import check_body, is_run, writes_of
+from coord.types import Holder
 
 _PUT: Final = int(Op.PUT)
 _TXN: Final = int(Op.TXN)
@@ -86,6 +89,7 @@ class WriteApplier:
     cluster: ClusterState
     auth: AuthStore
     imports: Imports
+    locks: Locks
     applied_by_op: list[int] = field(factory=lambda: [0] * (max(Op) + 1))
     """How many writes of each op were applied since the start. This is for metrics only."""
     _handlers: dict[int, Callable[[EntryContext, Any], bytes | Steps[bytes | TooLarge]]] = field(init=False)
@@ -255,6 +259,13 @@ class WriteApplier:
         writes = [[_PUT, one] if not one[2] or one[2] in leases else [int(Op.DELETE_RANGE), one[:1]] for one in puts]
         yield from self._apply_write(context, [0, _TXN, None, [[], writes, []]])
 
+    def put_leases(self, leases: Iterable[int]) -> Steps[None]:
+        """Write the rows of leases again."""
+        for lease in leases:
+            self._put_lease(lease)
+            if self.writer.budget.should_yield(1):
+                yield
+
     def _put_lease(self, lease: int) -> None:
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), encode(self.writer.leases.row(lease)))
 
@@ -320,7 +331,18 @@ class WriteApplier:
         if len(arguments) == 2:
             self.writer.put(arguments[0], arguments[1], 0)
             return NULL
-        return put(self.writer, arguments)
+        result = put(self.writer, arguments)
+        if context.resolved is not None and context.resolved[0] == Resolved.PERMITS:
+            self._note_permits(arguments[0], context.resolved[1])
+        return result
+
+    def _note_permits(self, key: bytes, permits: int) -> None:
+        """Remember that a key queues for a semaphore. The key alone looks like that of a lock."""
+        state = self.writer.index.state(key)
+        if LEASE_HOLDERS.is_on(self.cluster.version) and state is not None and state[4]:
+            _, _, fence, _, lease = state
+            if self.writer.leases.note(lease, key, LockNote(fence, permits)):
+                self._put_lease(lease)
 
     def _delete(self, context: EntryContext, arguments: list[Any]) -> bytes | Steps[bytes | TooLarge]:
         if is_single_key(arguments):
@@ -340,13 +362,16 @@ class WriteApplier:
         )
         return transaction.apply(arguments, context.result_bytes_max)
 
-    def _compact(self, context: EntryContext, arguments: list[Any]) -> bytes:
+    def _compact(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes]:
         revision = arguments[0]
         cluster = self.cluster
         if revision <= cluster.compact_revision:
             raise errors.compacted(cluster.compact_revision)
         if revision > self.writer.revision:
             raise errors.future_revision()
+        if LEASE_HOLDERS.is_on(cluster.version):
+            changed = yield from self.locks.save_times(cluster.compact_revision, revision, self.writer.budget)
+            yield from self.put_leases(sorted(changed))
         cluster.compact_revision = revision
         applied = context.applied
         applied.compacted = revision
@@ -368,6 +393,11 @@ class WriteApplier:
         if lease in leases:
             raise errors.lease_exists()
         leases.grant(lease, ttl_s, context.applied.index)
+        # The version may have been lowered since the proposer named the client.
+        if resolved is not None and len(resolved) > 3 and LEASE_HOLDERS.is_on(self.cluster.version):
+            name, address = resolved[3]
+            user = context.user if self.auth.is_enabled else ""
+            leases.holders[lease] = Holder(name, user, address, context.applied.time_ms)
         self._put_lease(lease)
         context.applied.leases_granted.append((lease, ttl_s))
         return encode([lease, ttl_s])

@@ -121,6 +121,8 @@ class ApplyResult:
     origin: int = 0
     number: int = 0
     """How the origin recognizes the entry."""
+    time_ms: int = 0
+    """The Unix time of the member that took the writes."""
     outcomes: list[Answer | PutRun] = field(factory=list)
     """A result above `ANSWER_BYTES_KEPT` is here only on the member that answers. The others have `AnswerGone`."""
     changes: list[Changes | PutRun] = field(factory=list)

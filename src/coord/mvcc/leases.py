@@ -9,20 +9,34 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import islice
-from typing import Final
+from typing import Any, Final, NamedTuple
 
+from coord.limits import LOCK_NOTES_BYTES_PER_LEASE
 from coord.mvcc.slicing import SliceBudget, Steps
+from coord.types import Holder
 
 LeaseVersion = tuple[int, int]
 """The index that granted a lease, and how many keys were attached since."""
 NEVER: Final[LeaseVersion] = (0, 0)
 _RUN_KEYS: Final = 4_096
+_NOTE_BYTES: Final = 24
+
+
+class LockNote(NamedTuple):
+    """What a lease's row says of one of its contenders, beyond the key (`mvcc/locks.py`)."""
+
+    fence: int
+    permits: int = 0
+    """Those of a semaphore, or 0."""
+    since_ms: int = 0
+    is_held: bool = False
+    """True if `since_ms` is when it got the lock, and not when it began to wait."""
 
 
 class LeaseTable:
     """All leases. The keys of a lease are found in the records, and not stored again."""
 
-    __slots__ = ("_attachments", "_granted", "_keys", "_remaining", "_ttl", "large")
+    __slots__ = ("_attachments", "_granted", "_keys", "_notes", "_remaining", "_ttl", "holders", "large", "named")
 
     def __init__(self) -> None:
         self._granted: dict[int, int] = {}
@@ -33,6 +47,10 @@ class LeaseTable:
         """How often a key was attached to a lease."""
         self.large: set[int] = set()
         """Leases that have, or once had, too many keys to check in one step. It can differ between members."""
+        self.holders: dict[int, Holder] = {}
+        self._notes: dict[int, dict[bytes, LockNote]] = {}
+        self.named: dict[bytes, dict[bytes, None]] = {}
+        """The keys that are named after their lease, by their prefix. So locks are found among any number of keys."""
 
     def __len__(self) -> int:
         return len(self._ttl)
@@ -57,19 +75,56 @@ class LeaseTable:
         """Return the granted TTL, or None if there is no such lease."""
         return self._ttl.get(lease)
 
-    def row(self, lease: int) -> list[int]:
-        """Return the stored form of a lease: its TTL, the index that granted it, and its checkpoint if it has one."""
-        row = [self._ttl[lease], self._granted[lease]]
-        if remaining_ms := self.remaining_ms(lease):
-            row.append(remaining_ms)
-        return row
+    def row(self, lease: int) -> list[Any]:
+        """Return the stored form of a lease: its TTL, the index that granted it, its checkpoint, holder and notes."""
+        row: list[Any] = [self._ttl[lease], self._granted[lease], self.remaining_ms(lease)]
+        holder, notes = self.holders.get(lease), self._notes.get(lease, {})
+        if holder is not None or notes:
+            return [*row, holder and holder.to_wire(), [[key, *note] for key, note in notes.items()]]
+        return row if row[2] else row[:2]
 
-    def load(self, lease: int, row: Sequence[int]) -> None:
+    def load(self, lease: int, row: Sequence[Any]) -> None:
         """Load a stored lease."""
         ttl_s, index, *rest = row
         self.grant(lease, ttl_s, index)
         if rest:
             self.checkpoint(lease, rest[0])
+        if len(rest) > 2:
+            if holder := Holder.from_wire(rest[1]):
+                self.holders[lease] = holder
+            if rest[2]:
+                self._notes[lease] = {key: LockNote(*note) for key, *note in rest[2]}
+
+    def note_of(self, lease: int, key: bytes, fence: int) -> LockNote:
+        """Return the note of a contender, or an empty one."""
+        note = self._notes.get(lease, {}).get(key)
+        return note if note is not None and note.fence == fence else LockNote(fence)
+
+    def note(self, lease: int, key: bytes, note: LockNote) -> bool:
+        """Keep a note, and drop those of deleted keys. Return False if the row is full: then nothing changes."""
+        notes = {other: old for other, old in self._notes.get(lease, {}).items() if other in self._keys[lease]}
+        notes[key] = note
+        if sum(map(len, notes)) + _NOTE_BYTES * len(notes) > LOCK_NOTES_BYTES_PER_LEASE:
+            return False
+        self._notes[lease] = notes
+        return True
+
+    def forget_holders(self) -> list[int]:
+        """Drop all holders and notes, for a lower cluster version. Return the leases that had any."""
+        leases = sorted(self.holders.keys() | self._notes.keys())
+        self.holders, self._notes = {}, {}
+        return leases
+
+    def prefixes_named_after(self, lease: int) -> list[bytes]:
+        """Return the prefixes below which a lease has a key with its id."""
+        own, keys = b"%x" % lease, self._keys.get(lease, {})
+        if len(keys) > len(self.named):
+            return [prefix for prefix in self.named if prefix + own in keys]
+        return [key[: -len(own)] for key in keys if key.endswith(b"/" + own)]
+
+    def key_count(self, lease: int) -> int:
+        """Return how many keys are attached."""
+        return len(self._keys.get(lease, ()))
 
     def checkpoint(self, lease: int, remaining_ms: int) -> None:
         """Save the remaining time of a lease, or 0 if it was renewed."""
@@ -131,18 +186,29 @@ class LeaseTable:
         """Move a key from the lease `old` to `new`. 0 is no lease."""
         if old == new:
             return
-        if old:
-            keys = self._keys.get(old)
-            if keys is not None:
-                keys.pop(key, None)
-                if not keys:
-                    del self._keys[old]
+        # Each lock and unlock comes here, so operators stand in for calls.
+        name, slash, own = key.rpartition(b"/")
+        prefix, named = name + slash, self.named
+        if old in self._keys and key in (keys := self._keys[old]):
+            del keys[key]
+            if not keys:
+                del self._keys[old]
+            if prefix in named and key in named[prefix]:
+                del named[prefix][key]
+                if not named[prefix]:
+                    del named[prefix]
         if new:
-            keys = self._keys.setdefault(new, {})
+            if new not in self._keys:
+                self._keys[new] = {}
+            keys = self._keys[new]
             keys[key] = None
             if len(keys) > _RUN_KEYS:
                 self.large.add(new)
             self._attachments[new] = self._attachments.get(new, 0) + 1
+            if slash and own == b"%x" % new:
+                if prefix not in named:
+                    named[prefix] = {}
+                named[prefix][key] = None
 
     def revoke(self, lease: int) -> None:
         """Remove a lease. Its keys must be deleted already."""
@@ -150,3 +216,5 @@ class LeaseTable:
         self._attachments.pop(lease, None)
         self.large.discard(lease)
         self._remaining.pop(lease, None)
+        self.holders.pop(lease, None)
+        self._notes.pop(lease, None)

@@ -51,5 +51,5 @@ def restored_meta(row: bytes, randomness: int, jump: int = JUMP) -> bytes:
 
 def restored_lease(row: bytes) -> bytes:
     """Return the row of a lease without its checkpoint. It has its full TTL again, because its owner needs time."""
-    ttl_s, granted, *_ = decode_trusted(row)
-    return encode([ttl_s, granted])
+    ttl_s, granted, *rest = decode_trusted(row)
+    return encode([ttl_s, granted, 0, *rest[1:]] if rest[1:] else [ttl_s, granted])

@@ -22,6 +22,7 @@ from coord.mvcc.cluster import ClusterState
 from coord.mvcc.exactly_once import ClientTable
 from coord.mvcc.leases import LeaseTable
 from coord.mvcc.slicing import SliceBudget
+from coord.types import Holder
 
 PARTS: Final = ("cluster", "leases", "clients", "keys", "users")
 """What the hashes of a member cover, in order. That of the keys is `StateMachine.hash_kv`, the last is `hash_users`."""
@@ -41,6 +42,8 @@ class StateCopy:
     leases: Iterable[tuple[int, int, int, int]]
     clients: Iterable[tuple[int, int, int, int, int]]
     users: StoredAuth
+    holders: dict[int, Holder]
+    """There are none below cluster version 3, so the hash of leases is then that of older releases."""
 
 
 def copy_state(
@@ -72,12 +75,16 @@ def copy_state(
         sorted(cluster.outgoing),
         sorted(cluster.removed),
     ]
-    return StateCopy(encode(hashed), leases.copy(), clients.copy(), auth.stored())
+    return StateCopy(encode(hashed), leases.copy(), clients.copy(), auth.stored(), leases.holders.copy())
 
 
 def digest_steps(state: StateCopy) -> Generator[None, None, list[int]]:
     """Return the hashes of `state` in the order of `PARTS`. Yields between slices."""
     leases = yield from _hash_rows(state.leases, _LEASE)
+    for count, (lease, holder) in enumerate(state.holders.items(), 1):
+        leases = (leases + _hash(encode([lease, *holder.to_wire()]))) % _MODULUS
+        if not count % _SLICE_ROWS:
+            yield
     clients = yield from _hash_rows(state.clients, _CLIENT)
     return [_hash(state.cluster), leases, clients]
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord import errors
-from coord.codec import encode
+from coord.codec import array_head, encode
 from coord.errors import ApiError, InvalidArgument, Unimplemented
 from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, READ_SMALL_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
 from coord.mvcc.auth.store import AuthStore
@@ -24,6 +24,7 @@ from coord.mvcc.slicing import SliceBudget
 from coord.node.clients.logins import Logins
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
+from coord.node.inspect.locks import holder_for
 from coord.node.leader_proxy import LeaderProxy, PeerCaller
 from coord.node.leases.lessor import Lessor
 from coord.node.leases.lookahead import Lookahead
@@ -236,12 +237,14 @@ class Dispatcher:
             if not granted_s:
                 return encode([lease, -1, 0, []])
             keys = list(auth.leases.attached(lease)) if with_keys else []
-            head = encode([lease, self.leases.remaining_s(lease), granted_s, None])[:-1]
+            holder = holder_for(self.machine, sink.login.name, lease)
+            tail = b"" if holder is None else encode(holder)
+            head = array_head(5 if tail else 4) + encode([lease, self.leases.remaining_s(lease), granted_s])[1:]
             if auth.is_enabled:
                 yield from auth.check_reading(sink.login.name, lease, keys, SliceBudget())
             # A larger answer would break the link to the member that asks.
             bytes_max = PEER_SEND_BUFFER_HIGH_BYTES if isinstance(sink, PeerCaller) else REPLY_BYTES_MAX
-            return head + (yield from sorted_list(keys, bytes_max))
+            return head + (yield from sorted_list(keys, bytes_max)) + tail
 
         # The keys are left out of the reader's check, because `serve` checks them in slices.
         read = Read(sink, request_id, deadline, serve, method=Method.LEASE_TIME_TO_LIVE, arguments=[lease])

@@ -24,7 +24,7 @@ from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.peer.frames import check_call
 from coord.protocol.peer.messages import Call, CallReply, PeerMessage
 
-IDEMPOTENT: Final = frozenset((Method.LEASE_KEEP_ALIVE, Method.LEASE_TIME_TO_LIVE))
+IDEMPOTENT: Final = frozenset((Method.LEASE_KEEP_ALIVE, Method.LEASE_TIME_TO_LIVE, Method.LOCKS, Method.SERVICES))
 """Methods whose requests may be sent twice."""
 
 _IS_ERROR: Final = 0x84

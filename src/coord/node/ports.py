@@ -141,6 +141,9 @@ class NodePort(Protocol):
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
         """Handle any other request. One reply follows, except for CANCEL."""
 
+    def note_permits(self, sink: Sink, request_id: int, permits: int) -> None:
+        """Note that a put which `writes` has just taken queues for a semaphore."""
+
     def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:
         """Go on with a `lock-wait` for a write that the node is answering just now. One or two replies follow."""
 

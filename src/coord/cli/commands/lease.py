@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import Final
 
@@ -12,6 +13,8 @@ from coord.cli.output.printer import Printer
 from coord.cli.stdio import show
 from coord.client.sync.client import BlockingClient
 from coord.errors import ConnectionFailed, DeadlineExceeded, NotFound, Unavailable
+from coord.moments import rfc3339
+from coord.printable import printable
 from coord.tools.errors import EXIT_CONNECTION, bad_arguments
 from coord.types import LeaseId
 
@@ -57,6 +60,11 @@ def _time_to_live(line: Parsed, settings: Settings) -> None:
     with settings.client() as client, cluster_errors(EXIT_CONNECTION):
         response = client.lease_time_to_live(lease, keys=line.on("keys"))
     show(printer.time_to_live(response, line.on("keys")))
+    # Scripts that were written for etcdctl read this output, so they get the holder only if they ask.
+    if settings.format == "simple" and response.granted_ttl_s and (line.on("holder") or sys.stdout.isatty()):
+        holder = response.holder
+        text = f"held by {holder}, granted at {rfc3339(holder.granted_ms)}" if holder else "held by an unknown holder"
+        show(f"{printable(text)}\n".encode())
 
 
 def _list(line: Parsed, settings: Settings) -> None:
@@ -135,7 +143,10 @@ lease = Group(
             coord lease timetolive 694d71ddacfda227
             coord lease timetolive 694d71ddacfda227 --keys
             """,
-            flags=(Flag("keys", "Show the keys attached to the lease."),),
+            flags=(
+                Flag("keys", "Show the keys attached to the lease."),
+                Flag("holder", "Show who asked for the lease. On a terminal, it is always shown."),
+            ),
         ),
         Command("list", _list, usage="", text="List all leases.", examples="coord lease list"),
         Command(

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from coord.cli.output.json import document, instance_object, registration_object
+from coord.cli.output.locks import holder_object
 from coord.cli.output.printer import (
     EndpointHash,
     EndpointStatus,
@@ -69,6 +70,8 @@ class JsonLinesPrinter:
             "ttl": response.ttl_s,
             "granted_ttl": response.granted_ttl_s,
         }
+        if response.holder is not None:
+            line["holder"] = holder_object(response.holder)
         if keys:
             line["keys"] = [key.decode("utf-8", "backslashreplace") for key in response.keys]
         return document(line)

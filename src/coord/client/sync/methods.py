@@ -244,6 +244,13 @@ class BlockingMethods:
         """
         return self._driver.send(held.locks(prefix, lease), timeout)
 
+    def break_lock(self, holder: held.LockRequest, *, timeout: float | None = None) -> None:
+        """End the session of a holder that `locks` has returned, with all its locks and keys.
+
+        Raises `FenceLost`, and ends nothing, if that session has lost or released the lock since.
+        """
+        self._driver.send(held.break_lock(holder), timeout)
+
     def services(self, prefix: Key = b"", *, timeout: float | None = None) -> held.ServicesResponse:
         """Return the services whose names begin with `prefix`, with the holder and the TTL of each instance."""
         return self._driver.send(held.services(prefix), timeout)

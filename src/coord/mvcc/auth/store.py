@@ -275,6 +275,10 @@ class AuthStore:
     def _has_builtin_backup(self, name: str) -> bool:
         return BACKUP not in self.roles and BACKUP in self.users[name].roles
 
+    def permissions_of(self, name: str) -> MergedPermissions:
+        """Return what a user may do. Raises `ApiError` if there is no such user."""
+        return self._permissions_of(name)
+
     def _permissions_of(self, name: str) -> MergedPermissions:
         if name not in self.merged:
             run(self._merging.pop(name) if name in self._merging else self._merge(name))

@@ -24,6 +24,7 @@ from coord.codec import encode
 from coord.limits import LEASES_CHECKPOINTED_PER_ENTRY, LEASES_EXPIRED_PER_ENTRY, LEASES_PER_TICK
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
+from coord.node.leases.expiries import ExpiryLog, Silence
 from coord.node.leases.stalls import Stalls
 from coord.node.leases.timer_wheel import TimerWheel
 from coord.node.ports import Log
@@ -74,6 +75,8 @@ class Lessor:
     to_clear: dict[int, None] = field(factory=dict)
     """Those for which the clearing is not proposed yet."""
     _confirming_until: float = 0.0
+    _promoted_at: float = 0.0
+    _expiries: ExpiryLog = field(init=False)
     _last_tick: float | None = None
     is_leading: bool = False
     """True if this member leads and has applied everything of earlier leaders. Then it counts."""
@@ -82,6 +85,7 @@ class Lessor:
 
     def __attrs_post_init__(self) -> None:
         self._timers = TimerWheel(self.interval_s)
+        self._expiries = ExpiryLog(self.machine, self.log)
 
     def elected(self) -> None:
         """Begin to renew leases. This member leads, and has committed an entry of its term."""
@@ -99,8 +103,9 @@ class Lessor:
             self.elected()
         self.is_leading = True
         self._last_tick = self.clock()
-        now = self.clock()
+        now = self._promoted_at = self.clock()
         self._timers.reset(now)
+        self._expiries.forget()
         for lease, ttl_s in self.machine.leases():
             if lease not in self._clearing and (remaining_ms := self.machine.lease_remaining_ms(lease)):
                 self._set(lease, now + remaining_ms / 1000)
@@ -122,6 +127,7 @@ class Lessor:
 
     def on_applied(self, applied: ApplyResult) -> None:
         """Follow grants, revokes and checkpoints. What earlier leaders logged is left to `promote`."""
+        self._expiries.ended(applied.leases_revoked, self.clock(), is_expiry=applied.kind == EntryKind.EXPIRY)
         if not self.is_leading and self.machine.applied_term != self.led_term:
             return
         for lease in applied.leases_revoked:
@@ -318,3 +324,10 @@ class Lessor:
             self._expiring.update(due)
             self.expired += len(due)
             self.log("lease.batch.expired", leases=len(due))
+            self._expiries.proposed({lease: self._silence(lease) for lease in due})
+
+    def _silence(self, lease: int) -> Silence:
+        deadline, ttl_s = self._deadlines[lease], self.machine.lease_ttl(lease)
+        inherited = self._promoted_at + ttl_s
+        counted_from = "renewal" if deadline > inherited else "election" if deadline == inherited else "checkpoint"
+        return Silence(self.clock() - deadline + ttl_s, counted_from, self._stalls.total_s - self._stalls_before[lease])

@@ -119,7 +119,7 @@ class Audit:
     def _log_write(
         self, changes: dict[int, Changes], user: str, address: str, write: list[Any], answer: Answer
     ) -> Iterator[None]:
-        _, op, _, arguments = write
+        _, op, guard, arguments = write
         revision, is_done, _ = answer
         if op == Op.REGISTER:
             return
@@ -133,9 +133,12 @@ class Audit:
             yield from self._log_change(user, address, name, keys, revision, DONE, branch=branch)
         else:
             keys = _keys_of(changed) if op == Op.LEASE_REVOKE else _subjects(op, arguments)
-            yield from self._log_change(
-                user, address, name, keys, revision, DONE, detail=_detail(op, arguments, answer)
-            )
+            detail = _detail(op, arguments, answer)
+            if op == Op.LEASE_REVOKE and guard is not None:
+                detail = (
+                    f"{detail}, to break the lock {_format_interval(*interval(guard[0], b''))} with fence {guard[1]}"
+                )
+            yield from self._log_change(user, address, name, keys, revision, DONE, detail=detail)
 
     def _log_change(
         self,

@@ -29,13 +29,14 @@ from coord.limits import (
 from coord.mvcc.txn import has_put
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
+from coord.node.clients.sink import ClientSink
 from coord.node.ports import Log, Sink
 from coord.node.writes.copy_limiter import Copied, CopyLimiter, split_frame
 from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting
 from coord.protocol.check import check_write
 from coord.protocol.entries import NOTHING, Frame, Resolutions
-from coord.protocol.features import IMPORTS, LARGE_WRITES, USERS, Feature
+from coord.protocol.features import IMPORTS, LARGE_WRITES, LEASE_HOLDERS, OLDEST, USERS, Feature
 from coord.protocol.id_run import IdRun, Ids
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op, Resolved
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed, RaftMessage
@@ -108,6 +109,7 @@ class Consensus:
     """Returns the refusal for writes that need a feature which is not enabled yet."""
     value_bytes: Callable[[bytes], int] = lambda key: 0
     """Returns about the size of a key's value."""
+    cluster_version: Callable[[], int] = lambda: OLDEST
     refused: int = 0
     leader_changes: int = 0
     is_stopping: bool = False
@@ -116,6 +118,7 @@ class Consensus:
     _known_leader: int = 0
     _is_tick_due: bool = False
     _inbox: deque[tuple[Sink, int, int, Ids, bytes, list[Any]]] = field(factory=deque)
+    _permits: dict[tuple[Sink, int], int] = field(factory=dict)
     _internal: deque[bytes] = field(factory=deque)
     completions: deque[tuple[int, int, HardState]] = field(factory=deque)
     _from_peers: deque[tuple[Callable[..., object], tuple[Any, ...]]] = field(factory=deque)
@@ -141,6 +144,11 @@ class Consensus:
         """Queue a frame of a client's writes."""
         self._inbox.append((sink, client, low, ids, body, decoded))
         self.wake_for_requests()
+
+    def note_permits(self, sink: Sink, request_id: int, permits: int) -> None:
+        """Note that a queued put is that of a semaphore."""
+        if self._inbox and LEASE_HOLDERS.is_on(self.cluster_version()):
+            self._permits[sink, request_id] = permits
 
     def propose_internal(self, entry: bytes) -> bool:
         """Queue an entry that the node itself proposes. Return False if the reserved places are full (S11)."""
@@ -303,6 +311,8 @@ class Consensus:
             for waiter in split_frame(whole, copied) if copied else (whole,):
                 waiter.number = self._last_number = self._last_number + 1
                 self.forwarder.submit(waiter)
+        if self._permits:
+            self._permits.clear()  # their writes were refused
 
     def _admit(
         self, sink: Sink, ids: Ids, decoded: list[Any], size: int
@@ -313,13 +323,25 @@ class Consensus:
             self.refused += len(ids)
             self.outbox.refuse(sink, ids, refusal)
             return None, None
-        resolved, copied = self._resolve(decoded, len(ids), size)
+        resolved, copied = self._resolve(sink, decoded, len(ids), size)
+        if self._permits and not is_run(decoded):
+            resolved = {**self._resolve_permits(sink, ids), **resolved}
         if len(resolved) == len(ids) and all(one[0] == Resolved.REFUSED for one in resolved.values()):
             # No entry is needed: what the check refuses once, it refuses always.
             for position, (request_id, _) in enumerate(ids):
                 self.outbox.reply(sink, reply_error(request_id, 0, ApiError.from_wire(resolved[position][1])))
             return None, None
         return resolved, copied
+
+    def _resolve_permits(self, sink: Sink, ids: Ids) -> Resolutions:
+        found = [self._permits.pop((sink, request_id), 0) for request_id, _ in ids]
+        return {position: (Resolved.PERMITS, permits) for position, permits in enumerate(found) if permits}
+
+    def _asker(self, sink: Sink) -> list[list[str]]:
+        """Return the optional last item of a lease's resolution: the client's name and address."""
+        if not isinstance(sink, ClientSink) or not LEASE_HOLDERS.is_on(self.cluster_version()):
+            return []
+        return [[sink.program, sink.peer]]
 
     def _refusal(self, size: int) -> ApiError | None:
         if self.is_stopping:
@@ -338,7 +360,9 @@ class Consensus:
             return self.check_feature(LARGE_WRITES, f"writes above {WRITE_BYTES_SAFE_FOR_0_2 // MIB} MiB")
         return None
 
-    def _resolve(self, decoded: list[Any], count: int, size: int) -> tuple[Resolutions, dict[int, Copied] | None]:
+    def _resolve(
+        self, sink: Sink, decoded: list[Any], count: int, size: int
+    ) -> tuple[Resolutions, dict[int, Copied] | None]:
         """Check each of `count` writes, and resolve what depends on this node, by position (S15).
 
         S16: without space, only writes that grow the store are refused. Deletes in the same frame are not.
@@ -369,7 +393,7 @@ class Consensus:
                 arguments = write[3]
                 lease = arguments[1] if len(arguments) > 1 else 0
                 ttl_s = max(arguments[0], self.settings.lease_ttl_s_min)
-                resolved[position] = (Resolved.LEASE, lease or self.new_lease_id(), ttl_s)
+                resolved[position] = (Resolved.LEASE, lease or self.new_lease_id(), ttl_s, *self._asker(sink))
             elif write[1] in AUTH_CHANGES and (resolution := self.resolve_auth_change(write[1], write[3])) is not None:
                 resolved[position] = resolution
         return resolved, self._copies.check(decoded, resolved) if has_space and not is_run(decoded) else None

@@ -213,10 +213,10 @@ def _has_only_coord_errors(error: Exception) -> bool:
 
 
 async def _explain_timeout(session: LeaseHolder, contender: Contender, wait: float | None, is_answering: bool) -> str:
-    owner = None
+    owner = ""
     if is_answering:
         with session.driver.loop.within(CLEANUP_TIMEOUT_S), suppress(CoordError):
-            owner = await run(session.driver, contender.find_owner())
+            owner = await run(session.driver, contender.describe_owner())
     return timeout_text(contender, wait, owner)
 
 

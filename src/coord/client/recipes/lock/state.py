@@ -7,7 +7,6 @@ from typing import NoReturn
 from coord.client.recipes.lock.steps import Contender
 from coord.errors import OwnershipLost
 from coord.protocol.client_protocol import bad_timeout
-from coord.types import KeyValue
 
 
 class Held:
@@ -91,10 +90,7 @@ class Reusable:
         )
 
 
-def timeout_text(contender: Contender, wait: float | None, owner: KeyValue | None) -> str:
+def timeout_text(contender: Contender, wait: float | None, owner: str) -> str:
     """Return the message of `LockTimeout`. It names the owner, if that is known."""
     text = f"{contender.name} was not acquired within {wait:g} s"
-    if owner is None:
-        return text
-    shown = owner.key.decode("utf-8", "backslashreplace")
-    return f"{text}: {shown} has it{f', {owner.value[:100]!r}' if owner.value else ''}"
+    return f"{text}: {owner}" if owner else text

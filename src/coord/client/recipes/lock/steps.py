@@ -13,6 +13,7 @@ contender when it owns the name. With a node before 0.3, each contender watches 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import ClassVar, Final
 
 from attrs import define, field
@@ -25,7 +26,18 @@ from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps
 from coord.client.requests import Answer, RangeOptions, Request, Standing
 from coord.client.responses import DeleteResponse, PutResponse, RangeResponse, TxnResponse
 from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, value_bytes
-from coord.errors import AnswerGone, FenceLost, LeadershipLost, LockLost, NotFound, OwnershipLost, Unimplemented
+from coord.errors import (
+    AnswerGone,
+    ApiError,
+    ClientError,
+    FenceLost,
+    LeadershipLost,
+    LockLost,
+    NotFound,
+    OwnershipLost,
+    Unimplemented,
+)
+from coord.printable import printable
 from coord.protocol.locks import READ, WRITE, LockKind, LockState, contender_key, interval_of, rivals_of
 from coord.types import KeyValue, Revision, SortOrder, SortTarget
 
@@ -129,6 +141,18 @@ class Contender:
         options: RangeOptions = {"sort_target": SortTarget.CREATE, "sort_order": SortOrder.ASCEND}
         _, _, found = yield from self._contenders(options, 1, keys_only=False)
         return min(found, key=_by_creation, default=None)
+
+    def describe_owner(self) -> Steps[str]:
+        """Return who has the name, for a message, or an empty string if nobody has it."""
+        if (owner := (yield from self.find_owner())) is None:
+            return ""
+        key = owner.key.decode("utf-8", "backslashreplace")
+        text = f"{key} has it{f', {owner.value[:100]!r}' if owner.value else ''}"
+        with suppress(ApiError, ClientError):
+            reply = yield from self._call(requests.lease_time_to_live(owner.lease, False), tries_once=True)
+            if reply.answer.holder is not None:
+                return f"{text}; its holder is {printable(str(reply.answer.holder))}"
+        return text
 
     def is_fenced_off(self, error: BaseException | None) -> bool:
         """Return whether the cluster refused a write because this contender is no longer the owner."""

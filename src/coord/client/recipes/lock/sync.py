@@ -227,8 +227,8 @@ def _is_inside(entered_in: tuple[int, FrameType] | None) -> bool:
 
 
 def _explain_timeout(session: BlockingLeaseHolder, contender: Contender, wait: float | None, is_answering: bool) -> str:
-    owner = None
+    owner = ""
     if is_answering:
         with suppress(CoordError, StepsTimeout):
-            owner = Runner(session.driver).run(contender.find_owner(), time.monotonic() + CLEANUP_TIMEOUT_S)
+            owner = Runner(session.driver).run(contender.describe_owner(), time.monotonic() + CLEANUP_TIMEOUT_S)
     return timeout_text(contender, wait, owner)

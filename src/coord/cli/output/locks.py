@@ -1,0 +1,121 @@
+"""Shows locks and the holders of leases, to people and to programs."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Any, Final
+
+from coord.cli.output.table import render
+from coord.client.locks import LeaseStatus, LockRequest, LocksResponse, LockStatus
+from coord.moments import rfc3339
+from coord.printable import printable
+from coord.types import Holder
+
+_HEADER: Final = ("name", "state", "client", "since", "fence", "ttl left", "lease", "value")
+_VALUE_CHARACTERS_SHOWN: Final = 40
+
+
+def as_text(data: bytes) -> str:
+    """Return a name or a value as text."""
+    return data.decode("utf-8", "backslashreplace")
+
+
+def holder_text(lease: LeaseStatus) -> str:
+    """Return who has a lease."""
+    return "an unknown holder" if lease.holder is None else str(lease.holder)
+
+
+def holder_object(holder: Holder | None) -> dict[str, str] | None:
+    """Return the holder of a lease for JSON."""
+    if holder is None:
+        return None
+    return {"name": holder.name, "user": holder.user, "address": holder.address, "granted": rfc3339(holder.granted_ms)}
+
+
+def as_object(one: LockRequest) -> dict[str, Any]:
+    """Return a holder or a waiter for JSON."""
+    return {
+        "holder": holder_object(one.lease.holder),
+        "since": rfc3339(one.since_ms) if one.since_ms else None,
+        "fence": one.fence,
+        "ttl": one.lease.ttl_s,
+        "granted_ttl": one.lease.granted_ttl_s,
+        "lease": f"{one.lease.id:016x}",
+        "key": as_text(one.key),
+        "value": as_text(one.value),
+        "mode": one.mode,
+    }
+
+
+def lock_object(lock: LockStatus) -> dict[str, Any]:
+    """Return a lock for JSON."""
+    return {
+        "name": as_text(lock.name),
+        "kind": lock.kind,
+        "permits": lock.permits,
+        "holders": list(map(as_object, lock.holders)),
+        "waiters": list(map(as_object, lock.waiters)),
+        "holder_count": lock.holder_count,
+        "waiter_count": lock.waiter_count,
+    }
+
+
+def share_of(lock: LockStatus, lease: int, but: bytes) -> str:
+    """Return what a lease has of a lock, apart from the key `but`, or an empty string."""
+    for contenders, what in ((lock.holders, "its lock"), (lock.waiters, "its place in the queue for")):
+        if any(one.lease.id == lease and one.key != but for one in contenders):
+            return f"{what} {as_text(lock.name)}"
+    return ""
+
+
+def layout(response: LocksResponse, prefix: bytes, *, as_table: bool, with_time: bool) -> bytes:
+    """Return the locks for people: a line for each holder, and below it one for each waiter."""
+    rows = [[printable(cell) for cell in row] for lock in response.locks for row in _rows(lock, response.now_ms)]
+    before = f"{time.strftime('%H:%M:%S')}\n" if with_time else ""
+    after = "There are more locks: give a longer prefix.\n" * response.more + "\n" * with_time
+    if not rows:
+        below = f" whose name begins with {printable(as_text(prefix))}" if prefix else ""
+        return f"{before}Nobody holds a lock{below}.\n{after}".encode()
+    header = _HEADER if any(row[-1] for row in rows) else _HEADER[:-1]
+    rows = [row[: len(header)] for row in rows]
+    if as_table:
+        return before.encode() + render(header, rows) + after.encode()
+    rows.insert(0, [title.upper() for title in header])
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in rows]
+    return "".join((before, *lines, after)).encode()
+
+
+def _rows(lock: LockStatus, now_ms: int) -> Iterator[list[str]]:
+    name = as_text(lock.name)
+    for contenders, count, verb in (
+        (lock.holders, lock.holder_count, "holds"),
+        (lock.waiters, lock.waiter_count, "waits"),
+    ):
+        for place, one in enumerate(contenders, 1):
+            state = f"{verb} #{place}" if verb == "waits" else verb
+            if verb == "holds" and lock.kind == "semaphore":
+                state += f" {place}/{lock.permits}"
+            value = as_text(one.value)
+            yield [
+                name,
+                f"{state} {one.mode}".rstrip(),
+                holder_text(one.lease),
+                f"{_age(now_ms - one.since_ms)} ago" if one.since_ms else "unknown",
+                str(one.fence),
+                f"{one.lease.ttl_s}s",
+                f"{one.lease.id:016x}",
+                value[:_VALUE_CHARACTERS_SHOWN] + "…" * (len(value) > _VALUE_CHARACTERS_SHOWN),
+            ]
+        if count > len(contenders):
+            yield [name, verb, f"and {count - len(contenders)} more", "", "", "", "", ""]
+
+
+def _age(age_ms: int) -> str:
+    minutes, seconds = divmod(max(age_ms, 0) // 1000, 60)
+    hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    if days or hours:
+        return f"{days}d{hours}h" if days else f"{hours}h{minutes:02}m"
+    return f"{minutes}m{seconds:02}s" if minutes else f"{seconds}s"

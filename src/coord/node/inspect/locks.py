@@ -1,0 +1,186 @@
+"""Lists locks and services. The leader answers, because only it counts the time of leases."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from functools import partial
+from itertools import groupby, islice
+from typing import Any, Final
+
+from attrs import define, field
+
+from coord.codec import array_head, encode
+from coord.limits import (
+    INSTANCE_METADATA_BYTES_LISTED,
+    LOCK_LIST_BYTES_MAX,
+    LOCK_VALUE_BYTES_LISTED,
+    LOCKS_LISTED_MAX,
+)
+from coord.mvcc.locks import INSTANCES, Contender, LockId, LockQueue
+from coord.mvcc.machine import StateMachine
+from coord.mvcc.records import decode_record
+from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
+from coord.node.leader_proxy import LeaderProxy
+from coord.node.leases.lessor import Lessor
+from coord.node.ports import Sink
+from coord.node.reads.read import Read, size_of
+from coord.node.reads.reader import Reader
+from coord.protocol.ops import Method
+from coord.protocol.requests import Access
+
+_ITEM_BYTES_MAX: Final = LOCK_LIST_BYTES_MAX // 4
+"""The holders of one lock take no more, and neither do its waiters. So others have room too."""
+_DOCUMENT_BYTES_MAX: Final = 64 * 1024
+
+
+def holder_for(machine: StateMachine, user: str, lease: int) -> list[Any] | None:
+    """Return the holder of a lease, if it is known. A user sees its own, and those with a key that it may read."""
+    holder, auth = machine.lease_holder(lease), machine.auth
+    if holder is None:
+        return None
+    if auth.is_enabled and holder.user != user:
+        permissions = auth.permissions_of(user)
+        keys = islice(auth.leases.attached(lease), slice_keys())
+        if not permissions.has(Access.READ, b"\0", None) and not any(key in permissions.reads for key in keys):
+            return None
+    return holder.to_wire()
+
+
+@define
+class LockLists:
+    """Serves `Method.LOCKS` and `Method.SERVICES`."""
+
+    machine: StateMachine
+    reader: Reader
+    leases: Lessor
+    leader_proxy: LeaderProxy
+    _since_ms: dict[tuple[int, bytes], int] = field(factory=dict)
+    """For the holders of the last list. A page asks every second, and a search of history can be long."""
+
+    def serve(self, method: Method, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        """Handle a checked request."""
+        forward = partial(self.leader_proxy.forward, sink, request_id, deadline, method, arguments)
+
+        def steps() -> Steps[bytes | None]:
+            if not self.leases.is_leading:
+                forward()
+                return None
+            return (yield from (self._locks if method == Method.LOCKS else self._services)(sink.login.name, *arguments))
+
+        if self.leader_proxy.is_leader:
+            read = Read(sink, request_id, deadline, steps, method=method, size_bytes=size_of(arguments))
+            self.reader.linearizable(read)
+        else:
+            forward()
+
+    def _locks(self, user: str, prefix: bytes = b"", lease: int = 0, limit: int = 0) -> Steps[bytes]:
+        budget, locks, listed = SliceBudget(), self.machine.locks, _Listed()
+        names: Iterable[LockId] = locks.of_lease(lease) if lease else (yield from locks.names(prefix, budget))
+        known: dict[tuple[int, bytes], int] = {}
+        for lock, _ in groupby(names):
+            if budget.should_yield(4):
+                yield
+            if not lock[0].startswith(prefix):
+                continue
+            queue = yield from locks.queue(lock, budget)
+            # The place of one contender tells of the others, so a user sees a whole lock or nothing of it.
+            if not queue.contenders or not all(self._may_read(user, one.key) for one in queue.contenders):
+                continue
+            if 0 < limit <= len(listed.items):
+                listed.is_cut = True
+                break
+            if not listed.add((yield from self._lock(queue, known, budget))):
+                break
+        if not lease:
+            self._since_ms = known
+        return b"\x83" + listed.encoded() + encode(listed.is_cut) + encode(int(self.leases.wall_clock() * 1000))
+
+    def _lock(self, queue: LockQueue, known: dict[tuple[int, bytes], int], budget: SliceBudget) -> Steps[list[Any]]:
+        machine, held = self.machine, queue.held
+        holders, waiters = queue.contenders[: min(held, LOCKS_LISTED_MAX)], queue.contenders[held:][:LOCKS_LISTED_MAX]
+        # The rows come first: after a slice, a key or its lease may be gone.
+        holding, waiting = _fitting(map(self._contender, holders)), _fitting(map(self._contender, waiters))
+        budget.work += 3 * (len(holding) + len(waiting))
+        times = [self._since_ms.get(one[:2], 0) for one in holders]
+        if not all(times):
+            times = yield from machine.locks.since_ms(queue, len(holders), machine.compact_revision, budget)
+        known.update(zip([one[:2] for one in holders], times, strict=True))
+        for row, since_ms in zip(holding, times, strict=False):
+            row[2] = since_ms
+        return [queue.name, queue.kind, queue.permits, holding, waiting, held, len(queue.contenders) - held]
+
+    def _contender(self, one: Contender) -> list[Any]:
+        since_ms = self.machine.locks.queued_ms(one)
+        value = self._value(one.key)[:LOCK_VALUE_BYTES_LISTED]
+        return [one.key, one.fence, since_ms, value, self._status(one.lease), one.mode]
+
+    def _services(self, user: str, prefix: bytes = b"") -> Steps[bytes]:
+        budget, named, listed = SliceBudget(), self.machine.auth.leases.named, _Listed()
+        found = [one[: -len(INSTANCES)] for one in named if one.endswith(INSTANCES)]
+        for name in sorted(one for one in found if one.startswith(prefix)):
+            instances = []
+            for key in sorted(named.get(name + INSTANCES, ())):
+                state = self.machine.index.state(key)
+                if state is not None and self._may_read(user, key) and (document := _document(self._value(key))):
+                    instances.append([*document, self._status(state[4])])
+                if budget.should_yield(4):
+                    yield
+            if instances and not listed.add([name, _fitting(instances[:LOCKS_LISTED_MAX]), len(instances)]):
+                break
+        return b"\x82" + listed.encoded() + encode(listed.is_cut)
+
+    def _status(self, lease: int) -> list[Any]:
+        holder = self.machine.lease_holder(lease)
+        left_s = max(self.leases.remaining_s(lease), 0)
+        return [lease, left_s, self.machine.lease_ttl(lease), holder and holder.to_wire()]
+
+    def _value(self, key: bytes) -> bytes:
+        record = self.machine.get(key)
+        return b"" if record is None else decode_record(record)[5]
+
+    def _may_read(self, user: str, key: bytes) -> bool:
+        auth = self.machine.auth
+        return not auth.is_enabled or auth.permissions_of(user).has(Access.READ, key, key + b"\0")
+
+
+@define
+class _Listed:
+    """Encoded items, up to the size of an answer."""
+
+    items: list[bytes] = field(factory=list)
+    size_bytes: int = 0
+    is_cut: bool = False
+
+    def add(self, item: list[Any]) -> bool:
+        encoded = encode(item)
+        self.size_bytes += len(encoded)
+        self.is_cut = self.size_bytes > LOCK_LIST_BYTES_MAX and bool(self.items)
+        if not self.is_cut:
+            self.items.append(encoded)
+        return not self.is_cut
+
+    def encoded(self) -> bytes:
+        return array_head(len(self.items)) + b"".join(self.items)
+
+
+def _fitting(rows: Iterable[list[Any]]) -> list[list[Any]]:
+    fitting, size_bytes = [], 0
+    for row in rows:
+        fitting.append(row)
+        if (size_bytes := size_bytes + len(encode(row))) > _ITEM_BYTES_MAX:
+            break
+    return fitting
+
+
+def _document(value: bytes) -> tuple[str, str] | None:
+    """Return the address and the metadata of an instance. Anybody can write its key, so it may be something else."""
+    try:
+        document = json.loads(value[:_DOCUMENT_BYTES_MAX])
+        address, metadata = document["address"], document.get("metadata") or {}
+        text = json.dumps(metadata, separators=(",", ":"), allow_nan=False)
+    except (ValueError, TypeError, KeyError, RecursionError):
+        return None
+    if type(address) is not str or not address or not address.isprintable() or type(metadata) is not dict:
+        return None
+    return address, text if len(text) <= INSTANCE_METADATA_BYTES_LISTED else ""
