@@ -13,7 +13,7 @@ from attrs import define, field, frozen
 
 from coord.codec import decode
 from coord.protocol.entries import decode_entry, read_writes
-from coord.protocol.features import OLDEST, USERS
+from coord.protocol.features import LEASE_HOLDERS, OLDEST, USERS
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_VERSION, EntryKind, Op, Resolved
 from coord.protocol.write_batches import writes_of
 from coord.testing.checks.ledger import Ledger, LogDivergence
@@ -54,6 +54,8 @@ class ReplayModel(Model):
         self.resolved: tuple[Any, ...] | None = None
         self.granted_at: dict[int, int] = {}
         """For each present lease, the index of the entry that granted it."""
+        self.holders: dict[int, tuple[str, str, str]] = {}
+        """For the last lease with each id, the name, user and address of the client that asked for it."""
         self.version = OLDEST
         self.users = Users()
         self.user = ""
@@ -99,6 +101,10 @@ class ReplayModel(Model):
         answer = super().write(op, guard, arguments)
         if op == Op.LEASE_GRANT and answer.ok:
             self.granted_at[arguments[1]] = self.index
+            self.holders.pop(arguments[1], None)
+            if self.resolved is not None and self.resolved[3:] and LEASE_HOLDERS.is_on(self.version):
+                name, address = self.resolved[3]
+                self.holders[arguments[1]] = name, self.user if self.users.is_enabled else "", address
         if op == Op.LEASE_REVOKE and answer.ok:
             self.imports.drop(arguments[0])
         return answer
@@ -140,6 +146,8 @@ class ReplayModel(Model):
             if not self.users.is_empty or self.imports.by_lease:
                 return
             self._owners.clear()
+        if not LEASE_HOLDERS.is_on(version):
+            self.holders.clear()
         self.version = version
 
     def restore(self, jump: int, *, is_point_in_time: bool) -> None:

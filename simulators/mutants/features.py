@@ -10,6 +10,14 @@ SEEDS_MAX: Final = 60
 
 MUTANTS: Final = (
     Mutant(
+        "list the contenders of a lock in the order of their keys",
+        "S25",
+        (Patch("coord.mvcc.locks", "contenders.sort()", "contenders.sort(key=lambda one: one.key)"),),
+        SEEDS_MAX,
+        finds="is listed as a waiter",
+        setting="locks",
+    ),
+    Mutant(
         "delete the owner's key for a call that was given up",
         "S37",
         (

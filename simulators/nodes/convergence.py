@@ -123,6 +123,7 @@ def check_end(cluster: Cluster, played: Replay) -> list[str]:
         "compact revision": model.compact_revision,
         "leases": dict(sorted(model.leases.items())),
         "attached": {lease: model.attached(lease) for lease in sorted(model.leases)},
+        "holders": {lease: model.holders[lease] for lease in sorted(model.leases) if lease in model.holders},
         "checkpoints": dict(sorted(model.checkpoints.items())),
         "keys": [model.now[key] for key in sorted(model.now)],
         "version": model.version,
@@ -157,6 +158,9 @@ def state_of(cluster: Cluster, name: str) -> dict[str, Any]:
         "leases": leases,
         "attached": {lease: machine.lease_keys(lease) for lease in leases},
         "checkpoints": {lease: left_ms for lease in leases if (left_ms := machine.lease_remaining_ms(lease))},
+        "holders": {
+            lease: (one.name, one.user, one.address) for lease in leases if (one := machine.lease_holder(lease))
+        },
         "cluster": machine.cluster_id,
         "members": sorted(member.to_wire() for member in machine.members.values()),
         "clients": machine.client_count,

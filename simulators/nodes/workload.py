@@ -21,6 +21,7 @@ from simulators.nodes.clients import Caller, World
 from simulators.nodes.contenders import contend_by_etcd, contend_by_recipe
 from simulators.nodes.etcd_connection import EtcdConnection
 from simulators.nodes.grpc import Channel
+from simulators.nodes.holders import list_and_break
 from simulators.nodes.imports import ImportAttempt, import_often
 from simulators.nodes.plan import Plan
 from simulators.nodes.restores import Backup, back_up
@@ -63,6 +64,7 @@ class Workload:
             for _ in range(2):
                 start(contend_by_etcd, TRUSTED, is_etcd=True)
                 start(contend_by_recipe, ROOT, cluster)
+            start(list_and_break, ROOT, cluster)
         if "imports" in plan.features:
             start(import_often, ROOT if self._draws("users") else TRUSTED, self.attempts)
         if "restore" in plan.features:

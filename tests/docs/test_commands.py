@@ -20,7 +20,8 @@ PRINTED = (
     r"one host at a time\n",
     rf"key jobs/nightly/{KEY}, token \d+\nexit status 3\n",
     r"SUCCESS\n\nOK\n",
-    rf"Error: lock 'jobs/nightly' was not acquired within 0 s: jobs/nightly/{KEY} has it\nsomebody has it\n"
+    rf"Error: lock 'jobs/nightly' was not acquired within 0 s: jobs/nightly/{KEY} has it; "
+    r"its holder is coord\[\d+\]@\S+ from \S+\nsomebody has it\n"
     rf"jobs/nightly/{KEY}\n\n",
     rf'{{"key":"deploy/{KEY}","value":"","create_revision":\d+,.*}}\n',
     rf"db/primary/{KEY}\n10\.0\.0\.1:5432\ndb/primary/{KEY}\n10\.0\.0\.1:5432\n",

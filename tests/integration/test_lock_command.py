@@ -247,7 +247,7 @@ def test_without_waiting_the_error_names_the_holder(node: NodeProcess, client: B
             status, said = running.ended()
             assert status == 1
             assert said.startswith("Error: lock 'taken' was not acquired within 0 s: taken/")
-            assert said.rstrip().endswith("has it, b'host 7'")
+            assert "has it, b'host 7'; its holder is " in said
 
 
 def test_a_signal_that_comes_before_the_command_is_passed_on_too(

@@ -8,6 +8,7 @@ from typing import Any
 
 from attrs import evolve, frozen
 
+from coord.client.fence import KeyFence
 from coord.client.requests import Request, lease_revoke
 from coord.client.responses import Header, LeaseRevokeResponse
 from coord.client.txn import Key, integer, key_bytes
@@ -101,8 +102,7 @@ def locks(prefix: Key, lease: int = 0) -> Request[LocksResponse]:
 
 def break_lock(holder: LockRequest) -> Request[LeaseRevokeResponse]:
     """Revoke a holder's lease, if its key still has this fence (S27)."""
-    revoke = lease_revoke(holder.lease.id)
-    return evolve(revoke, guard=[holder.key, holder.fence])
+    return evolve(lease_revoke(holder.lease.id), fence=KeyFence(holder.key, holder.fence))
 
 
 def services(prefix: Key) -> Request[ServicesResponse]:

@@ -58,6 +58,8 @@ READING: Final = frozenset(
         Method.ALARM_LIST,
         Method.AUTH_STATUS,
         Method.AUTHENTICATE,
+        Method.LOCKS,
+        Method.SERVICES,
         Method.INCIDENTS,
     )
 )

@@ -1,0 +1,64 @@
+"""An operator who lists the locks, compares them with what the contenders know, and sometimes breaks one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import trio
+
+from coord.client.client import Client
+from coord.client.locks import LockRequest, LockStatus
+from coord.errors import CoordError
+from coord.mvcc.auth.store import ROOT
+from coord.testing.cluster import Cluster
+from simulators.nodes.auth import ROOT_PASSWORD
+from simulators.nodes.clients import Caller, World
+from simulators.nodes.contenders import contend_by_recipe
+
+
+async def list_and_break(caller: Caller, cluster: Cluster) -> None:
+    """List the locks again and again. Raises `AssertionError` for a list that is wrong."""
+    world, holders = caller.world, dict[int, object]()
+    while not world.is_over:
+        try:
+            async with cluster.client(caller.name, timeout=2.0, user=ROOT, password=ROOT_PASSWORD) as client:
+                while not caller.world.is_over:
+                    await trio.sleep(caller.randomness.uniform(0.2, 1.0))
+                    await _list(caller, client, holders)
+        except CoordError as error:
+            world.trace("failed", client=caller.name, text=str(error))
+            await trio.sleep(0.3)
+
+
+async def _list(caller: Caller, client: Client, holders: dict[int, object]) -> None:
+    world, called_at = caller.world, trio.current_time()
+    locks = (await client.locks()).locks
+    for lock in locks:
+        found = list(_errors(world, lock, called_at))
+        assert not found, found[0]
+        for one in (*lock.holders, *lock.waiters):
+            if (holder := one.lease.holder) is not None:
+                world.happened["holders of leases that were listed"] += 1
+                assert holders.setdefault(one.lease.id, holder) == holder, f"lease {one.lease.id:x} changed its holder"
+    if locks and caller.randomness.random() < 0.1:
+        shown = caller.randomness.choice(locks).holders[0]
+        await trio.sleep(caller.randomness.choice((0.0, 0.0, 0.3)))
+        await client.break_lock(shown)
+        world.happened["locks that were broken"] += 1
+
+
+def _errors(world: World, lock: LockStatus, called_at: float) -> Iterator[str]:
+    def owners(one: LockRequest) -> list[str]:
+        """Return who had been told before the call that it owns the lock by this key."""
+        told = [each for each in world.holdings if each.answered_at < called_at]
+        return [each.client for each in told if each.key == one.key and each.fence == one.fence]
+
+    for one in lock.waiters:
+        if names := owners(one):
+            yield f"{names[0]} holds {one.key!r}, but is listed as a waiter"
+    for one in lock.holders:
+        holder = one.lease.holder
+        # Only coord's own clients have a name, and know their fence in every case.
+        names = [name for name in owners(one) if name.startswith(contend_by_recipe.__name__)]
+        if holder is not None and names and holder.name not in names:
+            yield f"{names[0]} holds {one.key!r}, but {holder.name} is listed"

@@ -1,0 +1,152 @@
+"""Lists of locks say who holds each and since when, and leases keep their holders."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+
+from coord.client.client import Client
+from coord.client.locks import LockStatus
+from coord.errors import FenceLost, LockTimeout
+from coord.testing.cluster import Cluster, open_cluster
+
+pytestmark = pytest.mark.slow
+
+
+def play(scenario: Callable[[Cluster, Client, Client], Awaitable[None]], size: int = 1) -> None:
+    async def main() -> None:
+        async with open_cluster(size) as cluster:
+            await cluster.leader()
+            async with cluster.client("ann") as ann, cluster.client("bob") as bob:
+                await ann.set_cluster_version()
+                await scenario(cluster, ann, bob)
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+async def queue(client: Client, prefix: str, ttl: int = 600) -> str:
+    """Queue as etcd's clients do, and return the key."""
+    lease = (await client.lease_grant(ttl)).id
+    await client.put(f"{prefix}/{lease:x}", b"", lease=lease)
+    return f"{prefix}/{lease:x}"
+
+
+def who(lock: LockStatus) -> tuple[list[str | None], ...]:
+    return tuple([one.lease.holder and one.lease.holder.name for one in some] for some in (lock.holders, lock.waiters))
+
+
+def logged(cluster: Cluster, event: str) -> list[Any]:
+    return [fields for member in cluster.members.values() for fields in member.host.log.of(event)]
+
+
+def test_each_kind_is_listed_by_every_member_and_after_restarts() -> None:
+    async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
+        for client, prefix in ((ann, "db/read"), (bob, "db/read"), (bob, "db/write"), (ann, "db/read"), (bob, "job")):
+            await queue(client, prefix)
+        await queue(ann, "job")
+        await queue(ann, "gate/party")
+        await ann.put("job/other", b"", lease=(await ann.lease_grant(600)).id)
+        async with AsyncExitStack() as stack:
+            for client in (ann, bob):
+                session = await stack.enter_async_context(client.session(60))
+                await stack.enter_async_context(session.semaphore("pool", 2))
+            await stack.enter_async_context(session.register("api", "10.0.0.5:80", metadata={"zone": "a"}))
+            await queue(ann, "pool")
+            for name in cluster.names:
+                await cluster.stop(name)
+                await cluster.start(name)
+            for name in cluster.names:
+                async with cluster.client(endpoints=[name]) as client:
+                    assert [(lock.name, lock.kind, *who(lock)) for lock in (await client.locks()).locks] == [
+                        (b"db", "read_write", ["ann", "bob"], ["bob", "ann"]),
+                        (b"job", "lock", ["bob"], ["ann"]),
+                        (b"pool", "semaphore", ["ann", "bob"], ["ann"]),
+                    ]
+            assert [lock.name for lock in (await ann.locks("j")).locks] == [b"job"]
+            [service] = (await ann.services()).services
+            [instance] = service.instances
+            assert (service.name, instance.address, instance.metadata) == (b"api", "10.0.0.5:80", {"zone": "a"})
+            assert instance.lease.holder == (await ann.lease_time_to_live(instance.lease.id)).holder
+            assert 0 < instance.lease.ttl_s <= 60
+
+    play(scenario, 3)
+
+
+def test_a_break_ends_only_the_session_that_was_shown_and_a_timeout_names_the_holder() -> None:
+    async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
+        first, _ = await queue(ann, "job"), await queue(bob, "job")
+        async with bob.session() as session:
+            with pytest.raises(LockTimeout, match=f"{first} has it; its holder is ann"):
+                async with session.lock("job", wait=0):
+                    pytest.fail("ann holds it")
+        [shown] = (await ann.locks()).locks[0].holders
+        await ann.delete(first)
+        with pytest.raises(FenceLost):
+            await ann.break_lock(shown)
+        assert (await ann.lease_time_to_live(shown.lease.id)).ttl_s > 0
+        await ann.break_lock((await ann.locks()).locks[0].holders[0])
+        assert (await ann.locks()).locks == []
+
+    play(scenario)
+
+
+def test_an_expiry_is_logged_with_its_holder_and_many_are_summed_up() -> None:
+    async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
+        await queue(ann, "job", ttl=3)
+        await queue(bob, "job", ttl=2)
+        await trio.sleep(5)
+        lines = logged(cluster, "lease.holder.expired")
+        assert [(one["client"], one["locks"], one["awaited"]) for one in lines] == [
+            ("bob", [], ["job"]),
+            ("ann", ["job"], []),
+        ]
+        assert lines[1]["counted_from"] == "renewal"
+        assert 3000 <= lines[1]["silent_ms"] < 3500
+        async with trio.open_nursery() as nursery:
+            for _ in range(50):
+                nursery.start_soon(bob.lease_grant, 2)
+        await trio.sleep(4)
+        assert len(logged(cluster, "lease.holder.expired")) == 2 + 10
+        assert sum(one["leases"] for one in logged(cluster, "lease.mass.expired")) == 40
+
+    play(scenario)
+
+
+def test_a_lower_version_forgets_holders() -> None:
+    async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
+        await queue(ann, "job")
+        await ann.set_cluster_version(2)
+        await queue(bob, "job")
+        assert who((await ann.locks()).locks[0]) == ([None], [None])
+        await cluster.stop("n1")
+        await cluster.start("n1")
+        assert who((await ann.locks()).locks[0]) == ([None], [None])
+
+    play(scenario)
+
+
+def test_a_user_sees_only_the_locks_and_holders_of_keys_that_it_may_read() -> None:
+    async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
+        await queue(ann, "open/job")
+        hidden = int((await queue(ann, "secret/job")).rpartition("/")[2], 16)
+        for name in ("root", "eve"):
+            await ann.user_add(name, "password")
+            await ann.role_add(name)
+            await ann.user_grant(name, name)
+        await ann.role_grant("eve", "readwrite", "open/", prefix=True)
+        await ann.auth_enable(insecure=True)
+        async with cluster.client("tool", user="eve", password="password") as eve:
+            own = int((await queue(eve, "open/job")).rpartition("/")[2], 16)
+            assert [lock.name for lock in (await eve.locks()).locks] == [b"open/job"]
+            assert (await eve.locks(lease=hidden)).locks == []
+            assert (await eve.lease_time_to_live(hidden)).holder is None
+            holder = (await eve.lease_time_to_live(own)).holder
+            assert holder is not None
+            assert (holder.name, holder.user) == ("tool", "eve")
+
+    play(scenario)
