@@ -114,7 +114,7 @@ class Dispatcher:
             self._handlers[method] = partial(self._change, method)
 
     def add(self, method: Method, handler: _Handler) -> None:
-        """Let `handler` serve a method. Arguments and rights are checked first, except for rights on keys."""
+        """Let `handler` serve a method. Arguments and permissions are checked first, except those on keys."""
 
         def checked(sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
             check_request(method, arguments)
