@@ -40,6 +40,10 @@ class MemoryBackend:
         """Return records. Raises `DamageError` if one is missing."""
         return [self.read(*position) for position in positions]
 
+    def sizes(self, positions: Sequence[Position]) -> list[int]:
+        """Return the sizes of records. Raises `DamageError` if one is missing."""
+        return [len(self.read(*position)) for position in positions]
+
     def scan(self, first: int, last: int, sub: int = 0) -> Iterator[tuple[int, int, bytes]]:
         """Yield the records from `(first, sub)` to the end of revision `last` in order."""
         for place in range(bisect_left(self._order, (first, sub)), len(self._order)):

@@ -306,6 +306,11 @@ TOKENS_PROLONGED_MAX: Final = 65_536
 """Tokens whose last use a node remembers: some 16 MB. Beyond this, the one that was idle longest is not prolonged."""
 
 # Ranges and compaction, in slices that do not stall the loop.
+LISTED_DEFAULT: Final = 100
+LISTED_MAX: Final = 1_000
+"""Rows in an answer about connections, disk usage or the tree of keys."""
+DISK_USAGE_TIMEOUT_S: Final = 120.0
+"""A client's default. The usual one is too short for millions of keys."""
 RANGE_SLICE_KEYS: Final = 2_000
 RANGE_SLICE_BYTES: Final = 256 * KIB
 RANGE_PAGE_BYTES: Final = 4 * MIB

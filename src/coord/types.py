@@ -66,6 +66,15 @@ class CompareTarget(IntEnum):
     LEASE = 4
 
 
+class UsageKind(IntEnum):
+    """Which keys a row of the disk usage sums up."""
+
+    KEY = 0
+    FOLDER = 1
+    GROUP = 2
+    """Keys that begin with the row's name, and have no further `/`."""
+
+
 class SortOrder(IntEnum):
     """etcd's `RangeRequest.SortOrder`."""
 

@@ -45,6 +45,9 @@ class Backend(Protocol):
     def read_many(self, positions: Sequence[Position]) -> list[bytes]:
         """Return records that exist. This is faster than `read` for each."""
 
+    def sizes(self, positions: Sequence[Position]) -> list[int]:
+        """Return the sizes of records that exist. This copies no value, and leaves the cache as it is."""
+
     def scan(self, first: int, last: int, sub: int = 0) -> Iterator[tuple[int, int, bytes]]:
         """Yield `(revision, sub, record)` from the position `(first, sub)` to the end of revision `last`, in order.
 

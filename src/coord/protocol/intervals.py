@@ -11,6 +11,7 @@ from attrs import define, field
 
 from coord import errors
 from coord.protocol.ops import Op
+from coord.types import prefix_end
 
 FROM_KEY: Final = b"\0"
 """The `range_end` for the end of the keyspace."""
@@ -28,6 +29,11 @@ def interval(key: bytes, range_end: bytes) -> Interval:
     if not range_end:
         return key, key + b"\0"
     return key, None if range_end == FROM_KEY else range_end
+
+
+def prefix_interval(prefix: bytes) -> Interval:
+    """Return the interval of the keys that begin with `prefix`."""
+    return interval(prefix, prefix_end(prefix))
 
 
 @define
@@ -80,6 +86,19 @@ class IntervalSet:
             return False
         their_end = self._ends[position]
         return their_end is None or (end is not None and end <= their_end)
+
+    def within(self, start: bytes, end: bytes | None) -> Iterator[Interval]:
+        """Yield the parts of an interval that are in it, in order. Intervals may be added between two of them."""
+        while end is None or start < end:
+            position = bisect_right(self._starts, start) - (start in self)
+            if position == len(self._starts) or (end is not None and end <= self._starts[position]):
+                return
+            their_end = self._ends[position]
+            is_last = their_end is None or (end is not None and end <= their_end)
+            yield max(start, self._starts[position]), end if is_last else their_end
+            if their_end is None:
+                return
+            start = their_end
 
     def _reaches(self, position: int, start: bytes) -> bool:
         end = self._ends[position]

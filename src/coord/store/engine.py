@@ -60,6 +60,9 @@ class Engine(Protocol):
     def get_many(self, keys: Sequence[int]) -> list[bytes]:
         """Return records that exist. Raises `DamageError` if one is missing, or its checksum is wrong."""
 
+    def sizes(self, keys: Sequence[int]) -> list[int]:
+        """Return the sizes of records that exist. Raises `DamageError` if one is missing."""
+
     def scan(self, low: int, high: int) -> Iterator[tuple[int, int, bytes]]:
         """Yield `(revision, sub, record)` for `low <= key <= high`, as they are at the first step."""
 

@@ -40,7 +40,7 @@ from coord.mvcc.auth.rows import (
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.leases import LeaseTable
 from coord.mvcc.slicing import SliceBudget, Steps, run, slice_keys
-from coord.protocol.intervals import interval
+from coord.protocol.intervals import IntervalSet, interval
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.requests import SHAPES, Access, Privilege, accessed, leased
 from coord.types import PermissionType
@@ -233,6 +233,10 @@ class AuthStore:
         del self._merging[name]
         return True
 
+    def is_root(self, name: str) -> bool:
+        """Return True if a user has the role `root`. Raises `ApiError` if there is no such user."""
+        return self._is_root(name)
+
     def check_root(self, name: str, what: str) -> None:
         """Check that a user has the role `root`. Raises `ApiError`."""
         if not self._is_root(name):
@@ -251,6 +255,14 @@ class AuthStore:
                 yield
         if budget.should_yield(1):
             yield
+
+    def readable(self, name: str) -> Steps[IntervalSet]:
+        """Return the keys that a user may read. Do not change them. Raises `ApiError` if there is no such user."""
+        while self.is_enabled and not self.merge_slice(name):
+            yield
+        if self.is_enabled and not (permissions := self._permissions_of(name)).is_root:
+            return permissions.reads
+        return IntervalSet([b""], [None])
 
     def may_put(self, name: str, puts: Sequence[Any]) -> bool:
         """Return True if a user may certainly make all puts of a run (coord.cddl). Otherwise, `check` each."""

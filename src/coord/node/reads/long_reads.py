@@ -2,6 +2,8 @@
 
 Each collects its reply in memory. So only a few may go on for longer than a turn, and one for each connection. The
 others begin again later, as do those whose client has not read its earlier replies.
+
+A count of the disk usage can take seconds. So those of all connections share one slot, and leave the others to ranges.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from coord.mvcc.machine import StateMachine
 from coord.node.ports import Sink
 from coord.node.reads.read import Read, Steps
 from coord.node.reads.views import SlicedSink
+from coord.protocol.ops import Method
 
 SMALL_RESULT_BYTES: Final = REPLY_BYTES_MAX // REQUESTS_OPEN_PER_CONNECTION
 """Such a result is sent even to a slow client: those of all its open requests are no larger than one reply."""
@@ -26,6 +29,7 @@ _SHORT_READ_SLICES: Final = 8
 """A read with no more slices has a small reply. Time does not show that: on a busy machine any read uses up a turn."""
 _SCANNED_PER_TURN: Final = 256
 """How many postponed reads a turn checks."""
+_DISK_USAGE: Final = int(Method.DISK_USAGE)
 
 
 @define
@@ -38,7 +42,8 @@ class LongReads:
     are_buffers_tight: Callable[[], bool]
     postponed: deque[Read] = field(factory=deque)
     _running: deque[tuple[Read, Steps]] = field(factory=deque)
-    _long: dict[Sink, Read] = field(factory=dict)
+    _long: dict[Sink | None, Read] = field(factory=dict)
+    """The reads that go on for longer than a turn, by `_slot_of`."""
 
     def __len__(self) -> int:
         return len(self._running) + len(self.postponed)
@@ -75,8 +80,7 @@ class LongReads:
         """Run steps until the turn's time is up. A read that is not done then waits behind the others."""
         while self._running:
             read, steps = self._running.popleft()
-            if has_slot := self._long.get(read.sink) is read:
-                del self._long[read.sink]
+            has_slot = bool(self._long) and self._leave_slot(read)
             if self._waits_for_buffers(read) if has_slot else _is_slow(read.sink):
                 self._postpone(read, steps)
                 continue
@@ -107,8 +111,7 @@ class LongReads:
                 self._running.append((read, steps))
                 continue
             steps.close()
-            if self._long.get(read.sink) is read:
-                del self._long[read.sink]
+            self._leave_slot(read)
 
     def postpone_all(self) -> None:
         """Let all reads begin again, because the state is replaced."""
@@ -116,8 +119,13 @@ class LongReads:
         while self._running:
             self._postpone(*self._running.popleft())
 
+    def _leave_slot(self, read: Read) -> bool:
+        if had_slot := self._long.get(_slot_of(read)) is read:
+            del self._long[_slot_of(read)]
+        return had_slot
+
     def _has_slot(self, read: Read) -> bool:
-        is_free = len(self._long) < RANGES_COLLECTED_MAX and read.sink not in self._long
+        is_free = len(self._long) < RANGES_COLLECTED_MAX and _slot_of(read) not in self._long
         return is_free and not self._waits_for_buffers(read)
 
     def _waits_for_buffers(self, read: Read) -> bool:
@@ -127,7 +135,7 @@ class LongReads:
     def _interrupt(self, read: Read, steps: Steps) -> None:
         _lift_deadline(read)
         if self._has_slot(read):
-            self._long[read.sink] = read
+            self._long[_slot_of(read)] = read
             self._running.append((read, steps))
         else:
             self._postpone(read, steps)
@@ -135,6 +143,10 @@ class LongReads:
     def _postpone(self, read: Read, steps: Steps) -> None:
         steps.close()
         self.postponed.append(read)
+
+
+def _slot_of(read: Read) -> Sink | None:
+    return None if read.method == _DISK_USAGE else read.sink
 
 
 def _lift_deadline(read: Read) -> None:

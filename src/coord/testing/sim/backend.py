@@ -195,6 +195,9 @@ class SimEngine:
                 raise missing(key)
         return [records[key] for key in keys]
 
+    def sizes(self, keys: Sequence[int]) -> list[int]:
+        return list(map(len, self.get_many(keys)))
+
     def scan(self, low: int, high: int) -> Iterator[tuple[int, int, bytes]]:
         state = self._live()
         keys = state.keys[bisect_left(state.keys, low) : bisect_right(state.keys, high)]
