@@ -17,7 +17,7 @@ from simulators.nodes.contenders import contend_by_recipe
 
 
 async def list_and_break(caller: Caller, cluster: Cluster) -> None:
-    """List the locks again and again. Raises `AssertionError` for a list that is wrong."""
+    """List the locks again and again, and note what is wrong in `world.wrong_lists`."""
     world, holders = caller.world, dict[int, object]()
     while not world.is_over:
         try:
@@ -34,12 +34,12 @@ async def _list(caller: Caller, client: Client, holders: dict[int, object]) -> N
     world, called_at = caller.world, trio.current_time()
     locks = (await client.locks()).locks
     for lock in locks:
-        found = list(_errors(world, lock, called_at))
-        assert not found, found[0]
+        world.wrong_lists += _errors(world, lock, called_at)
         for one in (*lock.holders, *lock.waiters):
             if (holder := one.lease.holder) is not None:
                 world.happened["holders of leases that were listed"] += 1
-                assert holders.setdefault(one.lease.id, holder) == holder, f"lease {one.lease.id:x} changed its holder"
+                if holders.setdefault(one.lease.id, holder) != holder:
+                    world.wrong_lists.append(f"lease {one.lease.id:x} changed its holder")
     if locks and caller.randomness.random() < 0.1:
         shown = caller.randomness.choice(locks).holders[0]
         await trio.sleep(caller.randomness.choice((0.0, 0.0, 0.3)))

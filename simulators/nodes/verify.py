@@ -79,7 +79,8 @@ def check_lifetime(lifetime: Lifetime, world: World) -> Iterator[str]:
 
 
 def check_monotonic(world: World, *, has_restore: bool) -> Iterator[str]:
-    """Yield each fencing token or revision that has decreased, even across a restore."""
+    """Yield each fencing token or revision that has decreased, even across a restore, and each wrong list of locks."""
+    yield from world.wrong_lists
     yield from check_fences(world.holdings)
     if has_restore:
         yield from check_real_time(world.history)
