@@ -102,7 +102,7 @@ class _JsonCalls(EtcdConnection):
         super().__init__(whole.link, whole.node, streams, JsonEncoding(whole.node), whole.metrics, whole.login)
         self._whole = whole
         self._streams = streams
-        self._calls = whole._calls
+        self._calls, self.activity = whole._calls, whole.activity
 
     def take(self, event: Requested | Body | Cancelled) -> Steps:
         """Handle an event of a stream that is no gRPC call."""
@@ -135,6 +135,10 @@ class Http2Connection(EtcdConnection):
         self._http2 = server
         self._json: _JsonCalls | None = None
         """Most clients send only gRPC, and never need this."""
+
+    @property
+    def protocol(self) -> str:
+        return self.program if self._json is None else "JSON"
 
     def logins(self) -> list[Login]:
         if self._json is not None:

@@ -24,6 +24,7 @@ from coord.mvcc.slicing import SliceBudget
 from coord.node.clients.logins import Logins
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
+from coord.node.clients.sink import ClientSink
 from coord.node.inspect.locks import holder_for
 from coord.node.leader_proxy import LeaderProxy, PeerCaller
 from coord.node.leases.lessor import Lessor
@@ -266,6 +267,8 @@ class Dispatcher:
         ids = arguments[0]
         if not ids or not all(type(lease) is int for lease in ids):
             raise InvalidArgument("lease-keep-alive needs a list of lease ids")
+        if isinstance(sink, ClientSink):
+            sink.activity.note_leases(filter(self.machine.auth.leases.__contains__, ids))
         read = Read(sink, request_id, deadline, lambda: self._renew(read, arguments))
         read.method, read.arguments, read.size_bytes = Method.LEASE_KEEP_ALIVE, arguments, size_of(ids)
         read.is_due = self.lookahead.due_check(ids, sink.login.name)

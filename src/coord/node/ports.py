@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
     from coord.errors import ApiError
     from coord.mvcc.auth.store import Login
+    from coord.node.clients.activity import Activity
     from coord.node.identity.hello_check import BootId, Introduction, LocalView, Responder
     from coord.protocol.entries import Member
     from coord.protocol.id_run import Ids
@@ -55,6 +56,23 @@ class ConnectedClient(Protocol):
 
     program: str
     """What the client says of itself."""
+    activity: Activity
+
+    @property
+    def name(self) -> str:
+        """The client's name, or the user agent of an etcd client."""
+
+    @property
+    def peer(self) -> str:
+        """Its address, with the port."""
+
+    @property
+    def protocol(self) -> str:
+        """coord, gRPC or JSON."""
+
+    @property
+    def unsent_bytes(self) -> int:
+        """What waits until the client reads."""
 
     def logins(self) -> Iterable[Login]:
         """Return the logins under which requests have come."""

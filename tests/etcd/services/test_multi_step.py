@@ -13,6 +13,7 @@ from coord.errors import NotFound, Unavailable
 from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
 from coord.etcd.services.concurrency import Lock, Observe
 from coord.mvcc.auth.store import ANONYMOUS
+from coord.node.clients.activity import Activity
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.ports import Sink
 from coord.observe.metrics import Metrics
@@ -64,6 +65,7 @@ class Connection:
         self.received: list[Any] = []
         self.call: Any = None
         self.login = ANONYMOUS
+        self.activity = Activity()
 
     def requester_for(self, metadata: Mapping[str, str]) -> Any:
         return self

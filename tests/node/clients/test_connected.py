@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from attrs import define
+from attrs import define, field
 
 from coord.limits import RECENT_CLIENTS_KEPT
 from coord.mvcc.auth.store import Login
-from coord.node.clients.connected import RECENT_S, ClientGroup, ConnectedClients
+from coord.node.clients.activity import Activity
+from coord.node.clients.connected import PERIOD_S, RECENT_S, ClientGroup, ConnectedClients, Load
 
 ANN, NOBODY = Login("ann", 3, "10.0.0.7"), Login(address="10.0.0.8")
 
@@ -15,6 +16,14 @@ ANN, NOBODY = Login("ann", 3, "10.0.0.7"), Login(address="10.0.0.8")
 class ConnectedClient:
     program: str
     login: Login
+    activity: Activity = field(factory=Activity)
+    peer: str = "10.0.0.7:4711"
+    protocol: str = "coord"
+    unsent_bytes: int = 0
+
+    @property
+    def name(self) -> str:
+        return self.program
 
     def logins(self) -> list[Login]:
         return [self.login]
@@ -43,3 +52,27 @@ def test_the_list_of_recent_clients_is_bounded() -> None:
         connected.remove(client)
     kept = [group.program for group in connected.groups(excluded=None)]
     assert (len(kept), kept[0]) == (RECENT_CLIENTS_KEPT, "5")
+
+
+def test_the_busiest_include_short_connections_until_two_periods_are_over() -> None:
+    now = [0.0]
+    connected = ConnectedClients(lambda: now[0])
+    connected.add(ConnectedClient("steady", ANN, Activity(requests=6)))
+    connected.add(ConnectedClient("idle", ANN))
+    for _ in range(30):
+        short = ConnectedClient("curl", NOBODY, Activity(1, 70, 30))
+        connected.add(short)
+        connected.remove(short)
+    now[0] = PERIOD_S
+    connected.tick(now[0], ())
+    assert connected.busiest(3) == [Load("curl", "", "10.0.0.7", 10, 1000), Load("steady", "ann", "10.0.0.7", 2, 0)]
+    now[0] = 2 * PERIOD_S
+    connected.tick(now[0], ())
+    assert connected.busiest(3) == []
+
+
+def test_a_connection_forgets_ended_leases() -> None:
+    activity = Activity()
+    activity.note_leases(range(10_000))
+    activity.end_period({5})
+    assert (len(activity.leases), next(iter(activity.leases))) == (1_025, 5)

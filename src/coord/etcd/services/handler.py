@@ -10,6 +10,7 @@ from coord.errors import DecodeError
 from coord.etcd.encoding.base import Encoding
 from coord.etcd.requester import Requester
 from coord.mvcc.auth.store import Login
+from coord.node.clients.activity import Activity
 from coord.node.ports import NodePort
 from coord.observe.metrics import Metrics
 
@@ -20,6 +21,7 @@ class Connection(Protocol):
     node: NodePort
     encoding: Encoding
     metrics: Metrics
+    activity: Activity
     login: Login
     early_login: Login | None
     """See `EtcdConnection`."""

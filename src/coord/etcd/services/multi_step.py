@@ -72,6 +72,7 @@ class MultiStepCall(StreamHandler):
         super().__init__(connection, stream, metadata)
         self._login = connection.requester_for(metadata).login if self.needs_login else connection.login
         self._requester = Requester(connection.node, connection.metrics, self, login=self._login)
+        self._requester.activity = connection.activity
         self._watcher: Requester | None = None
         """For an `AwaitChange` or a `LockWait`. It ends with that step."""
         self._steps: Steps[None] | None = None

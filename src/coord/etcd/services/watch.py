@@ -83,6 +83,7 @@ class WatchStream(StreamHandler):
         self._requester = _WatchRequester(
             connection.node, connection.metrics, self, self._on_notification, connection.login
         )
+        self._requester.activity = connection.activity
         self._requester.write_revision = self._write_revision
         self._ids: list[int] = []
         self._revision = 0

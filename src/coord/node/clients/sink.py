@@ -10,6 +10,7 @@ from typing import Any, Final
 from coord.errors import ApiError, InvalidArgument, no_leader, too_many_requests
 from coord.limits import REQUESTS_OPEN_PER_CONNECTION
 from coord.mvcc.auth.store import ANONYMOUS, Login
+from coord.node.clients.activity import Activity
 from coord.node.clients.replies import reply_error
 from coord.node.ports import NodePort
 from coord.observe.metrics import Metrics
@@ -33,7 +34,18 @@ class ClientSink(ABC):
     Whoever answers a request takes its id out of `open`.
     """
 
-    __slots__ = ("_has_cluster", "has_refused", "is_gone", "login", "metrics", "node", "open", "peer", "program")
+    __slots__ = (
+        "_has_cluster",
+        "activity",
+        "has_refused",
+        "is_gone",
+        "login",
+        "metrics",
+        "node",
+        "open",
+        "peer",
+        "program",
+    )
 
     def __init__(self, node: NodePort, metrics: Metrics, login: Login = ANONYMOUS) -> None:
         self.node = node
@@ -43,6 +55,7 @@ class ClientSink(ABC):
         """The client's name. For a client of etcd, it is the user agent."""
         self.peer = login.address
         """The client's address, with its port if that is known."""
+        self.activity = Activity()
         self.open: set[int] = set()
         """The ids of requests that wait for their replies."""
         self.is_gone = False
@@ -55,9 +68,11 @@ class ClientSink(ABC):
         """Pass on writes that came together, or refuse all of them and return False. `decoded` is `body` decoded."""
         still_open = self.open
         new = set(ids.ids) if type(ids) is IdRun else {request_id for request_id, _ in ids}
-        if len(new) < len(ids) or not still_open.isdisjoint(new):
+        count = len(ids)
+        self.activity.requests += count
+        if len(new) < count or not still_open.isdisjoint(new):
             # The replies could not be told apart from those still to come, so the refusal has id 0.
-            twice = new & still_open or {one for one, count in Counter(item[0] for item in ids).items() if count > 1}
+            twice = new & still_open or {one for one, times in Counter(item[0] for item in ids).items() if times > 1}
             self.refuse([0], InvalidArgument(f"coord: request id {min(twice)} is already open"))
             return False
         if len(still_open) + len(new) > REQUESTS_OPEN_PER_CONNECTION:
@@ -66,7 +81,7 @@ class ClientSink(ABC):
         still_open |= new
         counts = self.metrics.client_requests_total
         if is_run(decoded):
-            counts[_PUT] += len(ids)
+            counts[_PUT] += count
         else:
             for _, op, _, _ in decoded:
                 counts[_OP_NAMES.get(op, _UNKNOWN) if type(op) is int else _UNKNOWN] += 1
@@ -80,6 +95,7 @@ class ClientSink(ABC):
         """Pass on requests that are not writes, each `(id, method, timeout_ms, arguments)`."""
         counts = self.metrics.client_requests_total
         still_open = self.open
+        self.activity.requests += len(requests)
         is_clustered = self._has_cluster or self._is_clustered()
         for request_id, method, timeout_ms, arguments in requests:
             counts[_METHOD_NAMES.get(method, _UNKNOWN)] += 1

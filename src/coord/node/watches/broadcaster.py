@@ -126,6 +126,10 @@ class Broadcaster:
         """A watcher that becomes synced now gets the revisions after this one."""
         return self._sent_revision if self._is_between_revisions else self._sent_revision + 1
 
+    def watch_sets(self) -> list[WatchSet]:
+        """Return the watches of all connections. Do not change them."""
+        return list(self._watch_sets.values())
+
     def on_events(self, events: Sequence[tuple[int, Sequence[RawEvent]]]) -> None:
         """Queue the changes of an entry. This may be left out while nobody watches: a later watch starts after them."""
         self.inbox.extend(events)

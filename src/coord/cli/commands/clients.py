@@ -1,0 +1,64 @@
+"""`coord clients`: the connections of all nodes."""
+
+from __future__ import annotations
+
+from coord.cli.command import Command
+from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.output.columns import listing, show_size
+from coord.cli.stdio import show
+from coord.limits import LISTED_MAX
+from coord.protocol.connections import ORDERS, Connection
+from coord.tools.errors import bad_arguments
+
+_HEADER = ("name", "user", "address", "protocol", "node", "requests/s", "bytes/s", "watches", "leases", "behind")
+
+
+def _row(one: Connection) -> list[str]:
+    behind = [f"{one.behind_revisions:,} rev"] * bool(one.behind_revisions)
+    behind += [show_size(one.unsent_bytes)] * bool(one.unsent_bytes)
+    texts = one.name or "-", one.user or "-", one.address, one.protocol, one.node
+    rates = f"{one.requests_per_s:,.1f}", show_size(one.bytes_per_s)
+    return [*texts, *rates, f"{one.watches:,}", f"{one.leases:,}", ", ".join(behind) or "-"]
+
+
+def _clients(line: Parsed, settings: Settings) -> None:
+    refuse_extra_arguments(line)
+    settings.printer("report")
+    column, limit = line.text("sort").lower().removesuffix("/s"), line.number("limit")
+    if column not in ORDERS:
+        raise bad_arguments(f"--sort takes one of {', '.join(ORDERS)}")
+    if not 1 <= limit <= LISTED_MAX:
+        raise bad_arguments(f"--limit takes a number from 1 to {LISTED_MAX}")
+    with settings.client() as client:
+        response = client.connections(sort=column, limit=limit, reverse=line.on("reverse"))
+    found = response.connections
+    words = [] if found else ["No client is connected."]
+    if response.count > len(found):
+        words.append(f"These are the first {len(found):,} of {response.count:,} connections: see --limit and --sort.")
+    words += [f"The clients of {name} are missing: {reason}." for name, reason in response.silent.items()]
+    clients = [
+        {**one._asdict(), "requests_per_s": round(one.requests_per_s, 2), "bytes_per_s": round(one.bytes_per_s)}
+        for one in found
+    ]
+    whole = {"clients": clients, "count": response.count, "silent": response.silent}
+    show(listing(settings.format, _HEADER, [_row(one) for one in found], 5, words, whole))
+
+
+clients = Command(
+    "clients",
+    _clients,
+    usage="[flags]",
+    text="""
+    List the connections of all nodes, the busiest first.
+
+    Rates are those of the last 3 to 6 seconds. BEHIND is how many revisions the slowest watch lags, and what the
+    client has not read. This needs no quorum. A user without the role root sees only its own connections.
+    """,
+    examples="coord clients\ncoord clients --sort behind --limit 5",
+    flags=(
+        Flag("sort", f"Sort by this column: {', '.join(ORDERS)}.", "requests", text_value, "COLUMN"),
+        Flag("reverse", "Sort the other way round."),
+        Flag("limit", "Show at most so many connections.", LISTED_MAX, int_value, "N"),
+    ),
+)

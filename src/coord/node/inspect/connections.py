@@ -1,0 +1,114 @@
+"""Answers who is connected, to this member or to any. A user without the role `root` sees only its own connections."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+from attrs import define
+
+from coord.codec import encode
+from coord.errors import InvalidArgument
+from coord.limits import LISTED_MAX
+from coord.mvcc import slicing
+from coord.mvcc.auth.store import Login
+from coord.mvcc.machine import StateMachine
+from coord.mvcc.slicing import SliceBudget, Steps
+from coord.node.clients.activity import Activity
+from coord.node.clients.connected import ConnectedClients, users_of
+from coord.node.clients.replies import reply_value
+from coord.node.clients.sink import ClientSink
+from coord.node.inspect.fan_out import Answer, FanOut
+from coord.node.ports import Sink
+from coord.node.reads.read import Read
+from coord.node.reads.reader import Reader
+from coord.node.watches.broadcaster import Broadcaster
+from coord.protocol.connections import ORDERS, Connection, sort_connections
+from coord.protocol.ops import Method
+
+_ANSWER_TIMEOUT_S = 1.0
+
+
+@define
+class Connections:
+    """The handlers of `connections` and `member-connections`. `name` is this member's."""
+
+    name: str
+    machine: StateMachine
+    connected: ConnectedClients
+    watches: Broadcaster
+    reader: Reader
+    fan_out: FanOut
+
+    def of_cluster(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        """Answer with the connections of all members, and name the members that gave no answer."""
+        column, limit, is_reversed = _parse(arguments)
+
+        def done(answers: list[Answer]) -> None:
+            results = [answer.result for answer in answers if not answer.problem]
+            found = [Connection(*row[: len(Connection._fields)]) for result in results for row in result[0]]
+            sort_connections(found, column, is_reversed)
+            silent = [[answer.name, answer.problem] for answer in answers if answer.problem]
+            result = [list(map(list, found[:limit])), sum(result[1] for result in results), silent]
+            self.reader.outbox.reply(sink, reply_value(request_id, self.machine.revision, result))
+
+        self.fan_out.ask(sink.login, Method.MEMBER_CONNECTIONS, arguments, done, timeout_s=_ANSWER_TIMEOUT_S)
+
+    def of_member(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        """Answer with the connections of this member."""
+        column, limit, is_reversed = _parse(arguments)
+
+        def serve() -> Steps[bytes]:
+            found = yield from self.visible(sink.login)
+            sort_connections(found, column, is_reversed)
+            return encode([list(map(list, found[:limit])), len(found), []])
+
+        self.reader.serializable(Read(sink, request_id, deadline, serve, method=Method.MEMBER_CONNECTIONS))
+
+    def visible(self, login: Login) -> Steps[list[Connection]]:
+        """Return the connections of this member that a user may see. Raises `ApiError` if there is no such user."""
+        auth, budget, found = self.machine.auth, SliceBudget(), list[Connection]()
+        sees_all = not auth.is_enabled or auth.is_root(login.name)
+        watches, behind = yield from self._watches(budget)
+        for client, opened_at in self.connected.opened():
+            users, activity = users_of(client), client.activity
+            if sees_all or login.name in users:
+                leases = yield from self._leases(activity, budget)
+                who = client.name, ",".join(users[:3]) if sees_all else login.name, client.peer, client.protocol
+                window_ms = round(self.connected.window_s(opened_at) * 1000)
+                reading = behind[activity], client.unsent_bytes, int(self.connected.clock() - opened_at)
+                found.append(
+                    Connection(*who, self.name, window_ms, *activity.traffic, watches[activity], leases, *reading)
+                )
+            if budget.should_yield(2):
+                yield
+        return found
+
+    def _watches(self, budget: SliceBudget) -> Steps[tuple[Counter[Activity], Counter[Activity]]]:
+        """Return the watches of each connection, and how many revisions the slowest of them lags."""
+        watches, behind = Counter[Activity](), Counter[Activity]()
+        for watch_set in self.watches.watch_sets():
+            if isinstance(sink := watch_set.sink, ClientSink):
+                watches[sink.activity] += len(watch_set.watches)
+                following = self.machine.revision + 1
+                lag = following - self.watches.unsynced.lowest(sink, following)
+                behind[sink.activity] = max(behind[sink.activity], lag)
+            if budget.should_yield(1 + (len(watch_set.watches) >> 6)):
+                yield
+        return watches, behind
+
+    def _leases(self, activity: Activity, budget: SliceBudget) -> Steps[int]:
+        leases, count, at_once = list(activity.leases), 0, slicing.slice_keys()
+        for begin in range(0, len(leases), at_once):
+            some = leases[begin : begin + at_once]
+            count += sum(lease in self.machine.auth.leases for lease in some)
+            if budget.should_yield(len(some) >> 3):
+                yield
+        return count
+
+
+def _parse(arguments: list[Any]) -> tuple[str, int, bool]:
+    column, limit, is_reversed = arguments + ["", 0, False][len(arguments) :]
+    if column and column not in ORDERS:
+        raise InvalidArgument(f"coord: connections have no such column: sort by one of {', '.join(ORDERS)}")
+    return column or "requests", min(limit or LISTED_MAX, LISTED_MAX), is_reversed

@@ -1,0 +1,82 @@
+"""Answers what fills the store, and lists keys as a tree. A user sees only the keys that it may read.
+
+Both are reads in slices. So they wait for a ReadIndex round, and end at their deadline or with their connection.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from attrs import define
+
+from coord.codec import encode
+from coord.errors import Unavailable
+from coord.limits import LISTED_DEFAULT, LISTED_MAX, RANGE_PAGE_BYTES
+from coord.mvcc.key_list import KeyPage
+from coord.mvcc.machine import StateMachine
+from coord.mvcc.usage import NAME_BYTES_MAX, Usages, sum_usage
+from coord.node.ports import Sink
+from coord.node.reads.read import Read, Serve, Steps, size_of
+from coord.node.reads.reader import Reader
+from coord.protocol.intervals import prefix_interval
+from coord.protocol.ops import Method
+
+
+@define
+class Space:
+    """The handlers of `disk-usage` and `key-list`."""
+
+    machine: StateMachine
+    reader: Reader
+
+    def disk_usage(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        """Answer with keys and bytes by prefix."""
+        prefix, depth, limit, is_serializable = arguments + [b"", 0, 0, False][len(arguments) :]
+        # Each row repeats the prefix, which can be as large as a key.
+        limit = min(limit or LISTED_DEFAULT, LISTED_MAX, 1 + RANGE_PAGE_BYTES // (len(prefix) + NAME_BYTES_MAX))
+
+        def serve() -> Steps:
+            return self._sum(sink.login.name, Usages(prefix, depth or 1, limit))
+
+        self._queue(_read(sink, request_id, deadline, serve, Method.DISK_USAGE, arguments), is_serializable)
+
+    def key_list(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        """Answer with one page of a level of the tree, or of a search."""
+        prefix, start, limit, text, is_serializable = arguments + [b"", b"", 0, b"", False][len(arguments) :]
+
+        def serve() -> Steps:
+            machine = self.machine
+            readable = yield from machine.auth.readable(sink.login.name)
+            page = KeyPage(machine.index, machine.backend, readable, prefix, min(limit or LISTED_DEFAULT, LISTED_MAX))
+            yield from page.search(start, text) if text else page.list_level(start)
+            return encode([page.items, page.next])
+
+        self._queue(_read(sink, request_id, deadline, serve, Method.KEY_LIST, arguments), is_serializable)
+
+    def _queue(self, read: Read, is_serializable: bool) -> None:
+        if is_serializable:
+            self.reader.serializable(read)
+        else:
+            self.reader.linearizable(read)
+
+    def _sum(self, user: str, rows: Usages) -> Steps:
+        machine = self.machine
+        compacted, revision = machine.compact_revision, machine.revision
+        view = self.reader.views.open(revision, ())
+        # S7: history counts too, so any later compaction has to wait with its removals.
+        view.oldest = compacted
+        try:
+            intervals = (yield from machine.auth.readable(user)).within(*prefix_interval(rows.prefix))
+            steps = sum_usage(machine.index, machine.backend, intervals, compacted, revision, rows)
+            while view.error is None:
+                if next(steps, self) is self:
+                    largest = [row.to_wire() for row in rows.largest]
+                    return encode([rows.total.to_wire(), largest, rows.count - len(largest)])
+                yield
+            raise Unavailable("coord: a compaction could wait no longer for this count: ask again")
+        finally:
+            view.close()
+
+
+def _read(sink: Sink, request_id: int, deadline: float, serve: Serve, method: Method, arguments: list[Any]) -> Read:
+    return Read(sink, request_id, deadline, serve, method=method, arguments=arguments, size_bytes=size_of(arguments))
