@@ -152,6 +152,7 @@ def test_a_batched_read_finds_records_wherever_they_are_stored(medium: Medium, m
     assert set(asked) == {2 << 32, 51 << 32}
     assert len(asked) == 3
     assert store.read_many([]) == []
+    assert store.sizes([*wanted, (30, 0)]) == [len(b"record %d" % revision) for revision, _ in (*wanted, (30, 0))]
     with pytest.raises(DamageError, match=r"lacks record 99\.0"):
         store.read_many([(60, 0), (3, 0), (99, 0)])
 
