@@ -94,7 +94,7 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
     links = {(one.sender, one.receiver) for one in outages if one.events[0].name.startswith("peer.")}
     for sender, receiver in links:
         # The member that heard nothing gave up both links, and the other one got that news.
-        if ends[sender, receiver].count("silent") == 2 and "silent" not in ends[receiver, sender]:
+        if ends[sender, receiver].count("silent") == 2 and set(ends[receiver, sender]) == {"broken"}:
             working.add((sender, receiver))
         # A link that stays up for seconds carries its pings.
         if (receiver, sender) not in links and ended_s - began_s > 3.5:

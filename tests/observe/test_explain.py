@@ -1,0 +1,115 @@
+"""The rules of `coord explain`, on what the simulator does not draw."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from coord.observe.events import CATALOGUE
+from coord.observe.explain import explainer as module
+from coord.observe.explain.event import show_time
+from coord.observe.explain.explainer import MATTERS, Explainer
+from coord.observe.explain.incident import Incident
+
+Line = dict[str, Any]
+
+
+def line(at_s: float, node: str, event: str, **fields: Any) -> Line:
+    return {"ts": show_time(1000 + at_s), "node": node, "event": event, "seq": round(at_s * 1000), "term": 6, **fields}
+
+
+def explain(lines: list[Line], **narrowing: Any) -> list[Incident]:
+    explainer = Explainer(**narrowing)
+    for one in lines:
+        explainer.feed(one)
+    return explainer.incidents()
+
+
+def slow_leader(n2_ahead_s: float = 0) -> list[Line]:
+    return [
+        line(0, "n1", "node.identity.loaded", member="a", boot=1),
+        line(n2_ahead_s, "n2", "node.identity.loaded", member="b", boot=1),
+        line(1, "n1", "raft.election.won"),
+        line(1.001 + n2_ahead_s, "n2", "raft.leader.found", leader="a"),
+        line(11, "n1", "raft.leader.stuck", ms=1000),
+        line(11.001, "n1", "raft.transfer.started", to="b"),
+        line(11.09 + n2_ahead_s, "n2", "raft.election.started", pre=False, term=7, reason="the leader hands over"),
+        line(11.092, "n1", "raft.vote.granted", pre=False, candidate="b", term=7),
+        line(11.1 + n2_ahead_s, "n2", "raft.election.won", votes=2, term=7),
+        line(12.3, "n1", "wal.sync.slow", ms=2300, term=7),
+    ]
+
+
+@pytest.mark.parametrize("ahead_s", [0, 240])
+def test_a_slow_disk_is_told_with_its_cost_in_any_order_twice_and_with_skewed_clocks(ahead_s: float) -> None:
+    (incident,) = explain(slow_leader(ahead_s)[::-1] * 2)
+    assert incident.summary == (
+        "n1's disk took 2.3 s for one sync. n2 took over from n1 (term 7). Writes paused for 1.1 s."
+    )
+    assert (incident.kind, incident.node, incident.advice) == ("slow_disk", "n1", "Check the disk of n1.")
+    assert [one["says"] for one in incident.evidence][2:5] == [
+        "asks for votes: the leader hands over",
+        "gives n2 its vote",
+        "wins term 7 with 2 votes",
+    ]
+
+
+def test_a_new_leader_without_a_cause_is_not_guessed_at() -> None:
+    lines = [*slow_leader()[:4], line(9, "n2", "raft.leader.lost", leader="a"), slow_leader()[8]]
+    (incident,) = explain(lines)
+    assert (incident.kind, incident.summary) == ("unknown", "n2 took over from n1 (term 7). Cause unknown.")
+
+
+def test_a_port_that_refuses_is_no_death_if_the_same_process_answers_again() -> None:
+    up = {"name": "n2", "member": "b", "boot": 1}
+    lines = [line(0, "n1", "peer.link.opened", **up), line(5, "n1", "peer.process.gone", name="n2")]
+    assert [(one.kind, one.ended_s) for one in explain(lines)] == [("member_died", None), ("quorum_lost", None)]
+    assert explain([*lines, line(5.5, "n1", "peer.link.opened", **up)]) == []
+
+
+def test_an_overload_names_its_clients_and_lasts_until_its_condition_ends() -> None:
+    fields = {"requests": 9000, "clients": ["import.py at 10.0.0.7"]}
+    lines = [line(0, "n1", "node.load.high", began=True, **fields)]
+    (incident,) = explain(lines)
+    assert (incident.kind, incident.ended_s) == ("overload", None)
+    assert "import.py at 10.0.0.7" in incident.summary
+    end = line(70, "n1", "log.condition.ended", condition="node.load.high", lasted_ms=60_000, quiet_ms=10_000, **fields)
+    assert [one.ended_s for one in explain([*lines, end])] == [1060]
+
+
+def test_a_lock_narrows_to_its_loss_and_the_outage_that_caused_it() -> None:
+    expired = {"ttl_s": 5, "silent_ms": 5000, "client": "job"}
+    lines = [
+        line(0, "n1", "raft.state.restored", voters=["n1", "n2", "n3"]),
+        *(line(30, name, "loop.wake.delayed", ms=20_000) for name in ("n2", "n3")),
+        line(35.5, "n1", "lease.holder.expired", locks=["report"], counted_from="election", **expired),
+        line(99, "n1", "lease.holder.expired", locks=["mail"], counted_from="renewal", **expired),
+    ]
+    outage, loss = explain(lines, lock="report")
+    assert (outage.kind, loss.kind) == ("quorum_lost", "lock_lost")
+    assert "The cluster was away" in loss.summary
+    (loss,) = explain(lines, lock="mail")
+    assert "the client was away" in loss.summary
+    assert [one.kind for one in explain(lines, since_s=1090)] == ["lock_lost"]
+
+
+@pytest.mark.parametrize("wrong", [None, "x\n", -1, 1e308, 10**30, float("nan"), True, [[1], "a"], {"a": 1}])
+def test_fields_of_wrong_types_do_no_harm(wrong: object) -> None:
+    fields = dict.fromkeys({name for spec in CATALOGUE.values() for name in spec.fields} | {"term", "seq"}, wrong)
+    lines = [
+        line(at_s, "n1", event, **{name: fields[name] for name in ("term", "seq", *CATALOGUE[event].fields)})
+        for at_s, event in enumerate(sorted(MATTERS & CATALOGUE.keys()))
+    ]
+    assert all("\n" not in one.as_json()["summary"] for one in explain(lines))
+
+
+def test_a_flood_is_bounded_and_hides_no_other_incident(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "EVENTS_MAX", 40)
+    explainer = Explainer()
+    for one in [*slow_leader(), *(line(20 + at_s, "n1", "watch.client.lagging") for at_s in range(500))]:
+        explainer.feed(one)
+    disk, reader = explainer.incidents()
+    assert (disk.kind, reader.kind) == ("slow_disk", "slow_reader")
+    assert len(reader.evidence) <= 40
+    assert "too many events" in explainer.notes[-1]
