@@ -54,6 +54,7 @@ class Scene:
 
     @property
     def others(self) -> list[str]:
+        """All members but the victim."""
         return [name for name in self.cluster.names if name != self.victim]
 
     def trace(self, what: str, /, **fields: Any) -> None:
@@ -82,6 +83,7 @@ class Scene:
                     await SimClient(node).put(b"k%d" % self.randomness.randrange(20), bytes(self.value_bytes))
 
     async def last(self) -> None:
+        """Wait while the fault lasts."""
         await trio.sleep(self.length_s)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import pairwise
 from math import inf
 from typing import Final
 
@@ -61,7 +60,7 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
     for event in logs.named(*LEADER_KNOWN):
         terms.setdefault((event.text("cluster") if event.term > 1 else "", event.term), event)
     firsts = sorted(terms.values(), key=lambda event: event.at_s)
-    for before, event in pairwise([None, *firsts]):
+    for before, event in zip([None, *firsts], firsts, strict=False):
         since_s = max(before.at_s if before else -inf, event.at_s - 30)
         events = logs.named(*ELECTION, since_s=since_s, until_s=event.at_s + 0.5)
         events = [one for one in events if event.term - 3 <= one.term <= event.term]
