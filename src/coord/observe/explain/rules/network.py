@@ -9,7 +9,15 @@ from typing import Final
 
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs, count_of, end_of, runs
-from coord.observe.explain.rules.outages import LINK_UP, PROMPT_S, VOTES, Outage, link_outages, raft_outages
+from coord.observe.explain.rules.outages import (
+    LEADER_KNOWN,
+    LINK_UP,
+    PROMPT_S,
+    VOTES,
+    Outage,
+    link_outages,
+    raft_outages,
+)
 from coord.observe.explain.rules.processes import pause_advice
 
 Link = tuple[str, str]
@@ -97,9 +105,17 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
         if ends[sender, receiver].count("silent") == 2 and set(ends[receiver, sender]) == {"broken"}:
             working.add((sender, receiver))
         # A link that stays up for seconds carries its pings.
-        if (receiver, sender) not in links and ended_s - began_s > 3.5:
+        # A follower that keeps its leader hears it, and that shows sooner.
+        is_quiet = not any((one.sender, one.receiver) == (receiver, sender) for one in outages)
+        proof_s = 2.2 if is_quiet and _follows(logs, sender, receiver, began_s) else 3.5
+        if (receiver, sender) not in links and ended_s - began_s > proof_s:
             working.add((receiver, sender))
     return working
+
+
+def _follows(logs: Logs, node: str, leader: str, at_s: float) -> bool:
+    known = (one for one in reversed(logs.named(*LEADER_KNOWN, until_s=at_s)) if one.node == node)
+    return next((logs.name(one.text("leader")) for one in known), "") == leader
 
 
 def _judge(logs: Logs, outages: list[Outage]) -> Iterator[Finding]:
