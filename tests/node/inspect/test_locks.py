@@ -18,9 +18,9 @@ from coord.testing.cluster import Cluster, open_cluster
 pytestmark = pytest.mark.slow
 
 
-def play(scenario: Callable[[Cluster, Client, Client], Awaitable[None]], size: int = 1) -> None:
+def play(scenario: Callable[[Cluster, Client, Client], Awaitable[None]], size: int = 1, **options: Any) -> None:
     async def main() -> None:
-        async with open_cluster(size) as cluster:
+        async with open_cluster(size, **options) as cluster:
             await cluster.leader()
             async with cluster.client("ann") as ann, cluster.client("bob") as bob:
                 await ann.set_cluster_version()
@@ -91,8 +91,9 @@ def test_a_break_ends_only_the_session_that_was_shown_and_a_timeout_names_the_ho
         assert (await ann.lease_time_to_live(shown.lease.id)).ttl_s > 0
         await ann.break_lock((await ann.locks()).locks[0].holders[0])
         assert (await ann.locks()).locks == []
+        assert "to break the lock job/" in logged(cluster, "client.change.made")[-1]["detail"]
 
-    play(scenario)
+    play(scenario, is_audited=True)
 
 
 def test_an_expiry_is_logged_with_its_holder_and_many_are_summed_up() -> None:
