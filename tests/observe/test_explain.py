@@ -70,11 +70,11 @@ def test_a_port_that_refuses_is_no_death_if_the_same_process_answers_again() -> 
 
 def test_an_overload_names_its_clients_and_lasts_until_its_condition_ends() -> None:
     fields = {"requests": 9000, "clients": ["import.py at 10.0.0.7"]}
-    lines = [line(0, "n1", "node.load.high", began=True, **fields)]
+    lines = [line(0, "n1", "node.load.high", **fields)]
     (incident,) = explain(lines)
     assert (incident.kind, incident.ended_s) == ("overload", None)
     assert "import.py at 10.0.0.7" in incident.summary
-    end = line(70, "n1", "log.condition.ended", condition="node.load.high", lasted_ms=60_000, quiet_ms=10_000, **fields)
+    end = line(60, "n1", "node.load.eased", ms=60_000)
     assert [one.ended_s for one in explain([*lines, end])] == [1060]
 
 

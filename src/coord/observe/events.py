@@ -111,6 +111,10 @@ _warn("log.library.warned", "A Python library logged a warning or an error.", li
 _warn("loop.turn.stalled", "One step blocked the main loop for this long.", limited=True, task=TEXT, ms=FLOAT)
 _warn("loop.wake.delayed", "The process did not run for a while: it was paused, or the CPU was busy.",
       limited=True, ms=FLOAT)
+_warn("node.load.high",
+      "Clients have kept the main loop busy for seconds. `requests` counts those of a second, and `clients` made most.",
+      busy_percent=INT, requests=INT, clients=TEXTS)
+_info("node.load.eased", "The main loop has time to spare again, after an overload of this length.", ms=FLOAT)
 _error("loop.watchdog.withheld",
        "The node is stuck, and stops feeding the watchdog of systemd, which then restarts it.",
        limited=True, reason=TEXT)

@@ -1,4 +1,4 @@
-"""Feeds the watchdog of systemd, and logs when the process was paused."""
+"""Feeds the watchdog of systemd, and logs when the process was paused or is overloaded."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from attrs import define
 from coord.node.node import Node
 from coord.observe.log import Log
 from coord.observe.sdnotify import Notifier
+from coord.server.overload import PERIOD_S, Overload, busy_s
 
 _TICK_S = 0.1
 _STATUS_EVERY_TICKS = 10
@@ -27,6 +28,8 @@ class Watchdog:
         interval_s = self.notifier.watchdog_interval_s
         next_feed = last = trio.current_time()
         ticks = 0
+        overload = Overload(lambda count: self.node.logins.connected.busiest(count), self.log)
+        next_check = last + PERIOD_S
         while True:
             await trio.sleep(_TICK_S)
             now = trio.current_time()
@@ -35,6 +38,9 @@ class Watchdog:
             if late_s > 5 * _TICK_S:
                 self.log("loop.wake.delayed", ms=round(late_s * 1000, 1))
             self.log.pump()
+            if now >= next_check:
+                next_check = now + PERIOD_S
+                overload.check(now, busy_s())
             ticks += 1
             if ticks % _STATUS_EVERY_TICKS == 0:
                 self.notifier.status(self.status())

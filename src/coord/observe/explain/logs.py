@@ -100,6 +100,11 @@ class Logs:
         for member in finding.members:
             insort(self._about[member], finding, key=_BEGAN)
 
+    def has_ended(self, member: str, since_s: float) -> bool:
+        """Return whether a rule has found that a member's process ended after this time."""
+        ends = ("member_died", "member_restarted")
+        return any(one.kind in ends and one.began_s > since_s for one in self._about[member])
+
     def causes(self, members: Iterable[str], at_s: float) -> list[Finding]:
         """Return the findings that explain a symptom of one of these members at this time, the latest first."""
         found = []
@@ -113,12 +118,16 @@ def _between(events: list[Event], since_s: float, until_s: float) -> list[Event]
     return events[bisect_left(events, since_s, key=AT) : bisect_right(events, until_s, key=AT)]
 
 
+def _lasted_s(event: Event) -> float:
+    return event.seconds("ms" if event.name == "node.load.eased" else "lasted_ms")
+
+
 def runs(events: Iterable[Event], gap_s: float, *, by_node: bool = True) -> Iterator[list[Event]]:
     """Yield the events in groups, between which nothing was logged for `gap_s`. A condition stays in one group."""
     current: dict[str, list[Event]] = {}
     for event in events:
         run = current.setdefault(key := event.node if by_node else "", [])
-        if run and event.at_s - event.seconds("lasted_ms") - run[-1].at_s > gap_s:
+        if run and event.at_s - _lasted_s(event) - run[-1].at_s > gap_s:
             yield run
             run = current[key] = []
         run.append(event)

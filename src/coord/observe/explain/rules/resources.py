@@ -102,7 +102,7 @@ def overloads(logs: Logs) -> Iterator[Finding]:
     """`overload`. Requests also pile up behind another fault, and that is no overload."""
     signs = [
         event
-        for event in logs.named("node.load.high", *STALLS)
+        for event in logs.named("node.load.high", "node.load.eased", *STALLS)
         if event.name not in STALLS or (event.text("cause") == "work" and event.seconds() >= STALL_S_MIN)
     ]
     for run in runs(signs, 15, by_node=False):
@@ -120,4 +120,11 @@ def overloads(logs: Logs) -> Iterator[Finding]:
         advice = "Slow the busiest clients down, or spread them over the members. 'coord clients' lists them."
         away = frozenset(event.node for event in run if event.name in STALLS)
         began_s = run[0].at_s - run[0].seconds()
-        yield Finding("overload", None, began_s, end_of(run), cause, advice, run, frozenset(nodes), away)
+        latest = {event.node: event for event in run if event.name not in STALLS}.values()
+        # A process that dies logs no end.
+        is_lasting = any(
+            one.name == "node.load.high" and not one.is_end and not logs.has_ended(one.node, one.at_s) for one in latest
+        )
+        yield Finding(
+            "overload", None, began_s, inf if is_lasting else run[-1].at_s, cause, advice, run, frozenset(nodes), away
+        )

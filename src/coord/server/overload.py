@@ -1,0 +1,63 @@
+"""Logs when clients keep the main loop busy, and who they are."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from attrs import define
+
+from coord.node.clients.connected import Load
+from coord.node.ports import Log
+
+PERIOD_S: Final = 2.0
+_BUSY_SHARE: Final = 0.85
+_EASED_SHARE: Final = 0.6
+_REQUESTS_PER_S_MIN: Final = 500
+_BYTES_PER_S_MIN: Final = 5_000_000
+"""With less traffic, a busy loop is not the clients' doing."""
+_CLIENTS_COUNTED: Final = 100
+
+
+def busy_s() -> float:
+    """Return how long this thread has run, or has waited for a processor where Linux says so."""
+    try:
+        return sum(map(int, Path("/proc/thread-self/schedstat").read_text().split()[:2])) / 1e9
+    except (OSError, ValueError):
+        return time.thread_time()
+
+
+@define
+class Overload:
+    """Writes one event when an overload begins, and one when it ends."""
+
+    busiest: Callable[[int], Sequence[Load]]
+    log: Log
+    _last: tuple[float, float] | None = None
+    _began_at: float | None = None
+
+    def check(self, now: float, busy_s: float) -> None:
+        """Judge the time since the last call. `busy_s` is a total."""
+        last, self._last = self._last, (now, busy_s)
+        if last is None:
+            return
+        share = (busy_s - last[1]) / (now - last[0])
+        if self._began_at is not None:
+            if share < _EASED_SHARE:
+                self.log("node.load.eased", ms=(last[0] - self._began_at) * 1000)
+                self._began_at = None
+        elif share >= _BUSY_SHARE:
+            loads = self.busiest(_CLIENTS_COUNTED)
+            requests = round(sum(load.requests_per_s for load in loads))
+            if requests >= _REQUESTS_PER_S_MIN or sum(load.bytes_per_s for load in loads) >= _BYTES_PER_S_MIN:
+                self._began_at = last[0]
+                clients = [
+                    f"{one.name or 'a client'} at {one.host} ({one.requests_per_s:.0f} requests and "
+                    f"{one.bytes_per_s:.0f} bytes a second)"
+                    for one in loads[:3]
+                ]
+                self.log(
+                    "node.load.high", busy_percent=min(round(share * 100), 100), requests=requests, clients=clients
+                )
