@@ -1,0 +1,343 @@
+// A client of coord for web pages. docs/ui.md describes it.
+
+import { Connection, CoordError } from "./connection.js";
+
+export { CoordError };
+
+const PUT = 1, DELETE = 2, TXN = 3, RANGE = 20;
+const WATCH_CREATE = 30, WATCH_CANCEL = 31, AUTH_STATUS = 60, AUTHENTICATE = 61;
+const EVENTS = 0, PROGRESS = 1, CANCELED = 2;
+const TARGETS = ["version", "createRevision", "modRevision", "value", "lease"];
+const RELATIONS = ["=", ">", "<", "!="];
+const PAUSE_MS_MIN = 100, PAUSE_MS_MAX = 2000;
+/** A page cannot see pings. Without requests, a watch would wait for ever on a connection that is silently gone. */
+const PROBE_INTERVAL_MS = 5000;
+const NOTHING = new Uint8Array();
+
+/** Returns a client, which connects in the background. */
+export function connect(options) {
+  return new Client(options);
+}
+
+/** Returns a string as UTF-8, and bytes as they are. */
+export function bytes(data) {
+  if (typeof data === "string") return new TextEncoder().encode(data);
+  if (data instanceof Uint8Array) return data;
+  throw new TypeError(`keys and values are strings or Uint8Arrays, not ${typeof data}`);
+}
+
+/** Returns bytes as a string. Throws a TypeError if they are not UTF-8. */
+export function text(data) {
+  return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(data);
+}
+
+/** Returns a condition for `txn`, such as `compare("a", "modRevision", "=", 7)`. */
+export function compare(key, target, relation, operand) {
+  if (!TARGETS.includes(target)) throw new TypeError(`compare one of ${TARGETS.join(", ")}, not ${target}`);
+  if (!RELATIONS.includes(relation)) throw new TypeError(`compare by one of ${RELATIONS.join(" ")}, not ${relation}`);
+  return [TARGETS.indexOf(target), RELATIONS.indexOf(relation), bytes(key), target === "value" ? bytes(operand) : operand];
+}
+
+/** The operations of a transaction. */
+export const op = {
+  put(key, value, { lease = 0, keepLease = false, ...unknown } = {}) {
+    refuse(unknown);
+    return [PUT, [bytes(key), bytes(value), lease, false, false, keepLease]];
+  },
+  delete(key, { prefix = false, ...unknown } = {}) {
+    refuse(unknown);
+    return [DELETE, interval(key, prefix)];
+  },
+  range(key, { prefix = false, limit = 0, revision = 0, serializable = false, keysOnly = false, ...unknown } = {}) {
+    refuse(unknown);
+    return [RANGE, [...interval(key, prefix), limit, revision, 0, 0, serializable, keysOnly]];
+  },
+};
+
+class Client {
+  /** "connecting", "connected", "disconnected" or "closed". */
+  state = "connecting";
+  /** Why the last connection ended, or why the client is closed. */
+  reason = "";
+  /** The node of the last connection: `{name, member, cluster, version, maxRequestBytes, maxTxnOps}`. */
+  node = null;
+  #options;
+  #login;
+  #connection = null;
+  #waiting = new Set();
+  /** By the id that each has on the node. */
+  #watches = new Map();
+  #lastWatchId = 0;
+  #probe;
+
+  constructor({ endpoints, name = "web page", timeoutMs = 5000, user, password, token, onState, ...unknown } = {}) {
+    refuse(unknown);
+    const urls = [endpoints ?? new URL(import.meta.url).origin].flat().map(socketUrl);
+    if (!urls.length) throw new TypeError("endpoints is empty: name a node");
+    this.#options = { name, timeoutMs, onState, hasChoice: urls.length > 1 };
+    this.#login = user ? { user, password, token } : null;
+    this.#probe = setInterval(() => this.#watches.size && this.request(AUTH_STATUS).catch(ignore), PROBE_INTERVAL_MS);
+    this.#stayConnected(urls);
+  }
+
+  /** The user who is logged in, or "". */
+  get user() {
+    return this.#login?.user ?? "";
+  }
+
+  /** Logs in, now and after each reconnect. Resolves to a token, which `connect` takes in place of the password. */
+  async login(user, password) {
+    const { result } = await this.request(AUTHENTICATE, [user, password]);
+    this.#login = { user, password };
+    return result;
+  }
+
+  /** Resolves to the pair of a key, or to null. */
+  async get(key, options) {
+    return (await this.range(key, options)).pairs[0] ?? null;
+  }
+
+  /** Resolves to `{pairs, more, count, revision}`. */
+  async range(key, options) {
+    const { revision, result } = await this.#call("request", ...op.range(key, options), { repeats: true });
+    return { ...RESULTS[RANGE](result), revision };
+  }
+
+  /** Resolves to the revision of the write. */
+  async put(key, value, options) {
+    return (await this.#call("write", ...op.put(key, value, options))).revision;
+  }
+
+  /** Resolves to the number of deleted keys. */
+  async delete(key, options) {
+    return (await this.#call("write", ...op.delete(key, options))).result[0];
+  }
+
+  /** Does `success` if all of `compares` hold, else `failure`. Resolves to `{succeeded, results, revision}`. */
+  async txn({ compares = [], success = [], failure = [], ...unknown }) {
+    refuse(unknown);
+    const { revision, result } = await this.#call("write", TXN, [compares, success, failure]);
+    return { succeeded: result[0], results: result[1].map(([code, , one]) => RESULTS[code](one)), revision };
+  }
+
+  /** Sends any request of coord.cddl that is no write, once. Resolves to `{revision, result}`. */
+  request(method, args = [], { timeoutMs } = {}) {
+    return this.#call("request", method, args, { timeoutMs });
+  }
+
+  /** Calls `onEvents(events, revision)` once for each revision that changes the key. Returns `{cancel()}`. */
+  watch(key, { prefix = false, startRevision = 0, onEvents, onError = report, ...unknown }) {
+    refuse(unknown);
+    if (typeof onEvents !== "function") throw new TypeError("a watch needs the function onEvents");
+    if (this.state === "closed") throw new CoordError("Canceled", this.reason);
+    const watch = { keys: interval(key, prefix), next: startRevision, onEvents, onError };
+    this.#startWatch(watch);
+    return { cancel: () => this.#stopWatch(watch) };
+  }
+
+  close(reason = "the client is closed") {
+    if (this.state === "closed") return;
+    clearInterval(this.#probe);
+    this.#watches.clear();
+    this.#setState("closed", reason);
+    this.#connection?.close(reason);
+  }
+
+  // ---- connections
+
+  async #stayConnected(urls) {
+    for (let attempt = 0, pauseMs = PAUSE_MS_MIN; this.state !== "closed"; attempt++) {
+      const connection = (this.#connection = new Connection(urls[attempt % urls.length], this.#options.name));
+      if ((await connection.opened) && (await this.#prepare(connection))) {
+        pauseMs = PAUSE_MS_MIN;
+        this.node = connection.node;
+        connection.onNotification = (notification) => this.#notify(notification);
+        this.state = "connected";
+        for (const watch of [...this.#watches.values()]) this.#startWatch(watch);
+        this.#setState("connected", "");
+      }
+      const reason = await connection.ended;
+      if (this.state === "closed") return;
+      this.#setState("disconnected", reason);
+      await sleep(pauseMs * (0.5 + Math.random() / 2));
+      pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX);
+    }
+  }
+
+  /** Checks the cluster and logs in. Resolves to true if the connection can be used. */
+  async #prepare(connection) {
+    const known = this.node?.cluster, found = connection.node.cluster;
+    if (known && !found) connection.close("the node has no cluster yet");
+    if (known && found && known !== found) {
+      // Revisions mean something else there, so no watch may resume and no guarded write be sent.
+      const error = new CoordError("FailedPrecondition", "the node belongs to another cluster now");
+      for (const watch of [...this.#watches.values()]) this.#endWatch(watch, error);
+      this.close(error.message);
+    }
+    if (this.#login && connection.isUsable) {
+      const { user, password, token } = this.#login;
+      try {
+        await connection.request(AUTHENTICATE, token ? [user, "", token] : [user, password], this.#options.timeoutMs);
+      } catch (error) {
+        // A wrong password that is tried again and again would lock its user out.
+        if (error.code === "Unavailable" || error.code === "ResourceExhausted") connection.close(error.message);
+        else this.#login = null;
+      }
+    }
+    return connection.isUsable;
+  }
+
+  #setState(state, reason) {
+    this.state = state;
+    this.reason = reason;
+    for (const wake of this.#waiting) wake();
+    guarded(this.#options.onState, state, reason);
+  }
+
+  /** Waits for a connection, and sends. Only a call that `repeats` is ever sent twice. */
+  async #call(kind, code, args, { timeoutMs = this.#options.timeoutMs, repeats = false } = {}) {
+    const deadline = performance.now() + timeoutMs;
+    for (let leftMs = timeoutMs; leftMs > 0; leftMs = Math.ceil(deadline - performance.now())) {
+      if (this.state === "closed") throw new CoordError("Canceled", this.reason);
+      const connection = this.#connection;
+      if (this.state !== "connected" || !connection.isUsable) {
+        await this.#nextState(leftMs);
+        continue;
+      }
+      try {
+        return await connection[kind](code, args, leftMs);
+      } catch (error) {
+        if (!repeats || error.code !== "Unavailable" || connection.isUsable) throw error;
+      }
+    }
+    throw new CoordError("Unavailable", "there is no connection to a node");
+  }
+
+  #nextState(timeoutMs) {
+    return new Promise((resolve) => {
+      const wake = () => {
+        clearTimeout(timer);
+        this.#waiting.delete(wake);
+        resolve();
+      };
+      const timer = setTimeout(wake, timeoutMs);
+      this.#waiting.add(wake);
+    });
+  }
+
+  // ---- watches
+
+  /** Creates a watch under a new id, so that nothing that was sent for its last one counts. */
+  async #startWatch(watch) {
+    this.#watches.delete(watch.id);
+    const id = (watch.id = ++this.#lastWatchId);
+    this.#watches.set(id, watch);
+    watch.events = [];
+    watch.isCreated = false;
+    if (this.state !== "connected") return;
+    try {
+      const args = [...watch.keys, watch.next, id, false, false, true, false, true];
+      const { result } = await this.#connection.request(WATCH_CREATE, args, this.#options.timeoutMs);
+      watch.next ||= result[1];
+      watch.isCreated = watch.id === id;
+    } catch (error) {
+      if (this.#watches.get(id) !== watch) return;
+      if (error.code === "Unavailable") this.#retryWatch(watch);
+      else this.#endWatch(watch, error);
+    }
+  }
+
+  async #retryWatch(watch) {
+    const id = watch.id;
+    watch.isCreated = false;
+    // Another node may have a leader. With one endpoint, a new connection would gain nothing.
+    if (this.#options.hasChoice) this.#connection.close("the node cannot serve a watch");
+    await sleep(PAUSE_MS_MAX / 2);
+    if (this.#watches.has(id)) this.#startWatch(watch);
+  }
+
+  #stopWatch(watch) {
+    if (!this.#watches.delete(watch.id) || this.state !== "connected") return;
+    this.#connection.request(WATCH_CANCEL, [watch.id], this.#options.timeoutMs).catch(ignore);
+  }
+
+  #endWatch(watch, error) {
+    this.#watches.delete(watch.id);
+    guarded(watch.onError, error);
+  }
+
+  #notify([kind, ids, revision, detail, isFragment]) {
+    for (const id of ids.length ? ids : [...this.#watches.keys()]) {
+      const watch = this.#watches.get(id);
+      if (!watch) continue;
+      if (kind === EVENTS) {
+        for (const event of detail) watch.events.push(eventOf(event));
+        if (isFragment) continue;
+        watch.next = revision + 1;
+        guarded(watch.onEvents, watch.events.splice(0), revision);
+      } else if (kind === PROGRESS && watch.isCreated) {
+        // Progress for all watches does not hold for one that the node does not have.
+        watch.next = Math.max(watch.next, revision + 1);
+      } else if (kind === CANCELED && revision > 0) {
+        this.#endWatch(watch, new CoordError("OutOfRange", "the revision is compacted", ["Compacted", revision]));
+      } else if (kind === CANCELED) {
+        if (/no leader|server stopped/.test(detail)) this.#retryWatch(watch);
+        else this.#endWatch(watch, new CoordError("Aborted", detail));
+      }
+    }
+  }
+}
+
+const RESULTS = {
+  [PUT]: () => ({}),
+  [DELETE]: ([deleted]) => ({ deleted }),
+  [RANGE]: ([pairs, more, count]) => ({ pairs: pairs.map(pairOf), more, count }),
+};
+
+function pairOf([key, createRevision, modRevision, version, lease, value]) {
+  return { key, value, createRevision, modRevision, version, lease: BigInt(lease) };
+}
+
+function eventOf([type, pair, previous]) {
+  return { type: type ? "delete" : "put", pair: pairOf(pair), previous: previous ? pairOf(previous) : null };
+}
+
+/** Returns a key and its `range-end`. The byte 0 stands for the first key, and for the end of all keys. */
+function interval(key, isPrefix) {
+  const start = bytes(key);
+  if (!isPrefix) return [start, NOTHING];
+  // Not `slice`: that of a Buffer of Node.js makes no copy.
+  const end = Uint8Array.from(start.subarray(0, start.findLastIndex((byte) => byte < 255) + 1));
+  if (end.length) end[end.length - 1]++;
+  return [start.length ? start : Uint8Array.of(0), end.length ? end : Uint8Array.of(0)];
+}
+
+function socketUrl(endpoint) {
+  const url = new URL(endpoint.includes("://") ? endpoint : `http://${endpoint}`);
+  return `${/^(https|wss):$/.test(url.protocol) ? "wss" : "ws"}://${url.host}/`;
+}
+
+/** A misspelled `compares` must not make a transaction unconditional. */
+function refuse(options) {
+  const [name] = Object.keys(options);
+  if (name) throw new TypeError(`there is no option ${name}`);
+}
+
+/** An error in a caller's function must not cost other watches their events. */
+function guarded(callback, ...args) {
+  try {
+    callback?.(...args);
+  } catch (error) {
+    report(error);
+  }
+}
+
+function report(error) {
+  console.error(error);
+}
+
+function sleep(ms) {
+  return new Promise((resolve) => setTimeout(resolve, ms));
+}
+
+function ignore() {}

@@ -1,0 +1,47 @@
+// The part of the address behind `#`, such as `#/keys?key=app/config`. A browser never sends it to the node.
+
+import { bytes } from "../coord.js";
+
+/** Returns the view and its parameters. Their values are escaped, as by `escapeKey`. */
+export function currentRoute() {
+  const [, view, query] = /^#?\/?([^?]*)\??(.*)$/s.exec(location.hash);
+  const parameters = query.split("&").map((item) => /^([^=]*)=?(.*)$/s.exec(item));
+  return { ...Object.fromEntries(parameters.map(([, name, value]) => [name, escapeKey(unescapeKey(value))])), view };
+}
+
+/** Returns the link to a view. Empty parameters are left out. */
+export function link({ view, ...parameters }) {
+  const query = Object.entries(parameters).filter(([name, value]) => name && value).map((item) => item.join("="));
+  return `#/${view}${query.length ? "?" : ""}${query.join("&")}`;
+}
+
+/** Returns the link to the current view with other parameters. */
+export function linkWith(changes) {
+  return link({ ...currentRoute(), ...changes });
+}
+
+export function linkToKey(key) {
+  return link({ view: "keys", key: escapeKey(key) });
+}
+
+export function linkToFolder(prefix) {
+  return link({ view: "keys", open: escapeKey(prefix) });
+}
+
+/** Changes parameters without a step in the browser's history. */
+export function replaceRoute(changes) {
+  location.replace(linkWith(changes));
+}
+
+/** Returns the text that stands for a key in links and tables. `encodeURIComponent` takes only UTF-8. */
+export function escapeKey(key) {
+  const escape = (byte) => `%${byte.toString(16).padStart(2, "0").toUpperCase()}`;
+  return Array.from(bytes(key), (byte) => String.fromCharCode(byte))
+    .join("")
+    .replace(/[^\w./~:@-]/g, (character) => escape(character.charCodeAt(0)));
+}
+
+export function unescapeKey(escaped = "") {
+  const parts = escaped.split(/%([0-9a-f]{2})/i);
+  return Uint8Array.from(parts.flatMap((part, place) => (place % 2 ? parseInt(part, 16) : [...bytes(part)])));
+}
