@@ -1,0 +1,77 @@
+// The node's answers, with names for their positions. coord.cddl defines them.
+
+import { ask } from "./session.js";
+
+const MEMBER_LIST = 42, LOCKS = 70, SERVICES = 71, OVERVIEW = 72;
+const DISK_USAGE = 75, KEY_LIST = 76, CONNECTIONS = 77, INCIDENTS = 80, HISTORY = 81;
+const SLOW = { timeoutMs: 60_000 };
+
+function named(names, row) {
+  return row && Object.fromEntries(names.split(" ").map((name, place) => [name, row[place]]));
+}
+
+export async function memberPages() {
+  return (await ask(MEMBER_LIST, [false])).map(([id, name, , urls]) => ({ id: BigInt(id), name, urls }));
+}
+
+/** Returns the address of a member's page. Anybody who adds a member chooses its URLs, so only HTTP counts. */
+export function pageOf({ urls }) {
+  const url = urls.find((one) => /^https?:\/\/[^/?#@]+\/?$/.test(one));
+  return url && `${url.replace(/\/$/, "")}/ui`;
+}
+
+export async function overview(withSeries) {
+  const found = named("state summary mayFail node members alarms warnings backupAgeS requestsPerS series",
+    await ask(OVERVIEW, [withSeries], { timeoutMs: 2000 }));
+  const member = "id name urls role isReachable problem detail lag syncUs requestsPerS sizeBytes quotaBytes release";
+  return { ...found, members: found.members.map((row) => named(member, row)),
+    series: named("stepS requestsPerS syncUs lag sizeBytes", found.series) };
+}
+
+function lease(row) {
+  return { ...named("id ttlS grantedS", row), holder: named("name user address grantedMs", row[3]) };
+}
+
+export async function locks(prefix) {
+  const [rows, more, nowMs] = await ask(LOCKS, [prefix, 0, 200], { timeoutMs: 2000 });
+  const contender = (row) => ({ ...named("key fence sinceMs value", row), lease: lease(row[4]), mode: row[5] });
+  const lock = (row) => ({ ...named("name kind permits holders waiters holderCount waiterCount", row),
+    holders: row[3].map(contender), waiters: row[4].map(contender) });
+  return { locks: rows.map(lock), more, nowMs };
+}
+
+export async function services(prefix) {
+  const [rows, more] = await ask(SERVICES, [prefix], { timeoutMs: 2000 });
+  const instance = ([address, metadata, status]) => ({ address, metadata, lease: lease(status) });
+  return { services: rows.map(([name, instances, total]) => ({ name, instances: instances.map(instance), total })), more };
+}
+
+export async function keyList(prefix, start, limit, search) {
+  const [rows, next] = await ask(KEY_LIST, [prefix, start, limit, search, false]);
+  return { entries: rows.map((row) => named("name isFolder keys bytes modRevision lease", row)), next };
+}
+
+export async function history(key, limit) {
+  const [rows, next, compacted] = await ask(HISTORY, [key, 0, limit]);
+  const version = ([pair, timeMs]) => ({ ...named("key createRevision modRevision version lease value", pair), timeMs });
+  return { versions: rows.map(version), more: next > 0, compacted };
+}
+
+export async function incidents() {
+  const [rows, more, silent] = await ask(INCIDENTS, [50, true], { timeoutMs: 10_000 });
+  const incident = (row) => ({ ...named("kind node beganMs endedMs summary advice", row),
+    evidence: row[6].map((one) => named("node timeMs event text", one)) });
+  return { incidents: rows.map(incident), more, silent };
+}
+
+export async function connections(sort, isReversed) {
+  const [rows, total, silent] = await ask(CONNECTIONS, [sort, 50, isReversed]);
+  const names = "name user address protocol node windowMs requests receivedBytes sentBytes watches leases behind";
+  return { rows: rows.map((row) => named(names, row)), total, silent };
+}
+
+export async function diskUsage(prefix) {
+  const [total, rows, leftOut] = await ask(DISK_USAGE, [prefix, 1, 30, true], SLOW);
+  const usage = (row) => named("name kind keys bytes oldVersions historyBytes", row);
+  return { total: usage(total), rows: rows.map(usage), leftOut };
+}

@@ -1,0 +1,99 @@
+// Asks before a key is changed. Each change is one transaction, which holds only at the revision that was shown.
+
+import { bytes, compare, op } from "../coord.js";
+import { h } from "../page/dom.js";
+import { printable, sentence } from "../page/format.js";
+import { redraw, refreshAll } from "../page/live.js";
+import { notice } from "../page/parts.js";
+import { linkToKey } from "../page/route.js";
+import { checked, session } from "../page/session.js";
+import { diff } from "./diff.js";
+import { editorFor } from "./value.js";
+
+const NOTHING = new Uint8Array();
+/** `pair` is the version that was shown, or null. `value` is null for a delete, and undefined while it is edited. */
+let change = null;
+
+export function create() {
+  begin({ verb: "Create", name: "", editor: editorFor(NOTHING) });
+}
+
+export function edit(pair) {
+  begin({ verb: "Save", key: pair.key, pair, editor: editorFor(pair.value) });
+}
+
+export function remove(pair) {
+  begin({ verb: "Delete", key: pair.key, pair, value: null });
+}
+
+export function revert(key, pair, version) {
+  begin({ verb: "Revert", key, pair, value: version.value });
+}
+
+function begin(chosen) {
+  change = { pair: null, problem: "", ...chosen };
+  redraw();
+}
+
+export function changeDialog() {
+  if (!change) return null;
+  const { verb, key, pair, editor, value, problem, isBusy } = change, isEditing = value === undefined;
+  const close = () => document.querySelector("dialog").close();
+  return h("dialog", { mounted: (dialog) => dialog.showModal(), onclose: () => redraw((change = null)), "aria-labelledby": "change" },
+    h("form", { onsubmit },
+      h("h2", { id: "change" }, isEditing ? (pair ? "Edit " : "New key") : `${verb} `, (pair || !isEditing) && h("span.mono", printable(key)), !isEditing && "?"),
+      isEditing ? fields() : diff(pair?.value ?? NOTHING, value ?? NOTHING),
+      !isEditing && h("p.muted", pair ? `This happens only if the key is still at revision ${pair.modRevision}.` : "This happens only if the key does not exist.",
+        pair?.lease > 0 && (value ? " It keeps its lease." : " It has a lease: a client may lose a lock with it.")),
+      h("div", { role: "alert" }, problem && notice("bad", problem)),
+      h(".actions",
+        h("button", { type: "button", onclick: close, autofocus: !editor }, "Cancel"),
+        editor && !isEditing && h("button", { type: "button", onclick: () => redraw((change.value = undefined)) }, "Back"),
+        h("button.primary", { class: value === null && "danger", "aria-disabled": Boolean(isBusy) }, isEditing ? "Review" : verb))));
+}
+
+function fields() {
+  const { editor, name } = change;
+  return h(".fields",
+    name !== undefined && h("label.field", "Key",
+      h("input.mono", { value: name, required: true, spellcheck: "false", oninput: (event) => (change.name = event.target.value) })),
+    h("label.field", `Value, as ${editor.format}`,
+      h("textarea.mono", { value: editor.text, rows: 12, spellcheck: "false", oninput: (event) => (editor.text = event.target.value) })));
+}
+
+async function onsubmit(event) {
+  event.preventDefault();
+  const mine = change, dialog = event.target.parentNode;
+  if (mine.isBusy) return;
+  Object.assign(mine, { problem: "", isBusy: true });
+  redraw();
+  try {
+    if (mine.value === undefined) {
+      if (mine.name !== undefined) mine.key = bytes(mine.name);
+      mine.value = mine.editor.parse(mine.editor.text);
+    } else if (await apply(mine)) {
+      dialog.close();
+      if (mine.name !== undefined) location.hash = linkToKey(mine.key);
+    }
+  } catch (error) {
+    mine.problem = error.kind === "OutcomeUnknown" ? "It is not known whether the change was made. Look at the key before you try again." : sentence(error.message);
+  }
+  mine.isBusy = false;
+  redraw();
+}
+
+/** After a conflict, the dialog shows the other version. Only another confirmation replaces that. */
+async function apply(mine) {
+  const { key, pair, value } = mine;
+  const { succeeded, results } = await checked(session.client.txn({
+    compares: [compare(key, "modRevision", "=", pair?.modRevision ?? 0)],
+    success: [value === null ? op.delete(key) : op.put(key, value, { keepLease: Boolean(pair) })],
+    failure: [op.range(key)],
+  }));
+  refreshAll();
+  if (succeeded) return true;
+  mine.pair = results[0].pairs[0] ?? null;
+  const what = mine.pair ? `wrote this key at revision ${mine.pair.modRevision}` : "deleted this key";
+  mine.problem = `Conflict: somebody ${what} meanwhile. Nothing was changed. Above is what your change would do now.`;
+  return false;
+}

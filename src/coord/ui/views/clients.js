@@ -1,0 +1,74 @@
+// The busiest clients, and the largest prefixes.
+
+import { h } from "../page/dom.js";
+import { compact, count, number, printable, size } from "../page/format.js";
+import { icon } from "../page/icons.js";
+import { live } from "../page/live.js";
+import { connections, diskUsage } from "../page/methods.js";
+import { NONE, card, command, loaded, meter, silentMembers, state, table } from "../page/parts.js";
+import { escapeKey, linkToFolder, linkToKey, linkWith, unescapeKey } from "../page/route.js";
+
+const KEY = 0, FOLDER = 1;
+const perSecond = (amount, row) => (1000 * amount) / row.windowMs;
+const COLUMNS = [
+  ["name", "Client", (row) => h("strong", printable(row.name) || NONE)],
+  ["user", "User", (row) => printable(row.user) || NONE],
+  ["address", "Address", (row) => h("span.mono", printable(row.address))],
+  ["protocol", "Protocol", (row) => printable(row.protocol)],
+  ["node", "Node", (row) => printable(row.node)],
+  ["requests", "Requests/s", (row) => compact(perSecond(row.requests, row)), "number"],
+  ["bytes", "Bytes/s", (row) => size(perSecond(row.receivedBytes + row.sentBytes, row)), "number"],
+  ["watches", "Watches", (row) => number(row.watches), "number"],
+  ["leases", "Leases", (row) => number(row.leases), "number"],
+  ["behind", "Behind", (row) => (row.behind ? count(row.behind, "revision") : NONE), "number"],
+];
+
+export function clientsView(route) {
+  const sort = COLUMNS.some(([name]) => name === route.sort) ? route.sort : "requests", isReversed = Boolean(route.reverse);
+  const prefix = unescapeKey(route.prefix);
+  const clients = live("clients", () => connections(sort, isReversed), { everyMs: 2000, inputs: sort + isReversed });
+  const space = live(`space ${route.prefix}`, () => diskUsage(prefix), { everyMs: 15_000, isCostly: true });
+  return [
+    card("Clients", clients.data && count(clients.data.total, "connection"), loaded(clients, (found) => clientTable(found, sort, isReversed))),
+    card("Space", breadcrumbs(route.prefix ?? ""), loaded(space, spaceTable)),
+  ];
+}
+
+function clientTable({ rows, total, silent }, sort, isReversed) {
+  const columns = COLUMNS.map(([name, title, cell, kind]) => ({ title, cell, class: kind, sort: {
+    href: linkWith({ sort: name, reverse: name === sort && !isReversed ? "1" : "" }),
+    direction: name === sort ? (Boolean(kind) === isReversed ? "ascending" : "descending") : null,
+  } }));
+  return [
+    silentMembers(silent, "The clients"),
+    rows.length ? table(columns, rows, (row) => `${row.node} ${row.address}`) : state("clients", "No client that you may see is connected"),
+    total > rows.length && h("p.note", `These are the first ${rows.length}. `, command("coord clients"), " lists more."),
+  ];
+}
+
+function breadcrumbs(escaped) {
+  const parts = escaped.match(/[^/]*\/|[^/]+/g) ?? [];
+  return h("nav.crumbs", { "aria-label": "Prefix" }, h("a", { href: linkWith({ prefix: "" }) }, "all keys"),
+    parts.map((part, place) => [icon("chevron"),
+      h("a.mono", { href: linkWith({ prefix: parts.slice(0, place + 1).join("") }) }, printable(unescapeKey(part)))]));
+}
+
+function spaceTable({ total, rows, leftOut }) {
+  if (!rows.length) return state("folder", "Nothing takes space here");
+  const share = (row) => (row.bytes + row.historyBytes) / (total.bytes + total.historyBytes || 1);
+  const name = (row) => h("a.mono.named",
+    { href: row.kind === FOLDER ? linkWith({ prefix: escapeKey(row.name) }) : (row.kind === KEY ? linkToKey : linkToFolder)(row.name) },
+    icon(row.kind === FOLDER ? "folder" : "key"), printable(row.name), row.kind > FOLDER && "…");
+  return [
+    table([
+      { title: "Prefix", cell: name },
+      { title: "Keys", class: "number", cell: (row) => number(row.keys) },
+      { title: "Living", class: "number", cell: (row) => size(row.bytes) },
+      { title: "Old versions", class: "number", cell: (row) => number(row.oldVersions) },
+      { title: "History", class: "number", cell: (row) => size(row.historyBytes) },
+      { title: "Share", class: "number share", cell: (row) => [`${Math.round(100 * share(row))} %`, meter(share(row))] },
+    ], rows, (row) => `${row.kind} ${escapeKey(row.name)}`),
+    h("p.note", `In all ${count(total.keys, "key")}: ${size(total.bytes)} living, ${size(total.historyBytes)} of history.`,
+      leftOut > 0 && ` Not shown: ${count(leftOut, "smaller row")}.`),
+  ];
+}

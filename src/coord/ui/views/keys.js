@@ -1,0 +1,100 @@
+// The keys as a tree, or the matches of a search, beside the chosen key. Only open folders are asked for.
+
+import { h } from "../page/dom.js";
+import { compact, printable, size, strict } from "../page/format.js";
+import { icon } from "../page/icons.js";
+import { live, redraw } from "../page/live.js";
+import { keyList } from "../page/methods.js";
+import { command, loaded, searchField, state } from "../page/parts.js";
+import { escapeKey, linkWith, replaceRoute, unescapeKey } from "../page/route.js";
+import { session } from "../page/session.js";
+import { changeDialog, create } from "./change.js";
+import { keyPanel } from "./key.js";
+
+const PAGE = 100;
+const NOTHING = new Uint8Array();
+const open = new Set();
+/** For each list that is not at its beginning, where its pages begin. */
+const starts = new Map();
+let revealed;
+
+export function keysView(route) {
+  reveal(route.key ?? route.open ?? "");
+  const search = unescapeKey(route.search);
+  return [
+    h(".split", { class: route.key && "has-key" },
+      h("section.card.browser", { "aria-label": "Keys" },
+        h("header", searchField("Search keys", strict(search) ?? "", (text) => replaceRoute({ search: escapeKey(text) })),
+          !session.isReadOnly && h("button", { onclick: create }, icon("plus"), "New")),
+        h(".tree", { onkeydown }, level("", route.search ?? "", route.key))),
+      h("section.card.chosen", { key: route.key ?? "", "aria-label": "Key" },
+        route.key ? keyPanel(route) : state("key", "Choose a key", "Its value and its history appear here."))),
+    changeDialog(),
+  ];
+}
+
+/** Opens the folders above a key once, so that they can be closed again. */
+function reveal(escaped) {
+  if (escaped === revealed) return;
+  revealed = escaped;
+  for (const slash of escaped.matchAll(/\//g)) open.add(escaped.slice(0, slash.index + 1));
+}
+
+function level(folder, search, chosen) {
+  const name = `list ${folder} ${search}`, prefix = unescapeKey(folder), pages = starts.get(name) ?? [];
+  const start = pages.at(-1) ?? NOTHING;
+  // A search may read all keys, so it is not repeated.
+  const source = live(name, (isWanted) => page(prefix, start, unescapeKey(search), isWanted),
+    { everyMs: search ? null : 3000, isCostly: true, inputs: escapeKey(start) });
+  const turn = (label, to) => h("li", { key: label }, h("button.row.turn", { onclick: () => redraw(starts.set(name, to)) }, label));
+  return loaded(source, ({ entries, next }) => {
+    if (!entries.length && !pages.length && !folder) {
+      return search ? state("search", "No key has this in its name") : state("folder", "There is no key that you may see", command("coord put greeting hello"));
+    }
+    return h("ul",
+      pages.length > 0 && turn(`Previous ${PAGE}`, pages.slice(0, -1)),
+      entries.map((entry) => item(entry, prefix.length, chosen)),
+      next.length > 0 && turn(`Next ${PAGE}`, [...pages, next]));
+  });
+}
+
+/** The node searches a part of the keys for each request, so a page can take several. */
+async function page(prefix, start, search, isWanted) {
+  if (search.length) await new Promise((resolve) => setTimeout(resolve, 200));
+  const found = { entries: [], next: start };
+  while (isWanted()) {
+    const { entries, next } = await keyList(prefix, found.next, PAGE - found.entries.length, search);
+    found.entries.push(...entries);
+    found.next = next;
+    if (!next.length || found.entries.length >= PAGE) break;
+  }
+  return found;
+}
+
+function item({ name, isFolder, keys, bytes, lease }, skipped, chosen) {
+  const escaped = escapeKey(name), label = h("span.name", printable(name.subarray(skipped)) || "(the folder's own key)");
+  if (!isFolder) {
+    return h("li", { key: escaped },
+      h("a.row", { href: linkWith({ key: escaped, from: "", to: "", as: "" }), "aria-current": escaped === chosen ? "true" : null, title: printable(name) },
+        icon(lease ? "clock" : "key"), label, h("span.faint", size(bytes))));
+  }
+  const isOpen = open.has(escaped);
+  return h("li", { key: `folder ${escaped}` },
+    h("button.row", { "aria-expanded": isOpen, onclick: () => redraw(isOpen ? open.delete(escaped) : open.add(escaped)) },
+      icon("chevron"), label, h("span.faint", compact(keys))),
+    isOpen && level(escaped, "", chosen));
+}
+
+function onkeydown(event) {
+  const rows = [...event.currentTarget.querySelectorAll(".row")], row = event.target, place = rows.indexOf(row);
+  const isOpen = row.getAttribute("aria-expanded");
+  const action = {
+    ArrowDown: () => rows[place + 1]?.focus(),
+    ArrowUp: () => rows[place - 1]?.focus(),
+    ArrowRight: () => isOpen === "false" && row.click(),
+    ArrowLeft: () => (isOpen === "true" ? row.click() : row.closest("ul")?.closest("li")?.firstChild.focus()),
+  }[event.key];
+  if (!action || event.altKey) return;
+  event.preventDefault();
+  action();
+}
