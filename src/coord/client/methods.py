@@ -12,6 +12,7 @@ from typing import Final, Unpack
 
 from coord.client import incidents as explained
 from coord.client import locks as held
+from coord.client import overview as overviews
 from coord.client import requests
 from coord.client import responses as r
 from coord.client.core.counters import Counters
@@ -244,6 +245,13 @@ class Methods:
     async def status(self, endpoint: str | None = None, *, timeout: float | None = None) -> r.StatusResponse:
         """Return the state of the member at `endpoint`; None means the one that this client is connected to."""
         return await self._send_to(endpoint, requests.status(), timeout)
+
+    async def overview(self, *, series: bool = False, timeout: float | None = None) -> overviews.OverviewResponse:
+        """Return how all members are, and how many more may fail. This needs no quorum.
+
+        `series` adds the last 15 minutes. Series, requests a second and sync times need the role `root`.
+        """
+        return await self._driver.send(overviews.request(series), timeout)
 
     async def client_list(
         self, endpoint: str | None = None, *, user: str = "", timeout: float | None = None

@@ -155,6 +155,19 @@ CLIENTS_AND_SPACE: Final = Feature(
         "coord.cddl usage",
     ),
 )
+OVERVIEW: Final = Feature(
+    "overview",
+    1,
+    (
+        "coord.cddl member-overview",
+        "coord.cddl member-report",
+        "coord.cddl member-report-result",
+        "coord.cddl overview",
+        "coord.cddl overview-result",
+        "coord.cddl result",
+        "coord.cddl series",
+    ),
+)
 INCIDENTS: Final = Feature(
     "incidents",
     1,
@@ -213,6 +226,7 @@ FEATURES: Final = (
     LOCK_LISTS,
     LEASE_HOLDERS,
     INCIDENTS,
+    OVERVIEW,
     CLIENTS_AND_SPACE,
 )
 

@@ -24,7 +24,7 @@ ECHO = Method.HASH_KV
 
 def play(scenario: Callable[[Cluster], Awaitable[None]], size: int = 3) -> None:
     async def main() -> None:
-        async with open_cluster(size) as cluster:
+        async with open_cluster(size, founds_newest=True) as cluster:
             await cluster.leader()
             await trio.sleep(0.5)
             await scenario(cluster)

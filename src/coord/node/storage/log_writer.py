@@ -63,6 +63,7 @@ class LogWriter:
     """Returns whether committed entries wait to be applied, and somebody waits for them."""
     wake_for_requests: Callable[[], None] = field(default=Factory(lambda writer: writer.wake, takes_self=True))
     syncs: int = 0
+    synced_s: float = 0.0
     written_bytes: int = 0
     written_entries: int = 0
     is_write_full: bool = False
@@ -200,6 +201,7 @@ class LogWriter:
 
     def _written(self, job: WriteJob, count: int, index: int, took_s: float) -> None:
         self.syncs += 1
+        self.synced_s += took_s
         self.written_bytes += job.bytes
         self.written_entries += count
         self.observe_sync(took_s)

@@ -222,7 +222,9 @@ class SimHost:
         async with trio.open_nursery() as nursery:
             for worker in workers:
                 nursery.start_soon(worker.run)
-            self.listener = ClientListener(node, self.log, Metrics(), connected=node.logins.connected)
+            metrics = Metrics()
+            node.count_requests = lambda: sum(metrics.client_requests_total.values())
+            self.listener = ClientListener(node, self.log, metrics, connected=node.logins.connected)
             name, at = settings.location, settings.network
             if at is not None:
                 nursery.start_soon(self._accept, node.peers.accept, at.listen(name, peer_url(name)))

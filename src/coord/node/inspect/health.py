@@ -1,0 +1,127 @@
+"""Judges the health of a cluster by its members' reports, and says it in words. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from attrs import frozen
+
+from coord.node.inspect.report import Follower, Report
+from coord.raft.types import Configuration
+
+HEALTHY: Final = "healthy"
+DEGRADED: Final = "degraded"
+UNAVAILABLE: Final = "unavailable"
+LEADER: Final = "leader"
+
+_NUMBERS: Final = ("no", "one", "two", "three", "four")
+
+
+@frozen
+class Heard:
+    """What the node that is asked has heard of a member. One of an older release is reachable, and has no report."""
+
+    member: int
+    name: str
+    is_reachable: bool
+    report: Report | None = None
+    silence: str = ""
+    """Why there is no report."""
+
+
+@frozen
+class MemberHealth:
+    """`problem` is empty if the member does its part. `lag` counts the committed entries that it has not applied."""
+
+    role: str
+    lag: int | None
+    problem: str
+
+
+@frozen
+class Health:
+    """`may_fail` counts the voters that can stop before the quorum is lost. It is below 0 without a quorum."""
+
+    state: str
+    summary: str
+    may_fail: int
+    members: Mapping[int, MemberHealth]
+
+
+def judge(own_name: str, members: Sequence[Heard], configuration: Configuration, alarms: Collection[str]) -> Health:
+    """Return the health of the cluster, as the member `own_name` sees it."""
+    reports = {one.member: one.report for one in members if one.report is not None}
+    # A leader that was cut off may not know yet that there is a newer term.
+    leader = max(((report.term, report.leader) for report in reports.values()), default=(0, 0))[1]
+    leading = reports.get(leader)
+    followers = {one.member: one for one in leading.followers} if leading is not None else {}
+    committed = max((report.committed for report in reports.values()), default=0)
+    judged = {
+        one.member: MemberHealth(
+            _role(one, leader, configuration),
+            _lag(one.report, followers.get(one.member), leading.committed if leading else committed),
+            _problem(one, leader, followers.get(one.member), configuration),
+        )
+        for one in members
+    }
+    working = {member for member, one in judged.items() if not one.problem}
+    reached = {one.member for one in members if one.is_reachable} - configuration.blank
+    may_fail = _spare(configuration, working)
+    troubles = [f"{one.name} {problem}" for one in members if (problem := judged[one.member].problem)]
+    troubles += [f"the alarm {alarm} is on" for alarm in sorted(alarms)]
+    if not configuration.voters:
+        state, summary = UNAVAILABLE, f"Not joined: {own_name} waits for the leader"
+    elif may_fail < 0 and _spare(configuration, reached) < 0:
+        voters = configuration.all_voters
+        state, summary = UNAVAILABLE, f"No quorum: {own_name} reaches {len(reached & voters)} of {len(voters)} voters"
+    elif not leader:
+        state, summary = UNAVAILABLE, "No leader: an election is under way"
+    elif may_fail < 0 or "CORRUPT" in alarms:
+        state, summary = UNAVAILABLE, f"Unavailable: {', '.join(troubles)}"
+    elif troubles:
+        state, summary = DEGRADED, f"Degraded: {', '.join(troubles)}; {_may_fail(may_fail, 'other')}"
+    else:
+        state, summary = HEALTHY, f"Healthy{':' if may_fail else ', but'} {_may_fail(may_fail, '')}"
+    return Health(state, summary, may_fail, judged)
+
+
+def _spare(configuration: Configuration, members: set[int]) -> int:
+    return min(len(side & members) - (len(side) // 2 + 1) for side in configuration.sides())
+
+
+def _may_fail(count: int, other: str) -> str:
+    if not count:
+        return " ".join(filter(None, ("no", other, "member may fail")))
+    return f"{_NUMBERS[count] if count < len(_NUMBERS) else count} more member{'s' * (count > 1)} may fail"
+
+
+def _role(one: Heard, leader: int, configuration: Configuration) -> str:
+    if one.member in configuration.learners:
+        return "learner"
+    if one.report is not None:
+        return "follower" if one.report.role == LEADER and one.member != leader else one.report.role
+    if not one.is_reachable:
+        return "unknown"
+    return LEADER if one.member == leader else "follower"
+
+
+def _lag(report: Report | None, follower: Follower | None, committed: int) -> int | None:
+    """Prefer what the leader knows. Reports are made at different times, which under load would look like lag."""
+    if follower is not None and follower.match:
+        return max(0, committed - follower.match, report.committed - report.applied if report else 0)
+    if report is None:
+        return None
+    return max(0, committed - report.applied)
+
+
+def _problem(one: Heard, leader: int, follower: Follower | None, configuration: Configuration) -> str:
+    """Return the rest of a sentence that begins with the member's name. The leader knows best whom it hears."""
+    if follower is not None and not follower.is_heard:
+        return "is cut off from the leader" if one.is_reachable else "does not answer"
+    if follower is None and not one.is_reachable:
+        return "does not answer"
+    if one.member in configuration.blank:
+        return "has not joined yet"
+    # Without a leader no member is ready, and that is no fault of any.
+    return "is not ready" if leader and one.report is not None and one.report.problem else ""

@@ -1,0 +1,141 @@
+"""Serves the overview of the cluster, and this member's report for it.
+
+Every user gets what `status` and `member list` show. Requests a second, sync times and series need the role `root`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from attrs import define, field
+
+from coord.errors import ApiError, DecodeError
+from coord.node.clients.replies import reply_value
+from coord.node.inspect.fan_out import NO_ANSWER, NO_LINK, Answer
+from coord.node.inspect.health import Heard, MemberHealth, judge
+from coord.node.inspect.report import Follower, Report, read_report
+from coord.node.inspect.samples import Reading, Sampler, Series
+from coord.node.node import Node
+from coord.node.ports import Sink
+from coord.protocol.ops import Method
+from coord.types import AlarmType, Role
+
+_ROLES: Final = {role: role.name.lower().removeprefix("pre_") for role in Role}
+_ALARMS: Final = {int(alarm): alarm.name for alarm in AlarmType}
+
+
+@define(eq=False)
+class Overview:
+    """Only reads from the node."""
+
+    node: Node
+    _sampler: Sampler = field(factory=Sampler)
+    _series: Series = field(factory=Series)
+
+    def connect(self) -> Callable[[], None]:
+        """Serve both methods. Return what the node must call each second."""
+        self.node.dispatcher.add(Method.OVERVIEW, self._overview)
+        self.node.dispatcher.add(Method.MEMBER_REPORT, self._report)
+        self.node.fan_out.methods.add(Method.MEMBER_REPORT)
+        return lambda: self._sampler.note(self._reading())
+
+    def _reading(self) -> Reading:
+        node = self.node
+        now, writer, committed = node.env.clock(), node.log_writer, node.raft.log.committed
+        oldest = min([node.machine.applied_index, *(one.match for one in self._followers() if one.is_heard)])
+        return Reading(
+            now,
+            node.count_requests(),
+            writer.syncs,
+            writer.synced_s,
+            writer.writing_for_s(now),
+            max(0, committed - oldest) if oldest else 0,
+            node.quota.in_use_bytes,
+        )
+
+    def _followers(self) -> list[Follower]:
+        is_linked, progress = self.node.peers.is_linked, self.node.raft.progress()
+        return [Follower(one, match, is_active and is_linked(one)) for one, (match, is_active, _) in progress.items()]
+
+    def _sees_load(self, sink: Sink) -> bool:
+        auth = self.node.machine.auth
+        try:
+            if auth.is_enabled:
+                auth.check_root(sink.login.name, "the load")
+        except ApiError:
+            return False
+        return True
+
+    def _report(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        node, raft, sees_load = self.node, self.node.raft, self._sees_load(sink)
+        why_not_ready = node.health()["linearizable_read"]
+        report = Report(
+            _ROLES[raft.role],
+            raft.term,
+            raft.leader_id,
+            raft.log.committed,
+            node.machine.applied_index,
+            "" if why_not_ready is None else why_not_ready.text.removeprefix("etcdserver: "),
+            node.options.release.name,
+            node.quota.in_use_bytes,
+            node.options.quota_bytes,
+            node.backup_schedule.age_s,
+            [list(alarm) for alarm in node.quota.alarms()],
+            list(node.warnings.values()),
+            self._followers(),
+            *(self._sampler.load(self._reading()) if sees_load else (0, 0)),
+            self._sampler.samples() if sees_load and any(arguments) else [],
+        )
+        node.outbox.reply(sink, reply_value(request_id, node.revision, report))
+
+    def _overview(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        done = partial(self._answer, sink, request_id, any(arguments))
+        self.node.fan_out.ask(sink.login, Method.MEMBER_REPORT, arguments, done)
+
+    def _answer(self, sink: Sink, request_id: int, with_series: bool, answers: list[Answer]) -> None:
+        node, sees_load = self.node, self._sees_load(sink)
+        members = list(map(_heard, answers))
+        names = {one.member: one.name for one in members}
+        reports = [(one, one.report) for one in members if one.report is not None]
+        alarms = {
+            (names.get(member, f"{member:x}"), _ALARMS.get(alarm, str(alarm)))
+            for _, report in reports
+            for member, alarm in report.alarms
+        }
+        health = judge(node.name, members, node.raft.configuration, {alarm for _, alarm in alarms})
+        for one, report in reports:
+            self._series.add(one.member, report.samples, self._sampler.last_step)
+        result = [
+            health.state,
+            health.summary,
+            health.may_fail,
+            node.name,
+            [self._row(one, health.members[one.member], sees_load) for one in members],
+            sorted(alarms),
+            [[one.name, text] for one, report in reports for text in report.warnings],
+            min((report.backup_age_s for _, report in reports if report.backup_age_s >= 0), default=None),
+            sum(report.requests_per_s for _, report in reports) if sees_load else None,
+            self._series.to_wire(self._sampler.last_step) if sees_load and with_series else None,
+        ]
+        node.outbox.reply(sink, reply_value(request_id, node.revision, result))
+
+    def _row(self, one: Heard, health: MemberHealth, sees_load: bool) -> list[Any]:
+        listed, report = self.node.members().get(one.member), one.report
+        detail = one.silence if report is None else report.problem
+        row = [one.member, one.name, list(listed.client_urls) if listed else [], health.role, one.is_reachable]
+        row += [health.problem, detail, health.lag]
+        if report is None:
+            return [*row, None, None, None, None, None]
+        load = [report.sync_us or None, report.requests_per_s] if sees_load else [None, None]
+        return [*row, *load, report.size_bytes, max(0, report.quota_bytes), report.release]
+
+
+def _heard(answer: Answer) -> Heard:
+    if not answer.problem:
+        with suppress(DecodeError):
+            return Heard(answer.member, answer.name, True, read_report(answer.result))
+    is_reachable = answer.problem not in (NO_LINK, NO_ANSWER)
+    return Heard(answer.member, answer.name, is_reachable, silence=answer.problem or "its answer cannot be read")

@@ -1,0 +1,60 @@
+"""What one member says of itself for the overview: coord.cddl's `member-report-result`. Pure."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from coord.errors import DecodeError
+from coord.node.inspect.samples import Sample
+from coord.protocol.fields import BOOL, INT, LIST, TEXT, UINT, Field, read_fields
+
+
+class Follower(NamedTuple):
+    """What the leader knows of another member. `match` is the last entry that it has acknowledged, or 0."""
+
+    member: int
+    match: int
+    is_heard: bool
+
+
+class Report(NamedTuple):
+    """`problem` says why the member is not ready, or is empty. The last three are for the role `root`."""
+
+    role: str
+    term: int
+    leader: int
+    committed: int
+    applied: int
+    problem: str
+    release: str
+    size_bytes: int
+    quota_bytes: int
+    backup_age_s: int
+    alarms: list[list[int]]
+    warnings: list[str]
+    followers: list[Follower]
+    requests_per_s: int
+    sync_us: int
+    samples: list[Any]
+
+
+def _fields(names: tuple[str, ...], *kinds: Any) -> tuple[Field, ...]:
+    return tuple(Field(name, kind) for name, kind in zip(names, kinds, strict=True))
+
+
+_REPORT: Final = _fields(Report._fields, TEXT, *[UINT] * 4, TEXT, TEXT, UINT, INT, INT, *[LIST] * 3, UINT, UINT, LIST)
+_FOLLOWER: Final = _fields(Follower._fields, UINT, UINT, BOOL)
+_ALARM: Final = _fields(("member", "alarm"), UINT, UINT)
+_SAMPLE: Final = _fields(Sample._fields, *[UINT] * 5)
+
+
+def read_report(items: Any) -> Report:
+    """Return the report that a member has sent. Raises `DecodeError`."""
+    report = Report(*read_fields("a report", items, _REPORT))
+    if not all(type(text) is str for text in report.warnings):
+        raise DecodeError("the warnings of a report must be texts")
+    return report._replace(
+        alarms=[read_fields("an alarm", row, _ALARM) for row in report.alarms],
+        followers=[Follower(*read_fields("a follower", row, _FOLLOWER)) for row in report.followers],
+        samples=[Sample(*read_fields("a sample", row, _SAMPLE)) for row in report.samples],
+    )
