@@ -120,6 +120,12 @@ FAN_OUTS_OPEN_MAX: Final = 64
 """Requests that a node has sent to all members, and whose answers it waits for."""
 MEMBER_ANSWER_BYTES_MAX: Final = 1 * MIB
 """One member's answer to such a request. It shares a link with Raft's messages."""
+INCIDENTS_MAX: Final = 100
+"""Incidents in one answer."""
+INCIDENT_EVENTS_BYTES_MAX: Final = 1 * MIB
+"""The log events of one member that a node keeps to find incidents."""
+INCIDENT_REQUESTS_MAX: Final = 256
+"""Requests for incidents that wait for the members' events."""
 
 # Members.
 LEARNER_LAG_ENTRIES_MAX: Final = 5_000

@@ -29,6 +29,7 @@ COMMANDS: Final = {
     "elect": ("coord.cli.commands.elect:elect", "Take part in an election, or show who leads."),
     "endpoint": ("coord.cli.commands.endpoint:endpoint", "Show the status and health of nodes."),
     "etcd": ("coord.cli.commands.etcd:etcd", "Run a node with etcd's flags, variables or YAML file."),
+    "explain": ("coord.cli.commands.explain:explain", "Say what went wrong in a cluster, and why."),
     "export": ("coord.cli.commands.import_export.export:export", "Print keys and values as JSON lines."),
     "get": ("coord.cli.commands.get:get", "Get a key or a range of keys."),
     "help": ("coord.cli.commands.help:help_", "Show the help of a command."),

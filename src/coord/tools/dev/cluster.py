@@ -7,7 +7,9 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -20,8 +22,10 @@ from coord.errors import CoordError
 from coord.printable import printable
 from coord.protocol.entries import initial_member_id
 from coord.tools.dev.board import Action, Board, Condition, KeyCommand, NodeState
+from coord.tools.dev.explanations import INTERVAL_S, Explanations
 from coord.tools.dev.fault_proxy import HEALTHY, HOST, LinkFault, Relay
-from coord.tools.dev.log_format import COLORS, format_event, is_shown
+from coord.tools.dev.log_format import COLORS, colorize, format_event, is_shown
+from coord.tools.logs.text import paragraph
 
 if TYPE_CHECKING:
     from coord.tools.certs.files import LocalFiles
@@ -33,6 +37,7 @@ STOP_TIMEOUT_S: Final = 12.0
 _STATUS_INTERVAL_S: Final = 0.25
 _STATUS_TIMEOUT_S: Final = 1.0
 _LINE_BYTES_MAX: Final = 1024 * 1024
+_BOLD: Final = "1"
 _SILENT: Final = LinkFault(is_silent=True)
 
 
@@ -115,6 +120,7 @@ class DevCluster:
     is_ready: trio.Event = field(factory=trio.Event)
     """Set once all nodes follow one leader and may vote."""
     relays: Mapping[str, Relay] = field(init=False)
+    _explanations: Explanations = field(factory=Explanations)
 
     def __attrs_post_init__(self) -> None:
         names = {node.peer_url: node.name for node in self.nodes}
@@ -124,6 +130,7 @@ class DevCluster:
         """Start relays and nodes in `nursery`."""
         for relay in self.relays.values():
             nursery.start_soon(relay.run)
+        nursery.start_soon(self._explain)
         for node in self.nodes:
             nursery.start_soon(self._poll, node)
             await nursery.start(self._run_node, node)
@@ -133,6 +140,7 @@ class DevCluster:
         node = next(node for node in self.nodes if node.name == command.node)
         state = self._state(node)
         self.write_line(f"── {command.action} {node.name}")
+        self._explanations.follow(time.time())
         match command.action:
             case Action.START:
                 await nursery.start(self._run_node, node)
@@ -152,6 +160,7 @@ class DevCluster:
 
     async def stop(self) -> None:
         """Shut all nodes down gracefully, and wait at most `STOP_TIMEOUT_S`."""
+        self._explanations = Explanations()
         for name in self.relays:
             self._set_links(name, HEALTHY)
         for node in self.nodes:
@@ -224,8 +233,17 @@ class DevCluster:
             # Output of Python itself, such as a traceback.
             self.write_line(f"{node.name}  {printable(line)}")
             return
+        self._explanations.explainer.feed(record)
         if is_shown(record, self.board.shows_all):
             self.write_line(format_event(record, color, self.board.names, self.is_colored))
+
+    async def _explain(self) -> None:
+        """Show what `coord explain` would say about the faults that keys cause. The log's times are UTC too."""
+        while True:
+            await trio.sleep(INTERVAL_S)
+            for incident in self._explanations.news(time.time()):
+                text = colorize(paragraph(incident, zone=UTC)[0], _BOLD, self.is_colored)
+                self.write_line(f"── coord explain: {text}")
 
     async def _poll(self, node: DevNode) -> None:
         """Poll a node's status forever."""

@@ -1,0 +1,179 @@
+"""Answers `incidents`: fetches the new events of all members, and lets the rules of `coord explain` read them.
+
+Nothing runs while nobody asks. Requests that come together share one search.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Generator
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+import orjson
+from attrs import define, field
+
+from coord import errors
+from coord.codec import array_head, encode
+from coord.errors import ApiError
+from coord.limits import INCIDENT_EVENTS_BYTES_MAX, INCIDENT_REQUESTS_MAX, INCIDENTS_MAX
+from coord.mvcc.auth.store import Login
+from coord.mvcc.slicing import SliceBudget
+from coord.node.inspect.fan_out import Answer, FanOut
+from coord.node.ports import Sink
+from coord.node.reads.read import Read, Steps
+from coord.observe.explain.event import parse_time
+from coord.observe.explain.explainer import Explainer
+from coord.observe.explain.incident import Incident
+from coord.protocol.ops import Method
+
+FRESH_S: Final = 0.5
+"""The members are not asked more often."""
+_PAUSE_PER_WORK: Final = 300
+"""After a search, the next one waits this many times as long as it took. So searches take 0.3 % of a processor."""
+_PAUSE_S_MAX: Final = 30.0
+_PAGES_MAX: Final = 16
+_LINE_WORK: Final = 4
+
+
+@define
+class _Events:
+    """What one member has logged. It outlives the member's process, whose own memory does not."""
+
+    boot: int = 0
+    seq: int = 0
+    lines: deque[bytes] = field(factory=deque)
+    size_bytes: int = 0
+
+    def add(self, boot: int, lines: list[bytes]) -> None:
+        if lines:
+            self.boot, self.seq = boot, orjson.loads(lines[-1])["seq"]
+        self.lines.extend(lines)
+        self.size_bytes += sum(map(len, lines))
+        while self.size_bytes > INCIDENT_EVENTS_BYTES_MAX:
+            self.size_bytes -= len(self.lines.popleft())
+
+
+@define(eq=False)
+class Incidents:
+    """Owns the members' events, and what the rules have found in them. `serve` queues a read of local state."""
+
+    fan_out: FanOut
+    serve: Callable[[Read], None]
+    clock: Callable[[], float]
+    _events: dict[int, _Events] = field(factory=dict)
+    _silent: dict[int, list[str]] = field(factory=dict)
+    _waiting: list[Read] = field(factory=list)
+    _awaited: int = 0
+    _fetched_at: float = -inf
+    _has_news: bool = False
+    _search: Generator[None, None, None] | None = None
+    _search_s: float = 0.0
+    _next_search_at: float = -inf
+    _encoded: dict[bool, list[bytes]] = field(factory=dict)
+    """The newest incidents on the wire, with and without evidence."""
+    _count: int = 0
+
+    def handle(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        """Answer a request, whose arguments and rights have been checked."""
+        limit, has_evidence = arguments + [0, False][len(arguments) :]
+        answer = partial(self._answer, min(limit or INCIDENTS_MAX, INCIDENTS_MAX), has_evidence)
+        read = Read(sink, request_id, deadline, answer, method=Method.INCIDENTS, arguments=arguments)
+        if not self._awaited and self.clock() - self._fetched_at >= FRESH_S:
+            self._fetch_all(sink.login)
+        if not self._awaited:
+            self.serve(read)
+        elif len(self._waiting) < INCIDENT_REQUESTS_MAX:
+            self._waiting.append(read)
+        else:
+            raise errors.too_many_requests()
+
+    def _fetch_all(self, login: Login) -> None:
+        members = {*self.fan_out.members(), self.fan_out.member_id}
+        self._events = {member: self._events.get(member) or _Events() for member in sorted(members)}
+        self._silent = {}
+        for member in self._events:
+            self._fetch(login, member, _PAGES_MAX)
+
+    def _fetch(self, login: Login, member: int, pages_left: int) -> None:
+        known = self._events[member]
+        done = partial(self._on_answers, login, pages_left - 1)
+        self.fan_out.ask(login, Method.EVENTS, [known.seq, known.boot], done, members=[member])
+        self._awaited += 1
+
+    def _on_answers(self, login: Login, pages_left: int, answers: list[Answer]) -> None:
+        for answer in answers:
+            if problem := answer.problem or self._take(login, answer, pages_left):
+                self._silent[answer.member] = [answer.name, problem]
+        self._awaited -= 1
+        if not self._awaited:
+            self._fetched_at = self.clock()
+            waiting, self._waiting = self._waiting, []
+            for read in waiting:
+                self.serve(read)
+
+    def _take(self, login: Login, answer: Answer, pages_left: int) -> str:
+        try:
+            boot, _, _, lines, has_more, *_ = answer.result
+            self._events[answer.member].add(boot, lines)
+            self._has_news |= bool(lines)
+            if has_more and pages_left:
+                self._fetch(login, answer.member, pages_left)
+        except (KeyError, TypeError, ValueError):
+            return "its answer cannot be read"
+        except ApiError as error:
+            return error.text
+        return ""
+
+    def _answer(self, limit: int, has_evidence: bool) -> Steps:
+        if self._search is None and self._has_news and self.clock() >= self._next_search_at:
+            self._search, self._search_s, self._has_news = self._find(), 0.0, False
+        # The search belongs to no request. If this one is cancelled, the next one goes on with it.
+        while self._search is not None:
+            self._step(self._search)
+            yield
+        rows = self._encoded.get(has_evidence, [])[-limit:]
+        tail = encode(self._count > len(rows)) + encode(sorted(self._silent.values()))
+        return array_head(3) + array_head(len(rows)) + b"".join(rows) + tail
+
+    def _step(self, search: Generator[None, None, None]) -> None:
+        began = self.clock()
+        self._search = search if next(search, True) is None else None
+        self._search_s += self.clock() - began
+        self._next_search_at = self.clock() + min(self._search_s * _PAUSE_PER_WORK, _PAUSE_S_MAX)
+
+    def _find(self) -> Generator[None, None, None]:
+        explainer, budget = Explainer(), SliceBudget()
+        for line in [line for events in self._events.values() for line in events.lines]:
+            explainer.feed(orjson.loads(line))
+            if budget.should_yield(_LINE_WORK):
+                yield
+        found = yield from explainer.steps()
+        encoded: dict[bool, list[bytes]] = {False: [], True: []}
+        for incident in found[-INCIDENTS_MAX:]:
+            for has_evidence, rows in encoded.items():
+                rows.append(encode(_to_wire(incident, has_evidence)))
+            yield
+        self._encoded, self._count = encoded, len(found)
+
+
+def _to_wire(incident: Incident, has_evidence: bool) -> list[Any]:
+    evidence = [
+        [event["node"], _ms(parse_time(event["at"]) or 0), event["event"], event["says"]]
+        for event in (incident.evidence if has_evidence else ())
+    ]
+    ended_ms = None if incident.ended_s is None else _ms(incident.ended_s)
+    return [
+        incident.kind,
+        incident.node or "",
+        _ms(incident.began_s),
+        ended_ms,
+        incident.summary,
+        incident.advice,
+        evidence,
+    ]
+
+
+def _ms(time_s: float) -> int:
+    return max(0, round(time_s * 1000))

@@ -1,0 +1,163 @@
+"""Reads log files: single ones, directories and standard input, compressed or not, in UTF-8 or UTF-16."""
+
+from __future__ import annotations
+
+import bz2
+import codecs
+import gzip
+import io
+import lzma
+import os
+import sys
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import chain
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from coord.limits import KIB
+from coord.tools.errors import CommandError
+from coord.tools.logs.lines import START, LineReader
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+STANDARD_INPUT: Final = "-"
+
+_CHUNK_BYTES: Final = 64 * KIB
+_HEAD_BYTES: Final = 4 * KIB
+_NAMES_SHOWN: Final = 3
+_DECOMPRESSORS: Final[Mapping[bytes, Callable[[Any], Any]]] = {
+    b"\x1f\x8b": gzip.open,
+    b"BZh": bz2.open,
+    b"\xfd7zXZ\0": lzma.open,
+}
+_UNREADABLE: Final = {
+    b"PK\x03\x04": "it is a zip archive: unpack it first",
+    b"\x28\xb5\x2f\xfd": "it is compressed by zstd: run 'zstdcat FILE | coord explain -'",
+    b"LPKSHHRH": "it is a file of journald: run 'journalctl --file FILE -o json | coord explain -'",
+}
+
+
+def read_logs(names: Iterable[str], reader: LineReader) -> list[str]:
+    """Give all lines to `reader`. Return a sentence for each file that it could not read to its end.
+
+    Raises `CommandError` if a name does not exist.
+    """
+    notes: list[str] = []
+    others: list[str] = []
+    for name, is_named in _files(names, notes):
+        before = reader.events
+        if problem := _read_file(name, reader, is_named):
+            notes.append(problem)
+        elif reader.events == before:
+            others.append("standard input" if name == STANDARD_INPUT else name)
+    if others and reader.events:
+        more = f" and {len(others) - _NAMES_SHOWN} more" if len(others) > _NAMES_SHOWN else ""
+        notes.append(f"There is no event of coord in {', '.join(others[:_NAMES_SHOWN])}{more}.")
+    return notes
+
+
+def _files(names: Iterable[str], notes: list[str]) -> list[tuple[str, bool]]:
+    """Return each file once, and whether the user has named it."""
+    found: dict[str, tuple[str, bool]] = {}
+    for name in names:
+        if name == STANDARD_INPUT:
+            found[name] = (name, True)
+            continue
+        try:
+            os.stat(name)  # noqa: PTH116  # `Path` takes an empty name for the working directory
+        except OSError as error:
+            raise CommandError(
+                f"cannot read {name}: {_reason(error)}", hint="name log files or directories, or - for standard input"
+            ) from None
+        if not Path(name).is_dir():
+            found[os.path.realpath(name)] = (name, True)
+            continue
+        walk = os.walk(name, onerror=lambda error: notes.append(f"Cannot read {error.filename}: {_reason(error)}."))
+        for path in sorted(f"{Path(folder, file)}" for folder, _, files in walk for file in files):
+            # A pipe or a device would never end.
+            if os.path.isfile(path):  # noqa: PTH113  # `Path` raises for a folder that may not be entered
+                found.setdefault(os.path.realpath(path), (path, False))
+    return list(found.values())
+
+
+def _read_file(name: str, reader: LineReader, is_named: bool) -> str:
+    problems: list[str] = []
+    try:
+        if name == STANDARD_INPUT:
+            reader.read(_texts(cast(io.BufferedIOBase, sys.stdin.buffer), is_named, problems))
+        else:
+            with Path(name).open("rb") as file:
+                reader.read(_texts(file, is_named, problems))
+    except OSError as error:
+        problems.append(_reason(error))
+    shown = "standard input" if name == STANDARD_INPUT else name
+    return f"Cannot read all of {shown}: {problems[0]}." if problems else ""
+
+
+def _texts(file: io.BufferedIOBase, is_named: bool, problems: list[str]) -> Iterator[str]:
+    """Yield the text of a file, as far as it can be read. `problems` gets the reason for an early end."""
+    head = file.read(_HEAD_BYTES)
+    chunks: Iterator[bytes] = chain([head], _chunks(file, problems))
+    for magic, decompress in _DECOMPRESSORS.items():
+        if head.startswith(magic):
+            chunks = _chunks(decompress(io.BufferedReader(_Joined(chunks))), problems)
+            head = next(chunks, b"")
+            chunks = chain([head], chunks)
+            break
+    if reason := next((reason for magic, reason in _UNREADABLE.items() if head.startswith(magic)), ""):
+        problems.append(reason)
+        return
+    encoding = _encoding(head)
+    # A directory may hold a node's data too. Those files are large, and have whatever clients wrote.
+    if is_named or encoding != "utf-8-sig" or b"\0" not in head.lstrip(b"\0") or _begins_as_log(head):
+        yield from codecs.iterdecode(chunks, encoding, "replace")
+
+
+def _begins_as_log(head: bytes) -> bool:
+    """Return True for a log with a gap, and for a tar archive."""
+    return START.encode() in head.lstrip(b"\0").partition(b"\0")[0] or head[257:262] == b"ustar"
+
+
+def _encoding(head: bytes) -> str:
+    if head.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
+        return "utf-32"
+    if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return "utf-16"
+    # Without its mark, UTF-16 has a zero byte beside each letter.
+    zeros = [not byte for byte in head[:16]]
+    return "utf-16-le" if zeros == [False, True] * 8 else "utf-16-be" if zeros == [True, False] * 8 else "utf-8-sig"
+
+
+def _chunks(file: io.BufferedIOBase, problems: list[str]) -> Iterator[bytes]:
+    try:
+        # `read` would lose what it has decompressed before it meets the damage.
+        while chunk := file.read1(_CHUNK_BYTES):
+            yield chunk
+    except (OSError, EOFError, zlib.error, lzma.LZMAError) as error:
+        problems.append(_reason(error))
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, OSError) and error.strerror:
+        return error.strerror.lower()
+    return "it is cut off" if isinstance(error, EOFError) else "it is damaged"
+
+
+class _Joined(io.RawIOBase):
+    """Chunks as a file. A pipe cannot go back to the bytes that showed its format."""
+
+    def __init__(self, chunks: Iterator[bytes]) -> None:
+        self._chunks = chunks
+        self._left = b""
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        view = memoryview(buffer)
+        self._left = self._left or next(self._chunks, b"")
+        size = min(len(view), len(self._left))
+        view[:size], self._left = self._left[:size], self._left[size:]
+        return size

@@ -1,0 +1,158 @@
+"""Finds log events in lines of text, whatever journald, Docker, Kubernetes or a collector has put around them. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+import orjson
+from attrs import define, field
+
+from coord.limits import MIB
+from coord.tools.logs.console import HEAD, parse_console
+
+LINE_CHARACTERS_MAX: Final = MIB
+"""Far more than a node writes. A longer line counts as foreign."""
+START: Final = '{"ts":'
+"""How a node begins each line. Within a JSON string the quotes would be escaped, so no client can forge it."""
+
+_DEPTH_MAX: Final = 6
+_COLOR: Final = re.compile(r"\x1b\[[0-9;]*+[A-Za-z]")
+_CRI: Final = re.compile(r"\d{4}-\S++ std(?:err|out) ([PF]) ")
+
+Feed = Callable[[Mapping[str, Any]], bool]
+"""Takes a JSON object, and returns True if it is an event of coord."""
+
+
+@define
+class LineReader:
+    """Gives the events in lines to `feed`, and counts the lines that it cannot use."""
+
+    feed: Feed
+    events: int = 0
+    cut: int = 0
+    """Lines of coord that lack their beginning or their end."""
+    foreign: int = 0
+    _part: str = ""
+    """The beginning of a line that a container's runtime has split."""
+    _block: list[str] = field(factory=list)
+    """The lines of an indented JSON object, as `jq` and `journalctl -o json-pretty` print it."""
+    _block_characters: int = 0
+
+    def read(self, chunks: Iterable[str]) -> None:
+        """Read one file, which comes in chunks of any size."""
+        rest, is_too_long = "", False
+        for chunk in chunks:
+            # Zeros stand where a file was truncated under its writer, or where the power failed.
+            *lines, rest = (rest + chunk.replace("\0", "").replace("\r", "\n")).split("\n")
+            if lines and is_too_long:
+                lines[0], is_too_long = "", False
+            for line in lines:
+                self.take(line)
+            if len(rest) > LINE_CHARACTERS_MAX:
+                self.foreign += not is_too_long
+                rest, is_too_long = "", True
+        self.take("" if is_too_long else rest)
+        self._end_block()
+        self._take_part("", is_last=True)
+
+    def take(self, line: str) -> None:
+        """Read one line."""
+        bare = line.strip()
+        if not bare or (self._block and self._joins_block(line)):
+            return
+        if bare == "{":
+            self._block, self._block_characters = [line], 0
+        elif cri := _CRI.match(line):
+            self._take_part(line[cri.end() :], is_last=cri[1] == "F")
+        else:
+            self._take_whole(line)
+
+    def _joins_block(self, line: str) -> bool:
+        indent = self._block[0].rstrip()[:-1]
+        if line.rstrip(" ,") == indent + "}":
+            block, self._block = self._block, []
+            self._take_whole("".join(block) + "}")
+            return True
+        self._block_characters += len(line)
+        if line.startswith((indent + " ", indent + "\t")) and self._block_characters <= LINE_CHARACTERS_MAX:
+            self._block.append(line)
+            return True
+        self._end_block()
+        return False
+
+    def _end_block(self) -> None:
+        block, self._block = self._block, []
+        for line in block:
+            self._take_whole(line)
+
+    def _take_part(self, part: str, *, is_last: bool) -> None:
+        self._part += part
+        if self._part and (is_last or len(self._part) > LINE_CHARACTERS_MAX):
+            line, self._part = self._part, ""
+            self._take_whole(line)
+
+    def _take_whole(self, line: str) -> None:
+        counted = self.events + self.cut + self.foreign
+        self._search_text(line, 0)
+        if counted == self.events + self.cut + self.foreign and not self._part and not line.isspace():
+            self.foreign += 1
+
+    def _search_text(self, text: str, depth: int) -> None:
+        if "\x1b" in text:
+            text = _COLOR.sub("", text)
+        brace = text.find("{")
+        # The form that comes first decides. The other one can only be a client's text within a field.
+        if brace and (head := HEAD.search(text, 0, len(text) if brace < 0 else brace)):
+            self._count(parse_console(head))
+        elif (value := _decoded(text[brace:])) is not None:
+            self._search(value, depth)
+        elif START in text:
+            # A writer that died leaves half a line, and its successor goes on behind that.
+            for piece in text.split(START)[1:]:
+                self._count(_decoded(START + piece))
+        elif '"seq":' in text or '{\\"ts\\":' in text or (brace >= 0 and START.startswith(text[brace:].rstrip())):
+            self.cut += 1
+
+    def _search(self, value: object, depth: int) -> None:
+        """Look through a JSON value. Each collector has its own name for the field with the line."""
+        if depth > _DEPTH_MAX:
+            return
+        if isinstance(value, str):
+            if '{"' in value or "seq" in value:
+                self._search_text(value, depth + 1)
+        elif isinstance(value, dict):
+            if self.feed(value):
+                self.events += 1
+            elif depth == 0 and "stream" in value and isinstance(part := value.get("log"), str):
+                self._take_docker(part)
+            else:
+                self._search(list(value.values()), depth)
+        elif isinstance(value, list):
+            if value and all(type(item) is int and 0 <= item < 256 for item in value):
+                # journald writes a message that has a control character as its bytes.
+                value = [bytes(value).decode("utf-8", "replace")]
+            for item in value:
+                self._search(item, depth + 1)
+
+    def _take_docker(self, part: str) -> None:
+        self._part += part
+        if part.endswith(("\n", "}")) or len(self._part) > LINE_CHARACTERS_MAX:
+            line, self._part = self._part, ""
+            self._search_text(line, 1)
+
+    def _count(self, event: Mapping[str, Any] | None) -> None:
+        if event is None:
+            self.cut += 1
+        elif self.feed(event):
+            self.events += 1
+
+
+def _decoded(text: str) -> dict[str, Any] | None:
+    """Return the JSON object with which `text` begins, if no other one follows."""
+    try:
+        value = orjson.loads(text[: text.rfind("}") + 1])
+    except orjson.JSONDecodeError:
+        return None
+    return value if isinstance(value, dict) else None

@@ -1,0 +1,124 @@
+"""Fetches the recent events from the endpoints, and from all members that those know. It needs no quorum."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Final
+
+import trio
+from attrs import define, field
+
+from coord.client.client import Client
+from coord.client.endpoints import parse_endpoint, parse_endpoints
+from coord.errors import ApiError, ClientError, FailedPrecondition, Unimplemented
+from coord.protocol.entries import Member
+from coord.tools.errors import CommandError, describe_error
+from coord.tools.logs.lines import LineReader
+
+_PAGES_MAX: Final = 64
+"""More than a node keeps. One that logs faster than this command reads would never come to an end."""
+_READ_LOGS: Final = "read the logs instead: journalctl -u coord | coord explain -"
+
+Connect = Callable[[Sequence[str]], AbstractAsyncContextManager[Client]]
+
+
+@define
+class _Asking:
+    connect: Connect
+    timeout_s: float
+    reader: LineReader
+    nursery: trio.Nursery
+    is_tls: bool
+    given: set[str]
+    heard: set[tuple[int, int]] = field(factory=set)
+    """The nodes that have given their events, as cluster and member. So are the keys of `members`."""
+    members: dict[tuple[int, int], tuple[str, list[str]]] = field(factory=dict)
+    failures: dict[tuple[str, ...], ApiError | ClientError] = field(factory=dict)
+
+    async def ask(self, urls: Sequence[str], cluster: int = 0) -> None:
+        try:
+            async with self.connect(urls) as client:
+                if not cluster:
+                    await self._find_members(client)
+                await self._fetch(client, cluster)
+        except (ApiError, ClientError) as error:
+            self.failures[tuple(urls)] = error
+
+    async def _find_members(self, client: Client) -> None:
+        # A node that waits for its cluster has no members to list, but it has events.
+        if not (await client.status(timeout=self.timeout_s)).header.cluster_id:
+            return
+        listed = await client.member_list(linearizable=False, timeout=self.timeout_s)
+        cluster = listed.header.cluster_id
+        for member in listed.members:
+            if (cluster, member.id) not in self.members:
+                urls = self._urls_of(member)
+                self.members[cluster, member.id] = (member.name or f"{member.id:x}", urls)
+                if urls and member.id != listed.header.member_id and not self.given.issuperset(urls):
+                    self.nursery.start_soon(self.ask, urls, cluster)
+
+    def _urls_of(self, member: Member) -> list[str]:
+        urls = []
+        for url in member.client_urls:
+            try:
+                urls.append(_url(url, self.is_tls))
+            except ValueError:
+                continue
+        return urls
+
+    async def _fetch(self, client: Client, cluster: int) -> None:
+        page = await client.events(timeout=self.timeout_s)
+        node = (page.header.cluster_id, page.header.member_id)
+        if cluster and node[0] not in (0, cluster):
+            # A client URL such as localhost means another node here than on the member's host.
+            raise FailedPrecondition("a node of another cluster answers there")
+        if node in self.heard and node[1]:
+            return
+        self.heard.add(node)
+        for _ in range(_PAGES_MAX):
+            for line in page.lines:
+                self.reader.take(line.decode("utf-8", "replace"))
+            if not page.more:
+                return
+            page = await client.events(after_seq=page.last_seq, boot=page.boot, timeout=self.timeout_s)
+
+    def notes(self) -> list[str]:
+        """Return a sentence for each member and each other endpoint that has not answered."""
+        notes = []
+        failures = dict(self.failures)
+        for node, (name, urls) in sorted(self.members.items(), key=lambda item: item[1]):
+            errors = [failures.pop(asked) for asked in list(failures) if set(urls).issuperset(asked)]
+            if node not in self.heard:
+                where = "another node answers at its client URL" if urls else "it has no client URL"
+                notes.append(f"{name} gave no events: {describe_error(errors[0])[0] if errors else where}.")
+        return notes + [f"{urls[0]} gave no events: {describe_error(failures[urls])[0]}." for urls in sorted(failures)]
+
+
+def _url(text: str, is_tls: bool) -> str:
+    endpoint = parse_endpoint(text)
+    return f"{'https' if is_tls or endpoint.is_tls else 'http'}://{endpoint.description}"
+
+
+async def ask_nodes(endpoints: Sequence[str], connect: Connect, timeout_s: float, reader: LineReader) -> list[str]:
+    """Give the events of all nodes to `reader`. Return a sentence for each node that gave none.
+
+    Raises `CommandError` if no node gave any, and `ValueError` for an endpoint that is malformed.
+    """
+    parsed = parse_endpoints(endpoints)
+    given = [_url(endpoint.description, endpoint.is_tls) for endpoint in parsed]
+    # Whoever chose TLS must not have the password sent in the clear to a member that advertises http.
+    is_tls = any(endpoint.is_tls for endpoint in parsed)
+    async with trio.open_nursery() as nursery:
+        asking = _Asking(connect, timeout_s, reader, nursery, is_tls, set(given))
+        for url in given:
+            nursery.start_soon(asking.ask, [url])
+    if asking.heard:
+        return asking.notes()
+    errors = [asking.failures[urls] for urls in sorted(asking.failures)]
+    # What a node has said helps more than the silence of another one.
+    error = next((error for error in errors if isinstance(error, ApiError)), errors[0])
+    text, hint = describe_error(error)
+    if isinstance(error, ClientError) and len(errors) > 1:
+        text = "no node answers: " + "; ".join(describe_error(error)[0] for error in errors)
+    raise CommandError(text, hint=_READ_LOGS if isinstance(error, Unimplemented | ClientError) else hint)

@@ -1,0 +1,61 @@
+"""Incidents as text for people: a paragraph for each, and its evidence with a lane for each node."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime, tzinfo
+from itertools import groupby, zip_longest
+from typing import Final
+
+from coord.observe.explain.event import parse_time
+from coord.observe.explain.incident import Incident
+from coord.printable import printable
+
+_INDENT: Final = " " * len("14:02:07 ")
+_TIME_COLUMNS: Final = len("14:02:07.123")
+_LANE_COLUMNS_MIN: Final = 20
+_LANE_COLUMNS_MAX: Final = 48
+_BAR: Final = " │ "
+WIDTH_DEFAULT: Final = 120
+
+
+def paragraph(incident: Incident, width: int | None = None, zone: tzinfo | None = None) -> list[str]:
+    """Return the time, the summary and the advice. Without a `width` they are one line, which suits `grep`."""
+    text = printable(f"{_moment(incident.began_s, zone):%H:%M:%S} {incident.summary} {incident.advice}").rstrip()
+    if width is None:
+        return [text]
+    return textwrap.wrap(text, width, subsequent_indent=_INDENT, break_long_words=False, break_on_hyphens=False)
+
+
+def report(incidents: Sequence[Incident], width: int | None, *, has_evidence: bool) -> Iterator[str]:
+    """Yield the lines for all incidents, under their dates. The times are local, as those of `--since` are."""
+    for day, of_day in groupby(incidents, lambda incident: f"{_moment(incident.began_s):%Y-%m-%d (%Z)}"):
+        yield day
+        for incident in of_day:
+            yield from paragraph(incident, width)
+            if has_evidence and incident.evidence:
+                yield ""
+                yield from lanes(incident, width or WIDTH_DEFAULT)
+            yield ""
+
+
+def lanes(incident: Incident, width: int) -> Iterator[str]:
+    """Yield the evidence from top to bottom, each event in the column of its node."""
+    nodes = sorted({str(event["node"]) for event in incident.evidence})
+    lane = (width - _TIME_COLUMNS) // len(nodes) - len(_BAR)
+    lane = max(_LANE_COLUMNS_MIN, min(_LANE_COLUMNS_MAX, lane))
+
+    def rows(time: str, texts: Sequence[str]) -> Iterator[str]:
+        for cells in zip_longest([time], *(textwrap.wrap(printable(text), lane) for text in texts), fillvalue=""):
+            yield _BAR.join([cells[0].ljust(_TIME_COLUMNS), *(cell.ljust(lane) for cell in cells[1:])]).rstrip()
+
+    yield from rows("", nodes)
+    yield "─┼─".join(["─" * _TIME_COLUMNS, *["─" * lane] * len(nodes)])
+    for event in incident.evidence:
+        texts = [str(event["says"]) if node == event["node"] else "" for node in nodes]
+        yield from rows(f"{_moment(parse_time(event['at']) or 0):%H:%M:%S.%f}"[:_TIME_COLUMNS], texts)
+
+
+def _moment(time_s: float, zone: tzinfo | None = None) -> datetime:
+    return datetime.fromtimestamp(time_s, UTC).astimezone(zone)

@@ -1,0 +1,137 @@
+"""Every form in which people get a log gives the same events, and no input is fatal."""
+
+from __future__ import annotations
+
+import bz2
+import gzip
+import json
+import lzma
+import tracemalloc
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coord.cli.main import main
+from coord.observe.log import Log, LogContext
+from coord.observe.output import MemoryOutput
+from coord.tools.logs.files import read_logs
+from coord.tools.logs.lines import LineReader
+
+FORGED = 'é\'s {"ts":"2026-01-01T00:00:00Z","event":"x","node":"n9"} \\ seq=9'
+
+
+def written(**options: bool) -> list[str]:
+    output = MemoryOutput()
+    log = Log(output, now_ns=lambda: 1_800_000_000 * 10**9, **options)
+    log.context = lambda: LogContext("n 1", 0xABC, 3, "follower")
+    log("peer.process.gone", member=0x123, name="n2", error=FORGED)
+    log("raft.election.started", pre=True, reason="[x]", last_index=1, last_term=2, voters=[1, 0x2E5])
+    log("wal.sync.slow", ms=1.5, bytes=1, entries=2)
+    return [line.decode() for line in output.lines]
+
+
+LINES = written()
+EVENTS = [json.loads(line) for line in LINES]
+TEXT = "\n".join(LINES) + "\n"
+TIME = "2027-01-15T08:00:00.123456789Z"
+
+
+def each(wrap: Callable[[str], str]) -> bytes:
+    return "".join(wrap(line) + "\n" for line in LINES).encode()
+
+
+FORMS = {
+    "plain": TEXT.encode(),
+    "no last end": TEXT.strip().encode(),
+    "crlf": TEXT.replace("\n", "\r\n").encode("utf-8-sig"),
+    "utf-16": TEXT.encode("utf-16"),
+    "utf-16 without a mark": TEXT.encode("utf-16-be"),
+    "truncated under its writer": bytes(100_000) + TEXT.encode(),
+    "gzip": gzip.compress(TEXT[:99].encode()) + gzip.compress(TEXT[99:].encode()),
+    "bzip2": bz2.compress(TEXT.encode()),
+    "xz": lzma.compress(TEXT.encode("utf-16")),
+    "journal": each(lambda line: f"Jan 15 08:00:00 host coord[12]: {line}"),
+    "journal json": each(lambda line: json.dumps({"_PID": "12", "MESSAGE": line})),
+    "journal bytes": each(lambda line: json.dumps({"MESSAGE": list(line.encode())})),
+    "journal pretty": each(lambda line: json.dumps({"MESSAGE": line}, indent="\t")),
+    "jq": each(lambda line: json.dumps(json.loads(line), indent=2, sort_keys=True)),
+    "kubectl": each(lambda line: f"[pod/coord-0/coord] {TIME} {line}"),
+    "compose": each(lambda line: f"\x1b[36mn1-1  |\x1b[0m {line}\x1b[0m"),
+    "docker": each(
+        lambda line: "\n".join(json.dumps({"log": part, "stream": "stderr"}) for part in (line[:9], line[9:] + "\n"))
+    ),
+    "cri": each(lambda line: f"{TIME} stderr P {line[:9]}\n{TIME} stderr F {line[9:]}"),
+    "console": "\n".join(written(console=True)).encode(),
+    "console in colour": "\n".join(f"n1 | {line}" for line in written(console=True, colors=True)).encode(),
+}
+
+
+def collector() -> tuple[LineReader, list[Any]]:
+    events: list[Any] = []
+    return LineReader(lambda line: "event" in line and not events.append(line)), events
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_each_form_gives_the_same_events(form: str, tmp_path: Path) -> None:
+    (tmp_path / "log").write_bytes(FORMS[form])
+    reader, events = collector()
+    assert read_logs([str(tmp_path), str(tmp_path / "log")], reader) == []
+    assert events == EVENTS
+    assert (reader.events, reader.cut, reader.foreign) == (3, 0, 0)
+
+
+def test_cut_and_foreign_lines_are_counted() -> None:
+    reader, events = collector()
+    last = LINES[2]
+    reader.read(
+        ["\n".join([last[:40], last[40:], last[:40] + last, "Traceback", "", '{"msg":1}', "{", "[" * 9999, last])]
+    )
+    assert events == [EVENTS[2]] * 2
+    assert (reader.cut, reader.foreign) == (4, 3)
+
+
+def test_an_endless_line_takes_little_memory() -> None:
+    reader, events = collector()
+    tracemalloc.start()
+    try:
+        reader.read(["x" * 2**18] * 100 + ["\n" + TEXT])
+        assert tracemalloc.get_traced_memory()[1] < 2**23
+    finally:
+        tracemalloc.stop()
+    assert (events, reader.foreign) == (EVENTS, 1)
+
+
+def test_files_that_cannot_be_read_are_named(tmp_path: Path) -> None:
+    (tmp_path / "a.gz").write_bytes(gzip.compress(TEXT.encode())[:-6])
+    (tmp_path / "b.zip").write_bytes(b"PK\x03\x04")
+    (tmp_path / "data").write_bytes(b"\1\0\2\n" + TEXT.encode())
+    reader, events = collector()
+    cut, zipped, binary = read_logs([str(tmp_path)], reader)
+    assert events == EVENTS
+    assert cut.endswith("a.gz: it is cut off.")
+    assert "unpack" in zipped
+    assert binary.endswith("data.")
+
+
+def test_the_command_prints_incidents_and_counts(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    log = tmp_path / "log"
+    log.write_text(TEXT.replace('"n2"', '"n\\u001b2"') + "foreign\n")
+
+    def run(*flags: str) -> tuple[str, str]:
+        assert main(["explain", str(log), *flags]) == 0
+        return tuple(capsys.readouterr())
+
+    out, err = run("-w", "json")
+    ((name, incidents),) = json.loads(out).items()
+    assert name == "incidents"
+    assert list(incidents[0]) == ["kind", "node", "began", "ended", "summary", "advice", "evidence"]
+    assert "Skipped 1 foreign line." in err
+    out, _ = run("--verbose")
+    assert "│ n 1" in out
+    assert "n\\x1b2" in out
+    assert "\x1b" not in out
+    assert "No incidents match --until." in run("--until", "2020-01-01T00:00:00Z")[0]
+    assert "No incidents match --lock." in run("--lock", "report")[0]
+    assert main(["explain", str(tmp_path / "absent")]) == 1
