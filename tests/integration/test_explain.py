@@ -1,0 +1,168 @@
+"""Real processes meet each kind of fault, and `coord explain` names it. A loaded machine may add other incidents."""
+
+from __future__ import annotations
+
+import io
+import json
+import sys
+import time
+from collections.abc import Callable
+from contextlib import redirect_stdout, suppress
+from pathlib import Path
+from typing import Any
+
+import cbor2
+import pytest
+from websockets.sync.client import connect
+
+import coord
+from coord.cli.main import main
+from coord.errors import CoordError
+from coord.observe.explain.event import show_time
+
+from .certificates import Files
+from .cluster import NodeProcess
+from .faults import SILENT
+from .processes import ProcessCluster
+from .releases import SECOND, unpack
+from .test_identity import back_up, roll_back
+
+pytestmark = pytest.mark.slow
+
+HAS_RELAYS = True
+WAIT_S = 15.0
+
+
+def explain(*words: object) -> list[dict[str, Any]]:
+    with redirect_stdout(io.TextIOWrapper(io.BytesIO())) as out:
+        assert main(["explain", "-w", "json", *map(str, words)]) == 0
+    incidents: list[dict[str, Any]] = json.loads(out.buffer.getvalue())["incidents"]
+    return incidents
+
+
+def expect(source: object, kind: str, node: str | None, since_s: float = 0, go_on: Callable[[], object] = int) -> str:
+    """Wait until the command finds the incident, and return its summary. `go_on` keeps the fault alive."""
+    deadline = time.monotonic() + WAIT_S
+    while True:
+        go_on()
+        found = explain(source, f"--since={show_time(since_s)}")
+        for incident in found:
+            if (incident["kind"], incident["node"]) == (kind, node):
+                return str(incident["summary"])
+        assert time.monotonic() < deadline, [(one["kind"], one["node"], one["summary"]) for one in found]
+        time.sleep(0.2)
+
+
+@pytest.fixture
+def calm(shared: ProcessCluster) -> ProcessCluster:
+    """The shared cluster, when all its links work again."""
+    shared.check_agreement()
+    return shared
+
+
+def test_a_killed_leader_and_then_no_quorum(calm: ProcessCluster) -> None:
+    leader, since_s = calm.leader(), time.time()
+    calm[leader].kill()
+    second = calm.leader()
+    assert f"{second} took over" in expect(calm.directory, "member_died", leader, since_s)
+    calm[second].kill()
+    expect(calm.directory, "quorum_lost", None, since_s)
+
+
+def test_a_member_that_is_restarted(calm: ProcessCluster) -> None:
+    name, since_s = calm.followers()[0], time.time()
+    calm[name].terminate()
+    calm.start()
+    expect(calm.directory, "member_restarted", name, since_s)
+
+
+def test_a_paused_leader(calm: ProcessCluster) -> None:
+    leader, since_s = calm.leader(), time.time()
+    calm.pause(leader)
+    calm.leader(besides=leader)
+    calm.resume(leader)
+    expect(calm.directory, "member_paused", leader, since_s)
+
+
+def test_a_leader_that_is_cut_off(calm: ProcessCluster) -> None:
+    leader, since_s = calm.leader(), time.time()
+    calm.proxies.isolate(leader, SILENT)
+    expect(calm.directory, "partition", leader, since_s)
+
+
+def test_a_member_that_nobody_hears(calm: ProcessCluster) -> None:
+    name, since_s = calm.followers()[0], time.time()
+    for other in calm.nodes.keys() - {name}:
+        calm.proxies.set_link_fault(name, other, SILENT)
+    expect(calm.directory, "one_way_link", name, since_s)
+
+
+def test_a_disk_that_was_rolled_back(calm: ProcessCluster, tmp_path: Path) -> None:
+    name, since_s = calm.followers()[0], time.time()
+    back_up(calm[name], tmp_path / "backup")
+    calm.check_agreement()
+    roll_back(calm[name], tmp_path / "backup")
+    calm.start()
+    expect(calm.directory, "disk_rollback", name, since_s)
+
+
+def test_a_slow_disk_and_then_a_full_one(node: NodeProcess) -> None:
+    node.wrapper = (sys.executable, str(Path(__file__).with_name("faulty_disk.py")), str(node.directory))
+    node.start()
+    with coord.connect_sync(node.endpoint, timeout=WAIT_S) as client:
+        client.put("a", b"1")
+        (node.directory / "slow").touch()
+        client.put("a", b"2")
+        (node.directory / "slow").rename(node.directory / "full")
+        expect(node.log_path, "slow_disk", "n1")
+        with suppress(CoordError):
+            client.put("a", b"3", timeout=1)
+        expect(node.log_path, "disk_full", "n1")
+
+
+def test_a_full_quota(node: NodeProcess) -> None:
+    node.start(f"--quota-backend-bytes={2**22}")
+    with coord.connect_sync(node.endpoint) as client:
+
+        def fill() -> None:
+            with suppress(CoordError):
+                client.put("large", bytes(2**20))
+
+        expect(node.log_path, "quota_full", None, go_on=fill)
+
+
+def test_a_client_that_does_not_read(node: NodeProcess) -> None:
+    node.start()
+    with (
+        connect(
+            f"ws://{node.endpoint}/", subprotocols=["coord.v1"], max_queue=1, max_size=None, close_timeout=0
+        ) as link,
+        coord.connect_sync(node.endpoint, timeout=WAIT_S) as client,
+    ):
+        link.send(cbor2.dumps([1, [[1, 30, 0, [b"large"]]]]))
+        expect(node.log_path, "slow_reader", None, go_on=lambda: [client.put("large", bytes(2**19)) for _ in range(8)])
+
+
+def test_a_refused_certificate(node: NodeProcess, tmp_path: Path) -> None:
+    files, url = Files(tmp_path), f"https://{node.endpoint}"
+    urls = (f"--listen-client-urls={url}", f"--advertise-client-urls={url}")
+    certificate, key = files.issue("n1", "127.0.0.1")
+    node.spawn(
+        f"--cert-file={certificate}", f"--key-file={key}", f"--trusted-ca-file={files.ca}", "--client-cert-auth", *urls
+    )
+    node.wait_for_event("node.service.ready")
+    with coord.connect_sync(url, tls=coord.Tls(ca_file=str(files.ca)), timeout=1) as client:
+
+        def call() -> None:
+            with suppress(CoordError):
+                client.status()
+
+        expect(node.log_path, "tls_refused", None, go_on=call)
+
+
+def test_the_log_of_release_0_2(node: NodeProcess, tmp_path_factory: pytest.TempPathFactory) -> None:
+    unpack(SECOND, tmp_path_factory.mktemp("earlier")).put_on(node)
+    node.start()
+    node.kill()
+    node.start()
+    expect(node.directory, "member_died", "n1")

@@ -1,0 +1,60 @@
+"""One node tells the incidents of all members, without a quorum, and fetches each event once."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+import trio.testing
+
+from coord.errors import PermissionDenied
+from coord.node.inspect.fan_out import NO_LINK
+from coord.node.inspect.incidents import Incidents
+from coord.testing.cluster import open_cluster
+
+
+def test_a_dead_member_is_explained_and_a_second_request_searches_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    searches = []
+    find = Incidents._find
+    monkeypatch.setattr(Incidents, "_find", lambda self: searches.append(1) or find(self))
+
+    async def main() -> None:
+        async with open_cluster(3) as cluster:
+            await cluster.leader()
+            await trio.sleep(15)
+            async with cluster.client(endpoints=["n3"]) as client:
+                assert (await client.incidents()).incidents == []
+                await trio.sleep(1)
+                await client.incidents()
+                assert len(searches) == 1
+
+                for name in ("n1", "n2"):
+                    await cluster.kill(name, power=False)
+                    await trio.sleep(5)
+                answer = await client.incidents(evidence=True)
+                assert answer.silent == {"n1": NO_LINK, "n2": NO_LINK}
+                first = answer.incidents[0]
+                assert (first.kind, first.node, first.ended_ms) == ("member_died", "n1", None)
+                assert "n3" in {event.node for event in first.evidence}
+                newest = await client.incidents(limit=1)
+                assert [(one.summary, one.evidence) for one in newest.incidents] == [(answer.incidents[-1].summary, [])]
+                assert newest.more
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+@pytest.mark.slow
+def test_only_root_may_ask() -> None:
+    async def main() -> None:
+        async with open_cluster(1) as cluster:
+            async with cluster.client() as client:
+                for user in ("root", "ann"):
+                    await client.user_add(user, "secret")
+                await client.user_grant("root", "root")
+                await client.auth_enable(insecure=True)
+            async with cluster.client(user="root", password="secret") as client:
+                assert (await client.incidents()).silent == {}
+            async with cluster.client(user="ann", password="secret") as client:
+                with pytest.raises(PermissionDenied):
+                    await client.incidents()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
