@@ -120,6 +120,9 @@ FAN_OUTS_OPEN_MAX: Final = 64
 """Requests that a node has sent to all members, and whose answers it waits for."""
 MEMBER_ANSWER_BYTES_MAX: Final = 1 * MIB
 """One member's answer to such a request. It shares a link with Raft's messages."""
+RECENT_EVENTS_BYTES_MAX: Final = 1 * MIB
+"""The log events that a node keeps in memory for `coord explain`."""
+RECENT_EVENTS_PAGE_BYTES: Final = 128 * KIB
 INCIDENTS_MAX: Final = 100
 """Incidents in one answer."""
 INCIDENT_EVENTS_BYTES_MAX: Final = 1 * MIB

@@ -120,6 +120,7 @@ def test_a_new_user_sees_an_election(terminal: Terminal) -> None:
         new = terminal.wait_for(r"(n[123])  is leader now", mark)[1]
         assert new != leader
         terminal.wait_for(rf"leader {new} term .*{leader} dead", mark)
+        terminal.wait_for(rf"coord explain: [\d:]+ The process of {leader} died", mark)
         client.put("greeting", b"hello again")
 
         mark = len(terminal.screen)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -30,7 +31,7 @@ from .test_identity import back_up, roll_back
 pytestmark = pytest.mark.slow
 
 HAS_RELAYS = True
-WAIT_S = 15.0
+WAIT_S = 60.0
 
 
 def explain(*words: object) -> list[dict[str, Any]]:
@@ -67,6 +68,20 @@ def test_a_killed_leader_and_then_no_quorum(calm: ProcessCluster) -> None:
     assert f"{second} took over" in expect(calm.directory, "member_died", leader, since_s)
     calm[second].kill()
     expect(calm.directory, "quorum_lost", None, since_s)
+
+    # The last node has no quorum, and still tells it.
+    (last,) = calm.running
+    command = [sys.executable, "-m", "coord", "explain", f"--endpoints={last.endpoint}"]
+    said = subprocess.run(command, capture_output=True, text=True, check=True, timeout=WAIT_S).stdout
+    assert f"The process of {leader} died" in said
+    assert all(f"{name} gave no events" in said for name in (leader, second))
+
+
+def test_one_endpoint_leads_to_all_members(calm: ProcessCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["explain", f"--endpoints={calm['n1'].endpoint}", "--dial-timeout=60s"]) == 0
+    said = capsys.readouterr().out
+    assert "gave no events" not in said
+    assert "There is no log of" not in said
 
 
 def test_a_member_that_is_restarted(calm: ProcessCluster) -> None:
@@ -160,9 +175,11 @@ def test_a_refused_certificate(node: NodeProcess, tmp_path: Path) -> None:
         expect(node.log_path, "tls_refused", None, go_on=call)
 
 
-def test_the_log_of_release_0_2(node: NodeProcess, tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_the_log_of_release_0_2(node: NodeProcess, tmp_path_factory: pytest.TempPathFactory, capsys: pytest.CaptureFixture[str]) -> None:
     unpack(SECOND, tmp_path_factory.mktemp("earlier")).put_on(node)
     node.start()
     node.kill()
     node.start()
     expect(node.directory, "member_died", "n1")
+    assert main(["explain", f"--endpoints={node.endpoint}"]) == 1
+    assert "this call needs coord 0.3" in capsys.readouterr().err

@@ -20,6 +20,7 @@ from attrs import frozen
 from coord.observe.event_spec import LIMITED_PER_S, RENDER, EventSpec, Level, clip, show_id
 from coord.observe.events import CATALOGUE, check_event
 from coord.observe.output import DescriptorOutput, MemoryOutput, Output
+from coord.observe.recent import RecentEvents
 
 _METHODS: Final = {Level.DEBUG: "debug", Level.INFO: "info", Level.WARN: "warning", Level.ERROR: "error"}
 _DROPPED: Final = "log.lines.dropped"
@@ -42,7 +43,7 @@ class Log:
     """Writes events: `log("wal.segment.rolled", segment=7, index=1200)`.
 
     `context` is called for every line. The node sets it as soon as it knows its identity. `seq` grows by one a line,
-    and orders lines with equal timestamps.
+    and orders lines with equal timestamps. `recent` keeps the written lines from `info` upwards, as JSON.
     """
 
     def __init__(
@@ -55,6 +56,7 @@ class Log:
         now_ns: Callable[[], int] = time.time_ns,
     ) -> None:
         self.context: Callable[[], LogContext] = LogContext
+        self.recent = RecentEvents()
         self._output = output
         self._now_ns = now_ns
         self._render = _console_renderer(colors) if console else structlog.processors.JSONRenderer(orjson.dumps)
@@ -86,6 +88,11 @@ class Log:
                 self._output.dropped = lines
             else:
                 self._reported_lost += lines
+
+    @property
+    def now_ms(self) -> int:
+        """The Unix time that a line would get now."""
+        return self._now_ns() // 1_000_000
 
     @property
     def lost_lines(self) -> int:
@@ -127,6 +134,8 @@ class Log:
         line.setdefault("term", context.term)
         line.setdefault("role", context.role)
         line["seq"] = self._seq
+        if method != "debug":
+            self.recent.add(event, self._seq, orjson.dumps(line))
         return line
 
     def _limit(self, spec: EventSpec, second: int) -> int:

@@ -1,0 +1,40 @@
+"""The request for a member's recent log events, and its response."""
+
+from __future__ import annotations
+
+import json
+
+from attrs import frozen
+
+from coord.client.requests import Request
+from coord.client.responses import Header
+from coord.client.txn import integer
+from coord.protocol.ops import Method
+
+
+@frozen
+class EventsResponse:
+    """Lines of the log of the member `name`, each a JSON object, the oldest first.
+
+    `boot` counts the member's starts, and `now_ms` is the Unix time of its clock. If `more` is True, ask again with
+    `last_seq` and `boot`. `dropped` is the number of lines that no longer fit into the member's memory.
+    """
+
+    header: Header
+    boot: int
+    name: str
+    now_ms: int
+    lines: list[bytes]
+    more: bool
+    dropped: int
+
+    @property
+    def last_seq(self) -> int:
+        """The `seq` of the last line, or 0 if there is none."""
+        return int(json.loads(self.lines[-1])["seq"]) if self.lines else 0
+
+
+def request(after_seq: int, boot: int) -> Request[EventsResponse]:
+    """Ask one node for a page of its events."""
+    arguments = [integer(after_seq), integer(boot)]
+    return Request(False, Method.EVENTS, arguments, lambda header, wire: EventsResponse(header, *wire[:6]))

@@ -1,0 +1,31 @@
+"""Answers `events`: a page of this node's recent log events."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from attrs import frozen
+
+from coord.limits import RECENT_EVENTS_PAGE_BYTES
+from coord.node.clients.outbox import Outbox
+from coord.node.clients.replies import reply_value
+from coord.node.ports import Sink
+from coord.observe.log import Log
+
+
+@frozen
+class EventPages:
+    """Serves the events of this process, whose start has the number `boot`."""
+
+    log: Log
+    outbox: Outbox
+    name: str
+    boot: int
+
+    def handle(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+        """Answer a request, whose arguments and rights have been checked."""
+        after_seq, boot = arguments + [0, 0][len(arguments) :]
+        recent = self.log.recent
+        lines, has_more = recent.page(after_seq if boot == self.boot else 0, RECENT_EVENTS_PAGE_BYTES)
+        result = [self.boot, self.name, self.log.now_ms, lines, has_more, recent.dropped]
+        self.outbox.reply(sink, reply_value(request_id, 0, result))
