@@ -146,6 +146,16 @@ def test_a_full_quota(node: NodeProcess) -> None:
         expect(node.log_path, "quota_full", None, go_on=fill)
 
 
+def test_a_lock_whose_holder_is_gone(node: NodeProcess) -> None:
+    node.start()
+    with coord.connect_sync(node.endpoint, name="reporter", timeout=WAIT_S) as client:
+        lease = client.lease_grant(2).id
+        client.put(f"report/{lease:x}", b"", lease=lease)
+    assert "report" in expect(node.log_path, "lock_lost", None)
+    assert "lock_lost" in [incident["kind"] for incident in explain(node.log_path, "--lock=report")]
+    assert explain(node.log_path, "--lock=other") == []
+
+
 def test_a_client_that_does_not_read(node: NodeProcess) -> None:
     node.start()
     with (
@@ -175,7 +185,9 @@ def test_a_refused_certificate(node: NodeProcess, tmp_path: Path) -> None:
         expect(node.log_path, "tls_refused", None, go_on=call)
 
 
-def test_the_log_of_release_0_2(node: NodeProcess, tmp_path_factory: pytest.TempPathFactory, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_log_of_release_0_2(
+    node: NodeProcess, tmp_path_factory: pytest.TempPathFactory, capsys: pytest.CaptureFixture[str]
+) -> None:
     unpack(SECOND, tmp_path_factory.mktemp("earlier")).put_on(node)
     node.start()
     node.kill()
