@@ -23,6 +23,7 @@ from coord.observe.explain.event import show_time
 
 from .certificates import Files
 from .cluster import NodeProcess
+from .conftest import MakeCluster
 from .faults import SILENT
 from .processes import ProcessCluster
 from .releases import SECOND, unpack
@@ -186,8 +187,9 @@ def test_a_refused_certificate(node: NodeProcess, tmp_path: Path) -> None:
 
 
 def test_the_log_of_release_0_2(
-    node: NodeProcess, tmp_path_factory: pytest.TempPathFactory, capsys: pytest.CaptureFixture[str]
+    make_cluster: MakeCluster, tmp_path_factory: pytest.TempPathFactory, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    node = make_cluster(1)["n1"]
     unpack(SECOND, tmp_path_factory.mktemp("earlier")).put_on(node)
     node.start()
     node.kill()

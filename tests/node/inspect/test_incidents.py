@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 import pytest
 import trio
 import trio.testing
@@ -11,7 +9,6 @@ import trio.testing
 from coord.errors import PermissionDenied
 from coord.node.inspect.fan_out import NO_LINK
 from coord.node.inspect.incidents import Incidents
-from coord.observe.log import LogContext
 from coord.testing.cluster import open_cluster
 
 
@@ -22,8 +19,6 @@ def test_a_dead_member_is_explained_and_a_second_request_searches_nothing(monkey
 
     async def main() -> None:
         async with open_cluster(3) as cluster:
-            for name in cluster.names:
-                cluster.node(name).env.log.context = partial(LogContext, name)
             await cluster.leader()
             await trio.sleep(15)
             async with cluster.client(endpoints=["n3"]) as client:
@@ -51,8 +46,8 @@ def test_a_dead_member_is_explained_and_a_second_request_searches_nothing(monkey
 def test_only_root_may_ask() -> None:
     async def main() -> None:
         async with open_cluster(1) as cluster:
-            await trio.sleep(5)
             async with cluster.client() as client:
+                await client.set_cluster_version()
                 for user in ("root", "ann"):
                     await client.user_add(user, "secret")
                 await client.user_grant("root", "root")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import select
 import shutil
@@ -10,7 +11,7 @@ import sys
 import time
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, text_value
@@ -83,7 +84,7 @@ def _has_input() -> bool:
     if not select.select([sys.stdin], [], [], _PIPE_WAIT_S)[0]:
         show_message("Warning: standard input is silent, so the nodes are asked. 'coord explain -' waits for it")
         return False
-    return bool(sys.stdin.buffer.peek(1))  # type: ignore[attr-defined]
+    return bool(cast(io.BufferedReader, sys.stdin.buffer).peek(1))
 
 
 def _ask(settings: Settings, reader: LineReader) -> list[str]:

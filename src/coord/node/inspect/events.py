@@ -17,7 +17,8 @@ from coord.observe.log import Log
 class EventPages:
     """Serves the events of this process, whose start has the number `boot`."""
 
-    log: Log
+    log: object
+    """A `Log`. To all other parts of a node it is only a function."""
     outbox: Outbox
     name: str
     boot: int
@@ -25,6 +26,7 @@ class EventPages:
     def handle(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         """Answer a request, whose arguments and rights have been checked."""
         after_seq, boot = arguments + [0, 0][len(arguments) :]
+        assert isinstance(self.log, Log)
         recent = self.log.recent
         lines, has_more = recent.page(after_seq if boot == self.boot else 0, RECENT_EVENTS_PAGE_BYTES)
         result = [self.boot, self.name, self.log.now_ms, lines, has_more, recent.dropped]

@@ -41,12 +41,14 @@ _LINE_WORK: Final = 4
 class _Events:
     """What one member has logged. It outlives the member's process, whose own memory does not."""
 
+    name: str = ""
     boot: int = 0
     seq: int = 0
     lines: deque[bytes] = field(factory=deque)
     size_bytes: int = 0
 
-    def add(self, boot: int, lines: list[bytes]) -> None:
+    def add(self, name: str, boot: int, lines: list[bytes]) -> None:
+        self.name = name
         if lines:
             self.boot, self.seq = boot, orjson.loads(lines[-1])["seq"]
         self.lines.extend(lines)
@@ -116,7 +118,7 @@ class Incidents:
     def _take(self, login: Login, answer: Answer, pages_left: int) -> str:
         try:
             boot, _, _, lines, has_more, *_ = answer.result
-            self._events[answer.member].add(boot, lines)
+            self._events[answer.member].add(answer.name, boot, lines)
             self._has_news |= bool(lines)
             if has_more and pages_left:
                 self._fetch(login, answer.member, pages_left)
@@ -145,8 +147,8 @@ class Incidents:
 
     def _find(self) -> Generator[None, None, None]:
         explainer, budget = Explainer(), SliceBudget()
-        for line in [line for events in self._events.values() for line in events.lines]:
-            explainer.feed(orjson.loads(line))
+        for name, line in [(events.name, line) for events in self._events.values() for line in events.lines]:
+            explainer.feed(orjson.loads(line) | {"node": name})
             if budget.should_yield(_LINE_WORK):
                 yield
         found = yield from explainer.steps()
