@@ -168,6 +168,9 @@ OVERVIEW: Final = Feature(
         "coord.cddl series",
     ),
 )
+RECENT_EVENTS: Final = Feature(
+    "recent-events", 1, ("coord.cddl recent-events", "coord.cddl recent-events-result", "coord.cddl result")
+)
 INCIDENTS: Final = Feature(
     "incidents",
     1,
@@ -226,6 +229,7 @@ FEATURES: Final = (
     LOCK_LISTS,
     LEASE_HOLDERS,
     INCIDENTS,
+    RECENT_EVENTS,
     OVERVIEW,
     CLIENTS_AND_SPACE,
 )

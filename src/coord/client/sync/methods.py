@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import Final, Unpack
 
+from coord.client import events as logged
 from coord.client import incidents as explained
 from coord.client import locks as held
 from coord.client import overview as overviews
@@ -262,6 +263,12 @@ class BlockingMethods:
     def services(self, prefix: Key = b"", *, timeout: float | None = None) -> held.ServicesResponse:
         """Return the services whose names begin with `prefix`, with the holder and the TTL of each instance."""
         return self._driver.send(held.services(prefix), timeout)
+
+    def events(
+        self, endpoint: str | None = None, *, after_seq: int = 0, boot: int = 0, timeout: float | None = None
+    ) -> logged.EventsResponse:
+        """Return a page of the recent log events of the member at `endpoint`. This needs the role `root`."""
+        return self._send_to(endpoint, logged.request(after_seq, boot), timeout)
 
     def incidents(
         self, *, limit: int = 0, evidence: bool = False, timeout: float | None = None
