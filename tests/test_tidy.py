@@ -435,6 +435,8 @@ def test_every_event_is_logged_with_the_fields_of_the_catalogue() -> None:
         for node in module.nodes:
             if not isinstance(node, ast.Call) or not node.args or not isinstance(node.args[0], ast.Constant):
                 continue
+            if ast.unparse(node.func) in {"logs.named", "self.named"}:
+                continue  # `coord explain` looks events up by their names
             spec = CATALOGUE.get(str(node.args[0].value))
             given = {keyword.arg for keyword in node.keywords}
             if spec is None or None in given:

@@ -38,6 +38,7 @@ EVENTS_MAX: Final = 10_000
 _STATE: Final = ("node.id", "node.s", "node.p", "peer.link.", "peer.process.", "raft.leader.", "raft.election.won")
 _NODES_MAX: Final = 64
 _FIELDS_MAX: Final = 40
+_INT_MAX: Final = 2**63
 _TEXT_MAX: Final = 1_100
 _MARGIN_S: Final = 3_600.0
 """Events beyond `until_s` are kept for so long, because clocks differ and incidents end later."""
@@ -45,12 +46,12 @@ _MARGIN_S: Final = 3_600.0
 
 def _bounded(value: object, is_item: bool = False) -> object:
     """Return a field's value, cut to what a node would write."""
+    if isinstance(value, int):
+        return value if -_INT_MAX < value < _INT_MAX else None
     if isinstance(value, str):
         return value[:_TEXT_MAX]
     if isinstance(value, list) and not is_item:
         return [_bounded(item, True) for item in value[:65]]
-    if isinstance(value, int):
-        return value if abs(value) < 2**63 else None
     return value if isinstance(value, float) and isfinite(value) else None
 
 
@@ -77,12 +78,17 @@ class Explainer:
         name, node, at_s = line.get("event"), line.get("node"), parse_time(line.get("ts"))
         if not isinstance(name, str) or not isinstance(node, str) or at_s is None:
             return False
-        node = printable(node[:_TEXT_MAX])
-        if node not in self._nodes and len(self._nodes) >= _NODES_MAX:
-            return False
-        self._nodes.add(node)
+        if node not in self._nodes:
+            node = printable(node[:_TEXT_MAX])
+            if node not in self._nodes and len(self._nodes) >= _NODES_MAX:
+                return False
+            self._nodes.add(node)
         if name in MATTERS and at_s <= self._until_s + _MARGIN_S:
-            fields = {str(key)[:100]: _bounded(value) for key, value in islice(line.items(), _FIELDS_MAX)}
+            fields = {
+                key: value if type(value) is str and len(value) <= _TEXT_MAX else _bounded(value)
+                for key, value in islice(line.items(), _FIELDS_MAX)
+                if type(key) is str and len(key) <= _TEXT_MAX
+            }
             self._keep(Event(name, node, at_s, at_s, fields))
         return True
 

@@ -128,7 +128,9 @@ def _rollbacks(logs: Logs) -> Iterator[Finding]:
             ended_s = back.at_s if back else inf
             cause = f"{name} started on an older copy of its disk, which lacks acknowledged writes. "
             cause += "The others brought it up to date." if back else "It has no vote until the others accept it."
-            advice = f"Find out what put an old disk or VM snapshot under {name}. Restore only by 'coord snapshot'."
+            advice = (
+                f"Find out what rolled the disk of {name} back, such as a VM snapshot. Restore by 'coord snapshot'."
+            )
             alone, evidence = frozenset({name}), [*run, back] if back else run
             yield Finding("disk_rollback", name, run[0].at_s, ended_s, cause, advice, evidence, alone, alone)
 
