@@ -42,9 +42,9 @@ def scene(endpoints: str) -> Iterator[None]:
 def _write_keys(client: coord.BlockingClient) -> None:
     for replicas, release in ((2, "4.1.0"), (4, "4.1.0"), (6, "4.2.1")):
         settings = {"release": release, "replicas": replicas, "database": {"host": "db.internal", "pool": 20}}
-        client.put("config/api/settings", json.dumps(settings))
+        client.put("config/api/settings", json.dumps(settings).encode())
     for key in ("config/api/motd", "config/flags/checkout", "config/web/theme", "greeting", MARKUP):
-        client.put(key, MARKUP if key == MARKUP else "on")
+        client.put(key, MARKUP.encode() if key == MARKUP else b"on")
     client.put(b"blobs/\xff\x00", bytes(range(256)))
     for number in range(130):
         client.put(f"users/{number:04}", b"x" * 300)
