@@ -30,7 +30,7 @@ def scene(endpoints: str) -> Iterator[None]:
         stack.enter_context(stack.enter_context(client("report[4121]@batch-1").session(20)).lock("nightly-report"))
         for number in (2, 3):
             waiter = client(f"report[{4120 + number}]@batch-{number}")
-            lease = stack.enter_context(waiter.session(20)).lease.id
+            lease = stack.enter_context(waiter.session(20)).lease
             waiter.put(f"nightly-report/{lease:x}", b"", lease=lease)
         load = threading.Thread(target=_load, args=(client("worker[77]@batch-1"), stop))
         load.start()
