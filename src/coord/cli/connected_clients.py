@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 from attrs import evolve, frozen
 
 from coord.cli.global_flags import Settings
+from coord.client.name import client_name
 from coord.tools.errors import CommandError
+from coord.types import program_of
 
 if TYPE_CHECKING:
-    from coord.client.name import client_name
-from coord.client.responses import ClientListResponse, ConnectedClient
-from coord.types import program_of
+    from coord.client.responses import ClientListResponse, ConnectedClient
 
 
 @frozen
