@@ -1,6 +1,6 @@
 """Judges `coord explain`: a seed draws one fault, and the rules must find its kind and its node in the logs.
 
-python -m simulators.nodes.incidents --seeds 0:200
+python -m simulators.nodes.incidents --seeds 2000:2216
 """
 
 from __future__ import annotations
