@@ -65,6 +65,9 @@ READING: Final = frozenset(
         Method.LOCKS,
         Method.SERVICES,
         Method.INCIDENTS,
+        Method.DISK_USAGE,
+        Method.KEY_LIST,
+        Method.CONNECTIONS,
     )
 )
 """What a read-only page may ask. A new method is refused until it is listed, because some methods change things."""

@@ -30,6 +30,7 @@ from coord.mvcc.txn import has_put
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.clients.sink import ClientSink
+from coord.node.clients.sink import ClientSink
 from coord.node.ports import Log, Sink
 from coord.node.writes.copy_limiter import Copied, CopyLimiter, split_frame
 from coord.node.writes.forwarder import Forwarder
@@ -331,6 +332,8 @@ class Consensus:
             for position, (request_id, _) in enumerate(ids):
                 self.outbox.reply(sink, reply_error(request_id, 0, ApiError.from_wire(resolved[position][1])))
             return None, None
+        if resolved and isinstance(sink, ClientSink):
+            sink.activity.note_leases(one[1] for one in resolved.values() if one[0] == Resolved.LEASE)
         return resolved, copied
 
     def _resolve_permits(self, sink: Sink, ids: Ids) -> Resolutions:
