@@ -30,7 +30,6 @@ from coord.mvcc.txn import has_put
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.clients.sink import ClientSink
-from coord.node.clients.sink import ClientSink
 from coord.node.ports import Log, Sink
 from coord.node.writes.copy_limiter import Copied, CopyLimiter, split_frame
 from coord.node.writes.forwarder import Forwarder
