@@ -14,7 +14,7 @@ from coord.client import events as logged
 from coord.client import incidents as explained
 from coord.client import locks as held
 from coord.client import overview as overviews
-from coord.client import requests
+from coord.client import requests, space
 from coord.client import responses as r
 from coord.client.core.counters import Counters
 from coord.client.driver import Driver
@@ -23,6 +23,7 @@ from coord.client.pages import is_too_large, read_all, read_async
 from coord.client.requests import Answer, Pairs, RangeOptions, Request
 from coord.client.txn import Compare, Key, Operation, key_bytes, value_bytes
 from coord.errors import ResourceExhausted, Unimplemented
+from coord.limits import DISK_USAGE_TIMEOUT_S
 from coord.protocol.ops import AlarmAction, Method, Op
 from coord.types import AlarmType, KeyValue, LeaseId, Revision
 
@@ -295,6 +296,49 @@ class Methods:
         `limit` keeps only the newest incidents. `evidence` adds the log events that show each.
         """
         return await self._driver.send(explained.request(limit, evidence), timeout)
+
+    async def connections(
+        self, *, sort: str = "requests", reverse: bool = False, limit: int = 0, timeout: float | None = None
+    ) -> space.ConnectionsResponse:
+        """Return the clients of all members, as `coord clients` lists them. This needs no quorum.
+
+        `sort` is name, user, address, protocol, node, requests, bytes, watches, leases or behind. At most 1000 are
+        returned. A user without the role `root` gets only its own.
+        """
+        return await self._driver.send(space.connections(sort, limit, reverse), timeout)
+
+    async def disk_usage(
+        self,
+        prefix: Key = b"",
+        *,
+        depth: int = 1,
+        limit: int = 100,
+        serializable: bool = False,
+        timeout: float | None = None,
+    ) -> space.DiskUsageResponse:
+        """Return keys and bytes by prefix, as `coord du` shows them. Only keys that the user may read count.
+
+        A row sums up `depth` folders below `prefix`. Without a `timeout`, this may take two minutes.
+        """
+        request = space.disk_usage(prefix, depth, limit, serializable)
+        return await self._driver.send(request, DISK_USAGE_TIMEOUT_S if timeout is None else timeout)
+
+    async def key_list(
+        self,
+        prefix: Key = b"",
+        *,
+        search: Key = b"",
+        start: Key = b"",
+        limit: int = 100,
+        serializable: bool = False,
+        timeout: float | None = None,
+    ) -> space.KeyListResponse:
+        """Return a page of the folders and keys right below `prefix`, of those that the user may read.
+
+        With `search`, return the keys at any depth whose names have it, whatever the case of ASCII letters. Pass `next`
+        as `start` until it is empty. A page of a search can be empty before that.
+        """
+        return await self._driver.send(space.key_list(prefix, start, limit, search, serializable), timeout)
 
     async def member_list(self, *, linearizable: bool = True, timeout: float | None = None) -> r.MemberListResponse:
         """Return the members of the cluster."""

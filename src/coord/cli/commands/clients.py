@@ -5,7 +5,7 @@ from __future__ import annotations
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings
-from coord.cli.output.columns import listing, show_size
+from coord.cli.output.columns import check_format, listing, show_size
 from coord.cli.stdio import show
 from coord.limits import LISTED_MAX
 from coord.protocol.connections import ORDERS, Connection
@@ -24,7 +24,7 @@ def _row(one: Connection) -> list[str]:
 
 def _clients(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line)
-    settings.printer("report")
+    check_format(settings.format)
     column, limit = line.text("sort").lower().removesuffix("/s"), line.number("limit")
     if column not in ORDERS:
         raise bad_arguments(f"--sort takes one of {', '.join(ORDERS)}")

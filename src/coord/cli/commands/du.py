@@ -8,7 +8,7 @@ from typing import Any
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings
-from coord.cli.output.columns import listing, show_size
+from coord.cli.output.columns import check_format, listing, show_size
 from coord.cli.stdio import show
 from coord.client.space import Usage
 from coord.limits import LISTED_MAX
@@ -30,7 +30,7 @@ def _object(one: Usage) -> dict[str, Any]:
 
 def _du(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line, 1)
-    settings.printer("report")
+    check_format(settings.format)
     prefix, depth, limit = line.words[0] if line.words else "", line.number("depth"), line.number("limit")
     if depth < 1:
         raise bad_arguments("--depth takes a number from 1 on")

@@ -9,6 +9,14 @@ from typing import Any
 from coord.cli.output.printer import text_lines
 from coord.cli.output.table import render
 from coord.printable import printable
+from coord.tools.errors import EXIT_FEATURE, CommandError
+
+
+def check_format(form: str) -> None:
+    """Raise `CommandError` unless `listing` knows the format. Call it before the request is sent."""
+    if form not in ("simple", "json", "table"):
+        hint = "--write-out takes one of simple, json, table here"
+        raise CommandError(f"{form} not supported as output format", status=EXIT_FEATURE, hint=hint)
 
 
 def show_size(size_bytes: float) -> str:
