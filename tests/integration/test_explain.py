@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import redirect_stdout, suppress
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -167,6 +168,24 @@ def test_a_client_that_does_not_read(node: NodeProcess) -> None:
     ):
         link.send(cbor2.dumps([1, [[1, 30, 0, [b"large"]]]]))
         expect(node.log_path, "slow_reader", None, go_on=lambda: [client.put("large", bytes(2**19)) for _ in range(8)])
+
+
+def test_a_client_that_floods_a_node(node: NodeProcess) -> None:
+    node.start()
+    reads = [cbor2.dumps([1, [[first + n, 20, 60_000, [b"a", b"b"]] for n in range(1, 3000)]]) for first in (0, 3000)]
+    with connect(f"ws://{node.endpoint}/", subprotocols=["coord.v1"], max_queue=None, close_timeout=0) as link:
+        link.send(cbor2.dumps([0, 1, "flooder"]))
+        link.recv()
+        deadline, open_count = time.monotonic() + WAIT_S, 0
+        # The node never waits for this client: one message is always ahead.
+        for message in cycle(reads):
+            link.send(message)
+            open_count += 2999
+            while open_count > 2999:
+                open_count -= len(cbor2.loads(link.recv(WAIT_S))[5])
+            if b"node.load.high" in node.log_path.read_bytes() or time.monotonic() > deadline:
+                break
+    assert "flooder" in expect(node.log_path, "overload", None)
 
 
 def test_a_refused_certificate(node: NodeProcess, tmp_path: Path) -> None:
