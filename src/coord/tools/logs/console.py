@@ -16,7 +16,7 @@ _QUOTED: Final = r"""'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+\""""
 _FIELD: Final = re.compile(rf" (\w++)=({_QUOTED}|\[(?:(?:{_QUOTED})(?:, )?)*+\](?!\S)|\S*)")
 _ITEM: Final = re.compile(_QUOTED)
 _ESCAPE: Final = re.compile(r"\\(.)")
-_COMMON: Final = {"term": Kind.INT, "seq": Kind.INT, "suppressed": Kind.INT}
+_COMMON: Final = {"term": Kind.INT, "seq": Kind.INT, "suppressed": Kind.INT, "began": Kind.BOOL}
 
 
 def _text(shown: str) -> str:
@@ -48,6 +48,9 @@ def parse_console(head: re.Match[str]) -> dict[str, Any] | None:
     try:
         for field, shown in _FIELD.findall(head.string, head.end()):
             event[field] = _READERS.get(kinds.get(field) or _COMMON.get(field, Kind.TEXT), _text)(shown)
+            if field == "condition" and (start := CATALOGUE.get(shown)):
+                # The end of a condition repeats the fields of its start.
+                kinds = start.fields | kinds
     except ValueError:
         return None
     return event if "seq" in event else None
