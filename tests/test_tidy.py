@@ -69,6 +69,10 @@ RUNNING_NODES = {
     "tools.importer.etcd_snapshot",
     "tools.importer.users",
     "tools.importer.running_etcd",
+    "cli.commands.explain",
+    "tools.dev.explanations",
+    "tools.logs.console",
+    "tools.logs.text",
 }
 """Commands that run nodes or work on their files, and so may load more than a client."""
 
@@ -86,7 +90,7 @@ HOMES = {
     "h11": {"transport", "etcd"},
     "h2": {"tools"},
     "lmdb": {"store"},
-    "orjson": {"observe", "etcd"},
+    "orjson": {"observe", "etcd", "node", "tools"},
     "pytest": {"testing"},
     "structlog": {"observe"},
     "trio": {"transport", "runtime", "etcd", "node", "server", "client", "cli", "tools", "testing"},

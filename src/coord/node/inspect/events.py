@@ -24,7 +24,7 @@ class EventPages:
     boot: int
 
     def handle(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        """Answer a request, whose arguments and rights have been checked."""
+        """Answer a request, whose arguments and permissions have been checked."""
         after_seq, boot = arguments + [0, 0][len(arguments) :]
         assert isinstance(self.log, Log)
         recent = self.log.recent

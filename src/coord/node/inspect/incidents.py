@@ -78,7 +78,7 @@ class Incidents:
     _count: int = 0
 
     def handle(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        """Answer a request, whose arguments and rights have been checked."""
+        """Answer a request, whose arguments and permissions have been checked."""
         limit, has_evidence = arguments + [0, False][len(arguments) :]
         answer = partial(self._answer, min(limit or INCIDENTS_MAX, INCIDENTS_MAX), has_evidence)
         read = Read(sink, request_id, deadline, answer, method=Method.INCIDENTS, arguments=arguments)
