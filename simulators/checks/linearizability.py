@@ -78,7 +78,7 @@ def calls_by_key(history: History) -> dict[bytes, list[Call]]:
         elif operation.kind is Kind.WRITE and operation.outcome is not Outcome.REFUSED:
             _, op, _, arguments = operation.request
             touched = set(_touched(op, arguments))
-            step = _writes(op, arguments, operation.result) if len(touched) == 1 else None
+            step = _writes(op, arguments, operation.result) if len(touched) == 1 and op != Op.REVERT else None
             if step is None:
                 unfit += touched
             else:
@@ -165,7 +165,7 @@ def _is_plain(arguments: list[Any]) -> bool:
 def _touched(op: int, arguments: list[Any]) -> Iterator[Interval]:
     if op == Op.PUT:
         yield arguments[0], b""
-    elif op == Op.DELETE_RANGE:
+    elif op in (Op.DELETE_RANGE, Op.REVERT):
         yield arguments[0], arguments[1] if len(arguments) > 1 else b""
     elif op == Op.TXN:
         for compare in arguments[0]:

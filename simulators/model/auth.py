@@ -19,7 +19,7 @@ ROOT = "root"
 _END = b"\xff" * 256
 """Above all keys of a simulation."""
 _FOR_ALL_USERS = (Op.LEASE_GRANT, Op.REGISTER, Op.IMPORT_PART, Op.IMPORT_COMMIT)
-_OF_KEYS = (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.RANGE, Op.LEASE_REVOKE)
+_OF_KEYS = (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.RANGE, Op.LEASE_REVOKE, Op.REVERT)
 _READ, _WRITE = PermissionType.READ, PermissionType.WRITE
 
 Attached = Callable[[int], list[bytes]]
@@ -140,6 +140,9 @@ def _needs(op: int, arguments: list[Any], attached: Attached) -> Iterator[tuple[
             yield _READ, compare[2], (*compare, b"")[4]
         for kind, inner in (*second, *third):
             yield from _needs(kind, inner, attached)
+    elif op == Op.REVERT:
+        yield _READ, first, second
+        yield from ((_WRITE, change[0], b"") for change in fourth)
     elif op == Op.LEASE_REVOKE:
         yield from ((_WRITE, key, b"") for key in attached(first))
     elif op == Op.PUT:

@@ -13,7 +13,7 @@ from attrs import define, field, frozen
 
 from coord.codec import decode
 from coord.protocol.entries import decode_entry, read_writes
-from coord.protocol.features import LEASE_HOLDERS, OLDEST, USERS
+from coord.protocol.features import LEASE_HOLDERS, OLDEST, REVERTS, USERS
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_VERSION, EntryKind, Op, Resolved
 from coord.protocol.write_batches import writes_of
 from coord.testing.checks.ledger import Ledger, LogDivergence
@@ -80,6 +80,7 @@ class ReplayModel(Model):
             require(
                 guard is None or self.users.allows(self.user, Op.RANGE, guard[:1]), "the permission to read the fence"
             )
+            require(op != Op.REVERT or REVERTS.is_on(self.version), "a newer cluster version")
             if op in AUTH_CHANGES or op in IMPORTING:
                 require(USERS.is_on(self.version), "a newer cluster version")
                 return Answer(self.revision, True, self._change_users_or_imports(op, arguments))

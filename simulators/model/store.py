@@ -180,6 +180,7 @@ class Model:
             4: self._compact,
             5: self._grant,
             6: self._revoke,
+            27: self._revert,
         }
         return do[op](*arguments)
 
@@ -221,6 +222,23 @@ class Model:
         for name in gone:
             self._change(1, [name, 0, self.revision + 1, 0, 0, b""])
         return [len(gone), pairs if prev_kv else []]
+
+    def _revert(self, key: bytes, range_end: bytes, seen: int, changes: list[list[bytes]]) -> None:
+        if self.no_space and any(len(change) == 2 for change in changes):
+            raise _etcd("ResourceExhausted", "mvcc: database space exceeded")
+        if seen > self.revision:
+            raise _future()
+        if seen < self.compact_revision:
+            raise _compacted()
+        written = [pair[0] for revision, events in self.events.items() if revision > seen for _, pair, _ in events]
+        if any(_is_in(one, key, range_end) for one in written):
+            text = f"coord: somebody wrote there after revision {seen}, so nothing was reverted"
+            raise Refused("FailedPrecondition", text)
+        for name, *value in changes:
+            if value:
+                self._put(name, value[0])
+            else:
+                self._delete(name)
 
     def _compact(self, revision: int, physical: bool = False) -> None:
         if revision <= self.compact_revision:

@@ -118,6 +118,27 @@ MUTANTS: Final = (
         finds="without permission",
         setting="users",
     ),
+    Mutant(
+        "revert although a key was deleted meanwhile",
+        "S15",
+        (
+            Patch(
+                "coord.mvcc.history",
+                "is not None and state[0] > revision",
+                "is not None and state[3] and state[0] > revision",
+            ),
+        ),
+        SEEDS_MAX,
+        setting="past",
+    ),
+    Mutant(
+        "give a revision the time of the one before it",
+        "S15",
+        (Patch("coord.mvcc.machine", "times.from_ms <= self._time_ms < times.until_ms", "times.until_ms"),),
+        SEEDS_MAX,
+        finds="has the time",
+        setting="past",
+    ),
     # All members of a run agree on this, and so does the model. Only the old source knows better.
     Mutant(
         "change a row without a new cluster version",

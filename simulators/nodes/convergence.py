@@ -167,6 +167,7 @@ def state_of(cluster: Cluster, name: str) -> dict[str, Any]:
         "alarms": sorted(machine.alarms),
         "keys": [decode_trusted(pair) for pair in map(machine.get, keys) if pair],
         "version": machine.version,
+        "times": list(machine.times),
         "users": _users_of(machine.auth),
     }
 

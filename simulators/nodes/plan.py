@@ -16,7 +16,7 @@ from simulators.nodes.restores import RestoreMethod
 EVERYTHING: Final[dict[str, Fault]] = {**FAULTS, **CHANGES, **PARTIAL_FAULTS, **LOSSES}
 ALONE: Final = ("kill", "crash", "blackout", "pause", "slow disk", "fail disk", "stop", "grow", "silence", "starve")
 """The faults for a single member."""
-FEATURES: Final = ("users", "etcd", "locks", "imports", "restore", "releases", "slices")
+FEATURES: Final = ("users", "etcd", "locks", "imports", "restore", "releases", "slices", "past")
 
 
 @define
@@ -69,7 +69,7 @@ class Plan:
     def of(seed: int) -> Plan:
         """Draw a whole plan. Every fourth seed has all features at once, and the others have about half of them."""
         plan, randomness = Plan.plain(seed), random.Random(f"features {seed}")
-        plan.features = tuple(name for name in FEATURES if randomness.random() < 0.5 or seed % 4 == 0)
+        plan.features = tuple(name for name in FEATURES[:-1] if randomness.random() < 0.5 or seed % 4 == 0)
         partial = [name for name in PARTIAL_FAULTS if randomness.random() < 0.5]
         plan.faults += tuple(name for name in partial if plan.size > 1 or name in ALONE)
         plan.restore_method, plan.version = (
@@ -80,4 +80,5 @@ class Plan:
             plan.faults += tuple(LOSSES)
         # The features bring clients of their own.
         plan.workers = max(2, plan.workers - len(plan.features) // 2)
+        plan.features += ("past",) * (seed % 2 == 0)
         return plan

@@ -35,6 +35,7 @@ from simulators.nodes.faults import Nemesis
 from simulators.nodes.imports import check_imports
 from simulators.nodes.lost_disks import LOSSES
 from simulators.nodes.old_release import COMPARED, OldRelease
+from simulators.nodes.past import check_past_reads, check_times
 from simulators.nodes.plan import EVERYTHING, FEATURES, Plan
 from simulators.nodes.releases import release_faults
 from simulators.nodes.restores import ARCHIVE, Disaster
@@ -191,6 +192,8 @@ def _check_run(report: Report, workload: Workload, disaster: Disaster | None, ol
         report.found += disaster.found
         world.happened[disaster.restore_method.value] += 1
     report.found += check_end(cluster, last.played)
+    report.found += check_times(cluster.node(cluster.names[0]).machine, last.ledger, last.played)
+    report.found += check_past_reads(workload.past_reads, [lifetime.played.model for lifetime in lifetimes])
     for lifetime in lifetimes:
         report.found += check_lifetime(lifetime, world)
     report.found += check_monotonic(world, has_restore=disaster is not None)

@@ -23,6 +23,7 @@ from simulators.nodes.etcd_connection import EtcdConnection
 from simulators.nodes.grpc import Channel
 from simulators.nodes.holders import list_and_break
 from simulators.nodes.imports import ImportAttempt, import_often
+from simulators.nodes.past import PastRead, revert_often
 from simulators.nodes.plan import Plan
 from simulators.nodes.restores import Backup, back_up
 
@@ -37,6 +38,7 @@ class Workload:
     links: trio.Nursery
     attempts: list[ImportAttempt] = field(factory=list)
     backups: list[Backup] = field(factory=list)
+    past_reads: list[PastRead] = field(factory=list)
     _numbers: count[int] = field(factory=count)
 
     def start(self, nursery: trio.Nursery) -> None:
@@ -69,6 +71,8 @@ class Workload:
             start(import_often, ROOT if self._draws("users") else TRUSTED, self.attempts)
         if "restore" in plan.features:
             start(back_up, ROOT, cluster, self.backups)
+        for _ in range(2 * ("past" in plan.features)):
+            start(revert_often, ROOT, self.past_reads)
 
     def caller(self, name: str, user: str, *, is_etcd: bool) -> Caller:
         """Return a new client. It has a user only if the plan has users."""

@@ -333,6 +333,11 @@ def future_revision() -> ApiError:
     return _etcd(OutOfRange, "mvcc: required revision is a future revision")
 
 
+def written_meanwhile(revision: int) -> ApiError:
+    """A revert is refused, because a key of its interval was put or deleted after `revision`."""
+    return FailedPrecondition(f"coord: somebody wrote there after revision {revision}, so nothing was reverted")
+
+
 def lease_ttl_too_large() -> ApiError:
     """The TTL is above 9 000 000 000 s."""
     return _etcd(OutOfRange, "too large lease TTL")

@@ -324,6 +324,13 @@ RANGE_SLICE_KEYS: Final = 2_000
 RANGE_SLICE_BYTES: Final = 256 * KIB
 RANGE_PAGE_BYTES: Final = 4 * MIB
 """A page for coord's clients ends with the slice that reaches this size."""
+PAST_PAGE_ITEMS: Final = 1_000
+PAST_PAGE_BYTES: Final = MIB
+"""A page of a key's history, or of a diff, ends with the item that reaches this count or size."""
+DIFF_PAGE_SLICES: Final = 8
+"""A page of a diff also ends after so many slices, even if it has found nothing."""
+REVERT_KEYS_MAX: Final = 10_000
+"""The permissions on these are checked in one step. Apply checks this limit, so another one needs a feature."""
 RANGES_COLLECTED_MAX: Final = 4
 """Long reads that collect a reply of up to `REPLY_BYTES_MAX` at a time. Others wait."""
 LARGE_ANSWERS_MAX: Final = 64

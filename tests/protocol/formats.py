@@ -14,7 +14,7 @@ from importlib import resources
 from itertools import count
 from pathlib import Path
 
-from coord.protocol.entries import encode_version
+from coord.protocol.entries import WritesHeader, encode_version, encode_writes
 from coord.protocol.features import FEATURES, NEWEST
 from coord.raft.types import HardState
 from coord.store.data_directory import open_data_directory
@@ -25,7 +25,7 @@ from coord.wal.archive.file import EntryChunk, Origin, encode_chunk, encode_head
 from coord.wal.batch import SnapshotMark, frame_batch
 from coord.wal.segment import Header
 from simulators.stores.media import SimMedium
-from tests.mvcc.rig import GRANT, PUT, TXN, Rig
+from tests.mvcc.rig import GRANT, PUT, TXN, Rig, frame
 
 PAGE = Path(__file__).with_name("formats.txt")
 RULE = re.compile(r"^([a-z0-9-]+)\s*=", re.MULTILINE)
@@ -89,6 +89,9 @@ def store_parts() -> Iterator[tuple[str, bytes]]:
     with_users.write(GRANT, 30, 5)
     with_users.write(25, 5, 0, [[b"a", b"1", 0]], [])
     later = {table: with_users.rows()[table] for table in ("auth", "imports")}
+    for time_ms in (5_000, 7_000, 3_000):
+        with_users.apply(encode_writes(WritesHeader(7, 1, 128, time_ms), [frame([0, PUT, None, [b"a", b""]])]))
+    later["times"] = with_users.rows()["times"]
     for table, rows in sorted({**rig.rows(), **later}.items()):
         yield f"store {table}", repr(sorted(rows.items())).encode()
     keys, values = stored_records([(1 << 32, b"record")])

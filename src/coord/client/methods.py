@@ -6,11 +6,12 @@ is written by hand, in `client.py` and `sync/client.py`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import Final, Unpack
 
 from coord.client import events as logged
+from coord.client import history as past
 from coord.client import incidents as explained
 from coord.client import locks as held
 from coord.client import overview as overviews
@@ -204,6 +205,39 @@ class Methods:
     ) -> r.CompactResponse:
         """Discard the history before `revision`; with `physical`, wait until its space is free."""
         return await self._driver.send(requests.compact(revision, physical), timeout)
+
+    # -- the past
+
+    async def history(
+        self, key: Key, *, revision: int = 0, limit: int = 0, timeout: float | None = None
+    ) -> past.HistoryResponse:
+        """Return a page of the puts and deletes of a key that are not compacted, from `revision` backwards.
+
+        A page has at most `limit` versions, 1000, or about 1 MiB. For the next one, give its `next_revision`.
+        """
+        return await self._driver.send(past.history(key, revision, limit), timeout)
+
+    async def revision_at(self, time_ms: int, *, timeout: float | None = None) -> past.RevisionAtResponse:
+        """Return the revision that the store had at a Unix time, good to a second."""
+        return await self._driver.send(past.revision_at(time_ms), timeout)
+
+    async def diff(
+        self, prefix: Key, from_revision: int, to_revision: int = 0, *, start: bytes = b"", timeout: float | None = None
+    ) -> past.DiffResponse:
+        """Return a page of the keys below a prefix that differ between two revisions; 0 is the newest.
+
+        For the next page, give this one's `to_revision`, and its `next_key` as `start`. Raises `Compacted`.
+        """
+        return await self._driver.send(past.diff(prefix, from_revision, to_revision, start), timeout)
+
+    async def revert(
+        self, prefix: Key, values: Mapping[bytes, bytes | None], *, unchanged_since: int, timeout: float | None = None
+    ) -> Revision:
+        """Give up to 10 000 keys below a prefix these values in one revision, and return it. None deletes a key.
+
+        Raises `FailedPrecondition` if any key below the prefix was put or deleted after the revision `unchanged_since`.
+        """
+        return await self._driver.send(past.revert(prefix, values, unchanged_since), timeout)
 
     # -- leases
 

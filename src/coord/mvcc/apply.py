@@ -34,12 +34,13 @@ from coord.mvcc.imports import Imports
 from coord.mvcc.leases import LockNote
 from coord.mvcc.locks import Locks
 from coord.mvcc.ranges import RangeReader
+from coord.mvcc.revert import revert
 from coord.mvcc.slicing import WRITE_WORK, Steps, run
 from coord.mvcc.txn import ResultBuffer, TooLarge, Transaction, delete_one, delete_range, has_put, is_single_key, put
 from coord.mvcc.writer import Writer
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame
-from coord.protocol.features import IMPORTS, LEASE_HOLDERS, USERS, Feature
+from coord.protocol.features import IMPORTS, LEASE_HOLDERS, REVERTS, USERS, Feature
 from coord.protocol.ops import AUTH_CHANGES, Op, Resolved
 from coord.protocol.write_batches import check_body, is_run, writes_of
 from coord.types import Holder
@@ -106,6 +107,7 @@ class WriteApplier:
             int(Op.ALARM): self._alarm,
             int(Op.IMPORT_PART): self._import_part,
             int(Op.IMPORT_COMMIT): self._import_commit,
+            int(Op.REVERT): self._revert,
             **{int(op): partial(self._change_auth, int(op)) for op in sorted(AUTH_CHANGES)},
         }
 
@@ -444,6 +446,10 @@ class WriteApplier:
     def _import_commit(self, context: EntryContext, arguments: list[Any]) -> bytes:
         self._check_import(Op.IMPORT_COMMIT)
         return encode(self.imports.commit(context.user, *arguments))
+
+    def _revert(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes]:
+        self._check_feature(REVERTS, Op.REVERT)
+        return revert(self.writer, self.backend, self.cluster, arguments)
 
     def _check_import(self, op: int) -> None:
         self._check_feature(IMPORTS, op)

@@ -24,6 +24,7 @@ class Table(StrEnum):
     MEMBERS = "members"
     AUTH = "auth"
     IMPORTS = "imports"
+    TIMES = "times"
 
 
 class Backend(Protocol):

@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from coord import errors
 from coord.errors import ApiError, InvalidArgument, Unimplemented
-from coord.limits import IMPORT_PART_WRITES_MAX, LEASE_TTL_S_MAX, TXN_DEPTH_MAX, USER_NAME_BYTES_MAX
+from coord.limits import IMPORT_PART_WRITES_MAX, LEASE_TTL_S_MAX, REVERT_KEYS_MAX, TXN_DEPTH_MAX, USER_NAME_BYTES_MAX
 from coord.protocol.fields import BYTES, INT, UINT, Field, check_fields, name_of
-from coord.protocol.intervals import check_intervals
+from coord.protocol.intervals import check_intervals, interval
 from coord.protocol.ops import AUTH_CHANGES, IMPORTED, AlarmAction, OldPassword, Op
 from coord.protocol.passwords import is_hash
 from coord.protocol.ranges import check_sort
@@ -238,7 +238,24 @@ def _check_import_part(arguments: Any) -> None:
         _CHECKS[other[0]](other[1])
 
 
+def _check_revert(arguments: Any) -> None:
+    check_request(Op.REVERT, arguments)
+    key, range_end, _, changes = arguments
+    if not key:
+        raise errors.empty_key()
+    if len(changes) > REVERT_KEYS_MAX:
+        raise InvalidArgument(f"coord: a revert changes at most {REVERT_KEYS_MAX} keys")
+    lowest, end = interval(key, range_end)
+    for change in changes:
+        if type(change) is not list or [*map(type, change)] not in ([bytes], [bytes, bytes]):
+            raise InvalidArgument("coord: a change of a revert must be an array [key, value] or [key]")
+        if change[0] < lowest or (end is not None and change[0] >= end):
+            raise InvalidArgument("coord: the keys of a revert must be in its interval, in order, and each once")
+        lowest = change[0] + b"\0"
+
+
 _CHECKS: Final[dict[int, Callable[[Any], None]]] = {
+    int(Op.REVERT): _check_revert,
     int(Op.IMPORT_PART): _check_import_part,
     int(Op.IMPORT_COMMIT): partial(check_request, Op.IMPORT_COMMIT),
     int(Op.PUT): _check_put,

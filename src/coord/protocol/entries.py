@@ -102,8 +102,8 @@ class WritesHeader:
     """The header of an entry of writes, from the member that took them.
 
     `number` is the member's number for the entry, unique over all its boots (S14). `time_ms` is the member's Unix time,
-    or 0 if an older release wrote the entry. Apply ignores it (S15). It is for those who search an archive for a point
-    in time.
+    or 0 if an older release wrote the entry. It dates the entry's revisions, and finds a point in time in an
+    archive.
     """
 
     origin: int

@@ -199,6 +199,21 @@ LOCK_LISTS: Final = Feature(
     ),
 )
 LEASE_HOLDERS: Final = Feature("lease-holders", 3, ("coord.cddl lease-time-to-live-result", "coord.cddl settled"))
+PAST: Final = Feature(
+    "past-of-keys",
+    1,
+    (
+        "coord.cddl diff",
+        "coord.cddl diff-result",
+        "coord.cddl history",
+        "coord.cddl history-result",
+        "coord.cddl result",
+        "coord.cddl revision-at",
+        "coord.cddl revision-at-result",
+    ),
+)
+REVISION_TIMES: Final = Feature("times-of-revisions", 3, ("file store times",))
+REVERTS: Final = Feature("reverts", 3, ("coord.cddl arguments", "coord.cddl op-code", "coord.cddl revert"))
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -232,6 +247,9 @@ FEATURES: Final = (
     RECENT_EVENTS,
     OVERVIEW,
     CLIENTS_AND_SPACE,
+    PAST,
+    REVISION_TIMES,
+    REVERTS,
 )
 
 

@@ -68,6 +68,9 @@ READING: Final = frozenset(
         Method.DISK_USAGE,
         Method.KEY_LIST,
         Method.CONNECTIONS,
+        Method.HISTORY,
+        Method.REVISION_AT,
+        Method.DIFF,
     )
 )
 """What a read-only page may ask. A new method is refused until it is listed, because some methods change things."""

@@ -132,7 +132,7 @@ class Audit:
             branch, keys = _branch(arguments, answer, changed)
             yield from self._log_change(user, address, name, keys, revision, DONE, branch=branch)
         else:
-            keys = _keys_of(changed) if op == Op.LEASE_REVOKE else _subjects(op, arguments)
+            keys = _keys_of(changed) if op in (Op.LEASE_REVOKE, Op.REVERT) else _subjects(op, arguments)
             detail = _detail(op, arguments, answer)
             if op == Op.LEASE_REVOKE and guard is not None:
                 detail = (

@@ -26,6 +26,7 @@ from coord.limits import (
     TURN_BUDGET_S,
     WRITE_BYTES_SAFE_FOR_0_2,
 )
+from coord.mvcc import revert
 from coord.mvcc.txn import has_put
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
@@ -36,7 +37,7 @@ from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting
 from coord.protocol.check import check_write
 from coord.protocol.entries import NOTHING, Frame, Resolutions
-from coord.protocol.features import IMPORTS, LARGE_WRITES, LEASE_HOLDERS, OLDEST, USERS, Feature
+from coord.protocol.features import IMPORTS, LARGE_WRITES, LEASE_HOLDERS, OLDEST, REVERTS, USERS, Feature
 from coord.protocol.id_run import IdRun, Ids
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op, Resolved
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed, RaftMessage
@@ -49,12 +50,15 @@ from coord.types import Role
 _REQUIRED_FEATURE: Final[dict[int, tuple[Feature, str]]] = {
     **dict.fromkeys(AUTH_CHANGES, (USERS, "users")),
     **dict.fromkeys(IMPORTING, (IMPORTS, "imports of this size or with leases")),
+    Op.REVERT: (REVERTS, "reverts"),
 }
 """Older members would refuse these writes while the others apply them (S15)."""
 
 
 def _grows(write: list[Any]) -> bool:
     op = write[1]
+    if op == Op.REVERT:
+        return revert.grows(write[3])
     return op in (Op.PUT, Op.LEASE_GRANT, Op.IMPORT_PART) or (op == Op.TXN and has_put(write[3]))
 
 

@@ -1,0 +1,123 @@
+"""The requests for the past of keys, and their responses."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from attrs import frozen
+
+from coord.client.requests import Request
+from coord.client.responses import Header, key_value
+from coord.client.txn import Key, integer, interval, key_bytes, value_bytes
+from coord.protocol.ops import Method, Op
+from coord.types import KeyValue, LeaseId, Revision
+
+
+@frozen
+class KeyVersion:
+    """One put or delete of a key. A delete has the value None, and 0 in the fields behind it.
+
+    `time_ms` is Unix time, good to a second, or None if it is not known. `version` is 1 for a put that created the key.
+    """
+
+    revision: Revision
+    time_ms: int | None
+    value: bytes | None
+    version: int
+    create_revision: Revision
+    lease: LeaseId
+
+
+@frozen
+class HistoryResponse:
+    """Versions of a key, the newest first. If older ones follow, `next_revision` is where they begin, and else 0.
+
+    `compact_revision` is 0 if the store was never compacted. Otherwise, earlier versions may be gone.
+    """
+
+    header: Header
+    versions: list[KeyVersion]
+    next_revision: Revision
+    compact_revision: Revision
+
+    @property
+    def more(self) -> bool:
+        """True if older versions follow."""
+        return bool(self.next_revision)
+
+
+@frozen
+class RevisionAtResponse:
+    """The store had a revision from `low` to `high` at a time. They differ if revisions there have no known time.
+
+    Revisions below `compact_revision` cannot be read.
+    """
+
+    header: Header
+    low: Revision
+    high: Revision
+    compact_revision: Revision
+
+
+@frozen
+class KeyChange:
+    """A key whose value or lease differs between two revisions. None stands for an absent key."""
+
+    key: bytes
+    before: KeyValue | None
+    after: KeyValue | None
+
+
+@frozen
+class DiffResponse:
+    """Changes up to `to_revision`, in key order. If more can follow, `next_key` is where they begin, and else empty."""
+
+    header: Header
+    changes: list[KeyChange]
+    to_revision: Revision
+    next_key: bytes
+
+
+def history(key: Key, revision: int, limit: int) -> Request[HistoryResponse]:
+    """Read a page of a key's versions."""
+    return Request(False, Method.HISTORY, [key_bytes(key), integer(revision), integer(limit)], _history)
+
+
+def revision_at(time_ms: int) -> Request[RevisionAtResponse]:
+    """Find the revision of a time."""
+    arguments = [max(integer(time_ms), 0)]
+    return Request(False, Method.REVISION_AT, arguments, lambda header, wire: RevisionAtResponse(header, *wire[:3]))
+
+
+def diff(prefix: Key, from_revision: int, to_revision: int, start: bytes) -> Request[DiffResponse]:
+    """Read a page of the changes below a prefix."""
+    first, end = interval(prefix, True, None)
+    return Request(False, Method.DIFF, [max(first, start), end, integer(from_revision), integer(to_revision)], _diff)
+
+
+def revert(prefix: Key, values: Mapping[bytes, bytes | None], unchanged_since: int) -> Request[Revision]:
+    """Put and delete keys below a prefix, unless one there was written after a revision."""
+    changes = [
+        [key_bytes(key)] if value is None else [key_bytes(key), value_bytes(value)] for key, value in values.items()
+    ]
+    arguments = [*interval(prefix, True, None), integer(unchanged_since), sorted(changes)]
+    return Request(True, Op.REVERT, arguments, lambda header, _: header.revision)
+
+
+def _history(header: Header, wire: Any) -> HistoryResponse:
+    versions = [_version(key_value(item[0]), item[1]) for item in wire[0]]
+    return HistoryResponse(header, versions, wire[1], wire[2])
+
+
+def _version(pair: KeyValue, time_ms: int) -> KeyVersion:
+    value = pair.value if pair.version else None
+    return KeyVersion(pair.mod_revision, time_ms or None, value, pair.version, pair.create_revision, pair.lease)
+
+
+def _diff(header: Header, wire: Any) -> DiffResponse:
+    changes = [
+        KeyChange((before or after)[0], before and key_value(before), after and key_value(after))
+        for before, after, *_ in wire[0]
+    ]
+    return DiffResponse(header, changes, wire[1], wire[2])
