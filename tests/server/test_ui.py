@@ -209,3 +209,10 @@ def test_the_page_is_on_by_default_and_read_only_in_place_of_etcd() -> None:
     assert load_etcd(parse_flags([]), {"COORD_UI": "off"}, str)[0].ui == "off"
     with pytest.raises(ConfigError, match="read-only"):
         load({"ui": "readonly"}, {}, str)
+
+
+def test_a_read_only_page_may_ask_all_that_its_views_need() -> None:
+    source = (FILES / "page" / "methods.js").read_text(encoding="utf-8")
+    numbers = {name: int(number) for name, number in re.findall(r"\b([A-Z_]+) = (\d+)", source)}
+    assert len(numbers) > 5
+    assert numbers.items() <= {method.name: int(method) for method in READING}.items()

@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 
 import coord
+from coord.errors import CoordError
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
@@ -54,5 +55,5 @@ def _load(client: coord.BlockingClient, stop: threading.Event) -> None:
     for number in count():
         if stop.wait(0.02 + 0.01 * (number // 60 % 4)):
             return
-        with suppress(coord.CoordError):
+        with suppress(CoordError):
             client.put(f"jobs/{number % 12}", b"%d" % number)
