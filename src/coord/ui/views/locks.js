@@ -35,7 +35,7 @@ function lockTable({ locks: all, nowMs }) {
     { title: "Name", cell: (row) => row.isFirst && [h("strong.mono", printable(row.lock.name)), h(".detail", describe(row.lock))] },
     { title: "State", cell: role },
     { title: "Client", cell: (row) => [client(row.lease), row.value.length > 0 && h(".detail.mono", printable(row.value))] },
-    { title: "For", class: "number", cell: ({ sinceMs }) => (sinceMs ? time(sinceMs, seconds((nowMs - sinceMs) / 1000)) : NONE) },
+    { title: "Since", class: "number", cell: ({ sinceMs }) => (sinceMs ? time(sinceMs, `${seconds((nowMs - sinceMs) / 1000)} ago`) : NONE) },
     { title: "Fence", class: "number", cell: (row) => h("a", { href: linkToKey(row.key), title: "Show its key" }, row.fence) },
     { title: "TTL left", class: "number", cell: (row) => ttl(row.lease) },
   ], rows, (row) => `${escapeKey(row.lock.name)} ${escapeKey(row.key)}`));
