@@ -1,4 +1,4 @@
-"""Disk usage and lists of keys agree with the stored records, for any keys and rights."""
+"""Disk usage and lists of keys agree with the stored records, for any keys and permissions."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def churn(rig: Rig, random: Random, count: int) -> None:
         rig.write(*((DELETE, key) if random.random() < 0.2 else (PUT, key, bytes(random.randrange(40)))))
 
 
-def some_rights(random: Random) -> IntervalSet:
+def some_permissions(random: Random) -> IntervalSet:
     readable = IntervalSet()
     for _ in range(4):
         readable.add(*prefix_interval(some_key(random)[:2]))
@@ -63,7 +63,7 @@ def test_sums_are_those_of_the_readable_records_at_the_start(seed: int, monkeypa
     rig, random = Rig(), Random(seed)
     churn(rig, random, 300)
     rig.write(COMPACT, 150)
-    readable = some_rights(random) if seed % 2 else ALL
+    readable = some_permissions(random) if seed % 2 else ALL
     before_removal = usage(rig, readable=readable)
     for positions in rig.machine.compaction_steps():
         rig.backend.remove(positions)
@@ -96,7 +96,7 @@ def test_pages_have_all_readable_keys_and_no_other(seed: int, monkeypatch: pytes
     monkeypatch.setattr(key_list, "SEARCHED_KEYS_MAX", 10)
     rig, random = Rig(), Random(seed)
     churn(rig, random, 400)
-    readable = some_rights(random) if seed % 2 else ALL
+    readable = some_permissions(random) if seed % 2 else ALL
     for prefix in (b"", b"a", b"/", b"\xff"):
         keys = [key for key in rig.machine.index.keys.slice(*prefix_interval(prefix), 999) if key in readable]
         names = [key[: key.find(b"/", len(prefix)) + 1] or key for key in keys]

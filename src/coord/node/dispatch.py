@@ -268,7 +268,7 @@ class Dispatcher:
         if not ids or not all(type(lease) is int for lease in ids):
             raise InvalidArgument("lease-keep-alive needs a list of lease ids")
         if isinstance(sink, ClientSink):
-            sink.activity.note_leases(filter(self.machine.auth.leases.__contains__, ids))
+            sink.activity.note_leases(filter(self.machine.lease_ttl, ids))
         read = Read(sink, request_id, deadline, lambda: self._renew(read, arguments))
         read.method, read.arguments, read.size_bytes = Method.LEASE_KEEP_ALIVE, arguments, size_of(ids)
         read.is_due = self.lookahead.due_check(ids, sink.login.name)

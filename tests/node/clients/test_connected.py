@@ -64,15 +64,15 @@ def test_the_busiest_include_short_connections_until_two_periods_are_over() -> N
         connected.add(short)
         connected.remove(short)
     now[0] = PERIOD_S
-    connected.tick(now[0], ())
+    connected.tick(now[0], bool)
     assert connected.busiest(3) == [Load("curl", "", "10.0.0.7", 10, 1000), Load("steady", "ann", "10.0.0.7", 2, 0)]
     now[0] = 2 * PERIOD_S
-    connected.tick(now[0], ())
+    connected.tick(now[0], bool)
     assert connected.busiest(3) == []
 
 
 def test_a_connection_forgets_ended_leases() -> None:
     activity = Activity()
     activity.note_leases(range(10_000))
-    activity.end_period({5})
+    activity.end_period(lambda lease: lease == 5)
     assert (len(activity.leases), next(iter(activity.leases))) == (1_025, 5)

@@ -6,7 +6,7 @@ connections at once.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from attrs import define, field
@@ -37,13 +37,13 @@ class Activity:
         requests, received_bytes, sent_bytes = self.before
         return requests + self.requests, received_bytes + self.received_bytes, sent_bytes + self.sent_bytes
 
-    def end_period(self, existing_leases: Container[int]) -> None:
+    def end_period(self, lease_exists: Callable[[int], bool]) -> None:
         """Begin the next period. Ended leases are dropped when the table has doubled."""
         self.before = self.requests, self.received_bytes, self.sent_bytes
         self.requests = self.received_bytes = self.sent_bytes = 0
         if len(self.leases) > self._leases_max:
             leases = list(self.leases)
-            self.leases = {lease: None for lease in leases[:-_NEWEST_LEASES] if lease in existing_leases}
+            self.leases = {lease: None for lease in leases[:-_NEWEST_LEASES] if lease_exists(lease)}
             self.note_leases(leases[-_NEWEST_LEASES:])
             self._leases_max = 2 * len(self.leases)
 

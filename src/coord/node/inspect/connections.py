@@ -43,13 +43,19 @@ class Connections:
     def of_cluster(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         """Answer with the connections of all members, and name the members that gave no answer."""
         column, limit, is_reversed = _parse(arguments)
+        user, sees_all = sink.login.name, self._sees_all(sink.login)
 
         def done(answers: list[Answer]) -> None:
             results = [answer.result for answer in answers if not answer.problem]
             found = [Connection(*row[: len(Connection._fields)]) for result in results for row in result[0]]
+            count = sum(result[1] for result in results)
+            if not sees_all and any(one.user != user for one in found):
+                # A member that lags may not know yet that this user has lost its permissions.
+                found = [one for one in found if one.user == user]
+                count = len(found)
             sort_connections(found, column, is_reversed)
             silent = [[answer.name, answer.problem] for answer in answers if answer.problem]
-            result = [list(map(list, found[:limit])), sum(result[1] for result in results), silent]
+            result = [list(map(list, found[:limit])), count, silent]
             self.reader.outbox.reply(sink, reply_value(request_id, self.machine.revision, result))
 
         self.fan_out.ask(sink.login, Method.MEMBER_CONNECTIONS, arguments, done, timeout_s=_ANSWER_TIMEOUT_S)
@@ -59,16 +65,15 @@ class Connections:
         column, limit, is_reversed = _parse(arguments)
 
         def serve() -> Steps[bytes]:
-            found = yield from self.visible(sink.login)
+            found = yield from self._visible(sink.login)
             sort_connections(found, column, is_reversed)
             return encode([list(map(list, found[:limit])), len(found), []])
 
         self.reader.serializable(Read(sink, request_id, deadline, serve, method=Method.MEMBER_CONNECTIONS))
 
-    def visible(self, login: Login) -> Steps[list[Connection]]:
+    def _visible(self, login: Login) -> Steps[list[Connection]]:
         """Return the connections of this member that a user may see. Raises `ApiError` if there is no such user."""
-        auth, budget, found = self.machine.auth, SliceBudget(), list[Connection]()
-        sees_all = not auth.is_enabled or auth.is_root(login.name)
+        sees_all, budget, found = self._sees_all(login), SliceBudget(), list[Connection]()
         watches, behind = yield from self._watches(budget)
         for client, opened_at in self.connected.opened():
             users, activity = users_of(client), client.activity
@@ -83,6 +88,9 @@ class Connections:
             if budget.should_yield(2):
                 yield
         return found
+
+    def _sees_all(self, login: Login) -> bool:
+        return not self.machine.auth.is_enabled or self.machine.auth.is_root(login.name)
 
     def _watches(self, budget: SliceBudget) -> Steps[tuple[Counter[Activity], Counter[Activity]]]:
         """Return the watches of each connection, and how many revisions the slowest of them lags."""
