@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from coord.observe.event_spec import LIMITED_PER_S, EventSpec
-from coord.observe.events import CATALOGUE
+from coord.observe.events import CATALOGUE, CONDITIONS
 
 from .markdown import prose, table
 
@@ -31,9 +31,12 @@ Every line has these fields:
 | `seq` | number of the line in this process; it gives the order of lines with equal times |
 
 - Ids are hexadecimal. Fields that end in `ms` are milliseconds. A field that does not apply is left out.
+- `seq` also counts the lines from `info` upwards that `--log-level` hides. The node keeps those in memory.
 - Keys are escaped, and cut if they are long. Values are never logged.
 - Clients can cause *limited* events. At most {LIMITED_PER_S} a second are written; `suppressed` in the next one is the
   number of those left out.
+- A *lasting* event repeats while a condition lasts. Only the first is written, with `began`. Then
+  `log.condition.ended` counts them. Of elections and votes, only exact repeats are left out.
 - A node never waits for its log. If nobody reads stderr, it keeps some lines in memory and drops the rest. Later
   `log.lines.dropped` says how many.
 """
@@ -43,7 +46,7 @@ def _section(area: str, specs: list[EventSpec]) -> str:
     rows = [
         (
             f"`{spec.name}`",
-            f"{spec.level.name.lower()}{', limited' if spec.limited else ''}",
+            spec.level.name.lower() + (", limited" if spec.limited else ", lasting" if spec.name in CONDITIONS else ""),
             prose(spec.meaning),
             ", ".join(f"`{name}`" for name in spec.fields),
         )

@@ -68,6 +68,8 @@ HANDSHAKE_TIMEOUT_S: Final = 5.0
 METRICS_CONNECTIONS_MAX: Final = 64
 """At --listen-metrics-urls. Each serves one request."""
 HANDSHAKES_PENDING_MAX: Final = 512
+CONDITIONS_PER_EVENT_MAX: Final = 32
+"""So many clients or members get a lasting condition of their own in the log. All others share one."""
 HTTP_HEAD_BYTES_MAX: Final = 8 * KIB
 HTTP_IDLE_S: Final = 300.0
 """How long a connection with etcd's JSON may be idle between two requests."""

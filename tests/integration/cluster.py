@@ -19,12 +19,12 @@ from pathlib import Path
 from typing import Any
 
 import trio
-from attrs import define, field
+from attrs import define, evolve, field
 
 import coord
 from coord.errors import CoordError
 from coord.observe.event_spec import Kind
-from coord.observe.events import CATALOGUE
+from coord.observe.events import CATALOGUE, CONDITIONS
 
 START_TIMEOUT_S = 180.0
 STOP_TIMEOUT_S = 60.0
@@ -200,8 +200,13 @@ class NodeProcess:
 def check_line(line: dict[str, Any]) -> None:
     """Check a line against the catalogue: its name, its level, and the names and formats of its fields."""
     spec = CATALOGUE[line["event"]]
+    if spec.name == "log.condition.ended":
+        began = CATALOGUE[line["condition"]]
+        spec = evolve(began, fields=began.fields | spec.fields)
     assert line["level"] == spec.level.name.lower(), line
-    given = line.keys() - _COMMON - ({"suppressed"} if spec.limited else set())
+    given = (
+        line.keys() - _COMMON - ({"suppressed"} if spec.limited else {"began"} if spec.name in CONDITIONS else set())
+    )
     assert line.keys() >= _COMMON, line
     assert given <= spec.fields.keys(), line
     for name in given:

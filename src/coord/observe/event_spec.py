@@ -51,6 +51,22 @@ class EventSpec:
     limited: bool = False
 
 
+@frozen
+class Condition:
+    """How the repeats of an event are recognized as one condition, and when that has ended."""
+
+    by: tuple[str, ...] = ()
+    """Events that differ in these fields are different conditions. Of `peer`, only the host counts."""
+    until: tuple[str, ...] = ()
+    """These events end it at once."""
+    quiet_s: float = 10.0
+    """It has ended after this time without a repeat."""
+    is_timed: bool = False
+    """True if `ms` is the time of each single repeat."""
+    is_decision: bool = False
+    """True if the event usually comes once. Only an equal one is a repeat, and without one there is no end."""
+
+
 def clip(text: str | BaseException) -> str:
     """Return `text` fit for a log line: without control characters, at most `TEXT_CHARACTERS_MAX` long.
 

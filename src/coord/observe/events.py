@@ -3,7 +3,7 @@
 Names are `area.object.verb`. People search and alert by them, so an event is never renamed and a field never changes
 its meaning. Every decision is an event (a role, a vote, a refusal, a slow disk). What happens for each request is a
 counter in `metrics` instead. Events that a client can cause at will are *limited*: at most `LIMITED_PER_S` a second are
-written, and the next one says how many were suppressed.
+written, and the next one says how many were suppressed. An event that repeats while a state lasts is in `CONDITIONS`.
 
 Pure cores return events as data, `(name, fields)`. They may add `term` and `role` to any event, as they were at the
 moment of the decision. `log.Log` adds the other fields of a line.
@@ -16,7 +16,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
-from coord.observe.event_spec import EventSpec, Kind, Level
+from coord.observe.event_spec import Condition, EventSpec, Kind, Level
 
 CATALOGUE: Final[dict[str, EventSpec]] = {}
 """Every event by its name."""
@@ -85,7 +85,7 @@ _info("node.directory.needs", "Only this release of coord and later ones can sta
 _warn("node.directory.full",
       "The disk is full, and the node cannot record which releases may start on its data directory. Free some "
       "space: until then 'coord upgrade finish' and 'coord upgrade lower' do not complete on this member.",
-      limited=True, error=TEXT)
+      error=TEXT)
 _info("config.options.loaded",
       "Which settings were set by flags, by the environment and by the file. All others have their defaults.",
       flags=TEXTS, environment=TEXTS, file=TEXTS)
@@ -107,17 +107,22 @@ _warn("config.bind.exposed",
       "unless the address is for clients and authentication is enabled.",
       url=TEXT)
 _warn("log.lines.dropped", "Nobody read stderr for a while, and this many log lines were lost.", lines=INT)
+_warn("log.condition.ended",
+      "The `condition` that began in line `began_seq` is over, since `quiet_ms`. Its event came `count` times in "
+      "`lasted_ms`, and these took `total_ms` together. `ended_by` is `quiet`, `event`, `worse` or `shutdown`. The "
+      "line has the level of that event, and the fields of its longest or last repeat.",
+      condition=TEXT, began_seq=INT, count=INT, lasted_ms=FLOAT, total_ms=FLOAT, quiet_ms=FLOAT, ended_by=TEXT)
 _warn("log.library.warned", "A Python library logged a warning or an error.", limited=True, library=TEXT, text=TEXT)
-_warn("loop.turn.stalled", "One step blocked the main loop for this long.", limited=True, task=TEXT, ms=FLOAT)
+_warn("loop.turn.stalled", "One step blocked the main loop for this long.", task=TEXT, ms=FLOAT)
 _warn("loop.wake.delayed", "The process did not run for a while: it was paused, or the CPU was busy.",
-      limited=True, ms=FLOAT)
+      ms=FLOAT)
 _warn("node.load.high",
       "Clients have kept the main loop busy for seconds. `requests` counts those of a second, and `clients` made most.",
       busy_percent=INT, requests=INT, clients=TEXTS)
 _info("node.load.eased", "The main loop has time to spare again, after an overload of this length.", ms=FLOAT)
 _error("loop.watchdog.withheld",
        "The node is stuck, and stops feeding the watchdog of systemd, which then restarts it.",
-       limited=True, reason=TEXT)
+       reason=TEXT)
 
 # The cluster and its members.
 _info("cluster.identity.created", "These members bootstrap a new cluster.", members=IDS)
@@ -136,7 +141,7 @@ _warn("cluster.member.emptied",
 _warn("cluster.member.refused", "The cluster refused to change its members.", change=TEXT, reason=TEXT)
 _warn("cluster.leader.missing",
       "This member has had no leader, or none that confirms its reads, for an election timeout or longer. It cannot "
-      "reach the members in `missing`. Repeated every 30 s.",
+      "reach the members in `missing`.",
       ms=FLOAT, missing=TEXTS, reason=TEXT)
 _info("cluster.version.changed",
       "The cluster version changed. Members may write the formats of this release from now on, and older releases "
@@ -207,7 +212,7 @@ _info("peer.link.accepted", "A member connected to this node.", member=ID, name=
 _warn("peer.link.lost", "A connection with a member ended. This node had opened it (`out`), or the member had (`in`).",
       member=ID, name=TEXT, direction=TEXT, end=TEXT, reason=TEXT)
 _warn("peer.link.failed",
-      "This node cannot connect to a member. It logs the first attempt, and later ones less and less often. With "
+      "This node cannot connect to a member. With "
       "`is_unanswered`, the host accepted the connection but no process answered, as when that is paused.",
       member=ID, name=TEXT, error=TEXT, is_refused=BOOL, is_unanswered=BOOL, attempts=INT, ms=FLOAT)
 _warn("peer.process.gone", "The process of a member has died: its connection broke, and its port refuses new ones.",
@@ -215,25 +220,25 @@ _warn("peer.process.gone", "The process of a member has died: its connection bro
 _error("peer.link.refused", "A member refused the connection of this node. `reason` says what to do.",
        member=ID, name=TEXT, code=TEXT, reason=TEXT)
 _warn("peer.hello.refused", "This node refused a connection at its peer port.",
-      limited=True, peer=TEXT, member=ID, name=TEXT, code=TEXT, reason=TEXT)
+      peer=TEXT, member=ID, name=TEXT, code=TEXT, reason=TEXT)
 _warn("peer.member.copied",
       "Another process runs on a copy of this member's data directory, perhaps in a cloned virtual machine. This "
       "node refused it. Stop that process.",
-      limited=True, address=TEXT, boot=INT)
+      address=TEXT, boot=INT)
 _debug("peer.hello.missing",
        "A connection to the peer port ended before the other side said who it is, as with a port check.",
        limited=True, peer=TEXT, reason=TEXT)
 _warn("peer.message.refused", "A member sent an invalid message, and this node closed the connection.",
       limited=True, member=ID, peer=TEXT, error=TEXT)
 _warn("peer.link.congested", "A member reads too slowly. This node dropped entries for it, and sends them again later.",
-      limited=True, member=ID, name=TEXT, dropped=INT, buffered_bytes=INT)
+      member=ID, name=TEXT, dropped=INT, buffered_bytes=INT)
 _error("peer.task.failed", "A bug in coord closed a connection between members. Please report it.",
        limited=True, member=ID, name=TEXT, error=TEXT)
 _info("peer.listener.opened", "The node listens for other members.", url=TEXT)
 _warn("peer.listener.paused", "The node cannot accept connections of other members for a moment.",
-      limited=True, url=TEXT, error=TEXT, ms=FLOAT)
+      url=TEXT, error=TEXT, ms=FLOAT)
 _warn("peer.connection.refused", "This node refused an HTTP request or connection at its peer port.",
-      limited=True, peer=TEXT, status=INT, reason=TEXT)
+      peer=TEXT, status=INT, reason=TEXT)
 
 # The write-ahead log and its archive.
 _info("wal.log.recovered", "The node has read its log after a start.",
@@ -245,9 +250,9 @@ _info("wal.segment.rolled", "The log continues in a new file.", segment=INT, ind
 _info("wal.segment.released", "Old files of the log are no longer needed, and will be used again.",
       segments=INT, index=INT)
 _warn("wal.sync.slow", "The disk is slow: writing and syncing the log took this long, and writes had to wait.",
-      limited=True, ms=FLOAT, bytes=INT, entries=INT)
+      ms=FLOAT, bytes=INT, entries=INT)
 _error("wal.sync.failed", "A sync of the log failed. What is on the disk is unknown, so the node ends.", error=TEXT)
-_warn("wal.disk.full", "The disk is full. The log cannot grow, and writes wait.", limited=True, error=TEXT)
+_warn("wal.disk.full", "The disk is full. The log cannot grow, and writes wait.", error=TEXT)
 _warn("archive.disk.failed",
       "The member cannot write to --archive-dir. It tries again, and entries wait in memory meanwhile.",
       error=TEXT)
@@ -261,9 +266,9 @@ _warn("archive.entries.missing",
 _info("store.environment.opened", "The node opened its store.", applied=INT, size_bytes=INT, ms=FLOAT)
 _info("store.state.loaded", "The index of all keys is in memory.", keys=INT, revision=INT, applied=INT, ms=FLOAT)
 _warn("store.flush.slow", "The disk is slow: writing applied changes to the store took this long.",
-      limited=True, ms=FLOAT, overlay_bytes=INT)
+      ms=FLOAT, overlay_bytes=INT)
 _error("store.flush.failed", "The node could not write to its store, and ends.", error=TEXT)
-_warn("store.disk.full", "The disk is full. Applied changes wait in memory.", limited=True, error=TEXT)
+_warn("store.disk.full", "The disk is full. Applied changes wait in memory.", error=TEXT)
 _info("store.compaction.started", "The member starts to remove the history up to this revision.", revision=INT)
 _info("store.compaction.finished", "The history is removed, and its space can be used again.",
       revision=INT, records=INT, ms=FLOAT)
@@ -339,13 +344,13 @@ _warn("lease.mass.expired", "More leases expired than are logged one by one. `ho
       leases=INT, holders=INT, locks=TEXTS, clients=TEXTS, silent_ms=FLOAT, counted_from=TEXT)
 _info("lease.batch.expired", "Leases expired. The leader proposes to delete their keys.", leases=INT)
 _warn("lease.clock.delayed", "The node did not run for a while. That time does not count against any lease.",
-      limited=True, ms=FLOAT)
+      ms=FLOAT)
 _info("watch.stream.denied",
       "A watch ended, because its user has lost the permission to read the keys, or its token is no longer valid.",
       limited=True, watch=INT, reason=TEXT)
 _warn("watch.client.lagging",
       "A client reads too slowly. Its watchers are unsynced, and get their events from the history.",
-      limited=True, watches=INT, revision=INT)
+      watches=INT, revision=INT)
 _warn("watch.stream.canceled", "A watch ended, because a compaction removed the revisions that it needed next.",
       limited=True, watch=INT, compact_revision=INT)
 _info("watch.stream.ended", "The node ended all its watches, because it cannot serve them at the moment.",
@@ -381,10 +386,10 @@ _info("client.order.ended",
       user=TEXT, peer=TEXT, operation=TEXT, asked=TEXTS, outcome=TEXT)
 _info("client.listener.opened", "The node listens for clients.", url=TEXT)
 _warn("client.listener.paused", "The node cannot accept connections of clients for a moment.",
-      limited=True, url=TEXT, error=TEXT, ms=FLOAT)
+      url=TEXT, error=TEXT, ms=FLOAT)
 _debug("client.connection.opened", "A client connected.", peer=TEXT, connections=INT)
 _debug("client.connection.closed", "A client disconnected.", peer=TEXT, connections=INT, reason=TEXT)
-_warn("client.connection.refused", "The node refused a connection.", limited=True, peer=TEXT, status=INT, reason=TEXT)
+_warn("client.connection.refused", "The node refused a connection.", peer=TEXT, status=INT, reason=TEXT)
 _warn("client.connection.dropped", "The node closed the connection of a client that was silent or broke the protocol.",
       limited=True, peer=TEXT, reason=TEXT)
 _warn("client.connection.evicted",
@@ -397,9 +402,9 @@ _warn("client.message.refused", "A client sent an invalid message.", limited=Tru
 _warn("client.write.postponed",
       "The log takes no lines, so `--audit-strict` refuses writes at this node. Free the log's disk, or repair its "
       "reader.",
-      limited=True, peer=TEXT)
+      peer=TEXT)
 _debug("http.request.served", "The node answered a plain HTTP request.", peer=TEXT, path=TEXT, status=INT)
-_warn("http.check.failed", "A health check failed.", limited=True, check=TEXT, reason=TEXT)
+_warn("http.check.failed", "A health check failed.", check=TEXT, reason=TEXT)
 _warn("tls.certificate.ending",
       "A certificate of this node, a CA certificate or a CRL expires soon or is not valid now (0 days). Replace its "
       "files: the node reads them again by itself.",
@@ -414,6 +419,44 @@ _warn("tls.setting.weak", "TLS protects less than it could here. The node says s
       reason=TEXT)
 
 # fmt: on
+
+_TIMED: Final = Condition(is_timed=True)
+_LEADER_FOUND: Final = ("raft.leader.found", "raft.election.won")
+_VOTING: Final = Condition(until=_LEADER_FOUND, is_decision=True)
+
+CONDITIONS: Final[dict[str, Condition]] = {
+    "node.directory.full": Condition(),
+    "node.arrival.waiting": Condition(("reasons",), ("node.arrival.founding", "node.arrival.joined"), quiet_s=65),
+    "loop.turn.stalled": _TIMED,
+    "loop.wake.delayed": _TIMED,
+    "loop.watchdog.withheld": Condition(quiet_s=35),
+    "cluster.leader.missing": Condition(until=_LEADER_FOUND, quiet_s=3),
+    "raft.election.started": _VOTING,
+    "raft.election.lost": _VOTING,
+    "raft.vote.granted": _VOTING,
+    "raft.vote.refused": _VOTING,
+    "raft.vote.received": _VOTING,
+    "raft.leader.stuck": Condition(),
+    "raft.leader.full": Condition(),
+    "peer.link.failed": Condition(("member", "error"), ("peer.link.opened",)),
+    "peer.link.refused": Condition(("member", "code"), ("peer.link.opened",)),
+    "peer.link.congested": Condition(("member",)),
+    "peer.hello.refused": Condition(("peer", "member", "code")),
+    "peer.member.copied": Condition(("boot",)),
+    "peer.listener.paused": Condition(("url",)),
+    "peer.connection.refused": Condition(("peer", "reason")),
+    "wal.sync.slow": _TIMED,
+    "wal.disk.full": Condition(),
+    "store.flush.slow": _TIMED,
+    "store.disk.full": Condition(),
+    "lease.clock.delayed": _TIMED,
+    "watch.client.lagging": Condition(("client", "peer")),
+    "client.listener.paused": Condition(("url",)),
+    "client.connection.refused": Condition(("peer", "reason")),
+    "client.write.postponed": Condition(),
+    "http.check.failed": Condition(("check",), quiet_s=35),
+}
+"""The events that repeat while a state lasts. Only the first is written, and then `log.condition.ended`."""
 
 
 class MalformedEventError(ValueError):

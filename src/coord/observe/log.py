@@ -1,12 +1,13 @@
 """The log: events of the catalogue as JSON lines on stderr, or in colour on a terminal.
 
-This is the only place that sets structlog up. A call costs about 10 µs, and 1 µs if its level is filtered
-out; so decisions are logged and requests are counted. A mistake in a log call must neither end a node nor
-lose the line: a node writes a field that does not match the catalogue as text. In tests, `RecordingLog` raises.
+A call costs about 10 µs, so decisions are logged and requests are counted. A mistake in a log call must neither end a
+node nor lose the line: a node writes a field that does not match the catalogue as text. In tests, `RecordingLog`
+raises.
 """
 
 from __future__ import annotations
 
+import json
 import logging
 import sys
 import time
@@ -17,12 +18,13 @@ import orjson
 import structlog
 from attrs import frozen
 
+from coord.observe.conditions import Conditions, Fields
 from coord.observe.event_spec import LIMITED_PER_S, RENDER, EventSpec, Level, clip, show_id
-from coord.observe.events import CATALOGUE, check_event
+from coord.observe.events import CATALOGUE, CONDITIONS, check_event
 from coord.observe.output import DescriptorOutput, MemoryOutput, Output
 from coord.observe.recent import RecentEvents
 
-_METHODS: Final = {Level.DEBUG: "debug", Level.INFO: "info", Level.WARN: "warning", Level.ERROR: "error"}
+_LEVEL_NAMES: Final = {level: level.name.lower() for level in Level}
 _DROPPED: Final = "log.lines.dropped"
 
 
@@ -43,7 +45,7 @@ class Log:
     """Writes events: `log("wal.segment.rolled", segment=7, index=1200)`.
 
     `context` is called for every line. The node sets it as soon as it knows its identity. `seq` grows by one a line,
-    and orders lines with equal timestamps. `recent` keeps the written lines from `info` upwards, as JSON.
+    and orders lines with equal timestamps. `recent` keeps the lines from `info` upwards as JSON, whatever is written.
     """
 
     def __init__(
@@ -54,32 +56,34 @@ class Log:
         console: bool = False,
         colors: bool = False,
         now_ns: Callable[[], int] = time.time_ns,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self.context: Callable[[], LogContext] = LogContext
-        self.recent = RecentEvents()
         self._output = output
-        self._now_ns = now_ns
-        self._render = _console_renderer(colors) if console else structlog.processors.JSONRenderer(orjson.dumps)
+        self._level = level
+        self._render = _console_renderer(colors) if console else None
         self._reported_lost = 0
-        self._seq = 0
         self._second = -1
         self._second_text = ""
+        self.begin(now_ns, clock)
+
+    def begin(self, now_ns: Callable[[], int], clock: Callable[[], float]) -> None:
+        """Begin the log of a process, with its wall clock and its monotonic one. A simulated host has many."""
+        self.context: Callable[[], LogContext] = LogContext
+        self.recent = RecentEvents()
+        self._now_ns, self._clock = now_ns, clock
+        self._seq = 0
         self._limits: dict[str, tuple[int, int, int]] = {}
-        self.set_level(level)
+        self._conditions = Conditions(self._write_end, lambda: self._seq)
 
     def set_level(self, level: Level) -> None:
         """Write events of `level` and above from now on."""
-        bound: Any = structlog.wrap_logger(
-            _Writer(self._output),
-            processors=[self._build_line, self._render],
-            wrapper_class=structlog.make_filtering_bound_logger(int(level)),
-        ).bind()
-        self._methods = {at: getattr(bound, name) for at, name in _METHODS.items()}
+        self._level = level
 
     def __call__(self, event: str, /, **fields: object) -> None:
         """Write `event` with its fields, if its level is wanted. Never waits and never raises."""
         spec = CATALOGUE.get(event)
-        self._methods[Level.WARN if spec is None else spec.level](event, **fields)
+        if spec is None or spec.level > Level.DEBUG or self._level is Level.DEBUG:
+            self._handle(event, spec, fields)
         if self._output.dropped and event != _DROPPED and self._output.pump():
             lines, self._output.dropped = self._output.dropped, 0
             self(_DROPPED, lines=lines)
@@ -105,48 +109,62 @@ class Log:
         return self._output.dropped > 0 or self._output.is_nearly_full
 
     def pump(self, timeout_s: float = 0.0) -> None:
-        """Write lines that stderr did not take at once; to be called at each tick.
+        """End the conditions that are over, and write lines that stderr did not take at once; to be called often.
 
         At the end of the process a `timeout_s` gives a slow reader its last chance.
         """
+        self._conditions.end_quiet(self._clock())
         self._output.pump(timeout_s)
 
-    def _build_line(self, _writer: object, method: str, given: Any) -> dict[str, object]:
-        """Return the fields of a line: those of the event, the context, the time and the sequence number."""
-        event: str = given.pop("event")
-        spec = CATALOGUE.get(event)
-        now_ns = self._now_ns()
-        suppressed = self._limit(spec, now_ns // 1_000_000_000) if spec is not None and spec.limited else 0
+    def end_conditions(self) -> None:
+        """Write the counts of all conditions that still last, because the process ends."""
+        self._conditions.end_all(self._clock())
+
+    def _handle(self, event: str, spec: EventSpec | None, given: Mapping[str, object]) -> None:
+        suppressed = self._limit(event) if spec is not None and spec.limited else 0
+        if suppressed is None:
+            return
+        fields = {name: _show(spec, name, value) for name, value in given.items() if value is not None}
+        if suppressed:
+            fields["suppressed"] = suppressed
+        now = self._clock()
+        condition = CONDITIONS.get(event)
+        if condition is None or self._conditions.begins(event, fields, now):
+            if condition is not None and not condition.is_decision:
+                fields = {**fields, "began": True}
+            self._write(event, Level.WARN if spec is None else spec.level, fields, event)
+            self._conditions.end_by(event, fields, now)
+
+    def _write_end(self, event: str, fields: Fields) -> None:
+        # With the level of the start, so that no filter shows one without the other.
+        self._write("log.condition.ended", CATALOGUE[event].level, fields, event)
+
+    def _write(self, event: str, level: Level, fields: Fields, kept_as: str) -> None:
+        """Make a line of the fields, the context, the time and the sequence number. Write it, and keep it."""
         self._seq += 1
         context = self.context()
-        line: dict[str, object] = {
-            "ts": self._time(now_ns),
-            "level": "warn" if method == "warning" else method,
-            "event": event,
-        }
-        for name, value in given.items():
-            if value is not None:
-                line[name] = _show(spec, name, value)
-        if suppressed:
-            line["suppressed"] = suppressed
+        line = {"ts": self._time(self._now_ns()), "level": _LEVEL_NAMES[level], "event": event, **fields}
         line["node"] = clip(context.node)
         line["cluster"] = show_id(context.cluster)
         line.setdefault("term", context.term)
         line.setdefault("role", context.role)
         line["seq"] = self._seq
-        if method != "debug":
-            self.recent.add(event, self._seq, orjson.dumps(line))
-        return line
+        data = _to_json(line)
+        if level > Level.DEBUG:
+            self.recent.add(kept_as, self._seq, data)
+        if level >= self._level:
+            self._output.write(data if self._render is None else self._render(None, "", line))
 
-    def _limit(self, spec: EventSpec, second: int) -> int:
-        """Return how many lines of this event were suppressed before this one, or suppress this one too."""
-        at, written, suppressed = self._limits.get(spec.name, (second, 0, 0))
+    def _limit(self, event: str) -> int | None:
+        """Return how many lines of this event were suppressed before this one, or None to suppress this one too."""
+        second = self._now_ns() // 1_000_000_000
+        at, written, suppressed = self._limits.get(event, (second, 0, 0))
         if at != second:
             written = 0
         if written >= LIMITED_PER_S:
-            self._limits[spec.name] = (second, written, suppressed + 1)
-            raise structlog.DropEvent
-        self._limits[spec.name] = (second, written + 1, 0)
+            self._limits[event] = (second, written, suppressed + 1)
+            return None
+        self._limits[event] = (second, written + 1, 0)
         return suppressed
 
     def _time(self, now_ns: int) -> str:
@@ -159,7 +177,10 @@ class Log:
 
 
 class RecordingLog(Log):
-    """A log for tests: keeps `(event, fields)` in `records`, and raises if one does not match the catalogue."""
+    """A log for tests: keeps `(event, fields)` in `records`, and raises if one does not match the catalogue.
+
+    `records` has every call, also the repeats of a condition. `output.lines` has what a node would write.
+    """
 
     def __init__(self) -> None:
         self.output = MemoryOutput()
@@ -182,13 +203,6 @@ class RecordingLog(Log):
         return [fields for name, fields in self.records if name == event]
 
 
-class _Writer:
-    """What structlog hands finished lines to."""
-
-    def __init__(self, output: Output) -> None:
-        self.debug = self.info = self.warning = self.error = output.write
-
-
 class _LibraryHandler(logging.Handler):
     """Forwards the records of Python's `logging`, which libraries use, to the log."""
 
@@ -208,6 +222,14 @@ def _show(spec: EventSpec | None, name: str, value: object) -> object:
         return value if isinstance(value, int) else clip(str(value))
     except (TypeError, ValueError):
         return clip(repr(value))
+
+
+def _to_json(line: dict[str, Any]) -> bytes:
+    try:
+        return orjson.dumps(line)
+    except TypeError:
+        # A client can name an integer of more than 64 bits.
+        return json.dumps(line, separators=(",", ":")).encode()
 
 
 def _console_renderer(colors: bool) -> Any:

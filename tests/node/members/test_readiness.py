@@ -69,7 +69,7 @@ def test_a_member_is_ready_once_it_has_caught_up_and_while_it_has_a_leader() -> 
     assert rig.readiness.why_not_ready() is None
 
 
-def test_a_missing_leader_is_reported_every_tick_and_logged_periodically() -> None:
+def test_a_missing_leader_is_reported_every_tick_and_logged_once() -> None:
     """S30."""
     rig = Rig()
     rig.tick(0.9)
@@ -79,7 +79,8 @@ def test_a_missing_leader_is_reported_every_tick_and_logged_periodically() -> No
     assert len(rig.reported) >= 3
     assert [event["missing"] for event in rig.log.of("cluster.leader.missing")] == [["n2", "n3"]]
     rig.tick(60)
-    assert len(rig.log.of("cluster.leader.missing")) == 3
+    assert len(rig.log.of("cluster.leader.missing")) > 50
+    assert len(rig.log.output.lines) == 1
     rig.leader = 2
     rig.tick(1)
     rig.reported.clear()

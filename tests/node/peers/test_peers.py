@@ -82,7 +82,8 @@ def test_refusal_is_logged_on_both_sides_with_the_remedy() -> None:
         assert not two.names("up")
         assert {event[2] for event in two.names("refused")} == {"other-incarnation"}
         reported = two.log.of("peer.link.refused")
-        assert 1 <= len(reported) <= 4, "repeated refusals are not repeated in the log"
+        written = [line for line in two.log.output.lines if b'"peer.link.refused"' in line]
+        assert len(written) == 1, "repeated refusals are not repeated in the log"
         assert reported[0]["name"] == "n1"
         assert "coord member remove 2" in reported[0]["reason"]
         assert one.log.of("peer.hello.refused")[0]["code"] == "other-incarnation"
@@ -242,13 +243,13 @@ def test_a_port_that_never_answered_is_not_reported_as_a_broken_link() -> None:
 
 
 @pytest.mark.slow
-def test_an_isolated_node_periodically_logs_unreachable_members() -> None:
+def test_an_isolated_node_logs_each_unreachable_member_once() -> None:
     async def scenario(cluster: PeerCluster) -> None:
         [one] = await cluster.start(1)
         await sleep(3_600)
         reported = one.log.of("peer.link.failed")
         assert {event["name"] for event in reported} == {"n2", "n3"}
-        assert 2 * 50 <= len(reported) <= 2 * 70
+        assert sum(b'"peer.link.failed"' in line for line in one.log.output.lines) == 2
         assert reported[-1]["attempts"] > 3_000
         assert reported[-1]["is_refused"]
         await cluster.start(2)

@@ -23,7 +23,6 @@ from coord.node.identity.clone_check import Answer, Dial, ask_all
 from coord.node.identity.hello_check import check_flags
 from coord.node.identity.rejoin import LISTEN_S
 from coord.node.members.bootstrap import RETRY_S, Flags, hello_of, join
-from coord.node.members.readiness import REMIND_S
 from coord.node.peers.certificates import check_certificate_names
 from coord.node.ports import Directory, Log
 from coord.protocol.entries import Member, initial_member_id
@@ -39,6 +38,8 @@ _NO_LEADER: Final = (
     "Without a leader, start the members that are down; if most have lost their data, run 'coord recover' on one that "
     "is left"
 )
+
+_REMIND_S = 30.0
 
 
 def answer_as_empty(hello: Hello, own: Hello, flags: Flags, later_urls: Collection[str]) -> Welcome | Refusal:
@@ -163,7 +164,7 @@ class EmptyMember:
 
     def _wait(self, why: str, answers: Mapping[str, Answer]) -> None:
         now = trio.current_time()
-        if why != self.why or now - self._logged_at >= REMIND_S:
+        if why != self.why or now - self._logged_at >= _REMIND_S:
             self.why, self._logged_at = why, now
             reasons = [why, *(f"{url}: {_describe(answer)}" for url, answer in answers.items())]
             self.log("node.arrival.waiting", urls=list(answers), reasons=reasons)

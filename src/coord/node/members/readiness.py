@@ -13,8 +13,8 @@ from coord import errors
 from coord.errors import ApiError, Unavailable
 from coord.node.ports import Log
 
-REMIND_S = 30.0
-"""A member that stays without a leader logs that again after this time."""
+_REPEAT_S = 1.0
+"""The log counts a missing leader this often."""
 _ROUND_INTERVAL_S_MIN = 1.0
 """With a short election timeout, a busy machine would otherwise not be ready now and then."""
 
@@ -152,7 +152,7 @@ class Readiness:
 
     def _report_leaderless(self, now: float, since_s: float) -> None:
         self.on_leaderless(errors.no_leader().text)
-        if self._logged_at is None or now - self._logged_at >= REMIND_S:
+        if self._logged_at is None or now - self._logged_at >= _REPEAT_S:
             self._logged_at = now
             reason = self._why_no_leader()
             self.log("cluster.leader.missing", ms=round(since_s * 1000, 1), missing=self.missing(), reason=reason)

@@ -38,8 +38,6 @@ STABLE_LINK_S: Final = 0.25
 _MESSAGE_BYTES: Final = 64
 _ITEM_BYTES: Final = PEER_FRAME_BYTES // CBOR_ITEMS_MAX
 """Each byte of a call can be an item, and a frame with too many items would end the link."""
-_REMINDER_S_MIN: Final = 5.0
-_REMINDER_S_MAX: Final = 60.0
 
 
 class HelloRefused(LinkFailed):
@@ -58,26 +56,16 @@ class HelloRefused(LinkFailed):
 
 @define
 class Failures:
-    """Counts failures in a row, and says which of them to log: the first, and then ever fewer.
-
-    So a node that is alone for an hour still logs now and then whom it misses.
-    """
+    """The failed dials in a row."""
 
     count: int = 0
     since: float = 0.0
-    _remind_at: float = 0.0
-    _pause_s: float = _REMINDER_S_MIN
 
-    def record(self, now: float) -> bool:
-        """Count one more. Return True if it should be logged."""
+    def record(self, now: float) -> None:
+        """Count one more."""
         if not self.count:
-            self.since = self._remind_at = now
+            self.since = now
         self.count += 1
-        if now < self._remind_at:
-            return False
-        self._remind_at = now + self._pause_s
-        self._pause_s = min(2 * self._pause_s, _REMINDER_S_MAX)
-        return True
 
 
 @define(eq=False)
@@ -233,20 +221,14 @@ class Dialer:
             self._is_gone = True
             self._owner.log("peer.process.gone", member=self.member, name=self.name, error=str(error))
             self._owner.handler.link_broken(self.member, True)
-        should_log = self._failures.record(now)
+        self._failures.record(now)
         self.refused_with = error.refusal.code if isinstance(error, HelloRefused) else None
         if isinstance(error, HelloRefused):
             if error.is_theirs:
                 self._owner.handler.refused(self.member, error.refusal)
-            if should_log:
-                self._owner.log(
-                    "peer.link.refused",
-                    member=self.member,
-                    name=self.name,
-                    code=str(error.refusal.code),
-                    reason=str(error),
-                )
-        elif should_log:
+            code = str(error.refusal.code)
+            self._owner.log("peer.link.refused", member=self.member, name=self.name, code=code, reason=str(error))
+        else:
             self._owner.log(
                 "peer.link.failed",
                 member=self.member,

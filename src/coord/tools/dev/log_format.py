@@ -6,13 +6,16 @@ from collections.abc import Mapping
 from string import Formatter
 from typing import Any, Final
 
+from coord.observe.events import CONDITIONS
 from coord.printable import printable
 
 COLORS: Final = ("36", "33", "35", "32", "34", "96", "93")
 """One for each node, as terminals number them (SGR)."""
 _DIM: Final = "2"
 _LEVEL_COLORS: Final = {"warn": "33", "error": "31;1"}
-_OMITTED: Final = frozenset({"ts", "level", "event", "node", "cluster", "seq", "role", "term"})
+_OMITTED: Final = frozenset({"ts", "level", "event", "node", "cluster", "seq", "role", "term", "began"})
+_DELAY_SHOWN_MS: Final = 1_000
+"""A busy laptop has shorter stalls and slow syncs all the time. They cause no election, and would hide the greeting."""
 
 TEMPLATES: Final[Mapping[str, str]] = {
     "node.process.started": "starts (process {pid})",
@@ -55,7 +58,12 @@ def colorize(text: str, color: str, is_colored: bool) -> str:
 
 def is_shown(record: Mapping[str, Any], shows_all: bool) -> bool:
     """Return True for a decision or a warning, and for every event if `shows_all`."""
-    return shows_all or record["event"] in TEMPLATES or record["level"] in _LEVEL_COLORS
+    if shows_all or record["event"] in TEMPLATES:
+        return True
+    event = record.get("condition", record["event"])
+    if event in CONDITIONS and CONDITIONS[event].is_timed:
+        return bool(record.get("ms", 0) >= _DELAY_SHOWN_MS)
+    return record["level"] in _LEVEL_COLORS
 
 
 def format_event(record: Mapping[str, Any], color: str, names: Mapping[str, str], is_colored: bool) -> str:

@@ -1,0 +1,107 @@
+"""Events that repeat are written at their start and their end, and recent ones stay in memory."""
+
+import json
+from typing import Any
+
+from coord.limits import CONDITIONS_PER_EVENT_MAX, RECENT_EVENTS_BYTES_MAX
+from coord.observe.event_spec import Level
+from coord.observe.events import CATALOGUE, CONDITIONS
+from coord.observe.log import Log
+from coord.observe.output import MemoryOutput
+from coord.tools.dev.log_format import is_shown
+
+
+class Rig:
+    def __init__(self, **options: Any) -> None:
+        self.now, self.output = 0.0, MemoryOutput()
+        self.log = Log(self.output, clock=lambda: self.now, **options)
+
+    def wait(self, seconds: float) -> None:
+        self.now += seconds
+        self.log.pump()
+
+    def lines(self) -> list[dict[str, Any]]:
+        return [json.loads(line) for line in self.output.lines]
+
+
+def test_a_condition_is_one_line_at_its_start_and_one_at_its_end() -> None:
+    rig = Rig()
+    for ms in (110, 300, 120):
+        rig.log("wal.sync.slow", ms=ms, bytes=ms, entries=1)
+        rig.wait(5)
+    assert len(rig.lines()) == 1
+    rig.wait(5)
+    start, end = rig.lines()
+    assert (start["event"], start["ms"], start["began"]) == ("wal.sync.slow", 110, True)
+    counts = {"count": 3, "lasted_ms": 10_000, "total_ms": 530, "quiet_ms": 10_000, "ms": 300, "bytes": 300}
+    assert end.items() >= {"condition": "wal.sync.slow", "began_seq": 1, "level": "warn", **counts}.items()
+    assert "began" not in end
+
+
+def test_a_long_stall_does_not_hide_behind_a_short_one() -> None:
+    rig = Rig()
+    for ms in (110, 2300, 2400):
+        rig.log("wal.sync.slow", ms=ms, bytes=1, entries=1)
+    rig.log.end_conditions()
+    ends = [(110, None), (110, "worse"), (2300, None), (2400, "shutdown")]
+    assert [(line["ms"], line.get("ended_by")) for line in rig.lines()] == ends
+
+
+def test_a_link_ends_the_failed_dials_of_its_member_alone() -> None:
+    rig = Rig()
+    for member in (2, 3, 2, 3):
+        rig.log("peer.link.failed", member=member, error="refused")
+    rig.log("peer.link.opened", member=3)
+    assert [(line["member"], line.get("count")) for line in rig.lines()] == [
+        ("2", None),
+        ("3", None),
+        ("3", None),
+        ("3", 2),
+    ]
+
+
+def test_a_crowd_gets_a_bounded_number_of_lines_and_all_are_counted() -> None:
+    rig = Rig()
+    for number in range(1_000):
+        rig.log("client.connection.refused", peer=f"10.0.0.{number % 100}:{number}", status=0, reason="no")
+    rig.wait(10)
+    assert len(rig.lines()) == 2 * (CONDITIONS_PER_EVENT_MAX + 1)
+    assert sum(line.get("count", 0) for line in rig.lines()) == 1_000
+
+
+def test_only_equal_votes_are_left_out() -> None:
+    rig = Rig()
+    for term in (1, 1, 1, 2):
+        rig.log("raft.vote.granted", pre=True, candidate=2, term=term)
+    rig.log("raft.leader.found", leader=2)
+    assert [line.get("count") for line in rig.lines()] == [None, None, None, 3]
+
+
+def test_the_table_of_conditions_fits_the_catalogue() -> None:
+    for name, condition in CONDITIONS.items():
+        spec = CATALOGUE[name]
+        assert not spec.limited, name
+        assert set(condition.until) <= CATALOGUE.keys(), name
+        assert not spec.fields.keys() & {"began", *CATALOGUE["log.condition.ended"].fields}, name
+
+
+def test_memory_keeps_json_at_any_level_and_a_flood_pushes_out_only_itself() -> None:
+    rig = Rig(level=Level.ERROR, console=True)
+    rig.log("raft.election.won", votes=2, quorum=2)
+    for _ in range(1_500):
+        rig.log("config.flag.ignored", reason="x" * 1_000)
+    lines, has_more = rig.log.recent.page(0, 2 * RECENT_EVENTS_BYTES_MAX)
+    assert not rig.output.lines
+    assert not has_more
+    assert sum(map(len, lines)) < RECENT_EVENTS_BYTES_MAX
+    assert json.loads(lines[0])["event"] == "raft.election.won"
+    assert json.loads(lines[-1])["seq"] == 1_501 == len(lines) + rig.log.recent.dropped
+    assert rig.log.recent.page(1, 1) == (lines[1:2], True)
+
+
+def test_coord_dev_hides_the_short_stalls_of_a_busy_laptop() -> None:
+    rig = Rig()
+    for ms in (300, 1_500):
+        rig.log("lease.clock.delayed", ms=ms)
+        rig.wait(10)
+    assert [is_shown(line, False) for line in rig.lines()] == [False, False, True, True]
