@@ -65,7 +65,9 @@ class Scene:
         elif what == "start":
             name = fields["member"]
             self.outputs.append(MemoryOutput())
-            self.logs[name] = Log(self.outputs[-1], now_ns=lambda: int((_EPOCH_S + trio.current_time()) * 1e9))
+            self.logs[name] = Log(
+                self.outputs[-1], now_ns=lambda: int((_EPOCH_S + trio.current_time()) * 1e9), clock=trio.current_time
+            )
             self.logs[name].context = lambda: self._context(name)
 
     def _context(self, name: str) -> LogContext:
