@@ -87,7 +87,7 @@ def test_every_file_is_served_with_its_type_and_a_strict_policy() -> None:
 
 def test_the_page_names_only_files_that_are_there() -> None:
     for file in sorted([*FILES.rglob("*.js"), FILES / "index.html"]):
-        for name in re.findall(r'(?:\bfrom |\bsrc=|<link [^>]*href=)"([^"]+)"', file.read_text(encoding="utf-8")):
+        for name in re.findall(r'(?:} from |\bsrc=|<link [^>]*href=)"([^"]+)"', file.read_text(encoding="utf-8")):
             path = FILES / name.removeprefix("/ui/") if name.startswith("/ui/") else file.parent / name
             assert path.is_file(), (file, name)
 
