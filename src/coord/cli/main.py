@@ -51,6 +51,7 @@ COMMANDS: Final = {
     "role": ("coord.cli.commands.role:role", "Manage roles and their permissions."),
     "serve": ("coord.cli.commands.serve:serve", "Run a node."),
     "snapshot": ("coord.cli.commands.snapshot.command:snapshot", "Save, verify and restore backups."),
+    "top": ("coord.cli.commands.top:top", "Show members, clients, locks and incidents, live."),
     "txn": ("coord.cli.commands.txn:txn", "Run a transaction: compare, then put, get and delete."),
     "upgrade": ("coord.cli.commands.upgrade.command:upgrade", "Upgrade to another release, or go back."),
     "user": ("coord.cli.commands.user:user", "Add, change and delete users."),

@@ -46,7 +46,7 @@ def render(header: Sequence[str], body: Sequence[rows.Row]) -> bytes:
     titles = [title.upper() for title in header]
     wrapped = [[_wrap(printable(cell)) for cell in row] for row in body]
     widths = [
-        max(_width(line) for line in (title, *(line for row in wrapped for line in row[column])))
+        max(width_of(line) for line in (title, *(line for row in wrapped for line in row[column])))
         for column, title in enumerate(titles)
     ]
     ruler = "+" + "+".join("-" * (width + 2) for width in widths) + "+"
@@ -62,25 +62,26 @@ def _line(cells: Sequence[str]) -> str:
     return "|" + "|".join(f" {cell} " for cell in cells) + "|"
 
 
-def _width(text: str) -> int:
+def width_of(text: str) -> int:
+    """Return how many columns of a terminal the text takes."""
     return sum(2 if east_asian_width(char) in "WF" else 1 for char in text)
 
 
 def _right(text: str, width: int) -> str:
-    return " " * (width - _width(text)) + text
+    return " " * (width - width_of(text)) + text
 
 
 def _center(text: str, width: int) -> str:
-    gap = width - _width(text)
+    gap = width - width_of(text)
     return " " * (gap // 2) + text + " " * (gap - gap // 2)
 
 
 def _wrap(cell: str) -> list[str]:
-    if _width(cell) <= _WRAP_CHARS:
+    if width_of(cell) <= _WRAP_CHARS:
         return [cell]
     lines: list[str] = []
     for word in cell.split(" "):
-        if lines and _width(lines[-1]) + 1 + _width(word) <= _WRAP_CHARS:
+        if lines and width_of(lines[-1]) + 1 + width_of(word) <= _WRAP_CHARS:
             lines[-1] += " " + word
         else:
             lines.append(word)

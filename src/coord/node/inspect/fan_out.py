@@ -163,7 +163,8 @@ class FanOut:
                 error = _BUSY
             else:
                 self._posted_bytes[to] += size_bytes
-        message = CallReply(self.member_id, to, call.id, None if error else reply, error and error.to_wire())
+        result, failure = (reply, None) if error is None else (None, error.to_wire())
+        message = CallReply(self.member_id, to, call.id, result, failure)
         if to == self.member_id:
             self.receive(message)
         else:
@@ -207,7 +208,8 @@ def _read(reply: CallReply) -> tuple[Any, str]:
     if reply.is_unhandled:
         return None, OLDER_RELEASE
     try:
-        _, _, result, *failed = [0, 0, None, reply.error] if reply.result is None else decode(reply.result)
+        items: Any = [0, 0, None, reply.error] if reply.result is None else decode(reply.result)
+        _, _, result, *failed = items
         if not failed:
             return result, ""
         error = ApiError.from_wire(list(failed[0]))

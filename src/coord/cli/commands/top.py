@@ -1,0 +1,171 @@
+"""`coord top`: the members, the busiest clients, locks with waiters and the latest incidents, on one screen."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import termios
+import tty
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+import coord
+from coord.cli.command import Command
+from coord.cli.flags import Parsed, refuse_extra_arguments
+from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.output.json import document
+from coord.cli.output.top import ROWS_MAX, Part, View, as_object, layout
+from coord.cli.stdio import show
+from coord.errors import ApiError, ClientError, DeadlineExceeded
+from coord.tools.errors import CommandError, describe_error
+
+_INTERVAL_S: Final = 1.0
+_INCIDENTS_INTERVAL_S: Final = 5.0
+"""For incidents, the node reads the events of all members."""
+_TIMEOUT_S: Final = 2.0
+"""After this time, the screen says that a part is missing, and the client leaves a node that hangs."""
+_INCIDENTS_MAX: Final = 5
+_PIPE_COLUMNS: Final = 160
+_ENTER: Final = b"\x1b[?1049h\x1b[?25l\x1b[?7l"
+"""The alternate screen, no cursor, and no wrapping: terminals disagree on the width of some characters."""
+_LEAVE: Final = b"\x1b[?7h\x1b[?25h\x1b[?1049l"
+_SIGNALS: Final = (signal.SIGWINCH, signal.SIGTSTP, signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+
+_Question = tuple[Part[Any], Callable[..., Awaitable[Any]], float]
+"""Where the answer goes, the call, and the seconds between two calls."""
+
+
+def _top(line: Parsed, settings: Settings) -> None:
+    refuse_extra_arguments(line)
+    settings.printer("report")
+    is_live = settings.format in ("simple", "table") and sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
+    view = View()
+    with cluster_errors():
+        try:
+            trio.run(_run, settings, settings.credentials, view, is_live)
+        except BaseExceptionGroup as group:
+            raise group.exceptions[0] from None
+    if settings.format in ("json", "jsonl"):
+        show(document(as_object(view)))
+    elif not is_live:
+        show("".join(f"{text}\n" for text, _ in layout(view, _PIPE_COLUMNS)).encode())
+
+
+async def _run(settings: Settings, credentials: tuple[str, str], view: View, is_live: bool) -> None:
+    async with coord.connect(
+        settings.endpoints,
+        timeout=settings.dial_timeout_s,
+        exactly_once=False,
+        tls=settings.tls,
+        user=credentials[0],
+        password=credentials[1],
+    ) as client:
+        # A wrong address or password ends the command. Later failures are only shown.
+        view.overview.answer = await client.overview(timeout=settings.command_timeout_s)
+        lists: list[_Question] = [
+            (view.clients, partial(client.connections, sort="requests", limit=ROWS_MAX), _INTERVAL_S),
+            (view.locks, client.locks, _INTERVAL_S),
+            (view.incidents, partial(client.incidents, limit=_INCIDENTS_MAX), _INCIDENTS_INTERVAL_S),
+        ]
+        if is_live:
+            while await _follow(view, [(view.overview, client.overview, _INTERVAL_S), *lists]) == signal.SIGTSTP:
+                os.kill(os.getpid(), signal.SIGSTOP)
+        else:
+            async with trio.open_nursery() as nursery:
+                for part, call, _ in lists:
+                    nursery.start_soon(_ask, part, call, settings.command_timeout_s)
+
+
+async def _ask(part: Part[Any], call: Callable[..., Awaitable[Any]], timeout_s: float) -> None:
+    try:
+        part.answer = await call(timeout=timeout_s)
+    except (ApiError, ClientError) as error:
+        text = error.text if isinstance(error, DeadlineExceeded) else describe_error(error)[0]
+        part.answer, part.problem = None, text.removeprefix("etcdserver: ").removeprefix("coord: ")
+
+
+async def _follow(view: View, questions: list[_Question]) -> int:
+    """Keep the screen current. Return the signal that ended this, or 0 for the key q."""
+
+    async def poll(part: Part[Any], call: Callable[..., Awaitable[Any]], interval_s: float) -> None:
+        # Each part has its own task. Locks wait for a quorum, and must not hold up the news that there is none.
+        while True:
+            began = trio.current_time()
+            await _ask(part, call, _TIMEOUT_S)
+            _draw(view)
+            await trio.sleep_until(began + interval_s)
+
+    ended_by = 0
+    with trio.open_signal_receiver(*_SIGNALS) as signals, _full_screen():
+        async with trio.open_nursery() as nursery:
+            for question in questions:
+                nursery.start_soon(poll, *question)
+            if sys.stdin.isatty():
+                nursery.start_soon(_cancel_at_q, nursery.cancel_scope)
+            _draw(view)
+            while (received := await anext(signals)) == signal.SIGWINCH:
+                _draw(view)
+            ended_by = received
+            nursery.cancel_scope.cancel()
+    return ended_by
+
+
+async def _cancel_at_q(scope: trio.CancelScope) -> None:
+    with suppress(OSError):
+        while True:
+            await trio.lowlevel.wait_readable(0)
+            keys = os.read(0, 64)
+            if not keys or b"q" in keys.lower():
+                break
+    scope.cancel()
+
+
+def _draw(view: View) -> None:
+    # A terminal that has gone sends SIGHUP, which ends the command.
+    with suppress(OSError, CommandError):
+        size = os.get_terminal_size(1)
+        columns, rows = size.columns or 80, size.lines or 24
+        lines = layout(view, columns, rows - 1)
+        lines += [("", "")] * (rows - 1 - len(lines)) + [("q quits"[:columns], "2")]
+        is_plain = bool(os.environ.get("NO_COLOR"))
+        # Each line is overwritten. To clear the whole screen first would flicker on a slow link.
+        texts = (f"\x1b[K{text}" if is_plain else f"\x1b[K\x1b[{style}m{text}\x1b[m" for text, style in lines)
+        show(("\x1b[H" + "\r\n".join(texts)).encode())
+
+
+@contextmanager
+def _full_screen() -> Iterator[None]:
+    before = termios.tcgetattr(0) if sys.stdin.isatty() else None
+    try:
+        if before is not None:
+            tty.setcbreak(0)
+        show(_ENTER)
+        yield
+    finally:
+        with suppress(termios.error, CommandError):
+            if before is not None:
+                termios.tcsetattr(0, termios.TCSAFLUSH, before)
+            show(_LEAVE)
+
+
+top = Command(
+    "top",
+    _top,
+    usage="[flags]",
+    text="""
+    Show how the cluster is now: its members, the busiest clients, locks with waiters and the latest incidents.
+
+    The screen is renewed each second, until you press q. All but the locks work without a quorum. Name all members in
+    --endpoints, so that it can go on when one dies. Into a pipe, or with '-w json', it prints once.
+    """,
+    examples="""
+    coord top
+    coord top | head -1                          # Healthy: one more member may fail
+    coord top -w json
+    """,
+)

@@ -1,0 +1,205 @@
+"""Lays out the screen of `coord top`. Pure."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from textwrap import wrap
+from typing import Any, Final, Generic, TypeVar
+
+from attrs import asdict, define, field
+
+from coord.cli.output.columns import show_size
+from coord.cli.output.locks import as_text, holder_text, lock_object
+from coord.cli.output.table import width_of
+from coord.client.incidents import IncidentsResponse
+from coord.client.locks import LocksResponse, LockStatus
+from coord.client.overview import OverviewResponse
+from coord.client.space import ConnectionsResponse
+from coord.moments import rfc3339
+from coord.printable import printable
+
+T = TypeVar("T")
+Line = tuple[str, str]
+"""A text, and the ANSI code of its style."""
+
+ROWS_MAX: Final = 10
+_BOLD: Final = "1"
+_FAINT: Final = "2"
+_STYLES: Final = {"healthy": "1;32", "degraded": "1;33"}
+_ALERT: Final = "1;31"
+_NAME_COLUMNS_MAX: Final = 36
+
+
+@define
+class Part(Generic[T]):
+    """The latest answer to one request, or why there is none. An older answer would look like a present one."""
+
+    answer: T | None = None
+    problem: str = "asking"
+
+
+@define
+class View:
+    """All that the screen shows."""
+
+    overview: Part[OverviewResponse] = field(factory=Part)
+    clients: Part[ConnectionsResponse] = field(factory=Part)
+    locks: Part[LocksResponse] = field(factory=Part)
+    incidents: Part[IncidentsResponse] = field(factory=Part)
+
+
+def layout(view: View, columns: int, rows: int | None = None) -> list[Line]:
+    """Return the lines, escaped and no wider than `columns`. With `rows`, the longest lists are cut to fit."""
+    head = list(_cluster(view.overview, columns))
+    lists = [
+        _section("Busiest clients", view.clients, _clients, columns),
+        _section("Locks with waiters", view.locks, _locks, columns),
+        _section("Latest incidents", view.incidents, _incidents, columns),
+    ]
+    # A list keeps its empty line, its title and two more lines.
+    while rows is not None and len(head) + sum(map(len, lists)) > rows and len(longest := max(lists, key=len)) > 4:
+        longest[-2:] = [("…", _FAINT)]
+    lines = [*head, *(line for section in lists for line in section)]
+    if rows is not None and len(lines) > rows:
+        lines = [line for line in lines if line[0]][:rows]
+    return [(_cut(printable(text), columns), style) for text, style in lines]
+
+
+def as_object(view: View) -> dict[str, Any]:
+    """Return the view for JSON. A part without an answer is null, and `missing` says why."""
+    overview, clients, locks, incidents = (part.answer for part in _parts(view).values())
+    found = {} if overview is None else asdict(overview, filter=lambda one, _: one.name not in ("header", "series"))
+    for member in found.get("members", ()):
+        member["id"] = f"{member['id']:x}"
+    return found | {
+        "clients": clients and [one._asdict() | {"requests_per_s": one.requests_per_s} for one in clients.connections],
+        "locks": locks and list(map(lock_object, _awaited(locks))),
+        "incidents": incidents
+        and [
+            {"kind": one.kind, "node": one.node or None, "began": rfc3339(one.began_ms)}
+            | {"ended": one.ended_ms and rfc3339(one.ended_ms), "summary": one.summary, "advice": one.advice}
+            for one in incidents.incidents
+        ],
+        "missing": {name: part.problem for name, part in _parts(view).items() if part.answer is None},
+    }
+
+
+def _parts(view: View) -> dict[str, Part[Any]]:
+    return {"overview": view.overview, "clients": view.clients, "locks": view.locks, "incidents": view.incidents}
+
+
+def _cluster(part: Part[OverviewResponse], columns: int) -> Iterator[Line]:
+    seen = part.answer
+    if seen is None:
+        yield from _wrapped(f"No overview: {part.problem}", columns, _ALERT)
+        return
+    yield from _wrapped(seen.summary, columns, _STYLES.get(seen.state, _ALERT))
+    rate = seen.requests_per_s
+    facts = ["Requests and sync times need the role root" if rate is None else f"{rate} requests/s"]
+    if seen.backup_age_s is not None:
+        facts.append(f"last backup {seen.backup_age_s // 60} min ago")
+    yield from _wrapped(", ".join([*facts, f"as {seen.node} sees it"]), columns)
+    yield "", ""
+    rows = [
+        [
+            one.name,
+            one.role if one.is_reachable else "no answer",
+            "-" if one.lag is None else str(one.lag),
+            "-" if one.sync_us is None else f"{one.sync_us / 1000:.1f} ms",
+            "-" if one.requests_per_s is None else str(one.requests_per_s),
+            "-" if one.size_bytes is None else show_size(one.size_bytes),
+            one.detail or one.problem,
+        ]
+        for one in seen.members
+    ]
+    yield from _table(("member", "role", ">lag", ">sync", ">req/s", ">size", ""), rows, columns)
+    for name, text in (*((name, f"alarm {alarm}") for name, alarm in seen.alarms), *seen.warnings):
+        yield from _wrapped(f"{name}: {text}", columns, _STYLES["degraded"])
+
+
+def _section(title: str, part: Part[Any], lines_of: Any, columns: int) -> list[Line]:
+    lines = _wrapped(f"Not shown: {part.problem}", columns) if part.answer is None else lines_of(part.answer, columns)
+    return [("", ""), (title, _BOLD), *lines]
+
+
+def _clients(response: ConnectionsResponse, columns: int) -> Iterator[Line]:
+    rows = [
+        [
+            one.name or "-",
+            f"{one.requests_per_s:.0f}",
+            show_size(one.bytes_per_s),
+            one.node,
+            str(one.watches),
+            f"{one.user}@{one.address}" if one.user else one.address,
+        ]
+        for one in response.connections
+    ]
+    if rows:
+        yield from _table(("name", ">req/s", ">bytes/s", "node", ">watches", "from"), rows, columns)
+    else:
+        yield "No client is connected.", ""
+    if response.count > len(rows):
+        yield f"and {response.count - len(rows)} more: see 'coord clients'", _FAINT
+    if response.silent:
+        yield f"without those of {', '.join(response.silent)}", _FAINT
+
+
+def _awaited(response: LocksResponse) -> list[LockStatus]:
+    return sorted((lock for lock in response.locks if lock.waiter_count), key=lambda lock: -lock.waiter_count)
+
+
+def _locks(response: LocksResponse, columns: int) -> Iterator[Line]:
+    locks = _awaited(response)
+    rows = [
+        [as_text(lock.name), str(lock.waiter_count), ", ".join(holder_text(one.lease) for one in lock.holders)]
+        for lock in locks[:ROWS_MAX]
+    ]
+    if rows:
+        yield from _table(("name", ">waiters", "holder"), rows, columns)
+    else:
+        yield f"Nobody waits for {'one of the first locks' if response.more else 'a lock that you may see'}.", ""
+    if response.more or len(locks) > len(rows):
+        yield "There are more locks: see 'coord locks'", _FAINT
+
+
+def _incidents(response: IncidentsResponse, columns: int) -> Iterator[Line]:
+    for one in reversed(response.incidents):
+        began = time.strftime("%H:%M:%S", time.localtime(one.began_ms / 1000))
+        yield from _wrapped(f"{began} {one.summary}", columns)
+    if not response.incidents:
+        yield "No incident.", ""
+    if response.silent:
+        yield f"without the events of {', '.join(response.silent)}", _FAINT
+
+
+def _wrapped(text: str, columns: int, style: str = "") -> list[Line]:
+    return [(line, style) for line in wrap(printable(text), max(columns, 8), subsequent_indent="  ")]
+
+
+def _table(header: Sequence[str], rows: Sequence[Sequence[str]], columns: int) -> Iterator[Line]:
+    """Align the cells; `>` marks a column of numbers. A cut number would be a wrong one, so such columns go whole."""
+    lines = [[title.lstrip(">").upper() for title in header], *([printable(cell) for cell in row] for row in rows)]
+    widths = [max(map(width_of, column)) for column in zip(*lines, strict=True)]
+    widths[0] = min(widths[0], _NAME_COLUMNS_MAX, max(columns // 2, 1))
+    kept = 1
+    while kept < len(header):
+        needed = widths[kept] if header[kept].startswith(">") else min(widths[kept], 8)
+        if sum(widths[:kept]) + 2 * kept + needed > columns:
+            break
+        kept += 1
+    for number, line in enumerate(lines):
+        cells = []
+        for title, cell, width in zip(header[:kept], line, widths, strict=False):
+            gap = " " * (width - width_of(text := _cut(cell, width)))
+            cells.append(gap + text if title.startswith(">") else text + gap)
+        yield "  ".join(cells).rstrip(), "" if number else _FAINT
+
+
+def _cut(text: str, columns: int) -> str:
+    if width_of(text) <= columns:
+        return text
+    text = text[:columns]
+    while text and width_of(text) >= columns:
+        text = text[:-1]
+    return text + "…"
