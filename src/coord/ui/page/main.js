@@ -73,7 +73,7 @@ function disconnected(members) {
   const others = members.filter((member) => member.id !== node.member && pageOf(member));
   return notice("bad",
     h("strong", `${printable(node.name)}, which served this page, does not answer. `),
-    `What you see is old: it is from ${clock(session.lostAtMs)}. The page reconnects by itself.`,
+    `What you see is old: it is from before ${clock(session.lostAtMs)}. The page reconnects by itself.`,
     others.length > 0 && h("span.others", "Or go on at",
       others.map((member) => h("a.button", { href: pageOf(member) + location.hash }, printable(member.name)))));
 }

@@ -24,6 +24,11 @@ export function state(iconName, title, ...children) {
   return h(".state", { key: "state" }, icon(iconName), h("p.title", title), children.map((child) => h("p", child)));
 }
 
+/** A user's lists leave out what it may not read. So an empty one does not prove that there is nothing. */
+export function allowed() {
+  return session.client.user ? " that you may see" : "";
+}
+
 export function command(text) {
   return h("code.command", text);
 }

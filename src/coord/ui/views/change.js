@@ -49,7 +49,13 @@ export function changeDialog() {
       h(".actions",
         h("button", { type: "button", onclick: close, autofocus: !editor }, "Cancel"),
         editor && !isEditing && h("button", { type: "button", onclick: () => redraw((change.value = undefined)) }, "Back"),
-        h("button.primary", { class: value === null && "danger", "aria-disabled": Boolean(isBusy) }, isEditing ? "Review" : verb))));
+        h("button.primary", { class: value === null && "danger", "aria-disabled": Boolean(isBusy), onclick: once, onkeydown: once },
+          isEditing ? "Review" : verb))));
+}
+
+/** A double click, or a key that is held, would confirm a question that was never read. */
+function once(event) {
+  if (event.detail > 1 || (event.repeat && event.key === "Enter")) event.preventDefault();
 }
 
 function fields() {

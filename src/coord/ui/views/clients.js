@@ -5,7 +5,7 @@ import { compact, count, number, printable, size } from "../page/format.js";
 import { icon } from "../page/icons.js";
 import { live } from "../page/live.js";
 import { connections, diskUsage } from "../page/methods.js";
-import { NONE, card, command, loaded, meter, silentMembers, state, table } from "../page/parts.js";
+import { NONE, allowed, card, command, loaded, meter, silentMembers, state, table } from "../page/parts.js";
 import { escapeKey, linkToFolder, linkToKey, linkWith, unescapeKey } from "../page/route.js";
 
 const KEY = 0, FOLDER = 1;
@@ -41,7 +41,9 @@ function clientTable({ rows, total, silent }, sort, isReversed) {
   } }));
   return [
     silentMembers(silent, "The clients"),
-    rows.length ? table(columns, rows, (row) => `${row.node} ${row.address}`) : state("clients", "No client that you may see is connected"),
+    rows.length
+      ? h(".scrolling", table(columns, rows, (row) => `${row.node} ${row.address}`))
+      : state("clients", `There is no client${allowed()}`),
     total > rows.length && h("p.note", `These are the first ${rows.length}. `, command("coord clients"), " lists more."),
   ];
 }
@@ -54,7 +56,7 @@ function breadcrumbs(escaped) {
 }
 
 function spaceTable({ total, rows, leftOut }) {
-  if (!rows.length) return state("folder", "Nothing takes space here");
+  if (!rows.length) return state("folder", `There is nothing here${allowed()}`);
   const share = (row) => (row.bytes + row.historyBytes) / (total.bytes + total.historyBytes || 1);
   const name = (row) => h("a.mono.named",
     { href: row.kind === FOLDER ? linkWith({ prefix: escapeKey(row.name) }) : (row.kind === KEY ? linkToKey : linkToFolder)(row.name) },

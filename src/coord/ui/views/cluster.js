@@ -10,11 +10,12 @@ import { NONE, badge, card, facts, loaded, meter, notice, table } from "../page/
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
 const CHART_S = 900;
 const micro = (us) => duration(us / 1000);
+/** The last item is the least height of the scale, so that a lag of one entry does not look like a mountain. */
 const CHARTS = [
-  ["requestsPerS", "Requests a second", compact],
-  ["syncUs", "Slowest sync", micro],
-  ["lag", "Largest lag, in entries", compact],
-  ["sizeBytes", "Store size", size],
+  ["requestsPerS", "Requests a second", compact, 10],
+  ["syncUs", "Slowest sync", micro, 5000],
+  ["lag", "Largest lag, in entries", compact, 20],
+  ["sizeBytes", "Store size", size, 1],
 ];
 
 export function clusterView() {
@@ -26,17 +27,16 @@ export function clusterView() {
       cluster.alarms.map(([member, text]) => notice("bad", h("strong", `Alarm at ${printable(member)}: `), printable(text))),
       cluster.warnings.map(([member, text]) => notice("warn", h("strong", `${printable(member)}: `), sentence(text)))),
     card("Members", `as ${printable(cluster.node)} sees them`, members(cluster)),
-    series && h(".charts", CHARTS.map(([name, title, format]) => chart(title, series[name], series.stepS, format))),
+    series && h(".charts", CHARTS.map(([name, ...kind]) => chart(series[name], series.stepS, ...kind))),
   ]);
 }
 
-function verdict({ state, summary, members: all, requestsPerS, backupAgeS }) {
+function verdict({ state, summary, members: all, backupAgeS }) {
   const tone = TONES[state] ?? "warn";
   return h("section.card.verdict", { class: tone },
     h("h2", { role: "status" }, icon(tone), printable(summary)),
     facts({
       "Members that answer": `${all.filter((member) => member.isReachable).length} of ${all.length}`,
-      "Requests a second": requestsPerS !== null && compact(requestsPerS),
       "Last scheduled backup": backupAgeS === null ? "none" : `${seconds(backupAgeS)} ago`,
     }));
 }
@@ -67,7 +67,7 @@ function members(cluster) {
 }
 
 /** A step without a value is a gap in the line. A young cluster fills the width with what it has. */
-function chart(title, all, stepS, format) {
+function chart(all, stepS, title, format, leastTop) {
   const values = all.slice(Math.max(0, all.findIndex((value) => value !== null)));
   const known = values.filter((value) => value !== null), peak = Math.max(0, ...known);
   const steps = Math.max(values.length - 1, 60 / stepS);
@@ -75,7 +75,7 @@ function chart(title, all, stepS, format) {
   values.forEach((value, place) => {
     const x = 100 - (100 * (values.length - 1 - place)) / steps;
     if (value === null) runs.push([]);
-    else runs.at(-1).push([x.toFixed(2), (39 - (36 * value) / (peak || 1)).toFixed(2)]);
+    else runs.at(-1).push([x.toFixed(2), (39 - (36 * value) / Math.max(peak, leastTop)).toFixed(2)]);
   });
   const lines = runs.filter((run) => run.length);
   return h("section.card.chart", { key: title },

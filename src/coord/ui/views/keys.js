@@ -1,11 +1,11 @@
 // The keys as a tree, or the matches of a search, beside the chosen key. Only open folders are asked for.
 
 import { h } from "../page/dom.js";
-import { compact, printable, size, strict } from "../page/format.js";
+import { compact, printable, strict } from "../page/format.js";
 import { icon } from "../page/icons.js";
 import { live, redraw } from "../page/live.js";
 import { keyList } from "../page/methods.js";
-import { command, loaded, searchField, state } from "../page/parts.js";
+import { allowed, command, loaded, searchField, state } from "../page/parts.js";
 import { escapeKey, linkWith, replaceRoute, unescapeKey } from "../page/route.js";
 import { session } from "../page/session.js";
 import { changeDialog, create } from "./change.js";
@@ -49,7 +49,7 @@ function level(folder, search, chosen) {
   const turn = (label, to) => h("li", { key: label }, h("button.row.turn", { onclick: () => redraw(starts.set(name, to)) }, label));
   return loaded(source, ({ entries, next }) => {
     if (!entries.length && !pages.length && !folder) {
-      return search ? state("search", "No key has this in its name") : state("folder", "There is no key that you may see", command("coord put greeting hello"));
+      return search ? state("search", "No key has this in its name") : state("folder", `There is no key${allowed()}`, command("coord put greeting hello"));
     }
     return h("ul",
       pages.length > 0 && turn(`Previous ${PAGE}`, pages.slice(0, -1)),
@@ -71,12 +71,12 @@ async function page(prefix, start, search, isWanted) {
   return found;
 }
 
-function item({ name, isFolder, keys, bytes, lease }, skipped, chosen) {
+function item({ name, isFolder, keys, lease }, skipped, chosen) {
   const escaped = escapeKey(name), label = h("span.name", printable(name.subarray(skipped)) || "(the folder's own key)");
   if (!isFolder) {
     return h("li", { key: escaped },
       h("a.row", { href: linkWith({ key: escaped, from: "", to: "", as: "" }), "aria-current": escaped === chosen ? "true" : null, title: printable(name) },
-        icon(lease ? "clock" : "key"), label, h("span.faint", size(bytes))));
+        icon(lease ? "clock" : "key"), label));
   }
   const isOpen = open.has(escaped);
   return h("li", { key: `folder ${escaped}` },

@@ -4,7 +4,7 @@ import { h } from "../page/dom.js";
 import { count, hex, printable, seconds, strict } from "../page/format.js";
 import { live } from "../page/live.js";
 import { locks, services } from "../page/methods.js";
-import { NONE, badge, card, command, loaded, meter, searchField, state, table, time } from "../page/parts.js";
+import { NONE, allowed, badge, card, command, loaded, meter, searchField, state, table, time } from "../page/parts.js";
 import { escapeKey, linkToKey, replaceRoute, unescapeKey } from "../page/route.js";
 
 const CUT = "There are more. Type the beginning of a name to find them.";
@@ -13,7 +13,7 @@ export function locksView(route) {
   const prefix = unescapeKey(route.prefix), inputs = route.prefix;
   const held = live("locks", () => locks(prefix), { everyMs: 1000, isCostly: true, inputs });
   const served = live("services", () => services(prefix), { everyMs: 2000, isCostly: true, inputs });
-  const none = (kind) => (inputs ? `No ${kind} begins with “${printable(prefix)}”` : `There is no ${kind} now`);
+  const none = (kind) => (inputs ? `No ${kind}${allowed()} begins with “${printable(prefix)}”` : `There is no ${kind}${allowed()}`);
   return [
     searchField("Names that begin with", strict(prefix) ?? "", (text) => replaceRoute({ prefix: escapeKey(text) })),
     card("Locks", "with semaphores and elections", loaded(held, (found) => (found.locks.length
