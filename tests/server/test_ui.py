@@ -159,14 +159,16 @@ def outcomes(origin: str, messages: list[bytes], **settings: Any) -> tuple[list[
     async def visit(port: int, node: FakeNode) -> tuple[list[str], FakeNode]:
         headers = [(b"Origin", origin.format(port=port).encode())] if origin else []
         found = []
-        async with trio_websocket.open_websocket(
-            "127.0.0.1", port, "/", use_ssl=False, subprotocols=["coord.v1"], extra_headers=headers
-        ) as link:
+        async with await trio.open_tcp_stream("127.0.0.1", port) as stream, trio.open_nursery() as nursery:
+            link = await trio_websocket.wrap_client_stream(
+                nursery, stream, f"127.0.0.1:{port}", "/", subprotocols=["coord.v1"], extra_headers=headers
+            )
             await link.get_message()
             for message in messages:
                 await link.send_message(message)
                 [reply] = decode(await link.get_message())[5]
                 found.append("ok" if len(reply) == 3 else ": ".join(reply[3][:2]))
+            nursery.cancel_scope.cancel()
         return found, node
 
     return serve(visit, **settings)
