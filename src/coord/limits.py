@@ -68,6 +68,9 @@ HANDSHAKE_TIMEOUT_S: Final = 5.0
 METRICS_CONNECTIONS_MAX: Final = 64
 """At --listen-metrics-urls. Each serves one request."""
 HANDSHAKES_PENDING_MAX: Final = 512
+SLOW_REQUEST_S: Final = 0.3
+SLOW_REQUESTS_PER_S_MAX: Final = 100
+"""So many slow requests, or frames of writes, are timed and counted in a second."""
 CONDITIONS_PER_EVENT_MAX: Final = 32
 """So many clients or members get a lasting condition of their own in the log. All others share one."""
 HTTP_HEAD_BYTES_MAX: Final = 8 * KIB

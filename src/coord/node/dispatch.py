@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from attrs import define, field
 
@@ -37,7 +37,8 @@ from coord.node.reads.long_reads import SMALL_RESULT_BYTES
 from coord.node.reads.read import Read, Steps, size_of
 from coord.node.reads.reader import Reader
 from coord.node.reads.sorted_lists import sorted_list
-from coord.node.reads.views import SlicedSink
+from coord.node.reads.views import SlicedSink, View
+from coord.node.slow_requests import LATE_S
 from coord.node.snapshots.backups import Backups
 from coord.node.watches.broadcaster import Broadcaster
 from coord.node.watches.watcher import Watch, WatchFilter, WatchSet
@@ -135,7 +136,8 @@ class Dispatcher:
             auth = self.machine.auth
             if auth.is_enabled and sink.login is not auth.last_valid_login and method not in _WITHOUT_LOGIN:
                 auth.check_login(sink.login)
-            handler(sink, request_id, self.clock() + timeout_s, arguments)
+            now = self.reader.now = self.clock()
+            handler(sink, request_id, now + timeout_s, arguments)
         except ApiError as error:
             self.audit.log_denied(sink.login, method, error)
             self.outbox.reply(sink, reply_error(request_id, self.machine.revision, error))
@@ -179,7 +181,7 @@ class Dispatcher:
             self.reader.ranges_served += 1
             view = self.reader.views.open(self.machine.revision, [request], None, size_bytes)
             view.holds_compaction = not is_streamed
-            sink.reply_from(request_id, view)
+            self._reply_from(sink, request_id, view)
             return None
         if request.is_plain_get:
             return self._get(request.key)
@@ -210,8 +212,19 @@ class Dispatcher:
         else:
             plan, ranges = yield from self.machine.read_branch(request)
             view = self.reader.views.open(revision, ranges, plan, size_bytes)
-        sink.reply_from(request_id, view)
+        self._reply_from(sink, request_id, view)
         return None
+
+    def _reply_from(self, sink: SlicedSink, request_id: int, view: View) -> None:
+        began = self.clock()
+
+        def note_if_late() -> None:
+            if (took_s := self.clock() - began) >= LATE_S:
+                keys = [request.key for request, _ in view.ranges[:1]]
+                self.reader.slow.read_answered(cast("Sink", sink), _RANGE, keys, {"send": took_s}, error=view.error)
+
+        view.on_close = note_if_late
+        sink.reply_from(request_id, view)
 
     def _txn(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         serve, is_serializable = self.machine.read_txn(arguments, self.max_txn_ops)

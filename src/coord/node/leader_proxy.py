@@ -20,6 +20,7 @@ from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.ports import Refused, Sink
 from coord.node.reads.read import ByteBudget, size_of
+from coord.node.slow_requests import LATE_S, SlowRequests
 from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.peer.frames import check_call
 from coord.protocol.peer.messages import Call, CallReply, PeerMessage
@@ -74,6 +75,7 @@ class _Pending:
     sent_to: int = 0
     rejected_by: int = 0
     """The member that said that it does not lead. It is not asked again before the next tick."""
+    received_at: float = 0.0
 
 
 @define
@@ -91,6 +93,7 @@ class LeaderProxy:
     no_leader: Callable[[], ApiError]
     outbox: Outbox
     on_refused: Refused = lambda login, method, error: None
+    slow: SlowRequests = field(factory=SlowRequests)
     _waiting: list[_Pending] = field(factory=list)
     _open: dict[int, _Pending] = field(factory=dict)
     _inbox: list[Call | CallReply] = field(factory=list)
@@ -137,7 +140,9 @@ class LeaderProxy:
             raise errors.too_many_requests()
         # If this member is the leader, it has only just begun or is about to stop. So wait for the next tick.
         rejected_by = self.member_id if self.is_leader else 0
-        self._waiting.append(_Pending(sink, request_id, deadline, method, arguments, size_bytes, 0, rejected_by))
+        self._waiting.append(
+            _Pending(sink, request_id, deadline, method, arguments, size_bytes, 0, rejected_by, self.clock())
+        )
         self.wake()
 
     def receive(self, message: Call | CallReply) -> None:
@@ -226,11 +231,13 @@ class LeaderProxy:
             self._wait_again(pending)
         elif reply.result is not None:
             # Pass on the leader's reply as it is, under the id that the client gave.
+            error = None
             if reply.result[0] == _IS_ERROR:
                 error = ApiError.from_wire(decode(reply.result)[3])
                 self.on_refused(pending.sink.login, pending.method, error)
             tail = reply.result[1 + len(uint(reply.id)) :]
             self.outbox.reply(pending.sink, reply.result[:1] + uint(pending.request_id) + tail)
+            self._note_if_late(pending, error)
         else:
             self._fail(pending, ApiError.from_wire(list(reply.error or _LOST.to_wire())))
 
@@ -270,3 +277,8 @@ class LeaderProxy:
 
     def _fail(self, pending: _Pending, error: ApiError) -> None:
         self.outbox.reply(pending.sink, reply_error(pending.request_id, 0, error))
+        self._note_if_late(pending, error)
+
+    def _note_if_late(self, pending: _Pending, error: ApiError | None) -> None:
+        if (took_s := self.clock() - pending.received_at) >= LATE_S:
+            self.slow.read_answered(pending.sink, pending.method, pending.arguments, {"quorum": took_s}, error=error)

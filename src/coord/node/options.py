@@ -23,6 +23,7 @@ from coord.limits import (
 )
 from coord.node.members.listing import Listing
 from coord.node.ports import Directory, Log, Network, Worker
+from coord.observe.stalls import UNKNOWN
 from coord.protocol.entries import Member
 from coord.protocol.release import OWN, Release
 from coord.raft.types import Configuration
@@ -146,6 +147,8 @@ class Environment:
     backup_worker: Worker = field(default=Factory(lambda env: env.snapshot_worker, takes_self=True))
     """Writes backups by schedule, perhaps to a slow or dead network disk."""
     is_log_stuck: Callable[[], bool] = lambda: False
+    explain_stall: Callable[[float, float], dict[str, object]] = lambda stall_s, sync_s: UNKNOWN
+    """See `StallCauses.explain`."""
     wall_clock: Callable[[], float] = time
     due_pause_s: Callable[[], float] = lambda: 0.0
     """How long to pause after a slice of long work on the loop: see `Throttle`."""

@@ -113,9 +113,13 @@ _warn("log.condition.ended",
       "line has the level of that event, and the fields of its longest or last repeat.",
       condition=TEXT, began_seq=INT, count=INT, lasted_ms=FLOAT, total_ms=FLOAT, quiet_ms=FLOAT, ended_by=TEXT)
 _warn("log.library.warned", "A Python library logged a warning or an error.", limited=True, library=TEXT, text=TEXT)
-_warn("loop.turn.stalled", "One step blocked the main loop for this long.", task=TEXT, ms=FLOAT)
-_warn("loop.wake.delayed", "The process did not run for a while: it was paused, or the CPU was busy.",
-      ms=FLOAT)
+_warn("loop.turn.stalled",
+      "One step blocked the main loop for this long. The main `cause` is `work`, `disk`, or `processor` if it got "
+      "none. `was_stopped` means by a signal.",
+      task=TEXT, ms=FLOAT, cause=TEXT, cpu_ms=FLOAT, disk_ms=FLOAT, was_stopped=BOOL)
+_warn("loop.wake.delayed",
+      "A timer of the main loop came this late. The fields are those of `loop.turn.stalled`.",
+      ms=FLOAT, cause=TEXT, cpu_ms=FLOAT, disk_ms=FLOAT, was_stopped=BOOL)
 _warn("node.load.high",
       "Clients have kept the main loop busy for seconds. `requests` counts those of a second, and `clients` made most.",
       busy_percent=INT, requests=INT, clients=TEXTS)
@@ -350,7 +354,7 @@ _info("watch.stream.denied",
       limited=True, watch=INT, reason=TEXT)
 _warn("watch.client.lagging",
       "A client reads too slowly. Its watchers are unsynced, and get their events from the history.",
-      watches=INT, revision=INT)
+      client=TEXT, user=TEXT, peer=TEXT, watches=INT, revision=INT)
 _warn("watch.stream.canceled", "A watch ended, because a compaction removed the revisions that it needed next.",
       limited=True, watch=INT, compact_revision=INT)
 _info("watch.stream.ended", "The node ended all its watches, because it cannot serve them at the moment.",
@@ -391,13 +395,19 @@ _debug("client.connection.opened", "A client connected.", peer=TEXT, connections
 _debug("client.connection.closed", "A client disconnected.", peer=TEXT, connections=INT, reason=TEXT)
 _warn("client.connection.refused", "The node refused a connection.", peer=TEXT, status=INT, reason=TEXT)
 _warn("client.connection.dropped", "The node closed the connection of a client that was silent or broke the protocol.",
-      limited=True, peer=TEXT, reason=TEXT)
+      limited=True, client=TEXT, user=TEXT, peer=TEXT, reason=TEXT)
 _warn("client.connection.evicted",
       "The buffers of all clients took too much memory, so the node closed a connection that held much of it. Its "
       "client did not read its answers, or did not complete its requests.",
-      limited=True, peer=TEXT, held_bytes=INT, total_bytes=INT)
+      limited=True, client=TEXT, user=TEXT, peer=TEXT, held_bytes=INT, total_bytes=INT)
 _error("client.connection.failed", "A bug in coord closed a connection. Please report it.",
        limited=True, peer=TEXT, error=TEXT)
+_warn("client.request.slow",
+      "A request took 300 ms or more: in a `queue` of this node, for the `sync` of its log, for a `quorum` or the "
+      "leader, to `apply` entries or to read, and to `send` the answer. `requests` writes came in one frame of so many "
+      "`bytes`, and the first is described. For a read, `bytes` are those of the answer.",
+      client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, prefix=KEY, outcome=TEXT, requests=INT, bytes=INT, ms=FLOAT,
+      queue_ms=FLOAT, sync_ms=FLOAT, quorum_ms=FLOAT, apply_ms=FLOAT, send_ms=FLOAT)
 _warn("client.message.refused", "A client sent an invalid message.", limited=True, peer=TEXT, error=TEXT)
 _warn("client.write.postponed",
       "The log takes no lines, so `--audit-strict` refuses writes at this node. Free the log's disk, or repair its "
@@ -451,6 +461,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "store.disk.full": Condition(),
     "lease.clock.delayed": _TIMED,
     "watch.client.lagging": Condition(("client", "peer")),
+    "client.request.slow": Condition(("client", "peer", "operation"), is_timed=True),
     "client.listener.paused": Condition(("url",)),
     "client.connection.refused": Condition(("peer", "reason")),
     "client.write.postponed": Condition(),

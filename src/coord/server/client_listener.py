@@ -89,6 +89,7 @@ class ClientListener:
     _protobuf: ProtobufEncoding = field(init=False)
     _listeners: ListenSockets = field(factory=ListenSockets)
     _connections: dict[Connection | EtcdConnection, None] = field(factory=dict)
+    _by_peer: dict[str, Connection | EtcdConnection] = field(factory=dict)
     _handshakes: int = 0
     _links: int = 0
     _accepting: trio.CancelScope = field(factory=trio.CancelScope)
@@ -168,7 +169,7 @@ class ClientListener:
                 connection.leave(reason)
             await trio.sleep(SHUTDOWN_GRACE_S)
             for connection in some:
-                self.log("client.connection.dropped", peer=connection.link.peer, reason=reason)
+                self.log("client.connection.dropped", **self._who(connection.link.peer), reason=reason)
                 connection.flush()
                 connection.link.close(CLOSE_RESTART, reason)
 
@@ -265,6 +266,7 @@ class ClientListener:
             return
         connection = self._new_connection(link)
         self._connections[connection] = None
+        self._by_peer[link.peer] = connection
         self.connected.add(connection)
         metrics.client_connections_total += 1
         metrics.client_connections = len(self._connections)
@@ -272,9 +274,10 @@ class ClientListener:
         try:
             end = await connection.serve()
             if end.end in (LinkEnd.SILENT, LinkEnd.MISUSED):
-                self.log("client.connection.dropped", peer=link.peer, reason=str(end))
+                self.log("client.connection.dropped", **self._who(link.peer), reason=str(end))
         finally:
             del self._connections[connection]
+            self._by_peer.pop(link.peer, None)
             self.connected.remove(connection)
             metrics.client_connections = len(self._connections)
             reason = "" if link.closed is None else str(link.closed)
@@ -308,8 +311,16 @@ class ClientListener:
         self.metrics.client_refused_total += 1
         self.log("client.connection.refused", peer=peer, status=status, reason=reason)
 
+    def _who(self, peer: str) -> dict[str, str | None]:
+        """Return the fields of an event that name the client at this address."""
+        connection = self._by_peer.get(peer)
+        if connection is None:
+            return {"client": None, "user": None, "peer": peer}
+        user = next((login.name for login in connection.logins() if login.name), None)
+        return {"client": connection.name or None, "user": user, "peer": peer}
+
     def _on_evicted(self, peer: str, held_bytes: int, total_bytes: int) -> None:
-        self.log("client.connection.evicted", peer=peer, held_bytes=held_bytes, total_bytes=total_bytes)
+        self.log("client.connection.evicted", **self._who(peer), held_bytes=held_bytes, total_bytes=total_bytes)
 
     def _on_answered(self, peer: str, path: str, status: int) -> None:
         self.log("http.request.served", peer=peer, path=path, status=status)

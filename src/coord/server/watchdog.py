@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import trio
-from attrs import define
+from attrs import define, field
 
 from coord.node.node import Node
 from coord.observe.log import Log
 from coord.observe.sdnotify import Notifier
+from coord.observe.stalls import StallCauses
 from coord.server.overload import PERIOD_S, Overload, busy_s
 
 _TICK_S = 0.1
@@ -22,6 +23,7 @@ class Watchdog:
     node: Node
     notifier: Notifier
     log: Log
+    stalls: StallCauses = field(factory=StallCauses)
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -31,12 +33,13 @@ class Watchdog:
         overload = Overload(lambda count: self.node.logins.connected.busiest(count), self.log)
         next_check = last + PERIOD_S
         while True:
+            self.stalls.sample()
             await trio.sleep(_TICK_S)
             now = trio.current_time()
             late_s = now - last - _TICK_S
             last = now
             if late_s > 5 * _TICK_S:
-                self.log("loop.wake.delayed", ms=round(late_s * 1000, 1))
+                self.log("loop.wake.delayed", **self.node.why_stalled(late_s))
             self.log.pump()
             if now >= next_check:
                 next_check = now + PERIOD_S

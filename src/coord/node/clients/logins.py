@@ -75,6 +75,8 @@ class Logins:
     are_members_open: Callable[[], bool]
     """Returns True if any host could impersonate a member. Then authentication keeps nobody out."""
     token_life_s: float = TOKEN_TTL_S_DEFAULT
+    is_cut_off: Callable[[], bool] = bool
+    """Returns True if this member hears a leader, but gets no ReadIndex round confirmed (S41)."""
     connected: ConnectedClients = field(default=Factory(lambda logins: ConnectedClients(logins.clock), takes_self=True))
     _secret: bytes = b""
     """The key of these digests. It is drawn when the first password comes."""
@@ -152,7 +154,7 @@ class Logins:
         # A crowd needs no ReadIndex. If its password has just changed, these logins end as their tokens would. But a
         # right password must not overtake the guesses before it, or they would not count.
         skips_read_index = is_known and self._awaiting_read_index.get(name, (0, 0.0))[1] < self.clock()
-        if self.reader.can_read_index and not skips_read_index:
+        if self.reader.can_read_index and not skips_read_index and not self.is_cut_off():
             self.reader.linearizable(read)
         else:
             # An operator who repairs a cluster without a leader must be able to log in.

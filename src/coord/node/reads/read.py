@@ -42,6 +42,18 @@ class Read:
     """The memory of its arguments, if these can be large."""
     slices: int = 0
     """How many slices a read has done since it last began."""
+    since: float = 0.0
+    """When its time was last charged, or else when it came."""
+    spent_s: dict[str, float] | None = None
+    """By stage. Only a read that has waited has it."""
+
+    def charge(self, stage: str, now: float) -> dict[str, float]:
+        """Count the time since the last call for a stage, and return the times of all."""
+        spent_s = self.spent_s = self.spent_s or {}
+        if now > self.since:
+            spent_s[stage] = spent_s.get(stage, 0.0) + now - self.since
+            self.since = now
+        return spent_s
 
 
 def size_of(arguments: list[Any]) -> int:

@@ -39,6 +39,7 @@ class View:
     """Why nothing can be read any more."""
     holds_compaction: bool = True
     """False for a stream. As in etcd, it fails as soon as its revision is compacted."""
+    on_close: Callable[[], None] | None = None
 
     @property
     def is_readable(self) -> bool:
@@ -64,6 +65,9 @@ class View:
     def close(self) -> None:
         """Stop holding up compaction."""
         self.views.open_views.discard(self)
+        on_close, self.on_close = self.on_close, None
+        if on_close is not None:
+            on_close()
 
 
 class SlicedSink(ABC):

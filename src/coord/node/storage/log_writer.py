@@ -13,6 +13,7 @@ from attrs import Factory, define, field
 
 from coord.errors import DiskFullError
 from coord.node.ports import Log, Worker
+from coord.node.slow_requests import NOTED_S, SlowRequests
 from coord.protocol.peer.messages import RaftMessage
 from coord.raft.types import Entry, HardState
 from coord.wal.batch import SnapshotMark
@@ -62,6 +63,7 @@ class LogWriter:
     is_answer_due: Callable[[], bool] = lambda: False
     """Returns whether committed entries wait to be applied, and somebody waits for them."""
     wake_for_requests: Callable[[], None] = field(default=Factory(lambda writer: writer.wake, takes_self=True))
+    slow: SlowRequests = field(factory=SlowRequests)
     syncs: int = 0
     synced_s: float = 0.0
     written_bytes: int = 0
@@ -123,6 +125,10 @@ class LogWriter:
     def writing_for_s(self, now: float) -> float:
         """Return how long the current write has taken so far, or 0 if there is none."""
         return now - self._started if self._writing is not None else 0.0
+
+    def syncing(self) -> tuple[float, int] | None:
+        """Return when the current write began, and the index before its entries. None if there is none."""
+        return None if self._writing is None else (self._started, self._last[1] - len(self._writing.entries))
 
     @property
     def is_disk_full(self) -> bool:
@@ -187,7 +193,10 @@ class LogWriter:
                 return
             self.is_write_full = False
             self._writing = None
-            self._written(job, len(write.entries), index, self.clock() - started)
+            ended, count = self.clock(), len(write.entries)
+            if ended - started >= NOTED_S:
+                self.slow.syncs.append((started, ended, index - count, is_inline))
+            self._written(job, count, index, ended - started)
             self.persisted(term, index, write.state)
             if write.messages:
                 self.send(write.messages)

@@ -34,6 +34,7 @@ from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import SliceBudget
 from coord.node.clients.outbox import Outbox
 from coord.node.ports import Log, Sink
+from coord.node.slow_requests import client_of
 from coord.node.watches.delivery import Delivery
 from coord.node.watches.progress import Progress, ProgressRequest
 from coord.node.watches.revision_scan import WHOLE, Span, find_spans
@@ -364,7 +365,7 @@ class Broadcaster:
         """Make the watchers unsynced that did not get their revision. Return those that do not fit into one step."""
         revision, count = self._unsent_revision, _UNSYNCED_PER_STEP
         if lagging := slow[:count]:
-            self.log("watch.client.lagging", watches=len(lagging), revision=revision)
+            self.log("watch.client.lagging", **client_of(lagging[0].sink), watches=len(lagging), revision=revision)
             self.slow_watches += len(lagging)
             self._make_unsynced(lagging, revision)
         self._make_unsynced(large[:count], revision, WHOLE, has_previous=revision > self.machine.compact_revision)

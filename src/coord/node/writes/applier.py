@@ -23,6 +23,7 @@ from coord.mvcc.slicing import Steps
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_answer
 from coord.node.ports import Sink
+from coord.node.slow_requests import LATE_S
 from coord.node.writes.audit import Audit
 from coord.node.writes.waiters import ANSWERED, Waiter, Waiters
 from coord.protocol.id_run import IdRun, reply_run
@@ -66,6 +67,9 @@ class Applier:
     def commit(self, entries: Sequence[Entry]) -> None:
         """Queue committed entries."""
         self.queue.extend(entries)
+        waiters = self.waiters
+        if waiters.placed or waiters.sent:
+            waiters.slow.commits.append((entries[-1][0], self.clock()))
 
     def drop(self) -> None:
         """Forget the queued entries, because a snapshot holds all of them."""
@@ -129,6 +133,12 @@ class Applier:
             self.archive((index, term, data))
         if proposal is not None:
             self._answer(applied, proposal.waiters)
+            if self.clock() - proposal.waiters[0].received_at >= LATE_S:
+                proposal.index = index
+                for waiter in proposal.waiters:
+                    # One that timed out was reported then.
+                    if waiter.sink is None or not waiter.is_answered:
+                        waiters.note_late(waiter, proposal)
         if applied.members_changed:
             self.on_members()
         self.on_applied(applied)

@@ -314,6 +314,7 @@ class Consensus:
             whole = Waiter(0, sink, waiting, frame, sink.login.address)
             for waiter in split_frame(whole, copied) if copied else (whole,):
                 waiter.number = self._last_number = self._last_number + 1
+                waiter.received_at = now
                 self.forwarder.submit(waiter)
         if self._permits:
             self._permits.clear()  # their writes were refused

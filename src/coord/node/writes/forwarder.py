@@ -269,7 +269,7 @@ class Forwarder:
         waiters = list(islice(queue, count))
         time_ms = int(self.wall_clock() * 1000)
         header = WritesHeader(self.raft.member_id, waiters[0].number, self.max_txn_ops, time_ms)
-        return Proposal(waiters, header, encode_writes(header, [waiter.frame for waiter in waiters]))
+        return Proposal(waiters, header, encode_writes(header, [waiter.frame for waiter in waiters]), self.clock())
 
     def _dequeue(self, proposal: Proposal) -> None:
         self.proposed_count += 1

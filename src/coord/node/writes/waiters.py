@@ -17,6 +17,7 @@ from coord.errors import ApiError, OutcomeUnknown
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.ports import Sink
+from coord.node.slow_requests import LATE_S, SlowRequests
 from coord.protocol.entries import Frame, WritesHeader
 from coord.protocol.id_run import IdRun
 from coord.protocol.ops import EntryKind
@@ -45,6 +46,7 @@ class Waiter:
     copied_bytes: int = 0
     copied_bytes_max: int = 0
     """What its puts with `ignore_value` copy, probably and at most (`copy_limiter.py`)."""
+    received_at: float = 0.0
 
     @property
     def is_answered(self) -> bool:
@@ -75,6 +77,7 @@ class Proposal:
     waiters: Sequence[Waiter]
     header: WritesHeader
     data: bytes
+    proposed_at: float = 0.0
     term: int = 0
     index: int = 0
 
@@ -117,6 +120,7 @@ class Waiters:
     """All entries in flight. Each is in `placed` or in `sent`."""
 
     outbox: Outbox
+    slow: SlowRequests = field(factory=SlowRequests)
     placed: dict[int, Proposal] = field(factory=dict)
     sent: dict[int, Proposal] = field(factory=dict)
     placed_load: Load = field(factory=Load)
@@ -222,21 +226,38 @@ class Waiters:
                 if waiter.sink is sink:
                     waiter.sink = None
 
-    def answer(self, waiter: Waiter, error: ApiError, now: float | None = None) -> None:
+    def answer(
+        self, waiter: Waiter, error: ApiError, now: float | None = None, proposal: Proposal | None = None
+    ) -> None:
         """Answer all open requests of `waiter` with `error`, or only those past their deadline at `now`."""
         if waiter.sink is None:
             return
         due = [one for one, deadline in waiter.ids if one != ANSWERED and (now is None or deadline <= now)]
         if due:
             self.failed += len(due)
+            if self.slow.clock() - waiter.received_at >= LATE_S:
+                self.note_late(waiter, proposal, error)
             for request_id in due:
                 self.outbox.reply(waiter.sink, reply_error(request_id, 0, error))
             answered = set(due)
             waiter.ids = [(ANSWERED if one in answered else one, deadline) for one, deadline in waiter.ids]
 
+    def note_late(self, waiter: Waiter, proposal: Proposal | None, error: ApiError | None = None) -> None:
+        """Report a frame whose answer is late."""
+        proposed_at, index = (proposal.proposed_at, proposal.index) if proposal else (0.0, 0)
+        self.slow.write_answered(
+            waiter.sink,
+            waiter.frame,
+            waiter.address,
+            requests=len(waiter.ids),
+            times=(waiter.received_at, proposed_at),
+            index=index,
+            error=error,
+        )
+
     def _answer_all(self, proposal: Proposal, error: ApiError, now: float | None = None) -> None:
         for waiter in proposal.waiters:
-            self.answer(waiter, error, now)
+            self.answer(waiter, error, now, proposal)
 
     def _drop(self, proposal: Proposal) -> None:
         if self.placed.get(proposal.index) is proposal:

@@ -32,7 +32,7 @@ from coord.node.members.bootstrap import (
 from coord.node.node import Node
 from coord.node.options import Environment
 from coord.node.ports import Network
-from coord.observe.log import RecordingLog
+from coord.observe.log import LogContext, RecordingLog
 from coord.observe.metrics import Metrics
 from coord.protocol.id_run import IdRun, each_reply
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method, Op
@@ -69,6 +69,14 @@ def peer_url(name: str) -> str:
 def client_url(name: str) -> str:
     """Return the URL at which a simulated member listens for clients."""
     return f"http://{name}:7379"
+
+
+def _virtual_s() -> float:
+    return trio.current_time() if trio.lowlevel.in_trio_run() else 0.0
+
+
+def _virtual_ns() -> int:
+    return int(_virtual_s() * 1e9)
 
 
 class _Nowhere:
@@ -216,9 +224,11 @@ class SimHost:
         """Run a process until it is cancelled or fails. Reports its node once that serves."""
         settings = self.settings
         workers = self.workers()
+        self.log.begin(_virtual_ns, _virtual_s)
         self.open_directory()
         await self._arrive()
         node = self.recover_node(workers)
+        self.log.context = lambda: LogContext(node.name, node.cluster_id, node.raft_term, node.raft.role.name.lower())
         async with trio.open_nursery() as nursery:
             for worker in workers:
                 nursery.start_soon(worker.run)

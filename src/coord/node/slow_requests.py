@@ -1,0 +1,169 @@
+"""Logs slow requests, with where their time went.
+
+The actors read the clock for each frame, entry or ReadIndex round. Only a request that is late already gets a record
+here. It is logged once its answer has left, or its client has not read for long.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from attrs import define, field, frozen
+
+from coord.codec import decode_trusted
+from coord.errors import ApiError
+from coord.limits import KIB, SLOW_REQUEST_S, SLOW_REQUESTS_PER_S_MAX
+from coord.mvcc.auth.store import SYSTEM
+from coord.node.ports import Log, Sink
+from coord.protocol.entries import Frame
+from coord.protocol.ops import Method, Op
+from coord.protocol.requests import SHAPES, accessed
+from coord.protocol.write_batches import writes_of
+
+LATE_S: Final = SLOW_REQUEST_S / 2
+"""A request that has taken this long may become slow while its answer is sent."""
+NOTED_S: Final = 0.01
+"""A shorter wait is not timed by itself. It counts for the next stage."""
+_STAGES: Final = ("queue", "sync", "quorum", "apply", "send")
+_SEND_S_MAX: Final = 5.0
+_PREFIX_BYTES: Final = 64
+_DECODED_BYTES_MAX: Final = 64 * KIB
+_TIMES_KEPT: Final = 1024
+
+
+def client_of(sink: object) -> dict[str, str | None]:
+    """Return the fields of an event that name a client. The sinks of other members have no name and no address."""
+    name, peer, login = (getattr(sink, one, None) for one in ("program", "peer", "login"))
+    return {"client": name or None, "user": (login and login.name) or None, "peer": peer or None}
+
+
+@frozen
+class _Answered:
+    sink: Sink | None
+    fields: Mapping[str, object]
+    spent_s: Mapping[str, float]
+    answered_at: float
+
+
+@define
+class SlowRequests:
+    """Owns the late requests whose answers are being sent, and the times of recent syncs and commits."""
+
+    log: Log = lambda event, /, **fields: None
+    clock: Callable[[], float] = float
+    syncing: Callable[[], tuple[float, int] | None] = lambda: None
+    """Returns when the write of the log began that is under way, and the index before its entries."""
+    sending: list[_Answered] = field(factory=list)
+    commits: deque[tuple[int, float]] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
+    """Up to which index entries were committed, and when."""
+    syncs: deque[tuple[float, float, int, bool]] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
+    """For writes of the log above `NOTED_S`: start, end, the index before their entries, and if the loop waited."""
+    _second: int = 0
+    _count: int = 0
+
+    def blocked_s(self, since: float) -> float:
+        """Return how long syncs have blocked the loop since this time."""
+        return sum(ended - max(began, since) for began, ended, _, blocks in self.syncs if blocks and ended > since)
+
+    def write_answered(
+        self,
+        sink: Sink | None,
+        frame: Frame,
+        address: str,
+        *,
+        requests: int,
+        times: tuple[float, float],
+        index: int,
+        error: ApiError | None = None,
+    ) -> None:
+        """Note a late frame of writes. `times` say when it came and was proposed, or 0. `index` is 0 if unknown."""
+        now = self.clock()
+        if not self._admits(now):
+            return
+        received_at, proposed_at = times[0], times[1] or now
+        commits = (at for last, at in self.commits if last >= index > 0 and at >= proposed_at)
+        committed_at = next(commits, now)
+        syncs = [sync[:3] for sync in self.syncs]
+        if (syncing := self.syncing()) is not None:
+            syncs.append((syncing[0], now, syncing[1]))
+        # Other members sync meanwhile. `quorum` is the wait for them that is left after this member's own sync.
+        sync_s = sum(
+            max(0.0, min(ended, committed_at) - max(began, proposed_at))
+            for began, ended, before in syncs
+            if before < index
+        )
+        spent_s = {
+            "queue": proposed_at - received_at,
+            "sync": sync_s,
+            "quorum": committed_at - proposed_at - sync_s,
+            "apply": now - committed_at,
+        }
+        who = client_of(sink) if sink else {"client": None, "user": frame.principal or None, "peer": address or None}
+        fields = {**who, **_describe(*_first_write(frame), error), "requests": requests, "bytes": len(frame.body)}
+        self.sending.append(_Answered(sink, fields, spent_s, now))
+
+    def read_answered(
+        self,
+        sink: Sink,
+        method: int,
+        arguments: Sequence[Any],
+        spent_s: Mapping[str, float],
+        *,
+        size_bytes: int | None = None,
+        error: ApiError | None = None,
+    ) -> None:
+        """Note a request that is no write, and that is late or has a large answer."""
+        now = self.clock()
+        is_late = sum(spent_s.values()) >= LATE_S
+        # Large answers that are on time must not use up the records of a second.
+        has_room = self._admits(now) if is_late else len(self.sending) < SLOW_REQUESTS_PER_S_MAX
+        if has_room and sink.login is not SYSTEM:
+            fields = {**client_of(sink), **_describe(method, arguments, error), "requests": 1, "bytes": size_bytes}
+            self.sending.append(_Answered(sink, fields, spent_s, now))
+
+    def turn(self) -> bool:
+        """Log the slow ones of those whose answers have left. This follows the turn of the outbox."""
+        now = self.clock()
+        answered, self.sending[:] = list(self.sending), []
+        for one in answered:
+            send_s = now - one.answered_at
+            if send_s < _SEND_S_MAX and one.sink is not None and one.sink.is_slow():
+                self.sending.append(one)
+            elif (total_s := sum(one.spent_s.values()) + send_s) >= SLOW_REQUEST_S:
+                spent_s = {**one.spent_s, "send": one.spent_s.get("send", 0.0) + send_s}
+                stages = {f"{stage}_ms": round(spent_s.get(stage, 0.0) * 1000, 1) for stage in _STAGES}
+                self.log("client.request.slow", **one.fields, ms=round(total_s * 1000, 1), **stages)
+        return False
+
+    def _admits(self, now: float) -> bool:
+        """Bound the work. Under overload every request is late, and to time them all would add to the load."""
+        if int(now) != self._second:
+            self._second, self._count = int(now), 0
+        self._count += 1
+        return self._count <= SLOW_REQUESTS_PER_S_MAX
+
+
+def _first_write(frame: Frame) -> tuple[Any, Any]:
+    if frame.decoded is None and len(frame.body) > _DECODED_BYTES_MAX:
+        return 0, ()
+    _, op, _, arguments = next(iter(writes_of(frame.decoded or decode_trusted(frame.body))))
+    return op, arguments
+
+
+def _describe(code: Any, arguments: Any, error: ApiError | None) -> dict[str, object]:
+    """Return what a request did. Of its arguments only a key is shown, because others hold values and passwords."""
+    shape = SHAPES.get(code) if isinstance(code, int) else None
+    key = None
+    # A frame can hold writes that the check has refused.
+    with suppress(LookupError, TypeError, ValueError):
+        if shape is not None and (shape.access is not None or code in (Op.TXN, Method.TXN, Method.LOCK_WAIT)):
+            key = next((keys[0] for _, keys in accessed(code, list(arguments))), None)
+    start = key[:_PREFIX_BYTES] if type(key) is bytes else b""
+    return {
+        "operation": shape.name if shape else None,
+        "prefix": start[: start.rfind(b"/") + 1] or start or None,
+        "outcome": "done" if error is None else error.to_wire()[0],
+    }

@@ -1,0 +1,73 @@
+"""Says why the main loop stalled: it worked, waited for the disk, or got no processor."""
+
+from __future__ import annotations
+
+import resource
+import time
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from attrs import define, field
+
+_SCHEDSTAT: Final = Path("/proc/thread-self/schedstat")
+_SAMPLES_KEPT: Final = 4
+
+
+class Usage(NamedTuple):
+    """What the process has used up to the time `at`, all as totals."""
+
+    at: float
+    cpu_s: float
+    runnable_s: float
+    """How long the main thread has waited for a processor. Only Linux says so."""
+    major_faults: int
+
+
+def read_usage() -> Usage:
+    """Return the usage of this process now."""
+    used = resource.getrusage(resource.RUSAGE_SELF)
+    try:
+        runnable_s = int(_SCHEDSTAT.read_bytes().split()[1]) / 1e9
+    except OSError:
+        runnable_s = 0.0
+    return Usage(time.monotonic(), used.ru_utime + used.ru_stime, runnable_s, used.ru_majflt)
+
+
+@define
+class StallCauses:
+    """Compares the usage after a stall with a sample from before it. So a pass of the loop needs no system call."""
+
+    usage: Callable[[], Usage] = read_usage
+    _samples: deque[Usage] = field(factory=lambda: deque(maxlen=_SAMPLES_KEPT))
+    _continued_at: float = float("-inf")
+
+    def sample(self) -> None:
+        """Note the usage; to be called several times a second."""
+        self._samples.append(self.usage())
+
+    def on_continued(self, *_: object) -> None:
+        """Handle SIGCONT. Without it, a process that is stopped during a sync would blame its disk."""
+        self._continued_at = self.usage().at
+
+    def explain(self, stall_s: float, sync_s: float) -> dict[str, object]:
+        """Return the fields for a stall that has just ended. The loop spent `sync_s` of it in syncs of the log."""
+        now = self.usage()
+        began = now.at - stall_s
+        before = next((one for one in reversed(self._samples) if one.at <= began), None)
+        if before is None:
+            return dict(UNKNOWN)
+        was_stopped = self._continued_at >= began
+        cpu_s = min(now.cpu_s - before.cpu_s, stall_s)
+        runnable_s = max(0.0, now.runnable_s - before.runnable_s)
+        disk_s = 0.0 if was_stopped else max(0.0, sync_s - runnable_s)
+        if now.major_faults > before.major_faults and not was_stopped:
+            # The store is mapped into memory, so a read of it waits for the disk in a page fault.
+            disk_s = max(disk_s, stall_s - cpu_s - runnable_s)
+        shares = {"work": cpu_s, "disk": disk_s, "processor": max(runnable_s, stall_s - cpu_s - disk_s)}
+        cause = max(shares, key=shares.__getitem__)
+        return {"cause": cause, "cpu_ms": cpu_s * 1000, "disk_ms": disk_s * 1000, "was_stopped": was_stopped}
+
+
+UNKNOWN: Final[dict[str, object]] = dict.fromkeys(("cause", "cpu_ms", "disk_ms", "was_stopped"))
