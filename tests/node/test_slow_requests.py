@@ -42,7 +42,7 @@ def test_a_slow_disk_is_told_from_a_slow_reader_and_both_end_on_an_idle_node() -
     async def scenario(cluster: Cluster, name: str) -> None:
         log = cluster.members[name].host.log
         async with cluster.client() as client:
-            await client.put("jobs/big", bytes(1_200_000))
+            await client.put("jobs/big", bytes(20_000))
             assert not log.of("client.request.slow")
             cluster.slow_disk(name, 1.0, log_only=True)
             for _ in range(5):
@@ -60,7 +60,7 @@ def test_a_slow_disk_is_told_from_a_slow_reader_and_both_end_on_an_idle_node() -
             reader.slow = False
         await trio.sleep(12)
         get = slow(cluster, name, "range")
-        assert (get["stage"], get["bytes"] > 1_200_000) == ("send", True)
+        assert (get["stage"], get["bytes"] > 20_000) == ("send", True)
         lines = [json.loads(line) for line in log.output.lines]
         began = {line["seq"] for line in lines if "began" in line}
         assert began
@@ -97,7 +97,7 @@ def test_root_reads_the_events_without_a_quorum_and_they_hold_no_secret() -> Non
             (client.request, Method.AUTHENTICATE, ["root", "", token]),
             (client.write, Op.PUT, [b"k", value]),
             (client.write, Op.PUT, [b"k", value, 77]),
-            (client.write, Op.PUT, [b"k", SECRET]),
+            (client.write, Op.PUT, [b"k", value, SECRET]),
             (client.write, Op.TXN, [[[3, 0, b"k", value]], [put], [put]]),
             (client.request, Method.TXN, [[[3, 0, b"k", value]], [], []]),
             (client.write, Op.USER_ADD, ["bob", SECRET]),

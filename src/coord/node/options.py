@@ -22,7 +22,8 @@ from coord.limits import (
     WATCH_PROGRESS_INTERVAL_S_DEFAULT,
 )
 from coord.node.members.listing import Listing
-from coord.node.ports import Directory, Log, Network, Worker
+from coord.node.ports import Directory, Network, Worker
+from coord.observe.log import Log
 from coord.observe.stalls import UNKNOWN
 from coord.protocol.entries import Member
 from coord.protocol.release import OWN, Release
