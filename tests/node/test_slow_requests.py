@@ -46,7 +46,7 @@ def test_a_slow_disk_is_told_from_a_slow_reader_and_both_end_on_an_idle_node() -
             assert not log.of("client.request.slow")
             cluster.slow_disk(name, 1.0, log_only=True)
             for _ in range(5):
-                await client.put("jobs/7/state", "x")
+                await client.put("jobs/7/state", b"x")
             cluster.slow_disk(name)
         put = slow(cluster, name, "put")
         assert (put["stage"], put["prefix"], put["outcome"]) == ("sync", b"jobs/7/", "done")
@@ -123,6 +123,8 @@ def test_root_reads_the_events_without_a_quorum_and_they_hold_no_secret() -> Non
         # It still hears the leader, so it believes in a quorum.
         cluster.cut(last, leader)
         cluster.cut(last, other)
+        with pytest.raises(CoordError):
+            await SimClient(cluster.node(last)).request(Method.AUTHENTICATE, ["ann", SECRET])
         await trio.sleep(4)
         await SimClient(cluster.node(last)).request(Method.AUTHENTICATE, ["ann", SECRET])
 

@@ -8,7 +8,7 @@ from coord.observe.event_spec import Level
 from coord.observe.events import CATALOGUE, CONDITIONS
 from coord.observe.log import Log
 from coord.observe.output import MemoryOutput
-from coord.tools.dev.log_format import is_shown
+from coord.tools.dev.log_format import DELAYS, is_shown
 
 
 class Rig:
@@ -105,3 +105,4 @@ def test_coord_dev_hides_the_short_stalls_of_a_busy_laptop() -> None:
         rig.log("lease.clock.delayed", ms=ms)
         rig.wait(10)
     assert [is_shown(line, False) for line in rig.lines()] == [False, False, True, True]
+    assert {name for name, condition in CONDITIONS.items() if condition.is_timed} == DELAYS

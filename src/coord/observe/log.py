@@ -25,6 +25,7 @@ from coord.observe.output import DescriptorOutput, MemoryOutput, Output
 from coord.observe.recent import RecentEvents
 
 _LEVEL_NAMES: Final = {level: level.name.lower() for level in Level}
+_ENDED: Final = "log.condition.ended"
 _DROPPED: Final = "log.lines.dropped"
 
 
@@ -137,7 +138,7 @@ class Log:
 
     def _write_end(self, event: str, fields: Fields) -> None:
         # With the level of the start, so that no filter shows one without the other.
-        self._write("log.condition.ended", CATALOGUE[event].level, fields, event)
+        self._write(_ENDED, CATALOGUE[event].level, fields, event)
 
     def _write(self, event: str, level: Level, fields: Fields, kept_as: str) -> None:
         """Make a line of the fields, the context, the time and the sequence number. Write it, and keep it."""

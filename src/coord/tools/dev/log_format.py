@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from string import Formatter
 from typing import Any, Final
 
-from coord.observe.events import CONDITIONS
 from coord.printable import printable
 
 COLORS: Final = ("36", "33", "35", "32", "34", "96", "93")
@@ -14,6 +13,16 @@ COLORS: Final = ("36", "33", "35", "32", "34", "96", "93")
 _DIM: Final = "2"
 _LEVEL_COLORS: Final = {"warn": "33", "error": "31;1"}
 _OMITTED: Final = frozenset({"ts", "level", "event", "node", "cluster", "seq", "role", "term", "began"})
+DELAYS: Final = frozenset(
+    {
+        "client.request.slow",
+        "lease.clock.delayed",
+        "loop.turn.stalled",
+        "loop.wake.delayed",
+        "store.flush.slow",
+        "wal.sync.slow",
+    }
+)
 _DELAY_SHOWN_MS: Final = 1_000
 """A busy laptop has shorter stalls and slow syncs all the time. They cause no election, and would hide the greeting."""
 
@@ -60,8 +69,7 @@ def is_shown(record: Mapping[str, Any], shows_all: bool) -> bool:
     """Return True for a decision or a warning, and for every event if `shows_all`."""
     if shows_all or record["event"] in TEMPLATES:
         return True
-    event = record.get("condition", record["event"])
-    if event in CONDITIONS and CONDITIONS[event].is_timed:
+    if record.get("condition", record["event"]) in DELAYS:
         return bool(record.get("ms", 0) >= _DELAY_SHOWN_MS)
     return record["level"] in _LEVEL_COLORS
 
