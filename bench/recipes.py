@@ -1,7 +1,7 @@
 """Measures locks and sessions on three nodes: hand-offs a second, many waiters, and leases that expire together.
 
     python bench/recipes.py                    every figure, some minutes
-    python bench/recipes.py lock               lock and unlock, without competition
+    python bench/recipes.py lock               lock and unlock, without competition, and beside two puts
     python bench/recipes.py handoff            20 contenders pass one lock on
     python bench/recipes.py waiters            1 000 waiters on one lock; how many requests each hand-off causes
     python bench/recipes.py expiry             10 000 leases end at one moment; the effect on others
@@ -16,6 +16,7 @@ from __future__ import annotations
 import argparse
 import json
 import multiprocessing
+import statistics
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
@@ -30,11 +31,12 @@ from cluster import Cluster, running
 from coord.client.recipes.lease.deadline import margin_s
 from coord.client.recipes.lease.keepalive import RENEWALS
 from coordload import lock_alone, pass_on
-from cycles import Cycles
+from cycles import Cycles, key
 from load import cpu_s
 from size import Figure, probing
 
 LOOK_EVERY_S = 0.05
+LOCKS_IN_TURN = 25
 PUT_EVERY_S = 0.01
 TIMEOUT_S = 60.0
 TIMEOUT_MARGIN_S = 20.0
@@ -110,13 +112,30 @@ def cycle_figures(cycles: Cycles, name: str, what: str) -> list[Figure]:
     ]
 
 
+async def lock_beside_puts(client: coord.Client, seconds: float) -> list[float]:
+    """Return the time of a lock as a part of that of two puts. Short turns give both the same machine."""
+    value, ratios, ends = bytes(256), [], time.perf_counter() + seconds
+    async with client.session() as session:
+        while (began := time.perf_counter()) < ends:
+            for number in range(2 * LOCKS_IN_TURN):
+                await client.put(key(number), value)
+            between = time.perf_counter()
+            for _ in range(LOCKS_IN_TURN):
+                async with session.lock("bench/lock"):
+                    pass
+            ratios.append((time.perf_counter() - between) / (between - began))
+    return ratios
+
+
 def measure_lock(options: argparse.Namespace) -> list[Figure]:
-    async def run() -> Cycles:
+    async def run() -> list[Figure]:
         async with coord.connect(cluster.endpoints) as client:
-            return await lock_alone(client, options.seconds)
+            figures = cycle_figures(await lock_alone(client, options.seconds), "lock", "cycles")
+            ratio = statistics.median(await lock_beside_puts(client, options.seconds))
+        return [*figures, Figure("lock: its time, as a part of that of two puts", 100 * ratio, "%")]
 
     with running(3) as cluster:
-        return cycle_figures(trio.run(run), "lock", "cycles")
+        return trio.run(run)
 
 
 def measure_handoff(options: argparse.Namespace) -> list[Figure]:

@@ -140,4 +140,4 @@ def uint(value: int) -> bytes:
         return b"\x19" + value.to_bytes(2, "big")
     if value < 0x100000000:
         return b"\x1a" + value.to_bytes(4, "big")
-    return _head(0, value)
+    return b"\x1b" + value.to_bytes(8, "big")

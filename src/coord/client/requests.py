@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
 from typing import Any, Final, Generic, NamedTuple, TypedDict, TypeVar
 
-from attrs import frozen
+from attrs import define
 
 from coord.client import responses as r
 from coord.client.fence import Fence
@@ -45,7 +45,7 @@ _PUT_WITH_LEASE: Final = b"\x82" + uint(Op.PUT) + b"\x84"
 """For `contend`: the start of a put, up to its key."""
 
 
-@frozen
+@define
 class Request(Generic[Answer]):
     """What to send, and how to parse the answer. `code` is an `Op` for a write, and otherwise a `Method`."""
 
@@ -206,6 +206,11 @@ def delete(
 ) -> Request[r.DeleteResponse]:
     """Delete a key or an interval."""
     return Request(True, Op.DELETE_RANGE, delete_arguments(key, prefix, range_end, prev_kv), _delete, fence=fence)
+
+
+def delete_key(key: bytes, fence: Fence | None) -> Request[None]:
+    """Delete the key of a recipe, which needs no answer."""
+    return Request(True, Op.DELETE_RANGE, [key], lambda header, wire: None, inf, fence)
 
 
 def range_(key: Key, options: RangeOptions, seen: int) -> Request[r.RangeResponse]:

@@ -140,13 +140,15 @@ class WriteApplier:
                 if client:
                     context.clients.add(client)
                 continue
-            self._apply_puts(context)
+            if context.runs:
+                self._apply_puts(context)
             context.user = frame.principal
             context.is_checked, context.is_large = frame.is_checked, len(frame.body) > ANSWER_BYTES_KEPT
             for position, write in enumerate(writes_of(body)):
                 context.resolved = frame.resolved.get(position)
                 yield from self._apply_one(context, write, client, record)
-        self._apply_puts(context)
+        if context.runs:
+            self._apply_puts(context)
 
     def _can_batch(self, frame: Frame, record: ClientRecord | None, count: int) -> bool:
         """Return True if all puts of a run are new and certain to succeed.

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.lock.aio import KeyWatchers
+from coord.client.recipes.lock.aio import WATCH_DELAY_S, KeyWatchers
 from coord.client.recipes.session.aio import Session
 from coord.errors import LockLost
 from coord.runtime.current import current_loop
@@ -33,7 +33,7 @@ def test_each_lock_that_is_still_held_is_watched() -> None:
             lasting, over = [Owned(), Owned()], Owned(is_lost=True)
             for owned in (lasting[0], over, lasting[1]):
                 key_watchers.add(owned)
-            await run_until_idle()
+            await trio.sleep(2 * WATCH_DELAY_S)
             assert [owned.is_watched for owned in lasting] == [True, True]
             assert not over.is_watched
 
@@ -45,11 +45,11 @@ def test_a_lock_acquired_while_the_client_closes_wakes_no_task() -> None:
         async with trio.open_nursery() as ending:
             key_watchers, owned = KeyWatchers(current_loop(), ending), Owned()
             key_watchers.add(owned)
-            await run_until_idle()
+            await trio.sleep(2 * WATCH_DELAY_S)
             ending.cancel_scope.cancel()
         late = Owned()
         key_watchers.add(late)
-        await run_until_idle()
+        await trio.sleep(2 * WATCH_DELAY_S)
         assert owned.is_watched
         assert not late.is_watched
 
@@ -81,6 +81,18 @@ def test_a_lock_released_before_its_watch_begins_is_not_watched() -> None:
     run_scenario(scenario)
 
 
+def test_a_block_with_one_write_asks_for_no_watch() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        async with opened[0].session(ttl=9) as session, session.lock("a") as lock:
+            await opened[0].put("b", b"", fence=lock)
+            await trio.sleep(WATCH_DELAY_S / 2)
+            assert not node.sessions[0].watches
+            await trio.sleep(WATCH_DELAY_S)
+            assert node.sessions[0].watches
+
+    run_scenario(scenario)
+
+
 def test_a_short_block_leaves_no_watch() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         client = opened[0]
@@ -91,6 +103,7 @@ def test_a_short_block_leaves_no_watch() -> None:
             # Trio runs the tasks of one pass in random order, so the end of the block can fall between any two steps.
             for number in range(60):
                 async with session.lock("a"):
+                    await trio.sleep(WATCH_DELAY_S)
                     for _ in range(number % 4):
                         await trio.lowlevel.checkpoint()
                 await run_until_idle()

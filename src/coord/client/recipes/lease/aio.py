@@ -154,10 +154,11 @@ class LeaseHolder(LeaseState):
         self._claims.leave(claimant)
 
     async def _remove(self, claimant: Claimant, when_sent: Callable[[], object] | None) -> bool:
-        with suppress(CoordError, StepsTimeout):
+        try:
             await run(self.driver, claimant.leave(), CLEANUP_TIMEOUT_S, when_sent)
-            return True
-        return False
+        except (CoordError, StepsTimeout):
+            return False
+        return True
 
     async def _retry_delete(self, claimant: Claimant) -> None:
         """Remove a key that could not be removed in time. Until then, the session cannot queue there again."""

@@ -14,7 +14,7 @@ from attrs import define, field
 
 from coord.client import requests
 from coord.client.fence import Fence
-from coord.client.recipes.runner.steps import Steps, call
+from coord.client.recipes.runner.steps import CallCluster, Steps, call
 from coord.errors import PermissionDenied
 
 
@@ -33,14 +33,14 @@ class Claimant(Protocol):
     def advice(self) -> str:
         """What a program should do if several tasks of a session want the key through separate objects."""
 
-    def leave(self) -> Steps[None]:
+    def leave(self) -> Steps[object]:
         """Remove the key."""
 
 
 def remove_key(key: bytes, lease: int, fence: Fence | None = None) -> Steps[bool]:
     """Remove a claimant's key. Return False if there is none, because the user may not write it."""
     try:
-        yield from call(requests.delete(key, False, None, False, fence))
+        yield CallCluster(requests.delete_key(key, fence))
     except PermissionDenied:
         # S26: the permission may have been revoked after the put, and then the key must still be deleted. Only the
         # lease shows that, because the user may not read the key either.

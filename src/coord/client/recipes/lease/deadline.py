@@ -9,7 +9,7 @@ from attrs import define, field
 
 from coord.client import forks
 from coord.client.clock import Clock
-from coord.client.recipes.runner.steps import Answer, Reply, Steps, call
+from coord.client.recipes.runner.steps import Answer, CallCluster, Reply, Steps
 from coord.client.requests import Request
 from coord.errors import CoordError, SessionLost
 from coord.types import LeaseId
@@ -106,7 +106,7 @@ def call_with_lease(
         lease_deadline.check()
     try:
         # The timeout is longer than the session, so that a call without an answer ends with `SessionLost`.
-        reply = yield from call(request, remaining_s + _OVERTIME_S if waits_out_outage else None)
+        reply: Reply[Answer] = yield CallCluster(request, remaining_s + _OVERTIME_S if waits_out_outage else None)
     except CoordError:
         lease_deadline.check()
         raise

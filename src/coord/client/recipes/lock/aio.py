@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import ContextVar
 from types import TracebackType
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from coord.client.forks import Unpicklable
 from coord.client.recipes.lease.aio import LeaseHolder
@@ -19,6 +19,9 @@ from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
 from coord.runtime.loop import Loop, Nursery, Scope
+
+WATCH_DELAY_S: Final = 0.02
+"""A watch costs two more requests, which a shorter block is not worth. It begins in the past, so it misses nothing."""
 
 
 class Ownership(Held):
@@ -307,9 +310,9 @@ def is_in_async_generator() -> bool:
 
 
 class KeyWatchers(Unpicklable):
-    """Starts a task that watches the key of each lock that is still held one pass of the event loop later.
+    """Starts a task that watches the key of each lock that is still held after `WATCH_DELAY_S` at most.
 
-    Many blocks have ended by then, and need no task. Waking this one task costs a tenth of starting another.
+    Many blocks have ended by then, and need no watch. All locks of that time share one timer.
     """
 
     def __init__(self, loop: Loop, nursery: Nursery) -> None:
@@ -331,7 +334,9 @@ class KeyWatchers(Unpicklable):
 
     async def _run(self) -> None:
         while True:
-            self._start()
+            while self._acquired:
+                await self._loop.sleep(WATCH_DELAY_S)
+                self._start()
             self._parked = self._loop.task()
             await self._loop.wait(self._abort)
 

@@ -24,7 +24,7 @@ from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_with_lease
 from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps
 from coord.client.requests import Answer, RangeOptions, Request, Standing
-from coord.client.responses import DeleteResponse, PutResponse, RangeResponse, TxnResponse
+from coord.client.responses import PutResponse, RangeResponse, TxnResponse
 from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, value_bytes
 from coord.errors import (
     AnswerGone,
@@ -106,17 +106,17 @@ class Contender:
                 raise self._key_deleted() from None
         return revision > 0
 
-    def leave(self) -> Steps[None]:
+    def leave(self) -> Steps[object]:
         """Remove the key. If its put is still in flight, that is applied before this delete, or never."""
-        yield from remove_key(self.key, self.lease_deadline.lease)
+        return remove_key(self.key, self.lease_deadline.lease)
 
-    def release(self) -> Request[DeleteResponse]:
+    def release(self) -> Request[None]:
         """Return the delete of an owner's key, for a release that does not wait.
 
         S26: it may arrive after the session's next put. The guard spares a newer key, and `enter` keeps no older one.
         """
         self.lease_deadline.has_released_early = True
-        return requests.delete(self.key, False, None, False, KeyFence(self.key, self.create_revision))
+        return requests.delete_key(self.key, KeyFence(self.key, self.create_revision))
 
     def watch_key(self) -> Steps[None]:
         """Return once the key of an owner is deleted or replaced (S25)."""

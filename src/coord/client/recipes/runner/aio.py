@@ -68,7 +68,7 @@ async def _call(
         when_sent=when_sent,
         lock_wait=request.lock_wait,
     )
-    return Reply(request.parse(call.header(), call.reply[2]), was_sent_once=call.sends == 1)
+    return Reply(request.parse(call.header(), call.reply[2]), call.sends == 1)
 
 
 async def _await_change(driver: Driver, step: AwaitChange) -> None:

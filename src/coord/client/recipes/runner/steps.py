@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
-from attrs import frozen
+from attrs import define, frozen
 
 from coord.client.requests import Request
 from coord.errors import ConnectionFailed, DeadlineExceeded, Unavailable
@@ -27,7 +27,7 @@ class StepsTimeout(Exception):
     """The steps did not end in time."""
 
 
-@frozen
+@define
 class CallCluster:
     """Call the cluster. The step results in a `Reply`, or raises what the call raises."""
 
@@ -49,7 +49,7 @@ class AwaitChange:
     only_deletes: bool = False
 
 
-@frozen
+@define
 class Reply(Generic[Answer]):
     """The answer to a `CallCluster`."""
 
