@@ -176,7 +176,7 @@ MUTANTS: Final = (
     _mutant(
         "release in the background without a guard",
         "S26",
-        (_LOCK_STEPS, "None, False, KeyFence(self.key, self.create_revision))", "None, False)"),
+        (_LOCK_STEPS, "delete_key(self.key, KeyFence(self.key, self.create_revision))", "delete_key(self.key, None)"),
         setting="a_late_release_frees_no_holder",
         seeds_max=5,
     ),
