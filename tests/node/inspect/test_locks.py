@@ -151,3 +151,23 @@ def test_a_user_sees_only_the_locks_and_holders_of_keys_that_it_may_read() -> No
             assert (holder.name, holder.user) == ("tool", "eve")
 
     play(scenario)
+
+
+def test_a_waiter_holds_since_the_release_also_after_a_compaction_and_a_restart() -> None:
+    async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
+        async def ages_s() -> list[int]:
+            response = await ann.locks()
+            [lock] = response.locks
+            return [round((response.now_ms - one.since_ms) / 10_000) * 10 for one in (*lock.holders, *lock.waiters)]
+
+        first, _, _ = await queue(ann, "job"), await queue(bob, "job"), await queue(ann, "job")
+        await trio.sleep(20)
+        await ann.delete(first)
+        await trio.sleep(10)
+        assert await ages_s() == [10, 30]
+        await ann.compact(await ann.put("other", b""))
+        await cluster.stop("n1")
+        await cluster.start("n1")
+        assert await ages_s() == [10, 30]
+
+    play(scenario)
