@@ -54,5 +54,8 @@ def request(limit: int, with_evidence: bool) -> Request[IncidentsResponse]:
 
 
 def _response(header: Header, wire: Any) -> IncidentsResponse:
-    found = [Incident(*[*item[:6], [Evidence(*row[:4]) for row in item[6]]]) for item in wire[0]]
+    found = [
+        Incident(kind, node, began, ended, summary, advice, [Evidence(*row[:4]) for row in evidence])
+        for kind, node, began, ended, summary, advice, evidence, *_ in wire[0]
+    ]
     return IncidentsResponse(header, found, wire[1], {row[0]: row[1] for row in wire[2]})
