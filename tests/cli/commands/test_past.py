@@ -41,6 +41,11 @@ def test_history_shows_any_value_on_one_line(client: coord.BlockingClient) -> No
     page = json.loads(say(client, "history h --limit 2 -w json")[1])
     assert ([one["change"] for one in page["versions"]], page["next_revision"]) == (["added", "removed"], first)
     assert "removed" not in say(client, f"diff --from 1 --to {old.split()[1]} h")[1]
+    lines = [json.loads(one) for one in say(client, "history h -w jsonl")[1].splitlines()]
+    assert (lines[0]["value"], lines[2]["value_base64"], lines[3]["key"]) == ("x" * 100_000, "G1sySgr/", "h")
+    assert say(client, "history h --rev 1") == (0, '"h" has no versions up to revision 1.\n')
+    assert "--hex has no effect" in say(client, "history h --hex")[1]
+    assert '"Change" : "added"' in say(client, "diff --from 1 h -w fields")[1]
     assert say(client, "history never") == (0, '"never" has no versions.\n')
 
 
@@ -81,6 +86,15 @@ def test_revert_is_refused_if_a_key_is_deleted_while_it_asks(
     assert status
     assert "somebody wrote" in text
     assert client.get("m/new")
+
+
+def test_revert_says_that_it_is_too_large(client: coord.BlockingClient) -> None:
+    target = [client.put(f"big/{number}", b"x" * 800_000) for number in range(2)][-1]
+    client.delete("big/", prefix=True)
+    status, text = say(client, f"revert --to {target} big/ --yes")
+    assert status
+    assert "revert longer prefixes" in text
+    assert say(client, f"revert --to {target} big/0 --yes")[0] == 0
 
 
 @pytest.mark.parametrize(

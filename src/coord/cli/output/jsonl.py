@@ -162,7 +162,8 @@ def _lines(objects: Iterable[dict[str, Any]]) -> bytes:
     return b"".join(document(each) for each in objects)
 
 
-def _text(name: str, data: bytes) -> dict[str, str]:
+def text_field(name: str, data: bytes) -> dict[str, str]:
+    """Return bytes as text, or else in base64 under a name that says so."""
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:
@@ -182,8 +183,8 @@ def _member(member: Member) -> dict[str, Any]:
 
 def _pair(pair: KeyValue) -> dict[str, Any]:
     return {
-        **_text("key", pair.key),
-        **_text("value", pair.value),
+        **text_field("key", pair.key),
+        **text_field("value", pair.value),
         "create_revision": pair.create_revision,
         "mod_revision": pair.mod_revision,
         "version": pair.version,
@@ -196,7 +197,7 @@ def _event(event: Event) -> dict[str, Any]:
     if event.kv.version:
         line |= _pair(event.kv)
     else:
-        line |= _text("key", event.kv.key)
+        line |= text_field("key", event.kv.key)
     return line | ({"prev_kv": _pair(event.prev_kv)} if event.prev_kv else {})
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from coord.cli.command import Command
-from coord.cli.commands.past.output import Output, base64, lease_text, value_text
+from coord.cli.commands.past.output import Output, lease_text, value_text
 from coord.cli.flags import Flag, Parsed, int_value
 from coord.cli.global_flags import Settings
 from coord.client.history import KeyVersion
@@ -29,12 +29,13 @@ def _history(line: Parsed, settings: Settings) -> None:
             count, revision = count + len(page.versions), page.next_revision
             if not page.more or 0 < limit <= count:
                 break
-    words = [] if count else [f"{quote(key)} has no versions."]
+    until = f" up to revision {line.number('rev')}" if line.number("rev") else ""
+    words = [] if count else [f"{quote(key)} has no versions{until}."]
     if page.more:
         words.append(f"There are older versions: go on with --rev={revision}.")
     elif page.compact_revision:
         words.append(f"The history before revision {page.compact_revision} is compacted.")
-    output.end(words, key=base64(key), more=page.more, next_revision=revision, compact_revision=page.compact_revision)
+    output.end(words, key=key, more=page.more, next_revision=revision, compact_revision=page.compact_revision)
 
 
 def _add(output: Output, version: KeyVersion, older: KeyVersion | None) -> None:
@@ -48,7 +49,7 @@ def _add(output: Output, version: KeyVersion, older: KeyVersion | None) -> None:
             "revision": version.revision,
             "time": time,
             "change": change,
-            "value": base64(version.value),
+            "value": version.value,
             "version": version.version,
             "lease": version.lease,
         },

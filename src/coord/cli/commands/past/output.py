@@ -9,8 +9,9 @@ from os.path import commonprefix
 from typing import Any, Final
 
 from coord.cli.global_flags import Settings
+from coord.cli.output.jsonl import text_field
 from coord.cli.output.printer import Report, text_lines
-from coord.cli.stdio import show
+from coord.cli.stdio import report_ignored, show
 from coord.client.history import KeyChange
 from coord.tools.quoting import quote
 from coord.types import KeyValue
@@ -25,21 +26,39 @@ class Output:
     def __init__(self, settings: Settings, name: str) -> None:
         self._printer = settings.printer("report")
         self._is_json = settings.format == "json"
-        self.is_on_screen = not self._is_json and sys.stdout.isatty()
+        self._is_text = settings.format in ("simple", "table")
+        self.is_on_screen = self._is_text and sys.stdout.isatty()
         """True if the user has seen the rows."""
         self._name = name
         self._objects: list[dict[str, Any]] = []
+        if settings.hex:
+            report_ignored(["--hex has no effect here: bytes that are no text are always escaped"])
 
     def row(self, line: str, fields: dict[str, Any]) -> None:
-        """Add a row."""
-        if self._is_json:
-            self._objects.append(fields)
-        else:
+        """Add a row. Keys and values in `fields` are bytes."""
+        if self._is_text:
             show(text_lines([line]))
+        elif self._is_json:
+            self._objects.append(self._encoded(fields))
+        else:
+            self._show(fields, [])
 
     def end(self, words: list[str], **summary: Any) -> None:
         """Print the last sentences, or the document."""
-        show(self._printer.report(Report(self._name, (), (), {self._name: self._objects, **summary}, words)))
+        self._show({self._name: self._objects, **summary} if self._is_json else summary, words)
+
+    def _show(self, fields: dict[str, Any], words: list[str]) -> None:
+        show(self._printer.report(Report(self._name, (), (), self._encoded(fields), words)))
+
+    def _encoded(self, fields: dict[str, Any]) -> dict[str, Any]:
+        """Return an object with its bytes as `coord get` has them in this format."""
+        encoded: dict[str, Any] = {}
+        for name, value in fields.items():
+            if isinstance(value, bytes):
+                encoded |= {name: b64encode(value).decode()} if self._is_json else text_field(name, value)
+            else:
+                encoded[name] = self._encoded(value) if isinstance(value, dict) else value
+        return encoded
 
 
 def value_text(value: bytes, other: bytes = b"") -> str:
@@ -49,11 +68,6 @@ def value_text(value: bytes, other: bytes = b"") -> str:
     begin = max(0, len(commonprefix([value, other])) - _CONTEXT_BYTES)  # noqa: RUF071
     end = begin + _SHOWN_BYTES
     return f"{'…' * bool(begin)}{quote(value[begin:end])}{'…' * (end < len(value))} ({len(value)} bytes)"
-
-
-def base64(data: bytes | None) -> str | None:
-    """Return bytes as `coord get -w json` has them."""
-    return None if data is None else b64encode(data).decode()
 
 
 def kind_of(change: KeyChange) -> str:
@@ -77,11 +91,11 @@ def lease_text(lease: int) -> str:
 def change_object(change: KeyChange) -> dict[str, Any]:
     """Return a change for programs."""
     before, after = _pair_object(change.before), _pair_object(change.after)
-    return {"change": kind_of(change), "key": base64(change.key), "before": before, "after": after}
+    return {"change": kind_of(change), "key": change.key, "before": before, "after": after}
 
 
 def _pair_object(pair: KeyValue | None) -> dict[str, Any] | None:
-    return None if pair is None else {"value": base64(pair.value), "revision": pair.mod_revision, "lease": pair.lease}
+    return None if pair is None else {"value": pair.value, "revision": pair.mod_revision, "lease": pair.lease}
 
 
 def counts_text(counts: Counter[str]) -> str:

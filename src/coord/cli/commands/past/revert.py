@@ -10,7 +10,7 @@ from attrs import define, field
 
 from coord import errors
 from coord.cli.command import Command
-from coord.cli.commands.past.output import Output, base64, change_line, change_object, counts_text, kind_of
+from coord.cli.commands.past.output import Output, change_line, change_object, counts_text, kind_of
 from coord.cli.commands.past.revisions import diff_pages, moment_value, prefix_of, revision_of
 from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
@@ -74,6 +74,10 @@ def _write(settings: Settings, prefix: bytes, plan: _Plan) -> int:
     with settings.writer() as client:
         try:
             return client.revert(prefix, values, unchanged_since=plan.seen)
+        except errors.Compacted:
+            raise CommandError(
+                f"nothing was changed: the history was compacted after the plan was made at revision {plan.seen}"
+            ) from None
         except errors.ApiError as error:
             if error.text == errors.request_too_large().text:
                 raise _too_large() from None
@@ -94,7 +98,7 @@ def _revert(line: Parsed, settings: Settings) -> None:
     for change in plan.changes:
         output.row(change_line(change), change_object(change))
     for key in plan.leased:
-        output.row(f"leased   {quote(key)}  is left alone", {"change": "leased", "key": base64(key)})
+        output.row(f"leased   {quote(key)}  is left alone", {"change": "leased", "key": key})
     counts, revision = counts_text(Counter(map(kind_of, plan.changes))), None
     if not plan.changes:
         words = f"There is nothing to revert to revision {plan.target}."

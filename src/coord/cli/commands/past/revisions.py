@@ -52,9 +52,10 @@ def revision_of(client: BlockingClient, moment: Moment) -> int:
     if found.high < found.compact_revision:
         raise _compacted(moment.text, found.compact_revision)
     if found.low != found.high:
+        low = max(found.low, found.compact_revision)
         raise CommandError(
-            f"the revision at {moment.text} is not known, because revisions there have no known time",
-            hint=f"name a revision from {max(found.low, found.compact_revision)} to {found.high}",
+            f"the revision at {moment.text} is not known: revisions there have no time, or members' clocks disagree",
+            hint=f"name a revision from {low} to {found.high}" if low < found.high else f"name revision {low}",
         )
     return found.low
 
