@@ -43,10 +43,18 @@ def history(rig: Rig, *arguments: Any) -> tuple[list[int], int, int]:
 
 
 def test_a_second_has_one_span_and_a_clock_that_is_behind_gives_no_time(rig: Rig) -> None:
-    put_at(rig, T + 100, T + 900, T - 200, T + 5000, T - 60_000, 0, T + 9000)
+    put_at(rig, T + 100, T + 900, T - 200, T + 5000, T + 3500, 0, T + 9000)
     assert times_of(rig) == [T + 100] * 3 + [T + 5000, 0, 0, T + 9000]
-    found = [rig.machine.times.revisions_at(T + ms, 8) for ms in (0, 3000, 5500, 7000, 99_000)]
-    assert found == [(1, 1), (4, 4), (5, 5), (5, 7), (8, 8)]
+    found = [rig.machine.times.revisions_at(T + ms, 8) for ms in (0, 3000, 4000, 7000, 9500, 99_000)]
+    assert found == [(1, 1), (4, 4), (4, 7), (5, 7), (8, 8), (8, 8)]
+
+
+def test_a_clock_that_is_ahead_makes_no_revert_go_back_too_far(rig: Rig) -> None:
+    ahead = 300_000
+    put_at(rig, T, T + 2000 + ahead, T + 10_000, T + 20_000 + ahead, T + 30_000, T + 70_000 + ahead, T + 90_000)
+    rig.reload()
+    # At T + 60 s, the store had revision 6. The clock that is ahead would make that revision 2.
+    assert [rig.machine.times.revisions_at(T + ms, 8) for ms in (1500, 60_000, 99_000)] == [(2, 2), (2, 6), (2, 8)]
 
 
 def test_a_clock_that_was_far_ahead_does_not_spoil_the_table_for_good(rig: Rig) -> None:

@@ -49,7 +49,7 @@ class HistoryResponse:
 
 @frozen
 class RevisionAtResponse:
-    """The store had a revision from `low` to `high` at a time. They differ if revisions there have no known time.
+    """The store had a revision from `low` to `high` at a time. They differ if times there are unknown or disagree.
 
     Revisions below `compact_revision` cannot be read.
     """

@@ -2,6 +2,7 @@
 
 The times are those in the entries, so all members have the same table (S15). They come from the clocks of many members.
 A time that is behind the table is not moved forward, because that would be a guess. Its revisions get no time.
+Nobody knows which of the two clocks is right. So a time between them names no single revision.
 """
 
 from __future__ import annotations
@@ -19,21 +20,27 @@ from coord.mvcc.cluster import ID_KEY
 
 # These decide what apply records. So they are part of the format, and no limits that one could change.
 SPANS_MAX = 1 << 20
-"""Twelve days with a write in every second, in 24 MiB. Older revisions lose their time."""
+"""Twelve days with a write in every second, in 32 MiB. Older revisions lose their time."""
 BEHIND_MS_MAX: Final = 600_000
 """If all entries are behind the table for so long, an earlier clock was ahead, and its times are dropped."""
 _SECOND_MS: Final = 1000
 _ROW_SPANS: Final = 128
-_SPAN: Final = Struct(">3Q")
+_SPANS_SEARCHED: Final = 4096
+"""How far a search looks for later entries that were behind. It takes a millisecond, and covers more than an hour."""
+_SPAN: Final = Struct(">4Q")
 _STATE_KEY: Final = ID_KEY.pack(0)
 
 
 class Span(NamedTuple):
-    """The revisions `first … last` were made within a second of the Unix time `time_ms`."""
+    """The revisions `first … last` were made within a second of the Unix time `time_ms`.
+
+    `behind_ms` is the lowest time of the entries that came before the next span and were behind this one, or 0.
+    """
 
     first: int
     last: int
     time_ms: int
+    behind_ms: int
 
 
 @define
@@ -51,15 +58,13 @@ class RevisionTimes:
     _spans: bytearray = field(factory=bytearray)
     _dropped: int = 0
     """How many spans came before the oldest one. Span number `n` is in the row `n // _ROW_SPANS + 1`."""
-    _behind_since_ms: int = 0
-    """The lowest time of the entries since the newest span, or 0 without such entries."""
 
     def __len__(self) -> int:
         return len(self._spans) // _SPAN.size
 
     def __getitem__(self, place: int) -> Span:
-        first, last, time_ms = _SPAN.unpack_from(self._spans, range(len(self))[place] * _SPAN.size)
-        return Span(first, self.last if place in (-1, len(self) - 1) else last, time_ms)
+        first, last, *times_ms = _SPAN.unpack_from(self._spans, range(len(self))[place] * _SPAN.size)
+        return Span(first, self.last if place in (-1, len(self) - 1) else last, *times_ms)
 
     def __iter__(self) -> Iterator[Span]:
         return map(self.__getitem__, range(len(self)))
@@ -72,11 +77,15 @@ class RevisionTimes:
     def revisions_at(self, time_ms: int, newest: int) -> tuple[int, int]:
         """Return the lowest and the highest revision that the store can have had at a time. `newest` is its own."""
         place = bisect_right(self, time_ms, key=lambda span: span.time_ms)
-        high = self[place].first - 1 if place < len(self) else newest
-        if not place:
-            return 1, high
-        before = self[place - 1]
-        return before.last, before.last if time_ms < before.time_ms + _SECOND_MS else high
+        low, begin = (self[place - 1].last, place - 1) if place else (1, 0)
+        later = _SPAN.iter_unpack(self._spans[begin * _SPAN.size : (begin + _SPANS_SEARCHED) * _SPAN.size])
+        # By the clock that was behind, all revisions up to its entry were made before this time.
+        disputed = [end for end, (_, _, _, behind_ms) in enumerate(later, begin + 1) if 0 < behind_ms <= time_ms]
+        if disputed:
+            place = disputed[-1]
+        elif place and time_ms < self[place - 1].time_ms + _SECOND_MS:
+            return low, low
+        return low, self[place].first - 1 if place < len(self) else newest
 
     def add(self, first: int, last: int, time_ms: int) -> None:
         """Record that an entry with this time has made the revisions `first … last`. Time 0 is none."""
@@ -84,15 +93,16 @@ class RevisionTimes:
             return
         self.flush()
         if self._spans and time_ms <= self[-1].time_ms - _SECOND_MS:
-            self._set_behind(min(self._behind_since_ms or time_ms, time_ms))
-            if time_ms - self._behind_since_ms < BEHIND_MS_MAX:
+            behind_ms = min(self[-1].behind_ms or time_ms, time_ms)
+            self._set_newest(self[-1]._replace(behind_ms=behind_ms))
+            if time_ms - behind_ms < BEHIND_MS_MAX:
                 return
             self._keep(0, bisect_right(self, time_ms, key=lambda span: span.time_ms))
         if not self._spans or time_ms // _SECOND_MS > self[-1].time_ms // _SECOND_MS:
-            self._spans += _SPAN.pack(first, 0, time_ms)
+            self._spans += _SPAN.pack(first, 0, time_ms, 0)
         self.last = last
         self.flush()
-        self._set_behind(0)
+        self._find_newest()
         if len(self) > SPANS_MAX:
             self._keep(1, len(self))
 
@@ -111,17 +121,15 @@ class RevisionTimes:
     def flush(self) -> None:
         """Write the newest span if it has grown."""
         if self._spans:
-            first, last, time_ms = _SPAN.unpack_from(self._spans, -_SPAN.size)
+            first, last, time_ms, behind_ms = _SPAN.unpack_from(self._spans, -_SPAN.size)
             if last != self.last:
-                self._spans[-_SPAN.size :] = _SPAN.pack(first, self.last, time_ms)
-                end = self._dropped + len(self)
-                self._save(end - 1, end)
+                self._set_newest(Span(first, self.last, time_ms, behind_ms))
 
     def load(self) -> None:
         """Load the stored rows."""
         for key, row in self.backend.rows(Table.TIMES):
             if key == _STATE_KEY:
-                self._dropped, self._behind_since_ms = decode_trusted(row)
+                self._dropped = decode_trusted(row)
             else:
                 self._spans += row
         self._find_newest()
@@ -135,31 +143,25 @@ class RevisionTimes:
         self._save(base, base + begin)
         self._save(base + end, base + count)
         if not self._spans:
-            self._dropped = self._behind_since_ms = 0
-        self._save_state()
+            self._dropped = 0
+        self.backend.put_row(Table.TIMES, _STATE_KEY, encode(self._dropped) if self._dropped else None)
         self._find_newest()
 
-    def _set_behind(self, since_ms: int) -> None:
-        if since_ms != self._behind_since_ms:
-            self._behind_since_ms = since_ms
-            self._save_state()
-        self._find_newest()
+    def _set_newest(self, span: Span) -> None:
+        if (packed := _SPAN.pack(*span)) != self._spans[-_SPAN.size :]:
+            self._spans[-_SPAN.size :] = packed
+            end = self._dropped + len(self)
+            self._save(end - 1, end)
 
     def _find_newest(self) -> None:
         self.from_ms = self.until_ms = self.last = 0
         if self._spans:
-            _, self.last, time_ms = _SPAN.unpack_from(self._spans, -_SPAN.size)
-            # While entries are behind, `add` must see the one that ends this.
-            if not self._behind_since_ms:
-                self.from_ms = max(1, time_ms - _SECOND_MS + 1)
-                self.until_ms = (time_ms // _SECOND_MS + 1) * _SECOND_MS
+            _, self.last, time_ms, _ = _SPAN.unpack_from(self._spans, -_SPAN.size)
+            self.from_ms = max(1, time_ms - _SECOND_MS + 1)
+            self.until_ms = (time_ms // _SECOND_MS + 1) * _SECOND_MS
 
     def _save(self, begin: int, end: int) -> None:
         """Write or delete the rows of the spans with the numbers `begin … end - 1`."""
         for row in range(begin // _ROW_SPANS, (end - 1) // _ROW_SPANS + 1 if begin < end else 0):
             low, high = (max(0, edge * _ROW_SPANS - self._dropped) * _SPAN.size for edge in (row, row + 1))
             self.backend.put_row(Table.TIMES, ID_KEY.pack(row + 1), bytes(self._spans[low:high]) or None)
-
-    def _save_state(self) -> None:
-        state = [self._dropped, self._behind_since_ms]
-        self.backend.put_row(Table.TIMES, _STATE_KEY, encode(state) if any(state) else None)
