@@ -44,7 +44,7 @@ class LockRequest:
 
 @frozen
 class LockStatus:
-    """A lock, an election or a semaphore. `kind` is `lock`, `semaphore` or `read_write`: an election is a lock.
+    """A lock, an election or a semaphore. `kind` is `lock`, `election`, `semaphore` or `read_write`.
 
     The waiters are in the order of their arrival. The counts include those that a long list leaves out.
     """

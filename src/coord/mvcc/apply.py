@@ -337,15 +337,15 @@ class WriteApplier:
             return NULL
         result = put(self.writer, arguments)
         if context.resolved is not None and context.resolved[0] == Resolved.PERMITS:
-            self._note_permits(arguments[0], context.resolved[1])
+            self._note_lock(arguments[0], *context.resolved[1:3])
         return result
 
-    def _note_permits(self, key: bytes, permits: int) -> None:
-        """Remember that a key queues for a semaphore. The key alone looks like that of a lock."""
+    def _note_lock(self, key: bytes, permits: int, is_election: bool = False) -> None:
+        """Remember what kind of lock a key queues for. The key alone does not show it."""
         state = self.writer.index.state(key)
         if LEASE_HOLDERS.is_on(self.cluster.version) and state is not None and state[4]:
             _, _, fence, _, lease = state
-            if self.writer.leases.note(lease, key, LockNote(fence, permits)):
+            if self.writer.leases.note(lease, key, LockNote(fence, permits, is_election=is_election)):
                 self._put_lease(lease)
 
     def _delete(self, context: EntryContext, arguments: list[Any]) -> bytes | Steps[bytes | TooLarge]:

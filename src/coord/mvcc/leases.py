@@ -27,10 +27,11 @@ class LockNote(NamedTuple):
 
     fence: int
     permits: int = 0
-    """Those of a semaphore, or 0."""
+    """How many may hold it, or 0 if its client has not said that."""
     since_ms: int = 0
     is_held: bool = False
     """True if `since_ms` is when it got the lock, and not when it began to wait."""
+    is_election: bool = False
 
 
 class LeaseTable:

@@ -6,7 +6,7 @@ the last key ahead of it was deleted. A compaction would remove that, so it firs
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from typing import Final, NamedTuple
 
@@ -50,13 +50,6 @@ class LockQueue:
     held: int
 
 
-def lock_of(prefix: bytes) -> LockId | None:
-    """Return the lock whose contenders are below `prefix`, or None if these keys are something else."""
-    if prefix.endswith(_NO_LOCKS):
-        return None
-    return (prefix_of(prefix[:-1])[:-1], True) if prefix.endswith(_SIDES) else (prefix[:-1], False)
-
-
 def prefixes_of(lock: LockId) -> dict[str, bytes]:
     """Return the prefixes of a lock's contenders, by mode."""
     name, is_read_write = lock
@@ -74,18 +67,19 @@ class Locks:
 
     def names(self, prefix: bytes, budget: SliceBudget) -> Steps[Iterator[LockId]]:
         """Return the locks whose names begin with `prefix`, in order. A read-write lock can come twice in a row."""
-        prefixes, runs = list(self.leases.named), []
+        named = self.leases.named
+        prefixes, runs = list(named), []
         for begin in range(0, len(prefixes), _RUN):
-            some = [lock_of(one) for one in prefixes[begin : begin + _RUN] if one.startswith(prefix)]
-            runs.append(sorted(lock for lock in some if lock is not None))
-            if budget.should_yield(len(some) >> 2):
+            some = [one for one in prefixes[begin : begin + _RUN] if one.startswith(prefix) and one in named]
+            runs.append(sorted(filter(None, [self._lock_of(one, named[one]) for one in some])))
+            if budget.should_yield(sum(len(named[one]) for one in some) >> 2):
                 yield
         return merge(*runs)
 
     def of_lease(self, lease: int) -> list[LockId]:
         """Return the locks that a lease holds or waits for."""
-        found = {lock_of(prefix) for prefix in self.leases.prefixes_named_after(lease)}
-        return sorted(lock for lock in found if lock is not None)
+        prefixes = self.leases.prefixes_named_after(lease)
+        return sorted(filter(None, {self._lock_of(prefix, [contender_key(prefix, lease)]) for prefix in prefixes}))
 
     def queue(self, lock: LockId, budget: SliceBudget) -> Steps[LockQueue]:
         """Return a lock's queue. Keys that are created between two slices are left out, since they come last."""
@@ -102,10 +96,12 @@ class Locks:
             readers = next((place for place, one in enumerate(contenders) if one.mode == "write"), len(contenders))
             return LockQueue(lock[0], "read_write", 1, contenders, min(readers or 1, len(contenders)))
         # Each contender waits by its own number of permits. One without a note is taken to agree with the others.
-        own = [self._note(one).permits for one in contenders]
+        notes = list(map(self._note, contenders))
+        own = [note.permits for note in notes]
         permits = max(own, default=0) or 1
         held = next((place for place, count in enumerate(own) if place >= (count or permits)), len(own))
-        return LockQueue(lock[0], "semaphore" if permits > 1 else "lock", permits, contenders, held)
+        kind = "semaphore" if permits > 1 else "election" if any(note.is_election for note in notes) else "lock"
+        return LockQueue(lock[0], kind, permits, contenders, held)
 
     def since_ms(self, queue: LockQueue, count: int, compacted: int, budget: SliceBudget) -> Steps[list[int]]:
         """Return since when each of the first `count` contenders holds the lock, or waits for it. 0 is unknown."""
@@ -161,6 +157,19 @@ class Locks:
                 if new != note and self.leases.note(one.lease, one.key, new):
                     changed.add(one.lease)
         return changed
+
+    def _lock_of(self, prefix: bytes, keys: Iterable[bytes]) -> LockId | None:
+        """Return the lock that `keys` below `prefix` contend for, or None if they are something else.
+
+        A lock may be named `x/party` or `x/read`. Only a note tells it from the recipe that has such keys.
+        """
+        if not prefix.endswith(_NO_LOCKS + _SIDES) or any(map(self._has_permits, keys)):
+            return prefix[:-1], False
+        return (prefix_of(prefix[:-1])[:-1], True) if prefix.endswith(_SIDES) else None
+
+    def _has_permits(self, key: bytes) -> bool:
+        state = self.index.state(key)
+        return state is not None and self.leases.note_of(state[4], key, state[2]).permits > 0
 
     def _note(self, one: Contender) -> LockNote:
         return self.leases.note_of(one.lease, one.key, one.fence)

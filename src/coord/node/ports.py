@@ -159,8 +159,8 @@ class NodePort(Protocol):
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
         """Handle any other request. One reply follows, except for CANCEL."""
 
-    def note_permits(self, sink: Sink, request_id: int, permits: int) -> None:
-        """Note that a put which `writes` has just taken queues for a semaphore."""
+    def note_lock(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> None:
+        """Note that a put which `writes` has just taken queues for a lock whose kind its key does not show."""
 
     def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:
         """Go on with a `lock-wait` for a write that the node is answering just now. One or two replies follow."""

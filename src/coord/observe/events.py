@@ -378,8 +378,9 @@ _info("client.call.failed",
       limited=True, peer=TEXT, error=TEXT, reason=TEXT)
 _info("client.change.made",
       "A client of this member has changed something, or was refused: `outcome` is `done`, or the reason. Logged "
-      "with `--audit`. Members log only their own clients. For a transaction, `branch` is `success` or `failure`, "
-      "and `keys` are those that this branch writes. `detail` names a lease, an alarm, or the like.",
+      "with `--audit`, and always for `coord locks break`. Members log only their own clients. For a transaction, "
+      "`branch` is `success` or `failure`, and `keys` are those that this branch writes. `detail` names a lease, an "
+      "alarm, or the like.",
       user=TEXT, peer=TEXT, operation=TEXT, keys=TEXTS, revision=INT, outcome=TEXT, branch=TEXT, detail=TEXT)
 _info("client.order.given",
       "A client of this member has asked to change the members, the leader or the cluster version, or to save a "

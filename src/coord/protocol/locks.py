@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
@@ -15,13 +16,15 @@ class LockKind(IntEnum):
     """Which keys go first if they came first."""
 
     PLAIN = 0
-    """The contenders beside the key: a lock, a semaphore or an election."""
+    """The contenders beside the key: a lock or a semaphore."""
     READ = 1
     """The key is below `name/read/`, and waits for the contenders below `name/write/`."""
     WRITE = 2
     """The key is below `name/write/`, and waits for the contenders below both."""
     ETCD = 3
     """All keys that begin with `name/`, as in etcd's Lock and Election services."""
+    ELECTION = 4
+    """As `PLAIN`. It only makes `coord locks` call it an election."""
 
 
 class LockState(IntEnum):
@@ -49,9 +52,10 @@ class LockWait(NamedTuple):
     is_serializable: bool = False
 
 
-_PLAIN_KINDS: Final = (int(LockKind.PLAIN), int(LockKind.ETCD))
+_PLAIN_KINDS: Final = (int(LockKind.PLAIN), int(LockKind.ETCD), int(LockKind.ELECTION))
 _READ_KIND: Final = int(LockKind.READ)
 _KIND_MAX: Final = int(max(LockKind))
+_OTHER_RECIPES_KEY: Final = re.compile(rb"/(?:read|write|instance|party)/[^/]*+\Z")
 
 
 def contender_key(prefix: bytes, lease: int) -> bytes:
@@ -78,6 +82,13 @@ def rivals_of(prefix: bytes, kind: int) -> tuple[bytes, ...]:
 def prefix_of(key: bytes) -> bytes:
     """Return a key up to its last slash."""
     return key[: key.rfind(b"/") + 1]
+
+
+def needs_note(key: bytes, kind: int, permits: int) -> bool:
+    """Return True if a contender's key alone would be taken for something else than it is."""
+    if kind:
+        return kind == LockKind.ELECTION
+    return permits > 1 or _OTHER_RECIPES_KEY.search(key) is not None
 
 
 def check_lock(key: Any, kind: Any, permits: Any) -> None:

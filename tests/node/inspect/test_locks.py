@@ -77,7 +77,31 @@ def test_each_kind_is_listed_by_every_member_and_after_restarts() -> None:
     play(scenario, 3)
 
 
-def test_a_break_ends_only_the_session_that_was_shown_and_a_timeout_names_the_holder() -> None:
+def test_an_election_and_locks_with_the_names_of_other_recipes_are_listed_as_what_they_are() -> None:
+    names = ["x/instance", "x/party", "x/read", "x/write"]
+
+    async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
+        async with ann.session(60) as session, session.lead("boss", b"ann"), AsyncExitStack() as stack:
+            for name in names:
+                await stack.enter_async_context(session.lock(name))
+            for name in ("boss", *names):
+                await queue(bob, name)
+            await ann.compact(await ann.put("other", b""))
+            await cluster.stop("n1")
+            await cluster.start("n1")
+            locks = (await ann.locks()).locks
+            assert [(lock.name.decode(), lock.kind, *who(lock)) for lock in locks] == [
+                ("boss", "election", ["ann"], ["bob"]),
+                *((name, "lock", ["ann"], ["bob"]) for name in names),
+            ]
+            own = (await ann.locks(lease=locks[0].holders[0].lease.id)).locks
+            assert [lock.name for lock in own] == [lock.name for lock in locks]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_audited", [False, True])
+def test_a_break_ends_only_the_session_that_was_shown_and_a_timeout_names_the_holder(is_audited: bool) -> None:
     async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
         first, _ = await queue(ann, "job"), await queue(bob, "job")
         async with bob.session() as session:
@@ -91,9 +115,11 @@ def test_a_break_ends_only_the_session_that_was_shown_and_a_timeout_names_the_ho
         assert (await ann.lease_time_to_live(shown.lease.id)).ttl_s > 0
         await ann.break_lock((await ann.locks()).locks[0].holders[0])
         assert (await ann.locks()).locks == []
-        assert "to break the lock job/" in logged(cluster, "client.change.made")[-1]["detail"]
+        changes = logged(cluster, "client.change.made")
+        assert "to break the lock job/" in changes[-1]["detail"]
+        assert is_audited or len(changes) == 1
 
-    play(scenario, is_audited=True)
+    play(scenario, is_audited=is_audited)
 
 
 def test_an_expiry_is_logged_with_its_holder_and_many_are_summed_up() -> None:

@@ -147,8 +147,8 @@ locks = Command(
     text="""
     List locks, semaphores and elections: who holds each, since when, and who waits, in order.
 
-    An election is a lock whose value is that of its leader. Locks of etcd's clients are listed too. With --watch it
-    looks twice a second, and prints the list again when it has changed.
+    Those of etcd's clients are listed too, all as locks. With --watch it looks twice a second, and prints the list
+    again when it has changed.
 
     'coord locks break <name>' ends the session of the holder. It first says what else ends with that session, and
     asks. If the lock changes hands meanwhile, nothing is ended.

@@ -63,7 +63,8 @@ def lock_object(lock: LockStatus) -> dict[str, Any]:
 
 def share_of(lock: LockStatus, lease: int, but: bytes) -> str:
     """Return what a lease has of a lock, apart from the key `but`, or an empty string."""
-    for contenders, what in ((lock.holders, "its lock"), (lock.waiters, "its place in the queue for")):
+    held = "its leadership of" if lock.kind == "election" else "its lock"
+    for contenders, what in ((lock.holders, held), (lock.waiters, "its place in the queue for")):
         if any(one.lease.id == lease and one.key != but for one in contenders):
             return f"{what} {as_text(lock.name)}"
     return ""
@@ -94,7 +95,7 @@ def _rows(lock: LockStatus, now_ms: int) -> Iterator[list[str]]:
         (lock.waiters, lock.waiter_count, "waits"),
     ):
         for place, one in enumerate(contenders, 1):
-            state = f"{verb} #{place}" if verb == "waits" else verb
+            state = f"{verb} #{place}" if verb == "waits" else "leads" if lock.kind == "election" else verb
             if verb == "holds" and lock.kind == "semaphore":
                 state += f" {place}/{lock.permits}"
             value = as_text(one.value)

@@ -123,7 +123,7 @@ class Applier:
         self._was_awaited = proposal is not None
         applied, steps = machine.begin(index, term, entry, self._was_awaited)
         yield from steps
-        if self.audit.is_full or applied.is_denied:
+        if self.audit.is_full or applied.is_denied or applied.leases_revoked:
             yield from self.audit.applied(applied, data, None if proposal is None else proposal.waiters)
         machine.finish(index, term)
         self.queue.popleft()

@@ -43,7 +43,7 @@ class Audit:
     """Logs applied entries and refused requests.
 
     With `is_full`, it logs each change that this member's clients have made or were refused. Otherwise it logs only
-    denied permissions.
+    denied permissions and broken locks.
     """
 
     log: Log
@@ -79,7 +79,7 @@ class Audit:
         """Yield after each line. The end of a lease has a line for every few of its keys."""
         if waiters is not None:
             made: Iterable[tuple[Frame, str]] = [(waiter.frame, waiter.address) for waiter in waiters]
-        elif self.is_full and applied.origin == self.member_id and applied.index > self.replay_to:
+        elif applied.origin == self.member_id and applied.index > self.replay_to:
             # Nobody waits any more. But nobody escapes the audit by disconnecting.
             _, header, body = decode_entry(data)
             made = [(frame, "") for frame in read_writes(header, body)[1]]
@@ -92,7 +92,7 @@ class Audit:
             return
         changes = {change.revision: change for change in applied.changes if isinstance(change, Changes)}
         for frame, address, write, answer in _written(made, applied.answers):
-            if self.is_full:
+            if self.is_full or _is_break(write, answer):
                 yield from self._log_write(changes, frame.principal, address, write, answer)
             elif not answer[1] and (error := _error(answer))[0] == Code.PERMISSION_DENIED:
                 self.log("client.write.denied", peer=address, user=frame.principal, reason=error[1])
@@ -179,6 +179,11 @@ def _written(
     for frame, address in made:
         for write, answer in zip(writes_of(frame.decoded), left, strict=False):
             yield frame, address, write, answer
+
+
+def _is_break(write: list[Any], answer: Answer) -> bool:
+    """Return True if a write has ended a lease because of its lock. Only that revoke has a fence."""
+    return answer[1] and write[1] == Op.LEASE_REVOKE and write[2] is not None
 
 
 def _error(answer: Answer) -> list[Any]:

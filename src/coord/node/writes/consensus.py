@@ -122,7 +122,7 @@ class Consensus:
     _known_leader: int = 0
     _is_tick_due: bool = False
     _inbox: deque[tuple[Sink, int, int, Ids, bytes, list[Any]]] = field(factory=deque)
-    _permits: dict[tuple[Sink, int], int] = field(factory=dict)
+    _permits: dict[tuple[Sink, int], tuple[int, bool]] = field(factory=dict)
     _internal: deque[bytes] = field(factory=deque)
     completions: deque[tuple[int, int, HardState]] = field(factory=deque)
     _from_peers: deque[tuple[Callable[..., object], tuple[Any, ...]]] = field(factory=deque)
@@ -149,10 +149,10 @@ class Consensus:
         self._inbox.append((sink, client, low, ids, body, decoded))
         self.wake_for_requests()
 
-    def note_permits(self, sink: Sink, request_id: int, permits: int) -> None:
-        """Note that a queued put is that of a semaphore."""
+    def note_lock(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> None:
+        """Note what kind of lock a queued put is for, because its key does not show it."""
         if self._inbox and LEASE_HOLDERS.is_on(self.cluster_version()):
-            self._permits[sink, request_id] = permits
+            self._permits[sink, request_id] = permits, is_election
 
     def propose_internal(self, entry: bytes) -> bool:
         """Queue an entry that the node itself proposes. Return False if the reserved places are full (S11)."""
@@ -341,8 +341,8 @@ class Consensus:
         return resolved, copied
 
     def _resolve_permits(self, sink: Sink, ids: Ids) -> Resolutions:
-        found = [self._permits.pop((sink, request_id), 0) for request_id, _ in ids]
-        return {position: (Resolved.PERMITS, permits) for position, permits in enumerate(found) if permits}
+        found = [self._permits.pop((sink, request_id), None) for request_id, _ in ids]
+        return {position: (Resolved.PERMITS, *note) for position, note in enumerate(found) if note}
 
     def _asker(self, sink: Sink) -> list[list[str]]:
         """Return the optional last item of a lease's resolution: the client's name and address."""

@@ -42,7 +42,7 @@ function lockTable({ locks: all, nowMs }) {
 }
 
 function describe({ kind, permits, holderCount, waiterCount }) {
-  const what = kind === "semaphore" ? `semaphore, ${holderCount} of ${permits} taken` : kind === "read_write" ? "read-write lock" : "lock";
+  const what = kind === "semaphore" ? `semaphore, ${holderCount} of ${permits} taken` : kind === "read_write" ? "read-write lock" : kind;
   return waiterCount ? `${what}, ${count(waiterCount, "waiter")}` : what;
 }
 

@@ -350,7 +350,7 @@ def election_of(lease_deadline: LeaseDeadline, name: Key, value: bytes) -> Conte
     """Return a candidate of an election."""
     prefix = key_bytes(name) + b"/"
     title = f"election {_quoted(name)}"
-    return Contender(lease_deadline, title, prefix, _PLAIN, value_bytes(value), lost=LeadershipLost)
+    return Contender(lease_deadline, title, prefix, int(LockKind.ELECTION), value_bytes(value), lost=LeadershipLost)
 
 
 def semaphore_of(lease_deadline: LeaseDeadline, name: Key, permits: int, value: bytes = b"") -> Contender:
