@@ -69,6 +69,22 @@ def test_a_slow_disk_is_told_from_a_slow_reader_and_both_end_on_an_idle_node() -
     play(1, scenario)
 
 
+def test_a_lagging_watcher_is_named() -> None:
+    class Named(SimClient):
+        program, peer = "report.py", "10.0.0.7:4000"
+
+    async def scenario(cluster: Cluster, name: str) -> None:
+        watcher = Named(cluster.node(name))
+        await watcher.request(Method.WATCH_CREATE, [b"a"])
+        watcher.slow = True
+        await SimClient(cluster.node(name)).put(b"a", b"1")
+        await trio.sleep(0.1)
+        [event] = cluster.members[name].host.log.of("watch.client.lagging")
+        assert (event["client"], event["peer"]) == (Named.program, Named.peer)
+
+    play(1, scenario)
+
+
 def test_a_slow_network_is_a_wait_for_the_quorum() -> None:
     async def scenario(cluster: Cluster, leader: str) -> None:
         followers = [name for name in cluster.names if name != leader]

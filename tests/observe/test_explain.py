@@ -74,7 +74,7 @@ def test_an_overload_names_its_clients_and_lasts_until_its_condition_ends() -> N
     (incident,) = explain(lines)
     assert (incident.kind, incident.ended_s) == ("overload", None)
     assert "import.py at 10.0.0.7" in incident.summary
-    end = line(60, "n1", "node.load.eased", ms=60_000)
+    end = line(70, "n1", "log.condition.ended", condition="node.load.high", lasted_ms=60_000, quiet_ms=10_000)
     assert [one.ended_s for one in explain([*lines, end])] == [1060]
 
 

@@ -123,7 +123,6 @@ _warn("loop.wake.delayed",
 _warn("node.load.high",
       "Clients have kept the main loop busy for seconds. `requests` counts those of a second, and `clients` made most.",
       busy_percent=INT, requests=INT, clients=TEXTS)
-_info("node.load.eased", "The main loop has time to spare again, after an overload of this length.", ms=FLOAT)
 _error("loop.watchdog.withheld",
        "The node is stuck, and stops feeding the watchdog of systemd, which then restarts it.",
        reason=TEXT)
@@ -438,6 +437,7 @@ _VOTING: Final = Condition(until=_LEADER_FOUND, is_decision=True)
 CONDITIONS: Final[dict[str, Condition]] = {
     "node.directory.full": Condition(),
     "node.arrival.waiting": Condition(("reasons",), ("node.arrival.founding", "node.arrival.joined"), quiet_s=65),
+    "node.load.high": Condition(),
     "loop.turn.stalled": _TIMED,
     "loop.wake.delayed": _TIMED,
     "loop.watchdog.withheld": Condition(quiet_s=35),

@@ -14,7 +14,6 @@ from coord.node.ports import Log
 
 PERIOD_S: Final = 2.0
 _BUSY_SHARE: Final = 0.85
-_EASED_SHARE: Final = 0.6
 _REQUESTS_PER_S_MIN: Final = 500
 _BYTES_PER_S_MIN: Final = 5_000_000
 """With less traffic, a busy loop is not the clients' doing."""
@@ -31,12 +30,11 @@ def busy_s() -> float:
 
 @define
 class Overload:
-    """Writes one event when an overload begins, and one when it ends."""
+    """Logs each period with an overload. The log makes one condition of them."""
 
     busiest: Callable[[int], Sequence[Load]]
     log: Log
     _last: tuple[float, float] | None = None
-    _began_at: float | None = None
 
     def check(self, now: float, busy_s: float) -> None:
         """Judge the time since the last call. `busy_s` is a total."""
@@ -44,15 +42,10 @@ class Overload:
         if last is None:
             return
         share = (busy_s - last[1]) / (now - last[0])
-        if self._began_at is not None:
-            if share < _EASED_SHARE:
-                self.log("node.load.eased", ms=(last[0] - self._began_at) * 1000)
-                self._began_at = None
-        elif share >= _BUSY_SHARE:
+        if share >= _BUSY_SHARE:
             loads = self.busiest(_CLIENTS_COUNTED)
             requests = round(sum(load.requests_per_s for load in loads))
             if requests >= _REQUESTS_PER_S_MIN or sum(load.bytes_per_s for load in loads) >= _BYTES_PER_S_MIN:
-                self._began_at = last[0]
                 clients = [
                     f"{one.name or 'a client'} at {one.host} ({one.requests_per_s:.0f} requests and "
                     f"{one.bytes_per_s:.0f} bytes a second)"

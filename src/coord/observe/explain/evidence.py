@@ -22,7 +22,6 @@ SAYS: Final = {
     "node.past.lost": "learns that its disk was rolled back",
     "node.past.regained": "is accepted again",
     "node.load.high": "is overloaded: {requests} requests a second",
-    "node.load.eased": "has time to spare again, after {ms}",
     "loop.wake.delayed": "did not run for {ms}",
     "loop.turn.stalled": "needs {ms} for one step",
     "lease.clock.delayed": "did not run for {ms}",

@@ -118,16 +118,12 @@ def _between(events: list[Event], since_s: float, until_s: float) -> list[Event]
     return events[bisect_left(events, since_s, key=AT) : bisect_right(events, until_s, key=AT)]
 
 
-def _lasted_s(event: Event) -> float:
-    return event.seconds("ms" if event.name == "node.load.eased" else "lasted_ms")
-
-
 def runs(events: Iterable[Event], gap_s: float, *, by_node: bool = True) -> Iterator[list[Event]]:
     """Yield the events in groups, between which nothing was logged for `gap_s`. A condition stays in one group."""
     current: dict[str, list[Event]] = {}
     for event in events:
         run = current.setdefault(key := event.node if by_node else "", [])
-        if run and event.at_s - _lasted_s(event) - run[-1].at_s > gap_s:
+        if run and event.at_s - event.seconds("lasted_ms") - run[-1].at_s > gap_s:
             yield run
             run = current[key] = []
         run.append(event)

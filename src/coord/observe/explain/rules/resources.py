@@ -102,7 +102,7 @@ def overloads(logs: Logs) -> Iterator[Finding]:
     """`overload`. Requests also pile up behind another fault, and that is no overload."""
     signs = [
         event
-        for event in logs.named("node.load.high", "node.load.eased", *STALLS)
+        for event in logs.named("node.load.high", *STALLS)
         if event.name not in STALLS or (event.text("cause") == "work" and event.seconds() >= STALL_S_MIN)
     ]
     for run in runs(signs, 15, by_node=False):
