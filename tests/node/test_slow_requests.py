@@ -136,9 +136,8 @@ def test_root_reads_the_events_without_a_quorum_and_they_hold_no_secret() -> Non
         cluster.slow(last, leader, 0.4)
         await misbehave(cluster, last, token)
 
-        # It still hears the leader, so it believes in a quorum.
-        cluster.cut(last, leader)
-        cluster.cut(last, other)
+        # S41: it still hears the leader, but no ReadIndex round is confirmed.
+        cluster.node(last).consensus.handlers.to_reader = lambda reads: None
         with pytest.raises(CoordError):
             await SimClient(cluster.node(last)).request(Method.AUTHENTICATE, ["ann", SECRET])
         await trio.sleep(4)
