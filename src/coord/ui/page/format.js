@@ -1,6 +1,6 @@
 // Numbers, times and names as people read them.
 
-const UTF8 = /[\0-\x7f]+|[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[^]/g;
+const UTF8 = /[\0-\x7f]+|[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|./gs;
 /** These are invisible, or change the direction of the text around them. One name could then pose as another. */
 const HIDDEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });

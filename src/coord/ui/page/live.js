@@ -38,7 +38,7 @@ export function redraw() {
  *
  * `load(isWanted)` resolves to the data. It is called again every `everyMs`, at once when `inputs` change, and
  * when `watch(data, changed)` reports a change. That returns a function which stops it. An `isCostly` source is asked
- * the less often, the longer its answers take.
+ * the less often, the longer its answers take. An `isManual` source is asked once, and then only by its `reload`.
  */
 export function live(name, load, options = {}) {
   needed.add(name);
@@ -58,7 +58,9 @@ export function setActive(value) {
 }
 
 export function refreshAll() {
-  for (const source of sources.values()) source.refresh();
+  for (const source of sources.values()) {
+    if (!(source.options.isManual && source.wasAsked)) source.refresh();
+  }
 }
 
 /** Forgets all data, such as that of the user before. */
@@ -73,12 +75,14 @@ class Source {
   error = null;
   /** When the data came, in Unix milliseconds. */
   timeMs = 0;
+  wasAsked = false;
   #round = 0;
   #timer;
   #unwatch;
 
   async refresh() {
     this.stop();
+    this.wasAsked = isActive;
     if (!isActive) return;
     const round = this.#round, beganMs = performance.now();
     const isWanted = () => round === this.#round;
@@ -91,7 +95,14 @@ class Source {
     }
     if (!isWanted()) return;
     Object.assign(this, outcome);
-    this.#schedule(performance.now() - beganMs);
+    if (!this.options.isManual) this.#schedule(performance.now() - beganMs);
+    redraw();
+  }
+
+  /** Drops the data and asks again, so that the view shows that it loads. */
+  reload() {
+    Object.assign(this, { data: undefined, error: null });
+    this.refresh();
     redraw();
   }
 

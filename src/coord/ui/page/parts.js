@@ -52,7 +52,7 @@ export function silentMembers(silent, what) {
 }
 
 /** Returns what `render` makes of a source's data, or says why there is none. Data that is old says so. */
-export function loaded({ data, error, timeMs }, render) {
+export function loaded({ data, error, timeMs, options }, render) {
   const isConnected = session.client.state === "connected";
   if (error?.code === "PermissionDenied") return state("lock", "You have no permission to see this", sentence(error.message));
   if (data !== undefined) {
@@ -61,6 +61,7 @@ export function loaded({ data, error, timeMs }, render) {
       isOld && notice("warn", `This is old: it is from ${clock(timeMs)}. ${sentence(error.message)}`),
       h(".content", { class: isOld && "old" }, render(data)));
   }
+  if (error && options.isManual) return state("warn", "The node could not answer this", sentence(error.message));
   if (!isConnected) return state("warn", "Not loaded", "This appears when the node is back.");
   if (error) return state("warn", "The node cannot answer this now", sentence(error.message), "The page keeps trying.");
   return h(".state.loading", { key: "loading", role: "status" }, h("span.spinner"), h("p", "Loading…"));

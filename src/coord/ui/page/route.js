@@ -35,10 +35,10 @@ export function replaceRoute(changes) {
 
 /** Returns the text that stands for a key in links and tables. `encodeURIComponent` takes only UTF-8. */
 export function escapeKey(key) {
-  const escape = (byte) => `%${byte.toString(16).padStart(2, "0").toUpperCase()}`;
+  const percent = (byte) => `%${byte.toString(16).padStart(2, "0").toUpperCase()}`;
   return Array.from(bytes(key), (byte) => String.fromCharCode(byte))
     .join("")
-    .replace(/[^\w./~:@-]/g, (character) => escape(character.charCodeAt(0)));
+    .replace(/[^\w./~:@-]/g, (character) => percent(character.charCodeAt(0)));
 }
 
 export function unescapeKey(escaped = "") {

@@ -5,7 +5,7 @@ import { compact, count, number, printable, size } from "../page/format.js";
 import { icon } from "../page/icons.js";
 import { live } from "../page/live.js";
 import { connections, diskUsage } from "../page/methods.js";
-import { NONE, allowed, card, command, loaded, meter, silentMembers, state, table } from "../page/parts.js";
+import { NONE, allowed, card, command, loaded, meter, silentMembers, state, table, time } from "../page/parts.js";
 import { escapeKey, linkToFolder, linkToKey, linkWith, unescapeKey } from "../page/route.js";
 
 const KEY = 0, FOLDER = 1;
@@ -27,10 +27,14 @@ export function clientsView(route) {
   const sort = COLUMNS.some(([name]) => name === route.sort) ? route.sort : "requests", isReversed = Boolean(route.reverse);
   const prefix = unescapeKey(route.prefix);
   const clients = live("clients", () => connections(sort, isReversed), { everyMs: 2000, inputs: sort + isReversed });
-  const space = live(`space ${route.prefix}`, () => diskUsage(prefix), { everyMs: 15_000, isCostly: true });
+  // A count reads every version of every key, so only the user repeats it.
+  const space = live(`space ${route.prefix}`, () => diskUsage(prefix), { isManual: true });
+  const isCounting = !space.data && !space.error;
   return [
     card("Clients", clients.data && count(clients.data.total, "connection"), loaded(clients, (found) => clientTable(found, sort, isReversed))),
-    card("Space", breadcrumbs(route.prefix ?? ""), loaded(space, spaceTable)),
+    card("Space", breadcrumbs(route.prefix ?? ""), loaded(space, spaceTable),
+      h("p.note", h("button.small", { "aria-disabled": isCounting, onclick: () => isCounting || space.reload() }, "Count again"),
+        space.data && [" Counted at ", time(space.timeMs), "."])),
   ];
 }
 
