@@ -23,7 +23,7 @@ OF_LIBRARIES := tests/test_libraries.py tests/runtime tests/transport tests/prot
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster test test-all libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture soak sim model mutants conformance clients docs clean
+.PHONY: help cluster test test-all ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture soak sim model mutants conformance clients docs clean
 
 help: ## show this
 	@sed -n 's/^\([a-z-]*\):[^#]*## \(.*\)/  make \1|\2/p' Makefile | column -t -s '|'
@@ -35,12 +35,22 @@ test: lint ## check every part: ruff, mypy and the quick tests, a real cluster a
 	@echo '== quick tests'
 	@$(PYTEST) --dist worksteal -m "not slow and $(USUAL)" </dev/null
 
-test-all: test ## then check the rest: simulations, processes, other library versions, other clients (half an hour)
+test-all: test ## then check the rest: simulations, processes, the page, other library versions, other clients (half an hour)
 	@echo '== slow tests'
 	@$(PYTEST) --dist worksteal -m "slow and $(USUAL)" $(PROCESSES:%=--ignore=%) </dev/null
 	@echo '== slow tests of real processes'
 	@$(PYTEST) --dist loadfile -m "slow and $(USUAL)" $(PROCESSES) </dev/null
-	@$(MAKE) --no-print-directory libraries clients
+	@$(MAKE) --no-print-directory ui libraries clients
+
+ui: ## lint the web page, and test it in Chromium against three real nodes (a minute)
+	@command -v chromium >/dev/null || command -v chromium-browser >/dev/null || \
+		{ echo 'needs Chromium on the PATH: apt-get install chromium'; exit 1; }
+	@command -v npm >/dev/null || { echo 'needs npm, for the linter: apt-get install npm'; exit 1; }
+	@$(MAKE) --no-print-directory --silent $(VENV)/.ui build/ui/.installed
+	@echo '== biome'
+	@build/ui/node_modules/.bin/biome lint --config-path tests/ui/biome.json --error-on-warnings src/coord/ui
+	@echo '== tests in a browser'
+	@$(BIN)/python -m pytest -q tests/ui </dev/null
 
 libraries: $(VENV)/.dev ## run some tests with the oldest, and the newest, libraries that pyproject.toml allows
 	@mkdir -p build
@@ -141,3 +151,14 @@ $(VENV)/.dev: pyproject.toml | $(VENV)/.made
 	@echo 'Installing coord and the development tools into $(VENV) (once) ...'
 	@$(PIP) --editable '.[dev]'
 	@touch $(VENV)/.base $@
+
+$(VENV)/.ui: $(VENV)/.dev
+	@echo 'Installing the driver of the browser into $(VENV) (once) ...'
+	@$(PIP) --editable '.[ui]'
+	@touch $@
+
+build/ui/.installed: tests/ui/package.json tests/ui/package-lock.json
+	@mkdir -p $(@D)
+	@cp $^ $(@D)
+	@cd $(@D) && npm ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null
+	@touch $@

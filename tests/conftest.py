@@ -18,6 +18,8 @@ from hypothesis import HealthCheck, settings
 from coord.testing.deterministic import seeded_scheduler
 
 pytest_plugins = ("coord.testing.pytest_plugin", "pytester")
+# These need a browser. `make ui` runs them by naming their folder.
+collect_ignore = ["ui"]
 
 LIMIT_S = 600.0
 """Ten times the longest test on an idle machine, because the machine may be busy."""

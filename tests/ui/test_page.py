@@ -1,0 +1,243 @@
+"""The page, as a user meets it. Each test also fails for an error in the console."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from threading import Event
+from urllib.parse import quote
+
+import pytest
+from playwright.sync_api import Browser, Page, expect
+
+import coord
+from tests.integration.processes import ProcessCluster, until
+from tests.ui.harness import PATIENCE_S, page_of, show
+from tests.ui.scene import MARKUP
+
+VIEWS = ("cluster", "locks", "keys", "incidents", "clients")
+TTL_S = 600
+
+
+def press(page: Page, button: str) -> None:
+    page.get_by_role("button", name=button, exact=True).last.click()
+
+
+def seconds_until_a_killed_leader_shows(browser: Browser, nodes: ProcessCluster) -> float:
+    nodes.restore()
+    leader = nodes.leader()
+    with page_of(browser, next(node for node in nodes.running if node.name != leader)) as page:
+        row = page.get_by_role("row").filter(has=page.get_by_role("link", name=leader))
+        expect(page.locator(".verdict")).to_contain_text("Healthy: one more member may fail")
+        expect(row).to_contain_text("fine")
+        began = time.monotonic()
+        nodes[leader].kill()
+        row.filter(has_text="does not answer").wait_for()
+        took_s = time.monotonic() - began
+        expect(page.locator(".verdict")).to_contain_text(
+            f"Degraded: {leader} does not answer; no other member may fail"
+        )
+        expect(page.get_by_role("cell", name="leader", exact=True)).to_have_count(1)
+        expect(row).not_to_contain_text("leader")
+        show(page, "#/incidents")
+        expect(page.locator(".incidents")).to_contain_text(leader)
+    return took_s
+
+
+def test_a_killed_leader_shows_within_three_seconds(browser: Browser, nodes: ProcessCluster) -> None:
+    # A busy machine can delay one round. A slow page is late in each.
+    assert any(seconds_until_a_killed_leader_shows(browser, nodes) < 3 for _ in range(3))
+
+
+def test_a_waiter_becomes_the_holder(page: Page, nodes: ProcessCluster) -> None:
+    is_done = Event()
+
+    def wait_and_hold() -> None:
+        with (
+            coord.connect_sync(nodes.endpoints, name="second", timeout=PATIENCE_S) as client,
+            client.session(TTL_S) as session,
+            session.lock("report"),
+        ):
+            is_done.wait()
+
+    show(page, "#/locks?prefix=report")
+    first, second = (page.get_by_role("row").filter(has_text=name) for name in ("first", "second"))
+    with ThreadPoolExecutor() as pool, ExitStack() as stack:
+        stack.callback(is_done.set)
+        client = stack.enter_context(coord.connect_sync(nodes.endpoints, name="first", timeout=PATIENCE_S))
+        with stack.enter_context(client.session(TTL_S)).lock("report"):
+            waiter = pool.submit(wait_and_hold)
+            expect(first).to_contain_text("holds")
+            expect(second).to_contain_text("waits #1")
+        expect(second).to_contain_text("holds")
+        expect(first).to_have_count(0)
+    waiter.result()
+
+
+def test_an_edit_meets_a_conflict(page: Page, client: coord.BlockingClient) -> None:
+    client.put("edited", b"old")
+    show(page, "#/keys?key=edited")
+    press(page, "Edit")
+    page.locator("textarea").fill("mine")
+    revision = client.put("edited", b"theirs")
+    # The page behind the dialog moves on. The edit must stay bound to the version that it began with.
+    expect(page.locator("pre.value")).to_have_text("theirs")
+    press(page, "Review")
+    press(page, "Save")
+    expect(page.locator("dialog")).to_contain_text(f"Conflict: somebody wrote this key at revision {revision}")
+    assert client.get("edited").value == b"theirs"
+    press(page, "Save")
+    expect(page.locator("pre.value")).to_have_text("mine")
+
+
+@pytest.fixture
+def root(nodes: ProcessCluster, client: coord.BlockingClient) -> Iterator[coord.BlockingClient]:
+    """A client of `root` while authentication is on. The user `guest` has no role."""
+    for user in ("root", "guest"):
+        client.user_add(user, f"password of {user}")
+    client.role_add("root")
+    client.user_grant("root", "root")
+    client.auth_enable(insecure=True)
+    with coord.connect_sync(nodes.endpoints, user="root", password="password of root", timeout=PATIENCE_S) as root:
+        yield root
+        root.auth_disable()
+
+
+def log_in(page: Page, user: str, password: str) -> None:
+    page.get_by_label("User").fill(user)
+    page.get_by_label("Password").fill(password)
+    page.keyboard.press("Enter")
+
+
+def test_a_user_without_a_right_sees_nothing(
+    browser: Browser, nodes: ProcessCluster, root: coord.BlockingClient
+) -> None:
+    root.put_many({"payroll/known": b"secret value", "payroll/secret": b""})
+    frames: list[bytes] = []
+    with (
+        root.session(TTL_S) as session,
+        session.lock("secret-lock"),
+        session.register("secret-service", "secret-host:1"),
+        page_of(browser, nodes["n1"]) as page,
+    ):
+        page.on("websocket", lambda socket: socket.on("framereceived", lambda frame: frames.append(frame)))
+        page.reload()
+        log_in(page, "guest", "password of guest")
+        expect(page.get_by_role("button", name="Log out guest")).to_be_visible()
+        for route, words in {
+            "#/locks": "There is no lock that you may see",
+            "#/keys": "There is no key that you may see",
+            "#/keys?key=payroll/known": "You have no permission",
+            "#/incidents": "You have no permission",
+            "#/clients": "There is nothing here that you may see",
+        }.items():
+            show(page, route)
+            expect(page.locator("main")).to_contain_text(words)
+        assert frames
+        assert not [frame for frame in frames if b"secret" in frame]
+
+        press(page, "Log out guest")
+        log_in(page, "root", "password of root")
+        expect(page.locator("main")).to_contain_text("payroll/")
+        assert [frame for frame in frames if b"secret" in frame]
+
+
+def test_keys_values_and_names_stay_text(page: Page, nodes: ProcessCluster) -> None:
+    def check(selector: str) -> None:
+        expect(page.locator(selector).filter(has_text=MARKUP).first).to_be_visible()
+        expect(page.locator("img[src=x]")).to_have_count(0)
+
+    with (
+        coord.connect_sync(nodes.endpoints, name=MARKUP, timeout=PATIENCE_S) as client,
+        client.session(TTL_S) as session,
+        session.lock(MARKUP),
+        session.register(MARKUP, "web-1:80", metadata={"note": MARKUP}),
+    ):
+        client.put(MARKUP, b"plain")
+        client.put(MARKUP, MARKUP.encode())
+        show(page, f"#/keys?key={quote(MARKUP)}")
+        for selector in (".tree .row", ".chosen h2", "pre.value", ".compared"):
+            check(selector)
+        press(page, "Delete")
+        check("dialog h2")
+        show(page, "#/locks")
+        for card, titles in {
+            "Locks": ("Name", "Client"),
+            "Services": ("Name", "Metadata", "Client"),
+        }.items():
+            for title in titles:
+                check(f"[aria-label={card}] [data-title={title}]")
+        show(page, "#/clients")
+        check("[data-title=Client]")
+        check("[data-title=Prefix]")
+
+
+def test_each_view_opens_by_its_key_and_fits_a_phone(page: Page) -> None:
+    page.set_viewport_size({"width": 360, "height": 720})
+    expect(page.locator(".verdict")).to_be_visible()
+    for number, view in enumerate(VIEWS, start=1):
+        page.keyboard.press(str(number))
+        expect(page).to_have_url(re.compile(f"#/{view}$"))
+        expect(page).to_have_title(re.compile(f"^{view}", re.IGNORECASE))
+        expect(page.locator(".loading")).to_have_count(0)
+        assert page.evaluate("document.documentElement.scrollWidth") <= 360, view
+
+
+def test_the_keyboard_leads_through_the_tree_to_an_edit(page: Page, client: coord.BlockingClient) -> None:
+    client.put("!first/key", b"old")
+    show(page, "#/keys")
+    page.keyboard.press("/")
+    expect(page.get_by_label("Search keys")).to_be_focused()
+    for key in ("Tab", "Tab", "ArrowRight"):
+        page.keyboard.press(key)
+    expect(page.get_by_title("!first/key")).to_be_visible()
+    for key in ("ArrowDown", "Enter"):
+        page.keyboard.press(key)
+    edit = page.get_by_role("button", name="Edit")
+    edit.press("Enter")
+    expect(page.locator("textarea")).to_be_focused()
+    page.keyboard.press("Escape")
+    expect(page.locator("dialog")).to_have_count(0)
+    expect(edit).to_be_focused()
+
+
+def test_an_alarm_shows_until_it_is_disarmed(page: Page, nodes: ProcessCluster, client: coord.BlockingClient) -> None:
+    alarm = {"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": str(client.status().header.member_id)}
+
+    def is_shown() -> bool:
+        # The nodes have space, so they clear the alarm after some seconds. A slow page could miss it.
+        page.request.post(f"http://{nodes['n1'].endpoint}/v3/maintenance/alarm", data=alarm)
+        page.wait_for_timeout(200)
+        words = "Degraded: the alarm NOSPACE is on.*Alarm at n[123]: NOSPACE"
+        return page.locator("main").filter(has_text=re.compile(words)).is_visible()
+
+    try:
+        until(is_shown, PATIENCE_S, "the alarm on the page")
+    finally:
+        client.alarm_disarm()
+    expect(page.locator(".notices")).to_be_empty()
+
+
+def test_only_the_user_repeats_the_count_of_space(
+    page: Page, nodes: ProcessCluster, client: coord.BlockingClient
+) -> None:
+    def set_hidden(is_hidden: bool) -> None:
+        page.evaluate("value => Object.defineProperty(document, 'hidden', { value, configurable: true })", is_hidden)
+        page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+
+    client.put("counted/a", b"")
+    page.clock.install()
+    show(page, "#/clients?prefix=counted/")
+    client.put("counted/b", b"")
+    page.clock.fast_forward("01:00:00")
+    set_hidden(True)
+    set_hidden(False)
+    with coord.connect_sync(nodes.endpoints, name="an hour later", timeout=PATIENCE_S) as other:
+        other.get("counted/a")
+        expect(page.get_by_role("cell", name="an hour later").first).to_be_visible()
+    expect(page.locator("main")).to_contain_text("In all 1 key")
+    press(page, "Count again")
+    expect(page.locator("main")).to_contain_text("In all 2 keys")
