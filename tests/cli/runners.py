@@ -195,10 +195,12 @@ class InProcess(RowRunner):
 
 def run_here(words: list[str], environ: Mapping[str, str], stdin: bytes = b"") -> tuple[int, bytes, bytes]:
     """Run one of coord's command lines in this process. Return exit status, stdout and stderr."""
-    before = dict(os.environ), sys.stdin, sys.stdout, sys.stderr
+    before = dict(os.environ), sys.argv, sys.stdin, sys.stdout, sys.stderr
     streams = [io.BytesIO(stdin), io.BytesIO(), io.BytesIO()]
     os.environ.clear()
     os.environ.update(environ)
+    # A client is named after its program.
+    sys.argv = ["coord", *words]
     sys.stdin, sys.stdout, sys.stderr = (io.TextIOWrapper(each, "utf-8", write_through=True) for each in streams)
     try:
         status = main(words)
@@ -206,7 +208,7 @@ def run_here(words: list[str], environ: Mapping[str, str], stdin: bytes = b"") -
     finally:
         os.environ.clear()
         os.environ.update(before[0])
-        sys.stdin, sys.stdout, sys.stderr = before[1:]
+        sys.argv, sys.stdin, sys.stdout, sys.stderr = before[1:]
 
 
 def etcdctl(endpoint: str) -> RowRunner:
