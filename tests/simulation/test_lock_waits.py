@@ -119,7 +119,7 @@ def test_a_wait_with_wrong_arguments_is_refused() -> None:
     async def scenario(cluster: Cluster) -> None:
         wrong: list[list[Any]] = [
             [b"a", 1, 0, 1],
-            [b"a/1", 1, 4, 1],
+            [b"a/1", 1, 5, 1],
             [b"a/1", 1, 0, 0],
             [b"a/1", 1, 0],
             ["a/1", 1, 0, 1],
