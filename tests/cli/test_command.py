@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import resource
+import shlex
 import signal
 import subprocess
 import sys
@@ -97,7 +99,7 @@ def test_the_examples_of_the_help_are_right() -> None:
         cluster = import_module("coord.cli.commands.endpoint").endpoint.flags
         for line in command.examples.splitlines():
             if line.startswith(path + " "):
-                words = line.removeprefix(path).partition("#")[0].partition("<")[0].split()
+                words = shlex.split(re.split("[#<|]", line.removeprefix(path))[0])
                 parse(words, (*flags, *cluster))
 
 

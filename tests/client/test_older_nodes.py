@@ -12,6 +12,7 @@ import trio
 import coord
 from coord import __version__
 from coord.errors import CoordError, Unimplemented
+from coord.protocol.ops import Method, Op
 
 from .fake_node import FakeNode
 from .threaded_fakes import listening
@@ -71,6 +72,12 @@ def test_an_older_node_is_named_with_its_release_and_the_one_that_is_needed(
 
 
 @BOTH_CLIENTS
+def test_a_call_of_a_later_release_names_that_one(error_of: Callable[..., str]) -> None:
+    text = error_of(FakeNode(name="n2", release="0.2.0"), "unknown method 72", lambda client: client.overview())
+    assert text == "coord: n2 runs coord 0.2.0, and this call needs coord 0.3 (unknown method 72)"
+
+
+@BOTH_CLIENTS
 def test_an_older_leader_behind_another_node_is_named(error_of: Callable[..., str]) -> None:
     text = error_of(FakeNode(name="n2", release=__version__), "no member calls method 55", ASK[0])
     assert text.startswith("coord: the leader runs an earlier release than n2, and this call needs coord")
@@ -80,6 +87,11 @@ def test_an_older_leader_behind_another_node_is_named(error_of: Callable[..., st
 @pytest.mark.parametrize("release", [__version__, "0.2.9", "0.10.0", "1.0"])
 def test_the_error_of_a_current_node_is_not_changed(error_of: Callable[..., str], release: str) -> None:
     assert error_of(FakeNode(release=release), UNKNOWN[0], ASK[0]) == UNKNOWN[0]
+
+
+def test_no_request_has_the_code_of_a_write() -> None:
+    """One table has the shapes of both, and says which release knows each."""
+    assert set(Op) & set(Method) == {Op.RANGE}
 
 
 def test_a_watch_names_an_older_node_too() -> None:

@@ -142,7 +142,7 @@ def reply_of(request: Any, revision: int, result: Any) -> Any:
             lease, ttl_s = result
             return Granted(lease, ttl_s, revision)
         case TimeToLive():
-            lease, ttl_s, granted_s, keys = result
+            lease, ttl_s, granted_s, keys = result[:4]
             return Remaining(lease, ttl_s, granted_s, tuple(keys))
         case KeepAlive():
             return Alive(*result[0])

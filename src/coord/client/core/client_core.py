@@ -496,7 +496,7 @@ class ClientCore:
         return True
 
     def _handle_error(self, connection: Connection, call: Call, reply: Any, now: float) -> None:
-        error = error_of(reply, connection.hello)
+        error = error_of(reply, connection.hello, call.code)
         if needs_login(error) and self.credentials.user and call.code != _AUTHENTICATE and call.attempts < _LOGIN_TRIES:
             # Nothing was done, so the call may come again.
             if not needs_login(call.refusal):

@@ -30,11 +30,8 @@ TIMEOUT_DEFAULT_S: Final = 5.0
 ATTEMPT_TIMEOUT_S_MIN: Final = 0.25
 ATTEMPT_TIMEOUT_S_MAX: Final = 1.0
 _ATTEMPT_SHARE: Final = 0.25
-_RELEASE_WITH_ALL_CALLS: Final = max(
-    (shape.release for code, shape in SHAPES.items() if code not in (Method.RANGE_PAGE, Method.LOCK_WAIT)),
-    key=numbers_of,
-)
-"""Clients do without `range-page` and `lock-wait` where they are unknown."""
+_RELEASE_WITH_ALL_ARGUMENTS: Final = "0.2"
+"""No later release has added an argument to an older call."""
 _LEADER_IS_OLDER: Final = "no member calls method"
 """The start of the answer if the leader does not know a method that another member has passed on."""
 
@@ -50,8 +47,8 @@ class Verdict(Enum):
     """The cluster does not know the client, and did nothing."""
 
 
-def error_of(reply: Any, node: ServerHello | None) -> ApiError:
-    """Return the error in a reply; `node` is the hello of the node that sent it.
+def error_of(reply: Any, node: ServerHello | None, code: int = 0) -> ApiError:
+    """Return the error in a reply; `node` is the hello of the node that sent it, and `code` that of the call.
 
     If the node is too old for the call, the message says which release it runs, and which one is needed.
     """
@@ -59,13 +56,14 @@ def error_of(reply: Any, node: ServerHello | None) -> ApiError:
     error.revision = reply[1]
     if not isinstance(error, Unimplemented) or node is None:
         return error
+    needed = max(_RELEASE_WITH_ALL_ARGUMENTS, SHAPES[code].release if code in SHAPES else "0.1", key=numbers_of)
     if error.text.startswith(_LEADER_IS_OLDER):
         who = f"the leader runs an earlier release than {node.name}"
-    elif numbers_of(node.server_version) < numbers_of(_RELEASE_WITH_ALL_CALLS):
+    elif numbers_of(node.server_version) < numbers_of(needed):
         who = f"{node.name} runs coord {node.server_version}"
     else:
         return error
-    return Unimplemented(f"coord: {who}, and this call needs coord {_RELEASE_WITH_ALL_CALLS} ({error.text})")
+    return Unimplemented(f"coord: {who}, and this call needs coord {needed} ({error.text})")
 
 
 def knows(node: ServerHello, method: Method) -> bool:
