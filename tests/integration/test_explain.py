@@ -26,7 +26,7 @@ from .certificates import Files
 from .cluster import NodeProcess
 from .conftest import MakeCluster
 from .faults import SILENT
-from .processes import ProcessCluster
+from .processes import ProcessCluster, until
 from .releases import SECOND, unpack
 from .test_identity import back_up, roll_back
 
@@ -43,9 +43,16 @@ def explain(*words: object) -> list[dict[str, Any]]:
     return incidents
 
 
-def expect(source: object, kind: str, node: str | None, since_s: float = 0, go_on: Callable[[], object] = int) -> str:
+def expect(
+    source: object,
+    kind: str,
+    node: str | None,
+    since_s: float = 0,
+    go_on: Callable[[], object] = int,
+    wait_s: float = WAIT_S,
+) -> str:
     """Wait until the command finds the incident, and return its summary. `go_on` keeps the fault alive."""
-    deadline = time.monotonic() + WAIT_S
+    deadline = time.monotonic() + wait_s
     while True:
         go_on()
         found = explain(source, f"--since={show_time(since_s)}")
@@ -86,11 +93,13 @@ def test_one_endpoint_leads_to_all_members(calm: ProcessCluster, capsys: pytest.
     assert "There is no log of" not in said
 
 
-def test_a_member_that_is_restarted(calm: ProcessCluster) -> None:
+def test_a_member_that_is_restarted(calm: ProcessCluster, capsys: pytest.CaptureFixture[str]) -> None:
     name, since_s = calm.followers()[0], time.time()
     calm[name].terminate()
     calm.start()
     expect(calm.directory, "member_restarted", name, since_s)
+    assert main(["explain", f"--endpoints={calm[name].endpoint}", "--dial-timeout=60s"]) == 0
+    assert f"{name} has forgotten the events before its last start" in capsys.readouterr().out
 
 
 def test_a_paused_leader(calm: ProcessCluster) -> None:
@@ -101,17 +110,41 @@ def test_a_paused_leader(calm: ProcessCluster) -> None:
     expect(calm.directory, "member_paused", leader, since_s)
 
 
+def expect_of_links(cluster: ProcessCluster, kind: str, cut: Callable[[], str]) -> None:
+    """`cut` returns its victim. Any other fault at that moment takes the blame for silent links, so try again then."""
+
+    def is_over() -> bool:
+        recent = explain(cluster.directory, f"--since={show_time(time.time() - 2)}")
+        return all(one["kind"] in ("slow_disk", "overload") for one in recent)
+
+    def attempt(wait_s: float) -> None:
+        cluster.proxies.heal()
+        until(is_over, wait_s, "the end of earlier incidents")
+        since_s = time.time()
+        expect(cluster.directory, kind, cut(), since_s, wait_s=wait_s)
+
+    for _ in range(3):
+        with suppress(AssertionError):
+            return attempt(15)
+    return attempt(WAIT_S)
+
+
 def test_a_leader_that_is_cut_off(calm: ProcessCluster) -> None:
-    leader, since_s = calm.leader(), time.time()
-    calm.proxies.isolate(leader, SILENT)
-    expect(calm.directory, "partition", leader, since_s)
+    def cut() -> str:
+        calm.proxies.isolate(leader := calm.leader(), SILENT)
+        return leader
+
+    expect_of_links(calm, "partition", cut)
 
 
 def test_a_member_that_nobody_hears(calm: ProcessCluster) -> None:
-    name, since_s = calm.followers()[0], time.time()
-    for other in calm.nodes.keys() - {name}:
-        calm.proxies.set_link_fault(name, other, SILENT)
-    expect(calm.directory, "one_way_link", name, since_s)
+    def cut() -> str:
+        name = calm.followers()[0]
+        for other in calm.nodes.keys() - {name}:
+            calm.proxies.set_link_fault(name, other, SILENT)
+        return name
+
+    expect_of_links(calm, "one_way_link", cut)
 
 
 def test_a_disk_that_was_rolled_back(calm: ProcessCluster, tmp_path: Path) -> None:

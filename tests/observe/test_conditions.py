@@ -47,6 +47,16 @@ def test_a_long_stall_does_not_hide_behind_a_short_one() -> None:
     assert [(line["ms"], line.get("ended_by")) for line in rig.lines()] == ends
 
 
+def test_short_stalls_neither_hide_long_ones_nor_join_them() -> None:
+    rig = Rig()
+    for ms in (2000, 150, 150, 150, 150, 150, 1900, 1800):
+        rig.log("lease.clock.delayed", ms=ms)
+        rig.wait(2)
+    rig.wait(10)
+    long = [(line["ms"], line.get("count")) for line in rig.lines() if line["ms"] > 150]
+    assert long == [(2000, None), (2000, 1), (1900, None), (1900, 2)]
+
+
 def test_a_link_ends_the_failed_dials_of_its_member_alone() -> None:
     rig = Rig()
     for member in (2, 3, 2, 3):

@@ -78,6 +78,32 @@ def test_an_overload_names_its_clients_and_lasts_until_its_condition_ends() -> N
     assert [one.ended_s for one in explain([*lines, end])] == [1060]
 
 
+def test_two_pauses_are_two_incidents() -> None:
+    lines = [line(at_s, "n1", "loop.wake.delayed", ms=2000, began=True) for at_s in (10, 17)]
+    assert [(one.began_s, one.ended_s) for one in explain(lines)] == [(1008, 1010), (1015, 1017)]
+
+
+def test_a_condition_ends_with_its_process() -> None:
+    lines = [
+        line(0, "n1", "node.identity.loaded", member="a", boot=1),
+        line(10, "n1", "wal.sync.slow", ms=2000, began=True),
+        line(11, "n1", "watch.client.lagging", began=True),
+    ]
+    assert [one.ended_s for one in explain(lines)] == [None, None]
+    lines.append(line(15, "n1", "node.identity.loaded", member="a", boot=2))
+    assert [one.ended_s for one in explain(lines) if one.kind != "member_died"] == [1015, 1015]
+
+
+def test_a_slow_disk_costs_the_quorum_only_if_somebody_missed_it() -> None:
+    lines = [
+        line(0, "n1", "raft.state.restored", voters=["n1", "n2", "n3"]),
+        line(10, "n2", "loop.turn.stalled", ms=1500, cause="disk", began=True),
+        line(60, "n3", "loop.wake.delayed", ms=5000),
+    ]
+    assert [one.kind for one in explain(lines)] == ["slow_disk", "member_paused"]
+    assert "quorum_lost" in [one.kind for one in explain([*lines, line(57, "n1", "cluster.leader.missing")])]
+
+
 def test_a_lock_narrows_to_its_loss_and_the_outage_that_caused_it() -> None:
     expired = {"ttl_s": 5, "silent_ms": 5000, "client": "job"}
     lines = [

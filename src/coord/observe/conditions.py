@@ -12,7 +12,7 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.limits import CONDITIONS_PER_EVENT_MAX
-from coord.observe.event_spec import Condition
+from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S, Condition
 from coord.observe.events import CONDITIONS
 
 WORSE_MS_MIN: Final = 500
@@ -36,6 +36,7 @@ class _Lasting:
     began_seq: int
     began_at: float
     last_at: float
+    quiet_s: float
     count: int = 1
     total_ms: float = 0.0
 
@@ -54,9 +55,11 @@ class Conditions:
         key: Hashable = _key(condition, fields)
         if key not in lasting and len(lasting) >= CONDITIONS_PER_EVENT_MAX:
             key = None  # all others share one condition
-        took_ms = _took_ms(condition, fields)
+        took_ms, quiet_s = _took_ms(condition, fields), condition.quiet_s
+        if condition.is_stall and took_ms >= LONG_STALL_S * 1000:
+            key, quiet_s = "long", LONG_STALL_QUIET_S
         if (known := lasting.get(key)) is not None:
-            if now - known.last_at >= condition.quiet_s:
+            if now - known.last_at >= known.quiet_s:
                 self._end(event, key, "quiet", now)
             elif took_ms >= max(WORSE_MS_MIN, 2 * _took_ms(condition, known.first)):
                 self._end(event, key, "worse", now)
@@ -67,7 +70,7 @@ class Conditions:
                 if took_ms >= _took_ms(condition, known.worst):
                     known.worst = fields
                 return False
-        lasting[key] = _Lasting(fields, fields, self.last_seq() + 1, now, now, total_ms=took_ms)
+        lasting[key] = _Lasting(fields, fields, self.last_seq() + 1, now, now, quiet_s, total_ms=took_ms)
         return True
 
     def end_by(self, ending: str, fields: Fields, now: float) -> None:
@@ -82,7 +85,7 @@ class Conditions:
         """End the conditions whose events have stopped."""
         for event, lasting in self._lasting.items():
             for key, known in list(lasting.items()):
-                if now - known.last_at >= CONDITIONS[event].quiet_s:
+                if now - known.last_at >= known.quiet_s:
                     self._end(event, key, "quiet", now)
 
     def end_all(self, now: float) -> None:

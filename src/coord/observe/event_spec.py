@@ -51,6 +51,12 @@ class EventSpec:
     limited: bool = False
 
 
+LONG_STALL_S: Final = 0.8
+"""A shorter stall costs no leader, and is common on a busy machine."""
+LONG_STALL_QUIET_S: Final = 5.0
+"""Long stalls that end so far apart are two faults."""
+
+
 @frozen
 class Condition:
     """How the repeats of an event are recognized as one condition, and when that has ended."""
@@ -63,6 +69,9 @@ class Condition:
     """It has ended after this time without a repeat."""
     is_timed: bool = False
     """True if `ms` is the time of each single repeat."""
+    is_stall: bool = False
+    """True if repeats of `LONG_STALL_S` are a condition of their own. Else short ones would keep it going, and hide
+    the times of the long ones."""
     is_decision: bool = False
     """True if the event usually comes once. Only an equal one is a repeat, and without one there is no end."""
 

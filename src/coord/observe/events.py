@@ -431,6 +431,7 @@ _warn("tls.setting.weak", "TLS protects less than it could here. The node says s
 # fmt: on
 
 _TIMED: Final = Condition(is_timed=True)
+_STALL: Final = Condition(is_timed=True, is_stall=True)
 _LEADER_FOUND: Final = ("raft.leader.found", "raft.election.won")
 _VOTING: Final = Condition(until=_LEADER_FOUND, is_decision=True)
 
@@ -438,8 +439,8 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "node.directory.full": Condition(),
     "node.arrival.waiting": Condition(("reasons",), ("node.arrival.founding", "node.arrival.joined"), quiet_s=65),
     "node.load.high": Condition(),
-    "loop.turn.stalled": _TIMED,
-    "loop.wake.delayed": _TIMED,
+    "loop.turn.stalled": _STALL,
+    "loop.wake.delayed": _STALL,
     "loop.watchdog.withheld": Condition(quiet_s=35),
     "cluster.leader.missing": Condition(until=_LEADER_FOUND, quiet_s=3),
     "raft.election.started": _VOTING,
@@ -460,7 +461,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "wal.disk.full": Condition(),
     "store.flush.slow": _TIMED,
     "store.disk.full": Condition(),
-    "lease.clock.delayed": _TIMED,
+    "lease.clock.delayed": _STALL,
     "watch.client.lagging": Condition(("client", "peer")),
     "client.request.slow": Condition(("client", "peer", "operation"), is_timed=True),
     "client.listener.paused": Condition(("url",)),

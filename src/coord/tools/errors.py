@@ -113,6 +113,8 @@ def describe_error(error: ApiError | ClientError) -> tuple[str, str]:
                 "'coord cert show FILE' checks a certificate; --cacert, --cert and --key name files",
             )
         return text, "is a node running there? 'coord serve' starts one, --endpoints names others"
+    if isinstance(error, ApiError) and " needs the role " in error.text:
+        return error.text, "log in as a user with that role; 'coord user grant-role' gives it"
     if isinstance(error, ApiError):
         # What follows etcd's text, as in "etcdserver: no leader: n1 waits for n2", is the reason.
         return error.text, _HINTS.get(error.text) or _HINTS.get(": ".join(error.text.split(": ")[:2]), "")

@@ -21,6 +21,7 @@ _NOTICED_S: Final = 1.5
 _RECOVERY_S: Final = 2.5
 """After a fault, members need up to this time to dial each other again."""
 _OVERLAPPING_MAX: Final = 32
+_ENDS: Final = ("member_died", "member_restarted", "disk_rollback")
 
 
 @define(eq=False)
@@ -100,10 +101,15 @@ class Logs:
         for member in finding.members:
             insort(self._about[member], finding, key=_BEGAN)
 
-    def has_ended(self, member: str, since_s: float) -> bool:
-        """Return whether a rule has found that a member's process ended after this time."""
-        ends = ("member_died", "member_restarted")
-        return any(one.kind in ends and one.began_s > since_s for one in self._about[member])
+    def process_end(self, member: str, at_s: float) -> float:
+        """Return when the process ended that logged at this time, or infinity. One that dies ends no condition."""
+        ends = (one for one in self._about[member] if one.kind in _ENDS and one.began_s > at_s - _NOTICED_S)
+        return next((max(one.began_s, at_s) for one in ends if one.ended_s > at_s), inf)
+
+    def end_of(self, run: list[Event]) -> float:
+        """Return the time of the last event. If that begins a condition, it lasts as long as its process."""
+        last = run[-1]
+        return self.process_end(last.node, last.at_s) if last.line.get("began") is True else last.at_s
 
     def causes(self, members: Iterable[str], at_s: float) -> list[Finding]:
         """Return the findings that explain a symptom of one of these members at this time, the latest first."""
@@ -128,11 +134,6 @@ def runs(events: Iterable[Event], gap_s: float, *, by_node: bool = True) -> Iter
             run = current[key] = []
         run.append(event)
     yield from current.values()
-
-
-def end_of(run: list[Event]) -> float:
-    """Return the time of the last event, or infinity if a condition has begun and not ended."""
-    return inf if run[-1].line.get("began") is True else run[-1].at_s
 
 
 def count_of(run: list[Event]) -> int:

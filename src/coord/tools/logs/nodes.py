@@ -34,6 +34,7 @@ class _Asking:
     heard: set[tuple[int, int]] = field(factory=set)
     """The nodes that have given their events, as cluster and member. So are the keys of `members`."""
     members: dict[tuple[int, int], tuple[str, list[str]]] = field(factory=dict)
+    forgotten: list[str] = field(factory=list)
     failures: dict[tuple[str, ...], ApiError | ClientError] = field(factory=dict)
 
     async def ask(self, urls: Sequence[str], cluster: int = 0) -> None:
@@ -76,6 +77,10 @@ class _Asking:
         if node in self.heard and node[1]:
             return
         self.heard.add(node)
+        if page.dropped:
+            self.forgotten.append(f"{page.name} had no room for {page.dropped} older events. Its log has them.")
+        elif page.boot > 1:
+            self.forgotten.append(f"{page.name} has forgotten the events before its last start. Its log has them.")
         for _ in range(_PAGES_MAX):
             for line in page.lines:
                 self.reader.take(line.decode("utf-8", "replace"))
@@ -84,8 +89,8 @@ class _Asking:
             page = await client.events(after_seq=page.last_seq, boot=page.boot, timeout=self.timeout_s)
 
     def notes(self) -> list[str]:
-        """Return a sentence for each member and each other endpoint that has not answered."""
-        notes = []
+        """Return a sentence for each member and each other endpoint that has not given all its events."""
+        notes = sorted(self.forgotten)
         failures = dict(self.failures)
         for node, (name, urls) in sorted(self.members.items(), key=lambda item: item[1]):
             errors = [failures.pop(asked) for asked in list(failures) if set(urls).issuperset(asked)]
@@ -101,7 +106,7 @@ def _url(text: str, is_tls: bool) -> str:
 
 
 async def ask_nodes(endpoints: Sequence[str], connect: Connect, timeout_s: float, reader: LineReader) -> list[str]:
-    """Give the events of all nodes to `reader`. Return a sentence for each node that gave none.
+    """Give the events of all nodes to `reader`. Return a sentence for each node that lacks some.
 
     Raises `CommandError` if no node gave any, and `ValueError` for an endpoint that is malformed.
     """

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from coord.observe.explain.event import Event, listed, span
-from coord.observe.explain.logs import Finding, Logs, end_of, runs
+from coord.observe.explain.logs import Finding, Logs, runs
 
 EXPIRIES: Final = ("lease.holder.expired", "lease.mass.expired")
 
@@ -62,4 +62,4 @@ def slow_readers(logs: Logs) -> Iterator[Finding]:
         if any(event.name != "watch.client.lagging" for event in run):
             cause += f" {run[0].node} closed its connection."
         advice = "Let that client read faster, or watch fewer keys. 'coord clients' shows how far behind it is."
-        yield Finding("slow_reader", None, run[0].at_s, end_of(run), cause, advice, run)
+        yield Finding("slow_reader", None, run[0].at_s, logs.end_of(run), cause, advice, run)

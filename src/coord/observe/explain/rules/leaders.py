@@ -14,6 +14,7 @@ ELECTION: Final = (
     "raft.quorum.lost", "raft.transfer.started", "raft.leader.full", "raft.leader.lost", "raft.election.started",
     *VOTES, "raft.vote.received", "raft.election.lost", *LEADER_KNOWN,
 )  # fmt: skip
+_NO_QUORUM: Final = ("raft.quorum.lost", "cluster.leader.missing")
 _TOGETHER_S: Final = 60.0
 
 
@@ -34,9 +35,17 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
             began_s = at_s if began_s is None else began_s
             causes = list(dict.fromkeys([*causes, *active]))
         elif began_s is not None:
-            if at_s - began_s >= TIMEOUT_S and not logs.named(LEADER_KNOWN[1], since_s=began_s + 1, until_s=at_s - 1):
+            if _had_no_leader(logs, began_s, at_s, causes):
                 yield _lost_quorum(logs, began_s, at_s, causes)
             began_s, causes = None, []
+
+
+def _had_no_leader(logs: Logs, began_s: float, ended_s: float, causes: list[Finding]) -> bool:
+    if ended_s - began_s < TIMEOUT_S or logs.named(LEADER_KNOWN[1], since_s=began_s + 1, until_s=ended_s - 1):
+        return False
+    # A slow member is away only now and then, so somebody must have missed the quorum.
+    is_certain = all(one.kind not in ("slow_disk", "overload") for one in causes)
+    return is_certain or bool(logs.named(*_NO_QUORUM, since_s=began_s, until_s=ended_s))
 
 
 def _lost_quorum(logs: Logs, began_s: float, ended_s: float, causes: list[Finding]) -> Finding:
@@ -49,7 +58,7 @@ def _lost_quorum(logs: Logs, began_s: float, ended_s: float, causes: list[Findin
     advice = f"Bring back {listed(away)}. If they are lost for good, run 'coord recover'."
     if ended_s < inf:
         advice = "Keep members on hosts and networks that do not fail together, and stop only one at a time."
-    events = logs.named("raft.quorum.lost", "cluster.leader.missing", since_s=began_s, until_s=ended_s)
+    events = logs.named(*_NO_QUORUM, since_s=began_s, until_s=ended_s)
     events += [*back, *(one.events[0] for one in causes if one.events)]
     return Finding("quorum_lost", None, began_s, ended_s, cause, advice, events, frozenset(voters), frozenset(away))
 

@@ -8,7 +8,7 @@ from math import inf
 from typing import Final
 
 from coord.observe.explain.event import Event, listed, span
-from coord.observe.explain.logs import Finding, Logs, count_of, end_of, runs
+from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.outages import (
     LEADER_KNOWN,
     LINK_UP,
@@ -60,7 +60,7 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
         for run in runs(events, 70, by_node=False):
             cause = f"TLS with a caller at {host or 'an unknown address'} failed at {listed(one.node for one in run)}: "
             cause += f"{_tls_reason(run[0])}. Refused connections: {count_of(run)}."
-            yield Finding("tls_refused", None, run[0].at_s, end_of(run), cause, _TLS_ADVICE, run)
+            yield Finding("tls_refused", None, run[0].at_s, logs.end_of(run), cause, _TLS_ADVICE, run)
 
 
 def _is_explained(logs: Logs, outage: Outage) -> bool:
@@ -95,22 +95,30 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
         for vote in logs.named(*VOTES, since_s=asked.at_s - 0.06, until_s=min(asked.at_s + 0.1, until_s)):
             if logs.name(vote.text("candidate")) == asked.node:
                 working.add((asked.node, vote.node))
-    ends: dict[Link, list[str]] = defaultdict(list)
+    ends: dict[Link, list[Event]] = defaultdict(list)
     for outage in outages:
         if (first := outage.events[0]).name == "peer.link.lost":
-            ends[first.node, logs.other(first)].append(first.text("end"))
+            ends[first.node, logs.other(first)].append(first)
     links = {(one.sender, one.receiver) for one in outages if one.events[0].name.startswith("peer.")}
     for sender, receiver in links:
-        # The member that heard nothing gave up both links, and the other one got that news.
-        if ends[sender, receiver].count("silent") == 2 and set(ends[receiver, sender]) == {"broken"}:
+        if _has_told_its_end(ends[sender, receiver], ends[receiver, sender]):
             working.add((sender, receiver))
         # A link that stays up for seconds carries its pings.
         # A follower that keeps its leader hears it, and that shows sooner.
         is_quiet = not any((one.sender, one.receiver) == (receiver, sender) for one in outages)
-        proof_s = 2.2 if is_quiet and _follows(logs, sender, receiver, began_s) else 3.5
+        keeps = is_quiet and all(_follows(logs, sender, receiver, at_s) for at_s in (began_s, began_s + 2.2))
+        proof_s = 2.2 if keeps else 3.5
         if (receiver, sender) not in links and ended_s - began_s > proof_s:
             working.add((receiver, sender))
     return working
+
+
+def _has_told_its_end(ours: list[Event], theirs: list[Event]) -> bool:
+    """Return whether a member that heard nothing gave up its links, and the other one got that news."""
+    silent = [one.at_s for one in ours if one.text("end") == "silent"]
+    if not silent or {one.text("end") for one in theirs} != {"broken"}:
+        return False
+    return len(silent) == 2 or any(abs(one.at_s - silent[0]) < PROMPT_S / 4 for one in theirs)
 
 
 def _follows(logs: Logs, node: str, leader: str, at_s: float) -> bool:
@@ -167,6 +175,9 @@ def _without_log(logs: Logs, name: str, events: list[Event], began_s: float, end
         return None
     alone = frozenset({name})
     silence = f"{name} does not answer." if ended_s == inf else f"{name} did not answer for {span(ended_s - began_s)}."
+    if ended_s < inf and not any(event.name in LINK_UP for event in events):
+        # Only Raft has missed it, and has another leader now. That does not show that it is back.
+        silence = f"{name} stopped answering."
     is_silent = not any(event.text("end") == "broken" or event.line.get("is_refused") is True for event in events)
     if True in dials:
         cause = f"{silence} Its host accepted connections, but its process did not run."

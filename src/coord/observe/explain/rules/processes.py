@@ -9,13 +9,12 @@ from typing import Final
 
 from attrs import define, field
 
+from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
 from coord.observe.explain.event import Event, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.outages import LINK_UP, silent_since
 
 STALLS: Final = ("loop.wake.delayed", "lease.clock.delayed", "loop.turn.stalled")
-STALL_S_MIN: Final = 0.8
-"""A shorter stall costs no leader, and is common on a busy machine."""
 _ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
 _OWN_ENDS: Final = ("node.shutdown.started", "node.process.failed", "wal.sync.failed", "store.flush.failed")
 _STARTED: Final = "node.identity.loaded"
@@ -137,8 +136,8 @@ def _rollbacks(logs: Logs) -> Iterator[Finding]:
 
 def pauses(logs: Logs) -> Iterator[Finding]:
     """`member_paused`, by the member's own word. A stall for work or for the disk belongs to other rules."""
-    told = [event for event in logs.named(*STALLS) if event.seconds() >= STALL_S_MIN]
-    for run in runs(told, 10):
+    told = [event for event in logs.named(*STALLS) if event.seconds() >= LONG_STALL_S]
+    for run in runs(told, LONG_STALL_QUIET_S):
         if any(event.text("cause") in ("work", "disk") for event in run) and not any(
             event.text("cause") == "processor" for event in run
         ):
@@ -147,8 +146,7 @@ def pauses(logs: Logs) -> Iterator[Finding]:
         stalls = [event for event in run if not event.is_end] or run
         name, longest = run[0].node, max(event.seconds() for event in run)
         began_s = min(event.at_s - event.seconds() for event in stalls)
-        is_repeated = max(event.seconds("total_ms") for event in run) > longest + STALL_S_MIN
-        ended_s = (run if is_repeated else stalls)[-1].at_s
+        ended_s = run[-1].at_s
         times = count_of([event for event in run if event.name == run[0].name])
         cause = f"{name} did not run for {span(longest)}."
         if ended_s - began_s > longest + 1:

@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
+from coord.observe.event_spec import LONG_STALL_S
 from coord.observe.explain.event import Event, listed, span
-from coord.observe.explain.logs import Finding, Logs, count_of, end_of, runs
-from coord.observe.explain.rules.processes import STALL_S_MIN, STALLS
+from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.rules.processes import STALLS
 
 _SLOW_SYNC_S: Final = 1.0
 _SLOW_SYNCS_S: Final = 2.0
@@ -28,19 +29,19 @@ def slow_disks(logs: Logs) -> Iterator[Finding]:
         syncs = [event for event in run if event.name == "wal.sync.slow"]
         name, longest_s = run[0].node, max(event.seconds() for event in run)
         total_s = max([sum(one.seconds() for one in syncs if not one.is_end), *(e.seconds("total_ms") for e in syncs)])
-        began_s, ended_s = run[0].at_s - run[0].seconds(), end_of(run)
+        began_s, ended_s = run[0].at_s - run[0].seconds(), logs.end_of(run)
         is_often = total_s >= max(_SLOW_SYNCS_S, (run[-1].at_s - began_s) / 10)
         is_stuck = any(event.name == "raft.leader.stuck" for event in run)
         if longest_s < _SLOW_SYNC_S and not is_often and not is_stuck:
             continue
         if run[-1].name == "raft.leader.stuck" and not syncs:
-            ended_s = inf
+            ended_s = logs.process_end(name, run[-1].at_s)
         cause = f"{name}'s disk took {span(longest_s)} for one sync."
         if count_of(syncs) > 1:
             cause += f" {count_of(syncs)} syncs were slow."
         alone = frozenset({name})
         # A loop that waits for the disk sends no heartbeats.
-        away = alone if any(event.name in STALLS and event.seconds() >= STALL_S_MIN for event in run) else frozenset()
+        away = alone if any(event.name in STALLS and event.seconds() >= LONG_STALL_S for event in run) else frozenset()
         yield Finding("slow_disk", name, began_s, ended_s, cause, f"Check the disk of {name}.", run, alone, away)
 
 
@@ -103,7 +104,7 @@ def overloads(logs: Logs) -> Iterator[Finding]:
     signs = [
         event
         for event in logs.named("node.load.high", *STALLS)
-        if event.name not in STALLS or (event.text("cause") == "work" and event.seconds() >= STALL_S_MIN)
+        if event.name not in STALLS or (event.text("cause") == "work" and event.seconds() >= LONG_STALL_S)
     ]
     for run in runs(signs, 15, by_node=False):
         if any(one.kind != "disk_full" for one in logs.causes(logs.voters(run[0].at_s), run[0].at_s)):
@@ -121,10 +122,7 @@ def overloads(logs: Logs) -> Iterator[Finding]:
         away = frozenset(event.node for event in run if event.name in STALLS)
         began_s = run[0].at_s - run[0].seconds()
         latest = {event.node: event for event in run if event.name not in STALLS}.values()
-        # A process that dies logs no end.
-        is_lasting = any(
-            one.name == "node.load.high" and not one.is_end and not logs.has_ended(one.node, one.at_s) for one in latest
-        )
+        ends_s = [logs.end_of([one]) for one in latest]
         yield Finding(
-            "overload", None, began_s, inf if is_lasting else run[-1].at_s, cause, advice, run, frozenset(nodes), away
+            "overload", None, began_s, max([run[-1].at_s, *ends_s]), cause, advice, run, frozenset(nodes), away
         )
