@@ -104,6 +104,29 @@ def test_a_slow_disk_costs_the_quorum_only_if_somebody_missed_it() -> None:
     assert "quorum_lost" in [one.kind for one in explain([*lines, line(57, "n1", "cluster.leader.missing")])]
 
 
+def test_a_link_that_one_side_gives_up_proves_the_direction_in_which_that_news_came() -> None:
+    lines = [
+        line(0, "n1", "raft.state.restored", voters=["n1", "n2"]),
+        line(11, "n1", "raft.quorum.lost"),
+        line(11.1, "n2", "raft.leader.lost", leader="n1", reason="no leader was heard"),
+        line(13, "n2", "peer.link.lost", name="n1", direction="out", end="silent"),
+        line(13.001, "n1", "peer.link.lost", name="n2", direction="in", end="broken"),
+        line(13.4, "n1", "peer.link.accepted", name="n2"),
+        line(13.4, "n2", "peer.link.opened", name="n1"),
+        *(line(13.4, name, "raft.leader.found", leader="n1") for name in ("n1", "n2")),
+    ]
+    assert ("one_way_link", "n1") in [(one.kind, one.node) for one in explain(lines)]
+
+
+def test_a_member_without_a_log_is_not_back_because_another_leads() -> None:
+    lines = [
+        line(0, "n2", "raft.state.restored", voters=["n1", "n2"]),
+        line(11, "n2", "raft.leader.lost", leader="n1", reason="no leader was heard"),
+        line(11.1, "n2", "raft.election.won", term=7),
+    ]
+    assert explain(lines)[0].summary.startswith("n1 stopped answering.")
+
+
 def test_a_lock_narrows_to_its_loss_and_the_outage_that_caused_it() -> None:
     expired = {"ttl_s": 5, "silent_ms": 5000, "client": "job"}
     lines = [

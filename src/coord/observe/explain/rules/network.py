@@ -96,9 +96,8 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
             if logs.name(vote.text("candidate")) == asked.node:
                 working.add((asked.node, vote.node))
     ends: dict[Link, list[Event]] = defaultdict(list)
-    for outage in outages:
-        if (first := outage.events[0]).name == "peer.link.lost":
-            ends[first.node, logs.other(first)].append(first)
+    for lost in logs.named("peer.link.lost", since_s=began_s, until_s=min(began_s + 5, ended_s - PROMPT_S)):
+        ends[lost.node, logs.other(lost)].append(lost)
     links = {(one.sender, one.receiver) for one in outages if one.events[0].name.startswith("peer.")}
     for sender, receiver in links:
         if _has_told_its_end(ends[sender, receiver], ends[receiver, sender]):
