@@ -122,7 +122,7 @@ def overloads(logs: Logs) -> Iterator[Finding]:
         away = frozenset(event.node for event in run if event.name in STALLS)
         began_s = run[0].at_s - run[0].seconds()
         latest = {event.node: event for event in run if event.name not in STALLS}.values()
-        ends_s = [logs.end_of([one]) for one in latest]
+        ends_s = [logs.process_end(one.node, one.at_s) for one in latest if not one.is_end]
         yield Finding(
             "overload", None, began_s, max([run[-1].at_s, *ends_s]), cause, advice, run, frozenset(nodes), away
         )
