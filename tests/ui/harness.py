@@ -19,7 +19,14 @@ from tests.integration.processes import ProcessCluster
 
 PATIENCE_S = 60.0
 """The limit of each wait. Only a test that fails reaches it, so it can suit the slowest machine."""
-_FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update"]
+_FLAGS = [
+    "--disable-gpu",
+    "--disable-quic",
+    "--disable-background-networking",
+    "--disable-component-update",
+    # Each window would load the pop-ups of its address bar, which cost more than the page does.
+    "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup",
+]
 _NO_NODE = "WebSocket connection to"
 """The browser itself logs this while a node is down. No page can prevent that."""
 

@@ -241,3 +241,26 @@ def test_only_the_user_repeats_the_count_of_space(
     expect(page.locator("main")).to_contain_text("In all 1 key")
     press(page, "Count again")
     expect(page.locator("main")).to_contain_text("In all 2 keys")
+
+
+def test_costly_lists_together_take_under_two_percent_of_the_time(page: Page) -> None:
+    show(page, "#/none")
+    page.clock.install(time=0)
+    page.clock.pause_at(3600)
+    page.evaluate(
+        """async () => {
+          // With a fragment, this is a module of its own, beside that of the page.
+          const { live, onDraw, setActive } = await import("/ui/page/live.js#own");
+          const answer = (workMs) => new Promise((resolve) => setTimeout(resolve, 100 + workMs));
+          window.workMs = 0;
+          setActive(true);
+          onDraw(() => {
+            live("round trip", () => answer(0));
+            for (const name of "abc") live(name, () => (workMs += 40, answer(40)), { everyMs: 1000, isCostly: true });
+          });
+        }"""
+    )
+    page.clock.run_for(10_000)
+    page.evaluate("workMs = 0")
+    page.clock.run_for(100_000)
+    assert 1000 < page.evaluate("workMs") < 2000

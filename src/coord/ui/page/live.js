@@ -1,8 +1,8 @@
 // Keeps the page's data fresh. A view says what it needs while it is drawn, and what no view needs is not asked for.
 
 const RETRY_MS = 2000;
-/** A source waits this many times as long as its last answer took. So a costly question is asked less often. */
-const PAUSE_FACTOR = 20;
+/** Costly sources wait this many times as long as all their answers take. So together they stay under 2 % of a processor. */
+const PAUSE_FACTOR = 70;
 const PAUSE_MS_MAX = 60_000;
 
 const sources = new Map();
@@ -10,6 +10,8 @@ let needed = new Set();
 let draw = () => {};
 let isScheduled = false;
 let isActive = false;
+/** The quickest answer so far. That much of each answer's time is the network's, and costs the node nothing. */
+let roundTripMs = Infinity;
 
 /** Sets the function that draws the whole page. */
 export function onDraw(callback) {
@@ -76,6 +78,8 @@ class Source {
   /** When the data came, in Unix milliseconds. */
   timeMs = 0;
   wasAsked = false;
+  /** The times of the last answers. The least counts, because one can be late by chance. */
+  #tookMs = [0, 0, 0];
   #round = 0;
   #timer;
   #unwatch;
@@ -95,7 +99,12 @@ class Source {
     }
     if (!isWanted()) return;
     Object.assign(this, outcome);
-    if (!this.options.isManual) this.#schedule(performance.now() - beganMs);
+    const tookMs = performance.now() - beganMs;
+    if (!this.error) {
+      roundTripMs = Math.min(roundTripMs, tookMs);
+      this.#tookMs = [...this.#tookMs.slice(1), tookMs];
+    }
+    if (!this.options.isManual) this.#schedule(tookMs);
     redraw();
   }
 
@@ -126,7 +135,13 @@ class Source {
         after(quietUntil - performance.now());
       });
     } else if (everyMs) {
-      after(Math.max(everyMs, isCostly ? Math.min(PAUSE_FACTOR * tookMs, PAUSE_MS_MAX) : 0));
+      const allMs = [...sources.values()].reduce((sum, source) => sum + source.#costMs(), 0);
+      after(Math.max(everyMs, isCostly ? Math.min(PAUSE_FACTOR * allMs, PAUSE_MS_MAX) : 0));
     }
+  }
+
+  #costMs() {
+    const { isCostly, everyMs } = this.options;
+    return isCostly && everyMs ? Math.max(0, Math.min(...this.#tookMs) - roundTripMs) : 0;
   }
 }
