@@ -50,6 +50,8 @@ class World:
     passwords: dict[str, str] = field(factory=dict)
     """All passwords that any client has tried to set, by their hashes."""
     accesses: list[Access] = field(factory=list)
+    restored_at: float = 0.0
+    """When the restore ended; infinite while it runs."""
     wrong_lists: list[str] = field(factory=list)
     holdings: list[Holding] = field(factory=list)
     happened: Counter[str] = field(factory=Counter)

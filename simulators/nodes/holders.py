@@ -50,7 +50,8 @@ async def _list(caller: Caller, client: Client, holders: dict[int, object]) -> N
 def _errors(world: World, lock: LockStatus, called_at: float) -> Iterator[str]:
     def owners(one: LockRequest) -> list[str]:
         """Return who had been told before the call that it owns the lock by this key."""
-        told = [each for each in world.holdings if each.answered_at < called_at]
+        # A restore can go back to when a later owner still waited.
+        told = [each for each in world.holdings if world.restored_at <= each.called_at and each.answered_at < called_at]
         return [each.client for each in told if each.key == one.key and each.fence == one.fence]
 
     for one in lock.waiters:

@@ -167,7 +167,9 @@ async def _inject_faults(report: Report, workload: Workload, randomness: random.
         await Nemesis(cluster, fork(randomness), faults, restores_at, report.faults).run(plan.tracks)
         await trio.sleep_until(restores_at)
         disaster = Disaster(cluster, fork(randomness), plan.restore_method, workload.backups)
+        world.restored_at = float("inf")
         await disaster.strike()
+        world.restored_at = trio.current_time()
         world.ends_at = trio.current_time() + plan.seconds * (1 - _BEFORE_RESTORE)
     await Nemesis(cluster, fork(randomness), faults, world.ends_at, report.faults).run(plan.tracks)
     return disaster
