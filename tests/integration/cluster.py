@@ -204,9 +204,9 @@ def check_line(line: dict[str, Any]) -> None:
         began = CATALOGUE[line["condition"]]
         spec = evolve(began, fields=began.fields | spec.fields)
     assert line["level"] == spec.level.name.lower(), line
-    given = (
-        line.keys() - _COMMON - ({"suppressed"} if spec.limited else {"began"} if spec.name in CONDITIONS else set())
-    )
+    # Older releases limit the events that are conditions now.
+    added = {"began", "suppressed"} if spec.name in CONDITIONS else {"suppressed"} if spec.limited else set()
+    given = line.keys() - _COMMON - added
     assert line.keys() >= _COMMON, line
     assert given <= spec.fields.keys(), line
     for name in given:
