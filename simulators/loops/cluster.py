@@ -100,6 +100,9 @@ class Cluster:
             return [[decode(record) for record in records], more, count]
         if method == Method.TXN:
             return decode(run(self.machine.read_txn(arguments, OPS_MAX)[0]()))
+        if method == Method.LEASE_TIME_TO_LIVE:
+            lease, ttl_s = arguments[0], self.machine.lease_ttl(arguments[0])
+            return [lease, ttl_s or -1, ttl_s, []]
         assert method == Method.LEASE_KEEP_ALIVE, method
         kept = [(lease, self.machine.lease_ttl(lease)) for lease in arguments[0]]
         self.lease_ends.update({lease: self.now() + ttl_s for lease, ttl_s in kept if ttl_s > 0})
