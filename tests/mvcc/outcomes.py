@@ -61,7 +61,7 @@ def outcomes(log: Sequence[bytes], apply: Apply = whole) -> list[dict[str, Any]]
                 backend.remove(positions)
         if index % ROWS_EVERY == 0 or index % RESTART_EVERY == 0 or index == len(log):
             machine.flush_rows()
-            one["rows"] = {str(table): dict(rows) for table, rows in backend.tables.items()}
+            one["rows"] = {str(table): dict(rows) for table, rows in backend.tables.items() if rows}
             one["records"] = run(machine.hash_kv(machine.revision))
         if index % RESTART_EVERY == 0:
             machine = StateMachine(backend)
