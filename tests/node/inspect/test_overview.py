@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 import trio
+from attrs import evolve
 
 from coord.errors import DecodeError
 from coord.node.inspect.health import Heard, judge
@@ -75,9 +76,25 @@ def test_only_root_sees_the_load() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
+def test_a_wrong_clock_is_a_warning_without_any_write() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.leader()
+        asked, wrong, _ = cluster.names
+        node = cluster.node(wrong)
+        async with cluster.client(endpoints=[asked]) as client:
+            for skew_s, words in ((90, "90 s ahead of"), (-2, "2 s behind"), (0.9, ""), (-0.9, "")):
+                node.env = evolve(node.env, wall_clock=lambda skew_s=skew_s: trio.current_time() + skew_s)
+                await trio.sleep(2)
+                text = f"its clock is {words} that of {asked}, so the times of revisions may be wrong"
+                assert (await client.overview()).warnings == ([(wrong, text)] if words else [])
+
+    play(scenario)
+
+
 def report(leader: int = 1, followers: tuple[Follower, ...] = ()) -> Report:
     role = "leader" if followers else "follower"
-    return Report(role, 2, leader, 50, 50, "", "0.3", 0, 0, -1, [], [], list(followers), 0, 0, [])
+    return Report(role, 2, leader, 50, 50, "", "0.3", 0, 0, -1, [], [], list(followers), 0, 0, [], 0)
 
 
 @pytest.mark.parametrize(

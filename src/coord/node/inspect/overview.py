@@ -25,6 +25,8 @@ from coord.types import AlarmType, Role
 
 _ROLES: Final = {role: role.name.lower().removeprefix("pre_") for role in Role}
 _ALARMS: Final = {int(alarm): alarm.name for alarm in AlarmType}
+_CLOCK_SKEW_MS_MAX: Final = 1000
+"""The times of revisions are good to a second only if the clocks are."""
 
 
 @define(eq=False)
@@ -88,14 +90,15 @@ class Overview:
             self._followers(),
             *(self._sampler.load(self._reading()) if sees_load else (0, 0)),
             self._sampler.samples() if sees_load and any(arguments) else [],
+            self._now_ms(),
         )
         node.outbox.reply(sink, reply_value(request_id, node.revision, report))
 
     def _overview(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        done = partial(self._answer, sink, request_id, any(arguments))
+        done = partial(self._answer, sink, request_id, any(arguments), self._now_ms())
         self.node.fan_out.ask(sink.login, Method.MEMBER_REPORT, arguments, done)
 
-    def _answer(self, sink: Sink, request_id: int, with_series: bool, answers: list[Answer]) -> None:
+    def _answer(self, sink: Sink, request_id: int, with_series: bool, asked_ms: int, answers: list[Answer]) -> None:
         node, sees_load = self.node, self._sees_load(sink)
         members = list(map(_heard, answers))
         names = {one.member: one.name for one in members}
@@ -115,12 +118,23 @@ class Overview:
             node.name,
             [self._row(one, health.members[one.member], sees_load) for one in members],
             sorted(alarms),
-            [[one.name, text] for one, report in reports for text in report.warnings],
+            [[one.name, text] for one, report in reports for text in self._warnings(report, asked_ms)],
             min((report.backup_age_s for _, report in reports if report.backup_age_s >= 0), default=None),
             sum(report.requests_per_s for _, report in reports) if sees_load else None,
             self._series.to_wire(self._sampler.last_step) if sees_load and with_series else None,
         ]
         node.outbox.reply(sink, reply_value(request_id, node.revision, result))
+
+    def _now_ms(self) -> int:
+        return int(1000 * self.node.env.wall_clock())
+
+    def _warnings(self, report: Report, asked_ms: int) -> list[str]:
+        # The report was made between the question and now, so a slow answer never looks like a wrong clock.
+        skew_ms, side = max((report.now_ms - self._now_ms(), "ahead of"), (asked_ms - report.now_ms, "behind"))
+        if skew_ms <= _CLOCK_SKEW_MS_MAX:
+            return report.warnings
+        skew = f"its clock is {skew_ms / 1000:.0f} s {side} that of {self.node.name}"
+        return [*report.warnings, f"{skew}, so the times of revisions may be wrong"]
 
     def _row(self, one: Heard, health: MemberHealth, sees_load: bool) -> list[Any]:
         listed, report = self.node.members().get(one.member), one.report

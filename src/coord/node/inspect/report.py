@@ -18,7 +18,7 @@ class Follower(NamedTuple):
 
 
 class Report(NamedTuple):
-    """`problem` says why the member is not ready, or is empty. The last three are for the role `root`."""
+    """`problem` says why the member is not ready, or is empty. Load and samples are for the role `root`."""
 
     role: str
     term: int
@@ -36,13 +36,16 @@ class Report(NamedTuple):
     requests_per_s: int
     sync_us: int
     samples: list[Any]
+    now_ms: int
 
 
 def _fields(names: tuple[str, ...], *kinds: Any) -> tuple[Field, ...]:
     return tuple(Field(name, kind) for name, kind in zip(names, kinds, strict=True))
 
 
-_REPORT: Final = _fields(Report._fields, TEXT, *[UINT] * 4, TEXT, TEXT, UINT, INT, INT, *[LIST] * 3, UINT, UINT, LIST)
+_REPORT: Final = _fields(
+    Report._fields, TEXT, *[UINT] * 4, TEXT, TEXT, UINT, INT, INT, *[LIST] * 3, UINT, UINT, LIST, UINT
+)
 _FOLLOWER: Final = _fields(Follower._fields, UINT, UINT, BOOL)
 _ALARM: Final = _fields(("member", "alarm"), UINT, UINT)
 _SAMPLE: Final = _fields(Sample._fields, *[UINT] * 5)
