@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from pathlib import Path
 from threading import Event
 from urllib.parse import quote
 
@@ -15,7 +16,7 @@ from playwright.sync_api import Browser, Page, expect
 
 import coord
 from tests.integration.processes import ProcessCluster, until
-from tests.ui.harness import PATIENCE_S, page_of, show
+from tests.ui.harness import PATIENCE_S, page_of, show, three_nodes
 from tests.ui.scene import MARKUP
 
 VIEWS = ("cluster", "locks", "keys", "incidents", "clients")
@@ -26,17 +27,22 @@ def press(page: Page, button: str) -> None:
     page.get_by_role("button", name=button, exact=True).last.click()
 
 
-def seconds_until_a_killed_leader_shows(browser: Browser, nodes: ProcessCluster) -> float:
-    nodes.restore()
+def test_a_killed_leader_shows_within_three_seconds(browser: Browser, nodes: ProcessCluster) -> None:
     leader = nodes.leader()
     with page_of(browser, next(node for node in nodes.running if node.name != leader)) as page:
         row = page.get_by_role("row").filter(has=page.get_by_role("link", name=leader))
         expect(page.locator(".verdict")).to_contain_text("Healthy: one more member may fail")
         expect(row).to_contain_text("fine")
-        began = time.monotonic()
+        # The page notes the time itself, because the driver looks only twice a second, and later on a busy machine.
+        row.evaluate(
+            """(row) => new MutationObserver(() => {
+              if (row.textContent.includes("does not answer")) window.shownMs ??= Date.now();
+            }).observe(row, { subtree: true, childList: true, characterData: true })"""
+        )
+        killed_s = time.time()
         nodes[leader].kill()
-        row.filter(has_text="does not answer").wait_for()
-        took_s = time.monotonic() - began
+        expect(row).to_contain_text("does not answer")
+        assert 0 < page.evaluate("shownMs") / 1000 - killed_s < 3
         expect(page.locator(".verdict")).to_contain_text(
             f"Degraded: {leader} does not answer; no other member may fail"
         )
@@ -44,12 +50,6 @@ def seconds_until_a_killed_leader_shows(browser: Browser, nodes: ProcessCluster)
         expect(row).not_to_contain_text("leader")
         show(page, "#/incidents")
         expect(page.locator(".incidents")).to_contain_text(leader)
-    return took_s
-
-
-def test_a_killed_leader_shows_within_three_seconds(browser: Browser, nodes: ProcessCluster) -> None:
-    # A busy machine can delay one round. A slow page is late in each.
-    assert any(seconds_until_a_killed_leader_shows(browser, nodes) < 3 for _ in range(3))
 
 
 def test_a_waiter_becomes_the_holder(page: Page, nodes: ProcessCluster) -> None:
@@ -91,6 +91,24 @@ def test_an_edit_meets_a_conflict(page: Page, client: coord.BlockingClient) -> N
     assert client.get("edited").value == b"theirs"
     press(page, "Save")
     expect(page.locator("pre.value")).to_have_text("mine")
+
+
+@pytest.mark.parametrize(("count", "padding"), [(25, 0), (3, 600_000)], ids=["many", "large"])
+def test_versions_on_different_pages_are_compared_and_reverted(
+    page: Page, client: coord.BlockingClient, count: int, padding: int
+) -> None:
+    key, values = f"paged/{count}", [b"v%d\n\n\n\n" % number + b"x" * padding for number in range(count)]
+    first, *_ = (client.put(key, value) for value in values)
+    show(page, f"#/keys?key={key}&from={first}")
+    changes = page.locator(".compared :is(del, ins)")
+    expect(changes).to_have_text(["− v0", f"+ v{count - 1}"])
+    press(page, "Older versions")
+    expect(page.get_by_label(f"Compare from revision {first}", exact=True)).to_be_checked()
+    expect(changes).to_have_text(["− v0", f"+ v{count - 1}"])
+    press(page, "Revert to this")
+    press(page, "Revert")
+    expect(page.locator("dialog")).to_have_count(0)
+    assert client.get(key).value == values[0]
 
 
 @pytest.fixture
@@ -186,6 +204,13 @@ def test_each_view_opens_by_its_key_and_fits_a_phone(page: Page) -> None:
         assert page.evaluate("document.documentElement.scrollWidth") <= 360, view
 
 
+def test_no_column_is_cut_off_on_a_tablet(page: Page) -> None:
+    page.set_viewport_size({"width": 720, "height": 1024})
+    for view in ("cluster", "clients"):
+        show(page, f"#/{view}")
+        assert page.locator(".table").first.evaluate("(table) => table.scrollWidth <= table.clientWidth"), view
+
+
 def test_the_keyboard_leads_through_the_tree_to_an_edit(page: Page, client: coord.BlockingClient) -> None:
     client.put("!first/key", b"old")
     show(page, "#/keys")
@@ -243,6 +268,27 @@ def test_only_the_user_repeats_the_count_of_space(
     expect(page.locator("main")).to_contain_text("In all 2 keys")
 
 
+def test_a_large_store_is_counted_only_while_the_user_wants_it(browser: Browser, tmp_path: Path) -> None:
+    frames: list[bytes] = []
+    with three_nodes(tmp_path, "--log-level=info") as nodes, page_of(browser, nodes["n1"]) as page:
+        with coord.connect_sync(nodes.endpoints, timeout=PATIENCE_S) as client:
+            client.put_many({f"large/{number}": bytes(1200) for number in range(10_000)})
+            until(lambda: (client.overview().members[0].size_bytes or 0) > 10 << 20, PATIENCE_S, "a flush")
+        page.on("websocket", lambda socket: socket.on("framereceived", lambda frame: frames.append(frame)))
+        page.reload()
+        show(page, "#/clients")
+        expect(page.locator("main")).to_contain_text("Not counted yet")
+        # Paused, the node cannot finish the count before the user has left.
+        nodes.pause("n1")
+        press(page, "Count")
+        show(page, "#/none")
+        nodes.resume("n1")
+        show(page, "#/clients")
+        press(page, "Count")
+        expect(page.locator("main")).to_contain_text("In all 10,000 keys")
+        assert [frame for frame in frames if b"request canceled" in frame]
+
+
 def test_costly_lists_together_take_under_two_percent_of_the_time(page: Page) -> None:
     show(page, "#/none")
     page.clock.install(time=0)
@@ -260,6 +306,30 @@ def test_costly_lists_together_take_under_two_percent_of_the_time(page: Page) ->
           });
         }"""
     )
+    page.clock.run_for(10_000)
+    page.evaluate("workMs = 0")
+    page.clock.run_for(100_000)
+    assert 1000 < page.evaluate("workMs") < 2000
+
+
+def test_a_long_list_of_clients_takes_under_two_percent_of_the_time(page: Page) -> None:
+    show(page, "#/none")
+    page.clock.install(time=0)
+    page.clock.pause_at(3600)
+    page.evaluate(
+        """async () => {
+          const { client } = (await import("/ui/page/session.js")).session, CONNECTIONS = 77;
+          window.workMs = 0;
+          client.request = async (method) => {
+            if (method !== CONNECTIONS) return { result: [[], [], 0] };
+            workMs += 80;
+            await new Promise((resolve) => setTimeout(resolve, 80));
+            return { result: [[], 5000, []] };
+          };
+          location.hash = "#/clients?prefix=none";
+        }"""
+    )
+    expect(page.locator("main")).to_contain_text("There is nothing here")
     page.clock.run_for(10_000)
     page.evaluate("workMs = 0")
     page.clock.run_for(100_000)

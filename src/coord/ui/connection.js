@@ -3,6 +3,7 @@
 import { decode, encode } from "./cbor.js";
 
 const HELLO = 0, REQUESTS = 1, WRITES = 2;
+const CANCEL = 40;
 const REPLIES = 1, NOTIFICATIONS = 2, GOODBYE = 3;
 const HANDSHAKE_TIMEOUT_MS = 5000;
 /** A node answers within a request's timeout. One that is later by this much is paused or cut off. */
@@ -48,8 +49,12 @@ export class Connection {
   }
 
   /** Sends a request that is no write. Resolves to `{revision, result}`. */
-  request(method, args, timeoutMs) {
-    return this.#send((id) => [REQUESTS, [[id, method, timeoutMs, args]]], timeoutMs);
+  request(method, args, timeoutMs, signal) {
+    const reply = this.#send((id) => [REQUESTS, [[id, method, timeoutMs, args]]], timeoutMs), sent = this.#lastId;
+    if (!signal) return reply;
+    const cancel = () => this.#open.has(sent) && this.#socket.send(encode([REQUESTS, [[++this.#lastId, CANCEL, 0, [sent]]]]));
+    signal.addEventListener("abort", cancel);
+    return reply.finally(() => signal.removeEventListener("abort", cancel));
   }
 
   /** Sends a write, without a sequence number. So it must never be sent again. */

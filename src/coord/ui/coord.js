@@ -121,8 +121,8 @@ class Client {
   }
 
   /** Sends any request of coord.cddl that is no write, once. Resolves to `{revision, result}`. */
-  request(method, args = [], { timeoutMs } = {}) {
-    return this.#call("request", method, args, { timeoutMs });
+  request(method, args = [], { timeoutMs, signal } = {}) {
+    return this.#call("request", method, args, { timeoutMs, signal });
   }
 
   /** Calls `onEvents(events, revision)` once for each revision that changes the key. Returns `{cancel()}`. */
@@ -195,17 +195,18 @@ class Client {
   }
 
   /** Waits for a connection, and sends. Only a call that `repeats` is ever sent twice. */
-  async #call(kind, code, args, { timeoutMs = this.#options.timeoutMs, repeats = false } = {}) {
+  async #call(kind, code, args, { timeoutMs = this.#options.timeoutMs, repeats = false, signal } = {}) {
     const deadline = performance.now() + timeoutMs;
     for (let leftMs = timeoutMs; leftMs > 0; leftMs = Math.ceil(deadline - performance.now())) {
       if (this.state === "closed") throw new CoordError("Canceled", this.reason);
+      if (signal?.aborted) throw new CoordError("Canceled", "request canceled");
       const connection = this.#connection;
       if (this.state !== "connected" || !connection.isUsable) {
         await this.#nextState(leftMs);
         continue;
       }
       try {
-        return await connection[kind](code, args, leftMs);
+        return await connection[kind](code, args, leftMs, signal);
       } catch (error) {
         if (!repeats || error.code !== "Unavailable" || connection.isUsable) throw error;
       }

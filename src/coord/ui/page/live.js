@@ -38,7 +38,8 @@ export function redraw() {
 /**
  * Returns `{data, error}` of a source, and keeps it fresh while a view asks for it. An error keeps the old data.
  *
- * `load(isWanted)` resolves to the data. It is called again every `everyMs`, at once when `inputs` change, and
+ * `load(signal, isReload)` resolves to the data. The signal aborts when nobody waits for that any more.
+ * `load` is called again every `everyMs`, at once when `inputs` change, and
  * when `watch(data, changed)` reports a change. That returns a function which stops it. An `isCostly` source is asked
  * the less often, the longer its answers take. An `isManual` source is asked once, and then only by its `reload`.
  */
@@ -80,24 +81,24 @@ class Source {
   wasAsked = false;
   /** The times of the last answers. The least counts, because one can be late by chance. */
   #tookMs = [0, 0, 0];
-  #round = 0;
+  #loading;
   #timer;
   #unwatch;
 
-  async refresh() {
+  async refresh(isReload = false) {
     this.stop();
     this.wasAsked = isActive;
     if (!isActive) return;
-    const round = this.#round, beganMs = performance.now();
-    const isWanted = () => round === this.#round;
+    this.#loading = new AbortController();
+    const { signal } = this.#loading, beganMs = performance.now();
     let outcome;
     try {
-      outcome = { data: await this.load(isWanted), error: null, timeMs: Date.now() };
+      outcome = { data: await this.load(signal, isReload), error: null, timeMs: Date.now() };
     } catch (error) {
       if (!error.code) console.error(error);
       outcome = { error };
     }
-    if (!isWanted()) return;
+    if (signal.aborted) return;
     Object.assign(this, outcome);
     const tookMs = performance.now() - beganMs;
     if (!this.error) {
@@ -111,12 +112,12 @@ class Source {
   /** Drops the data and asks again, so that the view shows that it loads. */
   reload() {
     Object.assign(this, { data: undefined, error: null });
-    this.refresh();
+    this.refresh(true);
     redraw();
   }
 
   stop() {
-    this.#round++;
+    this.#loading?.abort();
     clearTimeout(this.#timer);
     this.#unwatch?.();
     this.#unwatch = null;

@@ -4,7 +4,6 @@ import { ask } from "./session.js";
 
 const MEMBER_LIST = 42, LOCKS = 70, SERVICES = 71, OVERVIEW = 72;
 const DISK_USAGE = 75, KEY_LIST = 76, CONNECTIONS = 77, INCIDENTS = 80, HISTORY = 81;
-const SLOW = { timeoutMs: 60_000 };
 
 function named(names, row) {
   return row && Object.fromEntries(names.split(" ").map((name, place) => [name, row[place]]));
@@ -51,10 +50,10 @@ export async function keyList(prefix, start, limit, search) {
   return { entries: rows.map((row) => named("name isFolder keys bytes modRevision lease", row)), next };
 }
 
-export async function history(key, limit) {
-  const [rows, next, compacted] = await ask(HISTORY, [key, 0, limit]);
+export async function history(key, revision, limit) {
+  const [rows, next, compacted] = await ask(HISTORY, [key, revision, limit]);
   const version = ([pair, timeMs]) => ({ ...named("key createRevision modRevision version lease value", pair), timeMs });
-  return { versions: rows.map(version), more: next > 0, compacted };
+  return { versions: rows.map(version), next, compacted };
 }
 
 export async function incidents() {
@@ -70,8 +69,8 @@ export async function connections(sort, isReversed) {
   return { rows: rows.map((row) => named(names, row)), total, silent };
 }
 
-export async function diskUsage(prefix) {
-  const [total, rows, leftOut] = await ask(DISK_USAGE, [prefix, 1, 30, true], SLOW);
+export async function diskUsage(prefix, signal) {
+  const [total, rows, leftOut] = await ask(DISK_USAGE, [prefix, 1, 30, true], { timeoutMs: 60_000, signal });
   const usage = (row) => named("name kind keys bytes oldVersions historyBytes", row);
   return { total: usage(total), rows: rows.map(usage), leftOut };
 }

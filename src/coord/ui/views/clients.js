@@ -4,11 +4,13 @@ import { h } from "../page/dom.js";
 import { compact, count, number, printable, size } from "../page/format.js";
 import { icon } from "../page/icons.js";
 import { live } from "../page/live.js";
-import { connections, diskUsage } from "../page/methods.js";
+import { connections, diskUsage, overview } from "../page/methods.js";
 import { NONE, allowed, card, command, loaded, meter, silentMembers, state, table, time } from "../page/parts.js";
 import { escapeKey, linkToFolder, linkToKey, linkWith, unescapeKey } from "../page/route.js";
 
 const KEY = 0, FOLDER = 1;
+/** A count of a larger store can take the node seconds. Who comes to look at an overload must not add to it. */
+const SMALL_STORE_BYTES = 8 * 1024 * 1024;
 const perSecond = (amount, row) => (1000 * amount) / row.windowMs;
 const COLUMNS = [
   ["name", "Client", (row) => h("strong", printable(row.name) || NONE)],
@@ -26,16 +28,24 @@ const COLUMNS = [
 export function clientsView(route) {
   const sort = COLUMNS.some(([name]) => name === route.sort) ? route.sort : "requests", isReversed = Boolean(route.reverse);
   const prefix = unescapeKey(route.prefix);
-  const clients = live("clients", () => connections(sort, isReversed), { everyMs: 2000, inputs: sort + isReversed });
+  const clients = live("clients", () => connections(sort, isReversed), { everyMs: 2000, isCostly: true, inputs: sort + isReversed });
   // A count reads every version of every key, so only the user repeats it.
-  const space = live(`space ${route.prefix}`, () => diskUsage(prefix), { isManual: true });
-  const isCounting = !space.data && !space.error;
+  const space = live(`space ${route.prefix}`, (signal, isReload) => countSpace(prefix, signal, isReload), { isManual: true });
+  const isCounting = space.data === undefined && !space.error;
   return [
     card("Clients", clients.data && count(clients.data.total, "connection"), loaded(clients, (found) => clientTable(found, sort, isReversed))),
-    card("Space", breadcrumbs(route.prefix ?? ""), loaded(space, spaceTable),
-      h("p.note", h("button.small", { "aria-disabled": isCounting, onclick: () => isCounting || space.reload() }, "Count again"),
+    card("Space", breadcrumbs(route.prefix ?? ""),
+      loaded(space, (found) => (found ? spaceTable(found) : state("folder", "Not counted yet", "The store is large, so a count can keep the node busy for seconds."))),
+      h("p.note", h("button.small", { "aria-disabled": isCounting, onclick: () => isCounting || space.reload() }, space.data ? "Count again" : "Count"),
         space.data && [" Counted at ", time(space.timeMs), "."])),
   ];
+}
+
+/** Resolves to null if the store is large, and the user has asked for neither a count nor a prefix. */
+async function countSpace(prefix, signal, isReload) {
+  const isLarge = ({ sizeBytes }) => sizeBytes > SMALL_STORE_BYTES;
+  if (!isReload && !prefix.length && (await overview(false)).members.some(isLarge)) return null;
+  return diskUsage(prefix, signal);
 }
 
 function clientTable({ rows, total, silent }, sort, isReversed) {

@@ -1,18 +1,17 @@
 // One key: its value, live, and its history with a diff between any two versions.
 
 import { h } from "../page/dom.js";
-import { count, hex, printable, size } from "../page/format.js";
-import { live, redraw } from "../page/live.js";
+import { hex, printable, size } from "../page/format.js";
+import { live } from "../page/live.js";
 import { history } from "../page/methods.js";
 import { NONE, badge, choices, facts, loaded, state, table, time } from "../page/parts.js";
-import { linkWith, replaceRoute, unescapeKey } from "../page/route.js";
+import { escapeKey, linkWith, replaceRoute, unescapeKey } from "../page/route.js";
 import { checked, session } from "../page/session.js";
 import { edit, remove, revert } from "./change.js";
 import { diff } from "./diff.js";
 import { formatsOf, showValue } from "./value.js";
 
-const VERSIONS_STEP = 20;
-let versionsMax = VERSIONS_STEP;
+const PAGE = 20;
 
 export function keyPanel(route) {
   const key = unescapeKey(route.key);
@@ -20,14 +19,14 @@ export function keyPanel(route) {
     session.client.watch(key, { startRevision: revision + 1, onEvents: changed, onError: changed }).cancel;
   const source = live(`key ${route.key}`, () => checked(session.client.range(key)), { everyMs: 1000, watch });
   return [
-    h("a.back", { href: linkWith({ key: "", from: "", to: "", as: "" }) }, "‹ All keys"),
+    h("a.back", { href: linkWith({ key: "", from: "", to: "", until: "", as: "" }) }, "‹ All keys"),
     h("header", h("h2.mono", printable(key)), source.data?.pairs[0] && !session.isReadOnly && h(".actions",
       h("button", { onclick: () => edit(source.data.pairs[0]) }, "Edit"),
       h("button.danger", { onclick: () => remove(source.data.pairs[0]) }, "Delete"))),
     loaded(source, ({ pairs: [pair] }) => [
       pair ? current(pair, route) : state("key", "This key does not exist now"),
       h("h3.part", "History"),
-      h("div", loaded(live(`history ${route.key}`, () => history(key, versionsMax), { inputs: `${source.timeMs} ${versionsMax}` }),
+      h("div", loaded(live(`history ${route.key}`, () => history(key, revisionOf(route.until), PAGE), { inputs: `${source.timeMs} ${route.until}` }),
         (found) => versions(found, key, pair, route))),
     ]),
   ];
@@ -43,16 +42,38 @@ function current(pair, route) {
     showValue(pair.value, format));
 }
 
-function versions({ versions: all, more, compacted }, key, pair, route) {
-  if (!all.length) return h("p.note", compacted > 0 ? `There is no version since the compaction at revision ${compacted}.` : "It has never existed.");
-  const find = (revision) => all.find((one) => String(one.modRevision) === revision);
-  const to = find(route.to) ?? all[0], from = find(route.from) ?? all[all.indexOf(to) + 1];
-  const choice = (name, chosen) => (one) => h("input", { type: "radio", name, checked: one === chosen,
+function revisionOf(parameter) {
+  return /^\d{1,15}$/.test(parameter) ? Number(parameter) : 0;
+}
+
+/** Returns a source of the version that the key had at a revision. Its data is null if there is none. */
+function versionAt(key, revision, listed) {
+  const data = listed.find((one) => one.modRevision <= revision);
+  if (!revision || (data && revision <= listed[0].modRevision)) return { data: data ?? null };
+  return live(`version ${escapeKey(key)} ${revision}`, async () => (await history(key, revision, 1)).versions[0] ?? null);
+}
+
+function comparison(from, to, isChosen) {
+  return loaded(to, (after) => loaded(from, (before) => (before && after
+    ? h(".compared", h("p.muted", `From revision ${before.modRevision} to ${after.modRevision}`), diff(before.value, after.value))
+    : isChosen && h("p.note", "The history has no such version to compare."))));
+}
+
+function versions({ versions: all, next, compacted }, key, pair, route) {
+  const turn = (label, changes) => h("button.small", { onclick: () => (location.hash = linkWith(changes)) }, label);
+  const newest = route.until && turn("Newest versions", { until: "" });
+  const end = compacted > 0 ? `The history before revision ${compacted} is compacted.` : !all.length && "There is no version.";
+  const footer = h("p.note", newest, " ", next > 0 ? turn("Older versions", { until: next, to: route.to || all[0].modRevision }) : end);
+  if (!all.length) return footer;
+  // The chosen versions may be on other pages.
+  const to = versionAt(key, revisionOf(route.to) || all[0].modRevision, all);
+  const from = versionAt(key, revisionOf(route.from) || (to.data?.modRevision ?? 1) - 1, all);
+  const choice = (name, chosen) => (one) => h("input", { type: "radio", name, checked: one.modRevision === chosen.data?.modRevision,
     "aria-label": `Compare ${name} revision ${one.modRevision}`, onchange: () => replaceRoute({ [name]: one.modRevision }) });
   const change = ({ version }) => (version === 0 ? badge("deleted", "bad") : version === 1 ? badge("created", "good", "plus") : badge("changed"));
-  const canRevert = (one) => !session.isReadOnly && one.version > 0 && one !== all[0];
+  const canRevert = (one) => !session.isReadOnly && one.version > 0 && one.modRevision !== pair?.modRevision;
   return [
-    from && h(".compared", h("p.muted", `From revision ${from.modRevision} to ${to.modRevision}`), diff(from.value, to.value)),
+    comparison(from, to, Boolean(route.from || route.to)),
     table([
       { title: "From", cell: choice("from", from) },
       { title: "To", cell: choice("to", to) },
@@ -62,9 +83,6 @@ function versions({ versions: all, more, compacted }, key, pair, route) {
       { title: "Size", class: "number", cell: (one) => (one.version ? size(one.value.length) : NONE) },
       { title: "Action", class: "number", cell: (one) => canRevert(one) && h("button.small", { onclick: () => revert(key, pair, one) }, "Revert to this") },
     ], all, (one) => one.modRevision),
-    h("p.note", more && all.length >= versionsMax
-      ? h("button.small", { onclick: () => redraw((versionsMax += VERSIONS_STEP)) }, "Show older versions")
-      : more ? "Older versions are too large to show here: see coord history."
-        : `${count(all.length, "version")}${compacted > 0 ? ` since the compaction at revision ${compacted}` : ""}.`),
+    footer,
   ];
 }

@@ -44,7 +44,7 @@ function level(folder, search, chosen) {
   const name = `list ${folder} ${search}`, prefix = unescapeKey(folder), pages = starts.get(name) ?? [];
   const start = pages.at(-1) ?? NOTHING;
   // A search may read all keys, so it is not repeated.
-  const source = live(name, (isWanted) => page(prefix, start, unescapeKey(search), isWanted),
+  const source = live(name, (signal) => page(prefix, start, unescapeKey(search), signal),
     { everyMs: search ? null : 3000, isCostly: true, inputs: escapeKey(start) });
   const turn = (label, to) => h("li", { key: label }, h("button.row.turn", { onclick: () => redraw(starts.set(name, to)) }, label));
   return loaded(source, ({ entries, next }) => {
@@ -59,10 +59,10 @@ function level(folder, search, chosen) {
 }
 
 /** The node searches a part of the keys for each request, so a page can take several. */
-async function page(prefix, start, search, isWanted) {
+async function page(prefix, start, search, signal) {
   if (search.length) await new Promise((resolve) => setTimeout(resolve, 200));
   const found = { entries: [], next: start };
-  while (isWanted()) {
+  while (!signal.aborted) {
     const { entries, next } = await keyList(prefix, found.next, PAGE - found.entries.length, search);
     found.entries.push(...entries);
     found.next = next;
@@ -75,7 +75,7 @@ function item({ name, isFolder, keys, lease }, skipped, chosen) {
   const escaped = escapeKey(name), label = h("span.name", printable(name.subarray(skipped)) || "(the folder's own key)");
   if (!isFolder) {
     return h("li", { key: escaped },
-      h("a.row", { href: linkWith({ key: escaped, from: "", to: "", as: "" }), "aria-current": escaped === chosen ? "true" : null, title: printable(name) },
+      h("a.row", { href: linkWith({ key: escaped, from: "", to: "", until: "", as: "" }), "aria-current": escaped === chosen ? "true" : null, title: printable(name) },
         icon(lease ? "clock" : "key"), label));
   }
   const isOpen = open.has(escaped);
