@@ -4,6 +4,7 @@
     python bench/size.py idle                  memory of an idle node
     python bench/size.py load                  memory with a million keys, stalls while they are put
     python bench/size.py start                 from the start of the process to the first linearizable read
+    python bench/size.py du                    stalls while `coord du` counts the keys, and for as long without it
     python bench/size.py compact               stalls while half of the records are compacted away
     python bench/size.py snapshot              stalls of a loop during a snapshot of the store
     python bench/size.py watches               memory of 100 000 watches on 100 connections
@@ -20,6 +21,7 @@ import argparse
 import json
 import multiprocessing
 import random
+import subprocess
 import sys
 import tempfile
 import threading
@@ -43,7 +45,7 @@ from coord.protocol.ops import SUBPROTOCOL, ClientMessage, Method, Op, ServerMes
 from coord.store.store import open_store
 from load import cpu_s, node
 
-FIGURES = ("idle", "load", "start", "compact", "snapshot", "watches")
+FIGURES = ("idle", "load", "start", "du", "compact", "snapshot", "watches")
 TIMEOUT_S = 60.0
 FRAME_PUTS = 200
 FRAMES_OPEN = 8
@@ -317,6 +319,18 @@ def measure_start(home: NodeDirectory, keys: int) -> list[Figure]:
         ]
 
 
+def measure_du(home: NodeDirectory) -> list[Figure]:
+    figures: list[Figure] = []
+    with home.node() as (endpoint, pid):
+        time.sleep(SETTLE_S)
+        with probing("du", endpoint, pid, figures):
+            command = [sys.executable, "-m", "coord", "du", f"--endpoints={endpoint}"]
+            subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+        with probing("without du", endpoint, pid, figures):
+            time.sleep(figures[0].value)
+    return figures
+
+
 def measure_compact(home: NodeDirectory, keys: int, value_bytes: int) -> list[Figure]:
     """Put every key again, and then compact away the old values."""
     figures: list[Figure] = []
@@ -380,10 +394,12 @@ def measure(options: argparse.Namespace, directory: Path) -> Iterator[list[Figur
     home = NodeDirectory(directory)
     if "idle" in wanted:
         yield measure_idle()
-    if "load" in wanted or (wanted & {"start", "compact", "snapshot"} and not home.is_loaded):
+    if "load" in wanted or (wanted & {"start", "du", "compact", "snapshot"} and not home.is_loaded):
         yield measure_load(home, options.keys, options.value_bytes)
     if "start" in wanted:
         yield measure_start(home, options.keys)
+    if "du" in wanted:
+        yield measure_du(home)
     if "snapshot" in wanted:
         yield measure_snapshot(home)
     if "compact" in wanted:
