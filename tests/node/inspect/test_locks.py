@@ -100,6 +100,17 @@ def test_an_election_and_locks_with_the_names_of_other_recipes_are_listed_as_wha
     play(scenario)
 
 
+def test_a_value_tells_an_election_of_an_etcd_client_from_its_lock() -> None:
+    async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
+        async with cluster.client("grpc-go/1.59.0") as go, ann.session(60) as session, session.lock("own", value=b"a"):
+            await go.put(await queue(go, "boss"), b"web1", ignore_lease=True)
+            await queue(go, "job")
+            kinds = {lock.name: lock.kind for lock in (await bob.locks()).locks}
+            assert kinds == {b"boss": "election", b"job": "lock", b"own": "lock"}
+
+    play(scenario)
+
+
 @pytest.mark.parametrize("is_audited", [False, True])
 def test_a_break_ends_only_the_session_that_was_shown_and_a_timeout_names_the_holder(is_audited: bool) -> None:
     async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable
 from functools import partial
 from itertools import groupby, islice
@@ -32,6 +33,8 @@ from coord.protocol.requests import Access
 _ITEM_BYTES_MAX: Final = LOCK_LIST_BYTES_MAX // 4
 """The holders of one lock take no more, and neither do its waiters. So others have room too."""
 _DOCUMENT_BYTES_MAX: Final = 64 * 1024
+_USER_AGENT: Final = re.compile(r"\w/\d+\.\d")
+"""As in `grpc-go/1.59.0` or `curl/8.5.0`."""
 
 
 def holder_for(machine: StateMachine, user: str, lease: int) -> list[Any] | None:
@@ -101,6 +104,7 @@ class LockLists:
         holders, waiters = queue.contenders[: min(held, LOCKS_LISTED_MAX)], queue.contenders[held:][:LOCKS_LISTED_MAX]
         # The rows come first: after a slice, a key or its lease may be gone.
         holding, waiting = _fitting(map(self._contender, holders)), _fitting(map(self._contender, waiters))
+        kind = "election" if queue.kind == "lock" and self._is_etcd_candidate(holders[0]) else queue.kind
         budget.work += 3 * (len(holding) + len(waiting))
         times = [self._since_ms.get(one[:2], 0) for one in holders]
         if not all(times):
@@ -108,7 +112,15 @@ class LockLists:
         known.update(zip([one[:2] for one in holders], times, strict=True))
         for row, since_ms in zip(holding, times, strict=False):
             row[2] = since_ms
-        return [queue.name, queue.kind, queue.permits, holding, waiting, held, len(queue.contenders) - held]
+        return [queue.name, kind, queue.permits, holding, waiting, held, len(queue.contenders) - held]
+
+    def _is_etcd_candidate(self, one: Contender) -> bool:
+        """Go's `concurrency` package campaigns and locks by the same transaction, but only a candidate has a value.
+
+        coord's own locks may have values too, so this holds only for a client that is named by a user agent.
+        """
+        holder = self.machine.lease_holder(one.lease)
+        return bool(holder and _USER_AGENT.search(holder.name) and self._value(one.key))
 
     def _contender(self, one: Contender) -> list[Any]:
         since_ms = self.machine.locks.queued_ms(one)
