@@ -6,6 +6,8 @@ import os
 import select
 from typing import Final, Protocol
 
+from coord.observe.stalls import disk_wait
+
 BACKLOG_BYTES_MAX: Final = 1024 * 1024
 _CHUNK_BYTES: Final = 4096
 """A pipe that polls as writable takes this much at once (PIPE_BUF)."""
@@ -82,7 +84,9 @@ class DescriptorOutput:
             if not self._poll.poll(int(timeout_s * 1000)):
                 return False
             try:
-                written = os.write(self._descriptor, self._backlog[:_CHUNK_BYTES])
+                # A file always polls as writable.
+                with disk_wait():
+                    written = os.write(self._descriptor, self._backlog[:_CHUNK_BYTES])
             except BlockingIOError:
                 return False
             except OSError:

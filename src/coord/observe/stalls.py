@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import resource
+import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -13,6 +15,24 @@ from attrs import define, field
 
 _SCHEDSTAT: Final = Path("/proc/thread-self/schedstat")
 _SAMPLES_KEPT: Final = 4
+_NOTED_S: Final = 0.001
+_disk_waits: Final[deque[tuple[float, float]]] = deque(maxlen=1024)
+"""When the latest calls under `disk_wait` began and ended."""
+
+
+@contextmanager
+def disk_wait() -> Iterator[None]:
+    """Time a call in which the main loop may wait for a disk.
+
+    The kernel's counters cannot replace this. In them, a frozen container sleeps just like a blocked write.
+    """
+    began = time.monotonic()
+    try:
+        yield
+    finally:
+        ended = time.monotonic()
+        if ended - began >= _NOTED_S and threading.current_thread() is threading.main_thread():
+            _disk_waits.append((began, ended))
 
 
 class Usage(NamedTuple):
@@ -61,7 +81,8 @@ class StallCauses:
         was_stopped = self._continued_at >= began
         cpu_s = min(now.cpu_s - before.cpu_s, stall_s)
         runnable_s = max(0.0, now.runnable_s - before.runnable_s)
-        disk_s = 0.0 if was_stopped else max(0.0, sync_s - runnable_s)
+        other_s = sum(max(0.0, min(end, now.at) - max(start, began)) for start, end in _disk_waits)
+        disk_s = 0.0 if was_stopped else max(0.0, sync_s + other_s - runnable_s)
         if now.major_faults > before.major_faults and not was_stopped:
             # The store is mapped into memory, so a read of it waits for the disk in a page fault.
             disk_s = max(disk_s, stall_s - cpu_s - runnable_s)

@@ -18,6 +18,7 @@ from crc32c import crc32c
 from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
 from coord.errors import DamageError, DataDirError, DecodeError
+from coord.observe.stalls import disk_wait
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
 from coord.store.peer_history import HISTORY_FORMAT, PeerHistory
 from coord.wal.recovery import clear, is_unused
@@ -333,6 +334,7 @@ def _write_identity(disk: Disk, path: Path, identity: Identity) -> None:
     _write(disk, path / IDENTITY_NAME, [*head, *items, int(identity.join_mode), identity.is_id_assigned])
 
 
+@disk_wait()
 def _write(disk: Disk, path: Path, items: list[Any]) -> None:
     """Replace a whole file. After a crash, either the old or the new one is there."""
     payload = encode(items)

@@ -12,6 +12,7 @@ from attrs import define
 
 from coord.disk import Disk, remove_if_there, write_zeros
 from coord.errors import DiskFullError
+from coord.observe.stalls import disk_wait
 from coord.store.engine import Engine
 
 
@@ -23,6 +24,7 @@ class Reserve:
     path: Path
     size_bytes: int
 
+    @disk_wait()
     def free_bytes(self) -> int:
         """Return how much can be written without the reserve. While the reserve is released, its size is subtracted."""
         free = self.disk.free_bytes(self.path.parent)

@@ -26,6 +26,7 @@ from coord.errors import (
 from coord.limits import PEER_DIAL_TIMEOUT_S, SPACE_RESERVE_BYTES
 from coord.node.ports import Log, ReceivingNode, Worker
 from coord.node.storage.worker import ignore, run_on_worker
+from coord.observe.stalls import disk_wait
 from coord.protocol.peer.messages import SnapshotReceived
 from coord.protocol.peer.snapshot import (
     SnapshotChunk,
@@ -117,6 +118,7 @@ class SnapshotReceiver:
             refusal = await self._fetch_and_install(link, head)
         link.send(encode_snapshot_frame(SnapshotResult(refusal)))
 
+    @disk_wait()
     def _check_head(self, head: SnapshotHead) -> None:
         if head.term < self.node.raft_term:
             raise SnapshotRejectedError(f"its term {head.term} is over, this member is in term {self.node.raft_term}")
