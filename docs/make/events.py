@@ -36,7 +36,8 @@ Every line has these fields:
 - Clients can cause *limited* events. At most {LIMITED_PER_S} a second are written; `suppressed` in the next one is the
   number of those left out.
 - A *lasting* event repeats while a condition lasts. Only the first is written, with `began`. Then
-  `log.condition.ended` counts them. Of elections and votes, only exact repeats are left out.
+  `log.condition.ended` counts them. An event that usually comes once, such as a vote, has no `began`, and an end
+  only if it repeats.
 - A node never waits for its log. If nobody reads stderr, it keeps some lines in memory and drops the rest. Later
   `log.lines.dropped` says how many.
 """

@@ -3,12 +3,15 @@
 import json
 from typing import Any
 
+import pytest
+
 from coord.limits import CONDITIONS_PER_EVENT_MAX, RECENT_EVENTS_BYTES_MAX
 from coord.observe.event_spec import Level
 from coord.observe.events import CATALOGUE, CONDITIONS
 from coord.observe.log import Log
 from coord.observe.output import MemoryOutput
-from coord.tools.dev.log_format import DELAYS, is_shown
+from coord.server.tls.weak_settings import WARN_INTERVAL_S
+from coord.tools.dev.log_format import DELAYS, format_event, is_shown
 
 
 class Rig:
@@ -116,3 +119,55 @@ def test_coord_dev_hides_the_short_stalls_of_a_busy_laptop() -> None:
         rig.wait(10)
     assert [is_shown(line, False) for line in rig.lines()] == [False, False, True, True]
     assert {name for name, condition in CONDITIONS.items() if condition.is_timed} == DELAYS
+
+
+def test_coord_dev_tells_the_end_of_a_condition_in_words() -> None:
+    rig = Rig()
+    for ms in (1_200, 1_500):
+        rig.log("wal.sync.slow", ms=ms, bytes=1, entries=1)
+        rig.wait(6)
+    rig.log("peer.link.failed", member=2, error="refused")
+    rig.wait(6)
+    rig.log.end_conditions()
+    assert [format_event(line, "", {"2": "n2"}, False)[12:].strip() for line in rig.lines()[2:]] == [
+        "wal.sync.slow is over: it came 2 times in 6.0 s, for up to 1.5 s  log.condition.ended term=0",
+        "peer.link.failed (n2) ends with the process: it came once  log.condition.ended term=0",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("events", "interval_s", "ending"),
+    [
+        ("backup.file.started backup.file.failed backup.schedule.late", 86_400, "backup.file.finished"),
+        ("backup.file.kept", 86_400, "backup.file.pruned"),
+        ("archive.disk.failed", 60, "archive.disk.recovered"),
+        ("cluster.version.refused", 86_400, "cluster.version.changed"),
+        ("snapshot.file.started snapshot.file.failed", 1, "snapshot.file.finished"),
+        ("snapshot.transfer.started snapshot.transfer.failed", 1, "snapshot.transfer.finished"),
+        ("snapshot.receipt.started snapshot.receipt.refused snapshot.receipt.failed", 1, "snapshot.state.installed"),
+        ("raft.peer.probing raft.peer.snapshot", 1, "raft.peer.replicating"),
+    ],
+)
+def test_tries_that_fail_are_counted_until_one_succeeds(events: str, interval_s: float, ending: str) -> None:
+    rig, names = Rig(), events.split()
+    for number in range(5):
+        fields = {"member": 2, "index": number, "error": f"{number} bytes are free", "reason": f"it needs {number}"}
+        for name in names:
+            rig.log(name, **{field: fields.get(field) for field in CATALOGUE[name].fields})
+        rig.wait(interval_s)
+    rig.log(ending)
+    assert [line.get("count", line["event"]) for line in rig.lines()] == [*names, ending, *[5] * len(names)]
+
+
+@pytest.mark.parametrize(
+    ("event", "interval_s"),
+    [("tls.setting.weak", WARN_INTERVAL_S), ("tls.files.refused", 605), ("raft.role.changed", 2)],
+)
+def test_a_reminder_is_written_once_for_each_reason(event: str, interval_s: float) -> None:
+    rig = Rig()
+    for _ in range(5):
+        rig.log(event, reason="about n1")
+        rig.log(event, reason="about n2")
+        rig.wait(interval_s)
+    rig.wait(10 * interval_s)
+    assert [line.get("count") for line in rig.lines()] == [None, None, 5, 5]

@@ -6,6 +6,7 @@ are.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Hashable, Mapping
 from typing import Any, Final
 
@@ -18,6 +19,7 @@ from coord.observe.events import CONDITIONS
 WORSE_MS_MIN: Final = 500
 """A repeat that takes this long, and twice as long as the first, begins a new condition. Else a stall that costs the
 leadership could hide behind a harmless one, for good if the node then dies."""
+_COUNT: Final = re.compile(r"\d+")
 _ENDED_BY: Final = {
     ending: [event for event, condition in CONDITIONS.items() if ending in condition.until]
     for other in CONDITIONS.values()
@@ -77,7 +79,7 @@ class Conditions:
         """End the conditions that this event ends. If it names a member, only those about that member."""
         for event in _ENDED_BY.get(ending, ()):
             for key, known in list(self._lasting.get(event, {}).items()):
-                if known.first.get("member") == fields.get("member"):
+                if fields.get("member") in (None, known.first.get("member")):
                     known.last_at = now
                     self._end(event, key, "event", now)
 
@@ -112,10 +114,16 @@ class Conditions:
 
 
 def _key(condition: Condition, fields: Fields) -> tuple[str, ...]:
-    if condition.is_decision:
+    if condition.is_decision and not condition.by:
         return tuple(map(str, fields.values()))
-    # Each connection has another port.
-    return tuple(str(fields.get(name)).rsplit(":", name == "peer")[0] for name in condition.by)
+    return tuple(_constant_part(name, str(fields.get(name))) for name in condition.by)
+
+
+def _constant_part(name: str, text: str) -> str:
+    """Leave out what differs with each try: the port of a connection, and the sizes and times in a message."""
+    if name == "peer":
+        return text.rsplit(":", 1)[0]
+    return _COUNT.sub("", text) if name in ("error", "reason") else text
 
 
 def _took_ms(condition: Condition, fields: Fields) -> float:

@@ -62,7 +62,8 @@ class Condition:
     """How the repeats of an event are recognized as one condition, and when that has ended."""
 
     by: tuple[str, ...] = ()
-    """Events that differ in these fields are different conditions. Of `peer`, only the host counts."""
+    """Events that differ in these fields are different conditions. Of `peer`, only the host counts, and of `error`
+    and `reason` only the words."""
     until: tuple[str, ...] = ()
     """These events end it at once."""
     quiet_s: float = 10.0
@@ -73,7 +74,7 @@ class Condition:
     """True if repeats of `LONG_STALL_S` are a condition of their own. Else short ones would keep it going, and hide
     the times of the long ones."""
     is_decision: bool = False
-    """True if the event usually comes once. Only an equal one is a repeat, and without one there is no end."""
+    """True if the event usually comes once. It has an end only if it repeats. An empty `by` means all fields."""
 
 
 def clip(text: str | BaseException) -> str:

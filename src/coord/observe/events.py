@@ -14,6 +14,7 @@ moment of the decision. `log.Log` adds the other fields of a line.
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from coord.observe.event_spec import Condition, EventSpec, Kind, Level
@@ -324,6 +325,7 @@ _info("backup.file.finished",
       file=TEXT, revision=INT, bytes=INT, ms=FLOAT)
 _warn("backup.file.failed", "The member could not make a backup. It tries again within ten minutes.", error=TEXT)
 _warn("backup.file.kept", "The new backup is good, but old ones could not be removed.", error=TEXT)
+_info("backup.file.pruned", "Old backups can be removed again.")
 _warn("backup.schedule.late", "A scheduled backup is late. The last one is `seconds` old, or -1 if there is none.",
       seconds=INT, reason=TEXT)
 
@@ -374,7 +376,7 @@ _warn("client.read.denied",
 _info("client.call.failed",
       "A call of etcd's API failed. Its client got etcd's text, `error`. Few clients show the details, which have the "
       "`reason`.",
-      limited=True, peer=TEXT, error=TEXT, reason=TEXT)
+      peer=TEXT, error=TEXT, reason=TEXT)
 _info("client.change.made",
       "A client of this member has changed something, or was refused: `outcome` is `done`, or the reason. Logged "
       "with `--audit`, and always for `coord locks break`. Members log only their own clients. For a transaction, "
@@ -425,8 +427,7 @@ _warn("tls.key.slow",
       "With this key, each new client holds up the node several times as long as with P-256, which `coord cert` "
       "makes.",
       file=TEXT, kind=TEXT)
-_warn("tls.setting.weak", "TLS protects less than it could here. The node says so at its start, and every hour.",
-      reason=TEXT)
+_warn("tls.setting.weak", "TLS protects less than it could here.", reason=TEXT)
 
 # fmt: on
 
@@ -434,15 +435,23 @@ _TIMED: Final = Condition(is_timed=True)
 _STALL: Final = Condition(is_timed=True, is_stall=True)
 _LEADER_FOUND: Final = ("raft.leader.found", "raft.election.won")
 _VOTING: Final = Condition(until=_LEADER_FOUND, is_decision=True)
+_CATCHING_UP: Final = Condition(("peer", "reason", "term"), ("raft.peer.replicating",), quiet_s=65, is_decision=True)
+_SENT: Final = ("snapshot.transfer.finished",)
+_INSTALLED: Final = ("snapshot.state.installed",)
+_BACKED_UP: Final = ("backup.file.finished",)
 
 CONDITIONS: Final[dict[str, Condition]] = {
     "node.directory.full": Condition(),
     "node.arrival.waiting": Condition(("reasons",), ("node.arrival.founding", "node.arrival.joined"), quiet_s=65),
     "node.load.high": Condition(),
+    "node.past.unwritten": Condition(),
+    "node.root.reset": Condition(quiet_s=35, is_decision=True),
     "loop.turn.stalled": _STALL,
     "loop.wake.delayed": _STALL,
     "loop.watchdog.withheld": Condition(quiet_s=35),
     "cluster.leader.missing": Condition(until=_LEADER_FOUND, quiet_s=3),
+    "cluster.version.refused": Condition(("reason",), ("cluster.version.changed",), quiet_s=inf),
+    "raft.role.changed": _VOTING,
     "raft.election.started": _VOTING,
     "raft.election.lost": _VOTING,
     "raft.vote.granted": _VOTING,
@@ -450,6 +459,9 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "raft.vote.received": _VOTING,
     "raft.leader.stuck": Condition(),
     "raft.leader.full": Condition(),
+    "raft.transfer.failed": Condition(is_decision=True),
+    "raft.peer.probing": _CATCHING_UP,
+    "raft.peer.snapshot": _CATCHING_UP,
     "peer.link.failed": Condition(("member", "error"), ("peer.link.opened",)),
     "peer.link.refused": Condition(("member", "code"), ("peer.link.opened",)),
     "peer.link.congested": Condition(("member",)),
@@ -459,15 +471,31 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "peer.connection.refused": Condition(("peer", "reason")),
     "wal.sync.slow": _TIMED,
     "wal.disk.full": Condition(),
+    "archive.disk.failed": Condition(until=("archive.disk.recovered",), quiet_s=inf),
     "store.flush.slow": _TIMED,
     "store.disk.full": Condition(),
+    "snapshot.file.started": Condition(until=("snapshot.file.finished",), quiet_s=65, is_decision=True),
+    "snapshot.file.failed": Condition(("error",), ("snapshot.file.finished",), quiet_s=65),
+    "snapshot.transfer.started": Condition(("member",), _SENT, quiet_s=65, is_decision=True),
+    "snapshot.transfer.failed": Condition(("member", "error"), _SENT, quiet_s=65),
+    "snapshot.receipt.started": Condition(("member",), _INSTALLED, quiet_s=65, is_decision=True),
+    "snapshot.receipt.refused": Condition(("reason",), _INSTALLED, quiet_s=65),
+    "snapshot.receipt.failed": Condition(("error",), _INSTALLED, quiet_s=65),
+    "backup.file.started": Condition(until=_BACKED_UP, quiet_s=inf, is_decision=True),
+    "backup.file.failed": Condition(("error",), _BACKED_UP, quiet_s=inf),
+    "backup.file.kept": Condition(until=("backup.file.pruned",), quiet_s=inf),
+    "backup.schedule.late": Condition(until=_BACKED_UP, quiet_s=inf),
     "lease.clock.delayed": _STALL,
     "watch.client.lagging": Condition(("client", "peer")),
     "client.request.slow": Condition(("client", "peer", "operation"), is_timed=True),
     "client.listener.paused": Condition(("url",)),
     "client.connection.refused": Condition(("peer", "reason")),
     "client.write.postponed": Condition(),
+    "client.call.failed": Condition(("peer", "error", "reason"), is_decision=True),
     "http.check.failed": Condition(("check",), quiet_s=35),
+    # These two outlast the intervals at which `server/tls/` checks again.
+    "tls.files.refused": Condition(quiet_s=660, is_decision=True),
+    "tls.setting.weak": Condition(quiet_s=3_660, is_decision=True),
 }
 """The events that repeat while a state lasts. Only the first is written, and then `log.condition.ended`."""
 

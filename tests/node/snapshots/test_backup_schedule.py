@@ -190,6 +190,27 @@ def test_a_backup_that_fails_is_reported_and_made_later(
     play(scenario)
 
 
+def test_old_backups_that_stay_are_one_condition_until_they_can_be_removed() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        disk, log = cluster.hosts["n1"].disk, cluster.hosts["n1"].log
+        remove = disk.remove
+
+        def refuse(path: Path) -> None:
+            if path.name in [fields["file"] for fields in log.of("backup.file.finished")]:
+                raise disk_error("remove", path, PermissionError(errno.EACCES, "Permission denied"))
+            remove(path)
+
+        cluster.nodes["n1"].backup_schedule.keep = 1
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(disk, "remove", refuse)
+            await until(lambda: len(log.of("backup.file.kept")) == 2, 4 * INTERVAL_S)
+        await until(lambda: bool(log.of("backup.file.pruned")), 2 * INTERVAL_S)
+        _, end = [line for line in log.output.lines if b"backup.file.kept" in line]
+        assert b'"count":2' in end
+
+    play(scenario)
+
+
 def test_a_missing_directory_is_not_made_because_its_disk_may_be_missing() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         node = cluster.nodes["n3"]

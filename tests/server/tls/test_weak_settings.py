@@ -33,7 +33,7 @@ def with_certificate(directory: Path, host: str) -> ServeConfig:
     return ServeConfig(cert_file=certificate, key_file=key, peer_cert_file=certificate, peer_key_file=key)
 
 
-def test_an_unfinished_migration_is_logged_every_hour(tmp_path: Path) -> None:
+def test_an_unfinished_migration_is_checked_every_hour(tmp_path: Path) -> None:
     config = with_certificate(tmp_path, "n1.example")
     assert reminders(config) == reminders(ServeConfig()) == []
     for setting in ("accept", "prefer"):

@@ -104,7 +104,7 @@ class BackupSchedule:
     """When to try next."""
     _due_since: float | None = None
     _warn_at: float = 0.0
-    """When to log that the backup is late. It is logged again with each interval."""
+    """When to log that the backup is late. The log counts one repeat for each interval."""
     _is_busy: bool = False
     _is_known: bool = False
     """True if the directory was searched for the last backup."""
@@ -223,6 +223,8 @@ class BackupSchedule:
             bytes=job.size_bytes,
             ms=round(self.last_took_s * 1000, 1),
         )
+        if self._cleanup_error and job.kept_too_many is None:
+            self.log("backup.file.pruned")
         self._cleanup_error = _with_remedy(job.kept_too_many, self.directory) if job.kept_too_many is not None else ""
         if self._cleanup_error:
             self.log("backup.file.kept", error=self._cleanup_error)

@@ -236,8 +236,7 @@ class Archiver:
         if not isinstance(error, NodeError):
             raise error
         self._next_try_at = self.clock() + _RETRY_S
-        if FAILING not in self.warnings:
-            self.log("archive.disk.failed", error=error)
+        self.log("archive.disk.failed", error=error)
         self.warnings[FAILING] = f"the archive of the log is behind: {error}"
         return False
 

@@ -19,7 +19,7 @@ WARN_INTERVAL_S: Final = 3_600.0
 
 
 async def warn_of_weak_settings(config: ServeConfig, members: Callable[[], Collection[Member]], log: Log) -> None:
-    """Log what is weak, now and every hour. A slow key for clients is logged once, and so are URLs not served."""
+    """Log what is weak. It is checked again every hour, because certificates and members change."""
     found = None
     with suppress(OSError):  # invalid files have an event of their own
         found = read_certificate(config.cert_file, config.key_file) if config.cert_file else None

@@ -81,10 +81,21 @@ def format_event(record: Mapping[str, Any], color: str, names: Mapping[str, str]
     used = {name for _, name, _, _ in Formatter().parse(template) if name}
     words = template.format_map(_Fields({**fields, "pre": "pre-" if record.get("pre") else ""}))
     rest = " ".join(f"{name}={value}" for name, value in fields.items() if name not in used)
+    if record["event"] == "log.condition.ended":
+        words, rest = _ending(record, fields), ""
     clock = record["ts"][11:23]
     text = colorize(words or record["event"], _LEVEL_COLORS.get(record["level"], ""), is_colored)
     about = " ".join(part for part in (record["event"] if words else "", f"term={record['term']}", rest) if part)
     return f"{clock} {colorize(record['node'], color, is_colored)}  {text}  {colorize(about, _DIM, is_colored)}"
+
+
+def _ending(record: Mapping[str, Any], fields: Mapping[str, str]) -> str:
+    """Return the sentence for the end of a condition. Its first line has shown the other fields."""
+    about = next((f" ({fields[name]})" for name in ("name", "member", "client", "peer") if name in fields), "")
+    state = {"worse": "gets worse", "shutdown": "ends with the process"}.get(record["ended_by"], "is over")
+    times = "once" if record["count"] == 1 else f"{record['count']} times in {record['lasted_ms'] / 1000:.1f} s"
+    longest = f", for up to {record['ms'] / 1000:.1f} s" if "total_ms" in record else ""
+    return f"{fields['condition']}{about} {state}: it came {times}{longest}"
 
 
 class _Fields(dict[str, str]):
