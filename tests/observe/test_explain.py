@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from coord.observe.event_spec import RENDER, Kind
 from coord.observe.events import CATALOGUE
 from coord.observe.explain import explainer as module
 from coord.observe.explain.event import show_time
@@ -141,6 +142,56 @@ def test_a_lock_narrows_to_its_loss_and_the_outage_that_caused_it() -> None:
     (loss,) = explain(lines, lock="mail")
     assert "the client was away" in loss.summary
     assert [one.kind for one in explain(lines, since_s=1090)] == ["lock_lost"]
+
+
+@pytest.mark.parametrize("voters", [["n1"], ["n1", "n2"]])
+@pytest.mark.parametrize(("renewed_s", "away"), [(2, "client"), (9, "cluster"), (30.1, "cluster"), (33, "client")])
+def test_a_leader_that_keeps_its_term_through_a_pause_was_away(voters: list[str], renewed_s: float, away: str) -> None:
+    silent_s = 10 if renewed_s > 30 else 30
+    expired = {"ttl_s": 10, "silent_ms": silent_s * 1000, "locks": ["report"], "counted_from": "renewal"}
+    lines = [
+        line(0, "n1", "raft.state.restored", voters=voters),
+        line(30, "n1", "loop.wake.delayed", ms=20_000),
+        line(renewed_s + silent_s, "n1", "lease.holder.expired", **expired),
+    ]
+    (loss,) = [one for one in explain(lines) if one.kind == "lock_lost"]
+    assert f"{away} was away" in loss.summary
+
+
+def test_a_leader_that_waited_for_its_disk_was_away() -> None:
+    expired = {"ttl_s": 10, "silent_ms": 30_000, "stalled_ms": 20_000, "locks": ["report"], "counted_from": "renewal"}
+    loss, disk = explain(
+        [
+            line(30, "n1", "loop.wake.delayed", ms=20_000, cause="disk"),
+            line(39, "n1", "lease.holder.expired", **expired),
+        ]
+    )
+    assert "The cluster was away: no leader answered for 20.0 s." in loss.summary
+    assert disk.summary == "n1's disk took 20.0 s for one access."
+
+
+def test_a_leader_that_died_long_ago_costs_no_lock_after_a_later_handover() -> None:
+    expired = {"ttl_s": 5, "silent_ms": 5000, "locks": ["report"], "counted_from": "election"}
+    lines = [
+        line(0, "n2", "raft.state.restored", voters=["n1", "n2", "n3"]),
+        line(1, "n2", "raft.leader.found", leader="n1"),
+        line(10, "n2", "peer.process.gone", name="n1"),
+        line(10.1, "n2", "raft.election.won", term=7),
+        line(900, "n2", "raft.transfer.started", to="n3", term=7),
+        line(900.1, "n3", "raft.election.won", term=8),
+        line(905.1, "n3", "lease.holder.expired", term=8, **expired),
+    ]
+    assert "the client was away" in explain(lines)[-1].summary
+
+
+def test_locks_that_a_mass_expiry_does_not_name_are_counted_and_noted() -> None:
+    locks = RENDER[Kind.TEXTS]([f"job{number}" for number in range(900)])
+    mass = line(10, "n1", "lease.mass.expired", holders=900, locks=locks, silent_ms=5000)
+    assert "lost the locks of 900 sessions, such as job0, job1 and job2:" in explain([mass])[0].summary
+    explainer = Explainer(lock="job899")
+    explainer.feed(mass)
+    assert explainer.incidents() == []
+    assert "more locks than the log names" in explainer.notes[0]
 
 
 @pytest.mark.parametrize("wrong", [None, "x\n", -1, 1e308, 10**30, float("nan"), True, [[1], "a"], {"a": 1}])

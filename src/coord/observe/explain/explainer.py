@@ -66,6 +66,7 @@ class Explainer:
         self._since_s = -inf if since_s is None else since_s
         self._until_s = inf if until_s is None else until_s
         self._lock = lock
+        self._may_miss_lock = False
         self._nodes: set[str] = set()
         self._pools: dict[str, dict[tuple[str, str, float, float], Event]] = defaultdict(dict)
         """A flood of one event must not push out the others."""
@@ -103,6 +104,7 @@ class Explainer:
             and event.name in clients.EXPIRIES
             and self._lock.rstrip("/") not in (lock.rstrip("/") for lock in event.texts("locks"))
         ):
+            self._may_miss_lock |= clients.omits_locks(event) and self._since_s <= event.at_s <= self._until_s
             return
         kind = "" if event.name.startswith(_STATE) and event.name != "peer.link.failed" else event.name
         if event.logged_s <= self._dropped_until_s.get(kind, -inf):
@@ -156,6 +158,8 @@ class Explainer:
             self.notes.append(f"There is no log of {listed(missing)}.")
         if planned:
             self.notes.append(f"The logs end with an orderly stop of the cluster, at {show_time(planned[0].began_s)}.")
+        if self._may_miss_lock:
+            self.notes.append("A mass expiry ended more locks than the log names. Leave out --lock to see it.")
         if self._dropped_until_s:
             until = show_time(max(self._dropped_until_s.values()))
             self.notes.append(

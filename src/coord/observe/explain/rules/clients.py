@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from coord.observe.event_spec import LIST_ITEMS_SHOWN
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs, runs
+from coord.observe.explain.rules.outages import LEADER_KNOWN
 
 EXPIRIES: Final = ("lease.holder.expired", "lease.mass.expired")
 
@@ -16,27 +18,50 @@ def _who(event: Event) -> list[str]:
     return event.texts("clients") or [f"{name} at {peer}" if name and peer else name or peer or "a client"]
 
 
+def omits_locks(expiry: Event) -> bool:
+    """Return True if more locks were lost than the line names."""
+    return len(expiry.texts("locks")) > LIST_ITEMS_SHOWN
+
+
+def _locks(run: list[Event]) -> str:
+    locks = [lock for event in run for lock in event.texts("locks")]
+    if any(map(omits_locks, run)):
+        sessions = sum(event.number("holders") or 1 for event in run)
+        amount = f"the locks of {sessions:.0f} sessions" if sessions > 1 else "many locks"
+        return f"{amount}, such as {listed(locks[:3])}"
+    return f"the {'locks' if len(set(locks)) > 1 else 'lock'} {listed(locks)}"
+
+
+def _outage_s(logs: Logs, fault: Finding, expiry: Event) -> float:
+    """Return for how long a fault kept every leader from renewing the lease."""
+    since_s = expiry.at_s - expiry.seconds("silent_ms")
+    is_inherited = expiry.text("counted_from") != "renewal"
+    # A renewal that has waited in a socket counts just after the fault. A later one shows that the client outlasted it.
+    if not is_inherited and since_s > fault.ended_s + 1:
+        return 0
+    if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
+        return min(fault.ended_s, expiry.at_s) - fault.began_s
+    if is_inherited and any(one.name in LEADER_KNOWN and one.term == expiry.term for one in fault.events):
+        return since_s - fault.began_s
+    return expiry.seconds("stalled_ms") if expiry.node in fault.away else 0
+
+
 def lost_locks(logs: Logs) -> Iterator[Finding]:
     """`lock_lost`, and whether the client or the cluster was away."""
     for run in runs((event for event in logs.named(*EXPIRIES) if event.texts("locks")), 1, by_node=False):
-        first, locks = run[0], [lock for event in run for lock in event.texts("locks")]
+        first = run[0]
         silent_s = first.seconds("silent_ms")
-        ttl_s, since_s = first.number("ttl_s") or silent_s, first.at_s - silent_s
-        cause = f"{listed(name for event in run for name in _who(event))} lost the "
-        cause += f"{'locks' if len(set(locks)) > 1 else 'lock'} {listed(locks)}: no renewal came for {span(silent_s)}."
+        since_s = first.at_s - silent_s
+        cause = f"{listed(name for event in run for name in _who(event))} lost {_locks(run)}: "
+        cause += f"no renewal came for {span(silent_s)}."
         faults = [one for one in logs.findings if one.away and one.began_s <= first.at_s and one.ended_s >= since_s - 5]
-        # A new leader counts from the full TTL. But a client that reached no leader for so long has given up.
-        outages = [
-            one
-            for one in faults
-            if first.text("counted_from") != "renewal" and one.began_s <= since_s
-            if one.kind == "quorum_lost" or one.costs
-            if (since_s - one.began_s) >= ttl_s / 2
-        ]
+        # An outage does not count against a lease. But a client that reached no leader for so long has given up.
+        half_s = (first.number("ttl_s") or silent_s) / 2
+        outages = [one for one in faults if one.began_s <= since_s + half_s and _outage_s(logs, one, first) >= half_s]
         fault = next((one for one in outages if one.kind == "quorum_lost"), outages[0] if outages else None)
         advice = "Check that client for a crash, a pause or a lost network. A longer TTL outlasts short ones."
         if fault is not None:
-            cause += f" The cluster was away: it had no leader for {span(since_s - fault.began_s)} before that."
+            cause += f" The cluster was away: no leader answered for {span(_outage_s(logs, fault, first))}."
             advice = "Mend the cause of that outage. A longer TTL outlasts short ones."
         elif away := sorted({name for one in faults if one.ended_s >= since_s for name in one.away}):
             cause += f" The cluster had a leader, so the client was away, or it reached only {listed(away)}."

@@ -36,7 +36,8 @@ def slow_disks(logs: Logs) -> Iterator[Finding]:
             continue
         if run[-1].name == "raft.leader.stuck" and not syncs:
             ended_s = logs.process_end(name, run[-1].at_s)
-        cause = f"{name}'s disk took {span(longest_s)} for one sync."
+        what = "access" if all(event.name in STALLS for event in run) else "sync"
+        cause = f"{name}'s disk took {span(longest_s)} for one {what}."
         if count_of(syncs) > 1:
             cause += f" {count_of(syncs)} syncs were slow."
         alone = frozenset({name})
