@@ -184,6 +184,43 @@ def test_a_leader_that_died_long_ago_costs_no_lock_after_a_later_handover() -> N
     assert "the client was away" in explain(lines)[-1].summary
 
 
+def test_the_length_of_a_downtime_that_nobody_saw_is_not_guessed_at() -> None:
+    expired = {"ttl_s": 10, "silent_ms": 10_000, "locks": ["report"], "counted_from": "election"}
+    lines = [
+        line(0, "n1", "node.identity.loaded", member="a", boot=1),
+        line(1, "n1", "raft.election.won"),
+        line(900, "n1", "node.identity.loaded", member="a", boot=2),
+        line(901, "n1", "raft.election.won", term=7),
+        line(901.1, "n1", "node.service.ready", term=7),
+        line(911, "n1", "lease.holder.expired", term=7, **expired),
+    ]
+    death, loss = explain(lines)
+    assert "Writes paused for at least 1.0 s." in death.summary
+    assert "Cause unknown" in loss.summary
+    assert [one.summary for one in explain(lines[2:])] == [loss.summary]
+
+
+def test_a_death_that_nobody_saw_says_nothing_of_a_leader_that_stayed() -> None:
+    lines = [
+        line(boot * 100, name, "node.identity.loaded", member=name, boot=boot) for name in "abc" for boot in (1, 2)
+    ]
+    lines += [line(200.5, name, "node.service.ready") for name in "abc"]
+    assert ["did not change" in one.summary for one in explain(lines)] == [False] * 3
+
+
+def test_the_handover_of_a_stopped_leader_is_told_without_its_log() -> None:
+    lines = [
+        line(0, "n2", "raft.state.restored", voters=["n1", "n2", "n3"]),
+        line(1, "n2", "raft.leader.found", leader="n1"),
+        line(10, "n2", "raft.leader.lost", leader="n1", reason="the leader hands over"),
+        line(10.01, "n2", "raft.election.won", term=7),
+        line(10.03, "n2", "peer.link.lost", name="n1", direction="in", end="peer", reason="the node stops", term=7),
+        line(10.04, "n2", "peer.process.gone", name="n1", term=7),
+    ]
+    (stop,) = explain(lines)
+    assert stop.summary.endswith("n2 took over from n1 (term 7). Writes paused for 10 ms.")
+
+
 def test_locks_that_a_mass_expiry_does_not_name_are_counted_and_noted() -> None:
     locks = RENDER[Kind.TEXTS]([f"job{number}" for number in range(900)])
     mass = line(10, "n1", "lease.mass.expired", holders=900, locks=locks, silent_ms=5000)

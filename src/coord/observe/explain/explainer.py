@@ -185,7 +185,7 @@ def _incident(logs: Logs, finding: Finding) -> Incident:
         is_leaderless = any(one.kind == "quorum_lost" for one in logs.causes(finding.members, finding.began_s))
         lost = logs.named("raft.leader.lost", since_s=finding.began_s, until_s=finding.began_s + 5)
         has_led = finding.ended_s == inf and any(logs.name(one.text("leader")) == finding.node for one in lost)
-        if not is_leaderless and len(logs.voters(finding.began_s)) > 1:
+        if not is_leaderless and not finding.is_unwitnessed and len(logs.voters(finding.began_s)) > 1:
             costs = ["No new leader is known." if has_led else "The leader did not change."]
     summary = " ".join([finding.cause, *costs])
     ended_s = None if finding.ended_s == inf else max(finding.ended_s, finding.began_s)

@@ -42,6 +42,8 @@ class Finding:
     away: frozenset[str] = frozenset()
     costs: list[str] = field(factory=list)
     caused_by: Finding | None = None
+    is_unwitnessed: bool = False
+    """True for a death that only the next start shows. It came at an unknown time before `began_s`."""
 
 
 class Logs:

@@ -11,6 +11,7 @@ from coord.observe.explain.logs import Finding, Logs, runs
 from coord.observe.explain.rules.outages import LEADER_KNOWN
 
 EXPIRIES: Final = ("lease.holder.expired", "lease.mass.expired")
+_STARTED: Final = "node.identity.loaded"
 
 
 def _who(event: Event) -> list[str]:
@@ -46,6 +47,17 @@ def _outage_s(logs: Logs, fault: Finding, expiry: Event) -> float:
     return expiry.seconds("stalled_ms") if expiry.node in fault.away else 0
 
 
+def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
+    """Return True if the lease was inherited by the first leader after a downtime of unknown length."""
+    if expiry.text("counted_from") == "renewal" or any(
+        one.node == expiry.node and not one.is_unwitnessed for one in faults
+    ):
+        return False
+    before = reversed(logs.named(_STARTED, *LEADER_KNOWN, until_s=expiry.at_s))
+    own = (one.name for one in before if one.node == expiry.node and (one.name == _STARTED or one.term < expiry.term))
+    return next(own, "") == _STARTED
+
+
 def lost_locks(logs: Logs) -> Iterator[Finding]:
     """`lock_lost`, and whether the client or the cluster was away."""
     for run in runs((event for event in logs.named(*EXPIRIES) if event.texts("locks")), 1, by_node=False):
@@ -63,6 +75,9 @@ def lost_locks(logs: Logs) -> Iterator[Finding]:
         if fault is not None:
             cause += f" The cluster was away: no leader answered for {span(_outage_s(logs, fault, first))}."
             advice = "Mend the cause of that outage. A longer TTL outlasts short ones."
+        elif _follows_gap(logs, faults, first):
+            cause += f" Cause unknown: {first.node} had just started, and no log shows for how long it was down."
+            advice = "If the cluster was down for less than half of the TTL, check that client."
         elif away := sorted({name for one in faults if one.ended_s >= since_s for name in one.away}):
             cause += f" The cluster had a leader, so the client was away, or it reached only {listed(away)}."
         else:

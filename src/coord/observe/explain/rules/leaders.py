@@ -54,13 +54,17 @@ def _lost_quorum(logs: Logs, began_s: float, ended_s: float, causes: list[Findin
     voters = logs.voters(began_s)
     away = sorted(voters.intersection(name for one in causes for name in one.away))
     cause = f"Without {listed(away)}, too few of the {len(voters)} voters could reach each other. "
-    cause += "No write succeeds." if ended_s == inf else f"Writes paused for {span(ended_s - began_s)}."
+    cause += "No write succeeds." if ended_s == inf else _pause(ended_s - began_s, causes)
     advice = f"Bring back {listed(away)}. If they are lost for good, run 'coord recover'."
     if ended_s < inf:
         advice = "Keep members on hosts and networks that do not fail together, and stop only one at a time."
     events = logs.named(*_NO_QUORUM, since_s=began_s, until_s=ended_s)
     events += [*back, *(one.events[0] for one in causes if one.events)]
     return Finding("quorum_lost", None, began_s, ended_s, cause, advice, events, frozenset(voters), frozenset(away))
+
+
+def _pause(seconds: float, causes: list[Finding]) -> str:
+    return f"Writes paused for {'at least ' if any(one.is_unwitnessed for one in causes) else ''}{span(seconds)}."
 
 
 def leader_changes(logs: Logs) -> Iterator[Finding]:
@@ -86,7 +90,9 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
         is_asked = any(
             one.name == "raft.transfer.started" or "hands over" in one.text("reason") for one in events[-30:]
         )
-        causes = [one for one in logs.causes([old], lost_s) if one.began_s <= event.at_s]
+        # A leader that is stopped hands over first. Without its log, the stop shows only after that.
+        near = logs.causes([old], lost_s)
+        causes = [one for one in near if one.began_s <= event.at_s or (is_asked and one.kind == "member_restarted")]
         causes = [one for one in causes if not is_asked or lost_s <= one.ended_s + 0.5]
         if cause := next((one for one in causes if one.kind == "quorum_lost"), causes[0] if causes else None):
             events = [one for one in events if one.at_s >= cause.began_s - TIMEOUT_S]
@@ -97,7 +103,7 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
                 if is_asked:
                     stuck = [one for one in cause.events if one.name == "raft.leader.stuck"]
                     start_s = stuck[0].at_s - stuck[0].seconds() if stuck else min([lost_s, *(e.at_s for e in lost)])
-                change += f" Writes paused for {span(event.at_s - start_s)}."
+                change += f" {_pause(event.at_s - start_s, [cause])}"
             cause.costs.append(change)
         elif not is_asked and lost and not logs.is_removed(old, lost_s):
             advice = f"Add the logs of all members, above all that of {old}."

@@ -101,13 +101,14 @@ def _ended(logs: Logs, down: _Downtime) -> Finding:
     else:
         cause = f"The process of {name} died without a shutdown."
         advice = f"Look on the host of {name} for a kill, a lack of memory (dmesg) or a reboot."
+    is_unwitnessed = first.name == _STARTED and not lost
     if down.back is None:
         cause, advice = f"{cause} It is not back.", f"Start {name} again. {advice if kind == 'member_died' else ''}"
-    elif first.name != _STARTED or lost:
+    elif not is_unwitnessed:
         cause += f" It was back after {span(down.back.at_s - began_s)}."
     ended_s, events = (down.back.at_s, [down.back]) if down.back else (inf, [])
-    alone = frozenset({name})
-    return Finding(kind, name, began_s, ended_s, cause, advice.strip(), lost + down.events + events, alone, alone)
+    alone, events, advice = frozenset({name}), lost + down.events + events, advice.strip()
+    return Finding(kind, name, began_s, ended_s, cause, advice, events, alone, alone, is_unwitnessed=is_unwitnessed)
 
 
 def _rollbacks(logs: Logs) -> Iterator[Finding]:
