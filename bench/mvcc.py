@@ -80,7 +80,7 @@ def index(count: int) -> None:
     for number in range(count):
         key = b"%08x" % randomness.getrandbits(32)
         put = time.thread_time()
-        keys.replace(key, keys.latest(key), (number + 2, 0, number + 2, 1, 0))
+        keys.put(key, number + 2)
         longest = max(longest, time.thread_time() - put)
     spent = time.process_time() - started
     print(f"index, {count} keys: {resident_mib() - before:.0f} MiB, {spent / count * 1e6:.2f} µs a key")

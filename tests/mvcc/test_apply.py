@@ -11,6 +11,7 @@ from coord import codec
 from coord.codec import decode, encode
 from coord.errors import DiskError, NodeError
 from coord.limits import CBOR_SCAN_FROM_BYTES
+from coord.mvcc import writer
 from coord.mvcc.apply import WriteApplier
 from coord.mvcc.backend import Table
 from coord.mvcc.key_index import KeyIndex
@@ -111,23 +112,29 @@ def test_a_put_that_fails_behind_a_delete_undoes_it() -> None:
     assert snapshot(rig) == before
 
 
-@pytest.mark.parametrize("method", ["replace", "packed"])
-def test_an_index_that_raises_undoes_what_came_before(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("owner", "name"),
+    [(KeyIndex, "put"), (KeyIndex, "delete"), (writer, "encode_record"), (writer, "encode_tombstone")],
+)
+def test_a_change_that_raises_undoes_what_came_before(owner: Any, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     rig = filled()
+    for number in range(4):
+        rig.put(b"y%d" % number, b"")
     before = snapshot(rig)
-    honest = getattr(KeyIndex, method)
+    honest = getattr(owner, name)
     calls = 0
 
-    def planted(self: KeyIndex, *arguments: Any) -> Any:
+    def planted(*arguments: Any) -> Any:
         nonlocal calls
         calls += 1
         if calls == 3:
             raise RuntimeError("planted")
-        return honest(self, *arguments)
+        return honest(*arguments)
 
+    changes = [one for number in range(4) for one in ([1, [b"x%d" % number, b""]], [2, [b"y%d" % number]])]
     with monkeypatch.context() as patch:
-        patch.setattr(KeyIndex, method, planted)
-        answer = rig.txn([], [[1, [b"x%d" % number, b""]] for number in range(4)])
+        patch.setattr(owner, name, planted)
+        answer = rig.txn([], changes)
     assert answer.result[0] == "Internal"
     assert snapshot(rig) == before
 

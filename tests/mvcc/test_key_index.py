@@ -41,7 +41,8 @@ def test_ordered_keys_are_a_sorted_set(script: list[tuple[str, Any]], start: int
                     model.add(name)
         elif what == "discard":
             gone = [name for name in sorted(model) if hash((name[0], argument)) % 3 == 0]
-            keys.discard(gone)
+            for key in gone:
+                keys.remove(key)
             model.difference_update(gone)
         else:
             first, end, count = argument
@@ -72,7 +73,8 @@ def test_blocks_stay_small_whatever_the_order() -> None:
         sizes = [len(block) for block in keys._blocks]
         assert max(sizes) <= BLOCK_KEYS_MAX
         assert len(sizes) < 5000 // (BLOCK_KEYS_MAX // 3)
-        keys.discard([b"%08d" % number for number in order])
+        for number in order:
+            keys.remove(b"%08d" % number)
         assert len(keys._blocks) == 1
 
 
@@ -89,7 +91,7 @@ def test_the_garbage_collector_tracks_no_object_per_key() -> None:
     for number in range(3000):
         for mod in range(1 + number % 3 * 6):
             key = b"%d" % number
-            index.replace(key, index.latest(key), (number * 13 + mod, 0, 1, 1, 0))
+            index.put(key, number * 13 + mod)
     assert any(index._history)
     index.keys.slice(b"\0", None, 10)
     gc.collect()
@@ -129,10 +131,7 @@ def test_key_history_matches_a_list_model(changes: list[tuple[int, bool, int]], 
         mod, sub = (mod + step, 0) if step else (mod, sub + 1)
         key, model = b"k%d" % which, models[which]
         is_delete = deletes and bool(model.positions) and not model.positions[-1][2]
-        if deletes or sub:
-            index.replace(key, index.latest(key), (mod, sub, 0 if is_delete else 1, not is_delete, 0))
-        else:
-            index.put(key, mod)
+        (index.delete if is_delete else index.put)(key, mod, sub)
         model.positions.append((mod, sub, is_delete))
     compacted = 0
     for at in [0, *sorted(prunes)]:
@@ -172,7 +171,7 @@ def test_compaction_of_a_long_history_drops_only_older_revisions() -> None:
     index, model = KeyIndex(), History()
     for mod in range(2, 102):
         is_delete = mod % 10 == 0
-        index.replace(b"k", index.latest(b"k"), (mod, 0, 0 if is_delete else 2, not is_delete, 0))
+        (index.delete if is_delete else index.put)(b"k", mod)
         model.positions.append((mod, 0, is_delete))
     for compacted in (1, 2, 5, 30, 31, 60, 88, 93, 99, 100, 101, 200):
         dead, gone = index.prune([b"k"], compacted)
@@ -196,9 +195,8 @@ def test_only_reads_of_past_revisions_visit_deleted_keys() -> None:
     """Only reads at older revisions see deleted keys, so that many past locks do not slow down a new one."""
     index = KeyIndex()
     for number in range(1, 1001):
-        made = (2 * number, 0, 2 * number, 1, 0)
-        index.replace(b"k%d" % number, None, made)
-        index.replace(b"k%d" % number, made, (2 * number + 1, 0, 0, 0, 0))
+        index.put(b"k%d" % number, 2 * number)
+        index.delete(b"k%d" % number, 2 * number + 1)
     assert index.slice(b"", None, 5, 2001) == []
     assert len(index.slice(b"", None, 5000, 2000)) == 1000
     index.finish_load(2001)
@@ -215,7 +213,7 @@ def test_a_compaction_forgets_the_names_of_keys_that_are_gone() -> None:
     for mod, key in enumerate((b"gone", b"kept", b"late"), 2):
         index.put(key, mod)
     for mod, key in enumerate((b"gone", b"late"), 5):
-        index.replace(key, index.latest(key), (mod, 0, 0, 0, 0))
+        index.delete(key, mod)
     assert index.slice(b"", None, 9, 4) == [b"gone", b"kept", b"late"]
     assert [found for found in dead_positions(index, 6) if found] == [[(2, 0), (4, 0), (5, 0)]]
     assert index.slice(b"", None, 9, 4) == [b"kept", b"late"]
@@ -225,36 +223,35 @@ def test_a_compaction_forgets_the_names_of_keys_that_are_gone() -> None:
 
 def test_restore_undoes_a_delete_and_a_recreation() -> None:
     index = KeyIndex()
-    first, dead, again = (2, 0, 2, 1, 0), (3, 0, 0, 0, 0), (4, 0, 4, 1, 0)
-    index.replace(b"k", None, first)
-    index.replace(b"k", first, dead)
+    first, dead = (2, 0, 2, 1, 0), (3, 0, 0, 0, 0)
+    index.put(b"k", 2)
+    index.delete(b"k", 3)
     index.restore(b"k", first)
     assert index.slice(b"", None, 9, 9) == [b"k"]
-    index.replace(b"k", first, dead)
-    index.replace(b"k", dead, again)
+    index.delete(b"k", 3)
+    index.put(b"k", 4)
     index.restore(b"k", dead)
     assert index.slice(b"", None, 9, 9) == []
     assert index.slice(b"", None, 9, 2) == [b"k"]
 
 
-def test_a_put_equals_the_calls_that_it_replaces() -> None:
-    index, other = KeyIndex(), KeyIndex()
-    for mod in range(2, 40):
-        key = b"k%d" % (mod % 2)
-        for each in (index, other):
-            if mod % 7 == 0 and (old := each.latest(key)):
-                each.replace(key, old, (mod, 0, 0, 0, 5))
+def test_a_change_sets_the_new_state_and_returns_the_old_one() -> None:
+    index = KeyIndex()
+    assert index.delete(b"k", 2) is None
+    assert index.put(b"k", 2) == (2, 1, 0, None)
+    was = (2, 0, 2, 1, 0)
+    for mod in range(3, 40):
+        sub, lease = mod % 3, mod % 4
         if mod % 7:
-            was = other.latest(key)
-            is_alive = was is not None and was[3] > 0
-            state = (mod, 0, was[2] if was and is_alive else mod, was[3] + 1 if was else 1, 0)
-            other.replace(key, was, state)
-            create, version, lease, packed = index.put(key, mod)
-            assert (mod, 0, create, version, 0) == state == index.latest(key)
-            assert (lease, packed and unpack_state(packed)) == (was[4] if was else 0, was)
-        for revision in range(mod + 1):
-            assert index.newest_at(key, revision) == other.newest_at(key, revision)
-            assert index.slice(b"", None, 9, revision) == other.slice(b"", None, 9, revision)
+            state = (mod, sub, was[2] or mod, was[3] + 1, lease)
+            create, version, old_lease, packed = index.put(b"k", mod, sub, lease)
+            assert (create, version) == state[2:4]
+        else:
+            state = (mod, sub, 0, 0, 0)
+            old_lease, packed = index.delete(b"k", mod, sub)
+            assert index.delete(b"k", mod, sub + 1) is None
+        assert (old_lease, unpack_state(packed), index.latest(b"k")) == (was[4], was, state)
+        was = state
     assert any(index._history)
 
 
@@ -263,9 +260,8 @@ def test_compaction_finds_every_key_with_history() -> None:
     for mod in range(2, 40):
         index.put(b"k", mod)
         assert [key for keys in index.keys_with_history() for key in keys] == [b"k"][: mod - 2]
-    state, dead = (2, 0, 2, 1, 0), (3, 0, 0, 0, 0)
-    index.replace(b"dead", None, state)
-    index.replace(b"dead", state, dead)
+    index.put(b"dead", 2)
+    index.delete(b"dead", 3)
     index.prune([b"dead"], 3)
     assert index.position_at(b"dead", 3) is None
     assert sorted(key for keys in index.keys_with_history() for key in keys) == [b"dead", b"k"]
@@ -274,21 +270,20 @@ def test_compaction_finds_every_key_with_history() -> None:
 def test_restore_undoes_the_last_of_many_changes() -> None:
     index = KeyIndex()
     for mod in range(2, 40):
-        state, old = (mod, 0, 2, mod - 1, 0), index.latest(b"k")
-        index.replace(b"k", old, state)
+        old = index.latest(b"k")
+        index.put(b"k", mod)
         index.restore(b"k", old)
         assert index.latest(b"k") == old
         assert [index.position_at(b"k", revision) for revision in range(2, mod)] == [(one, 0) for one in range(2, mod)]
-        index.replace(b"k", old, state)
+        index.put(b"k", mod)
     assert any(index._history)
 
 
 def test_restore_undoes_one_change() -> None:
     index = KeyIndex()
-    first, second, third = ((mod, 0, 2, 1, 0) for mod in (2, 3, 4))
-    index.replace(b"k", None, first)
-    index.replace(b"k", first, second)
-    index.replace(b"k", second, third)
+    first, second = (2, 0, 2, 1, 0), (3, 0, 2, 2, 0)
+    for mod in (2, 3, 4):
+        index.put(b"k", mod)
     index.restore(b"k", second)
     assert index.latest(b"k") == second
     assert index.position_at(b"k", 2) == (2, 0)

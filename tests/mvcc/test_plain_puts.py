@@ -103,8 +103,7 @@ def test_batched_puts_equal_puts_applied_one_by_one(script: list[Any]) -> None:
 @pytest.mark.parametrize(
     ("owner", "methods", "raising", "is_late"),
     [
-        (KeyIndex, ("put", "packed"), (1, 2), False),
-        (KeyIndex, ("put", "replace"), (1, 2), False),
+        (KeyIndex, ("put",), (1, 2), False),
         (LeaseTable, ("move",), (1, 3), False),
         (LeaseTable, ("move",), (1, 3), True),
     ],

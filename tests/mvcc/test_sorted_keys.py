@@ -34,7 +34,7 @@ def test_bulk_loaded_keys_behave_like_inserted_ones(count: int, more: list[bytes
     expected = set(names)
     for name in more:
         if name in expected:
-            keys.discard([name])
+            keys.remove(name)
         else:
             keys.add(name)
         expected ^= {name}
@@ -67,7 +67,7 @@ def test_slices_stay_correct_between_changes(names: set[int], steps: list[tuple[
         expected.add(b"%03d" % name)
     for name, start, count in steps:
         if (changed := b"%03d" % name) in expected:
-            keys.discard([changed])
+            keys.remove(changed)
         else:
             keys.add(changed)
         expected ^= {changed}

@@ -332,9 +332,6 @@ class WriteApplier:
     def _put(self, context: EntryContext, arguments: list[Any]) -> bytes:
         if self.cluster.no_space:
             raise errors.no_space()
-        if len(arguments) == 2:
-            self.writer.put(arguments[0], arguments[1], 0)
-            return NULL
         result = put(self.writer, arguments)
         if context.resolved is not None and context.resolved[0] == Resolved.PERMITS:
             self._note_lock(arguments[0], *context.resolved[1:3])

@@ -8,7 +8,7 @@ would stop the event loop for 50 ms.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 BLOCK_KEYS_MAX: Final = 170
@@ -18,7 +18,7 @@ Block = dict[bytes, None]
 
 
 class SortedKeys:
-    """A sorted set of keys. Callers discard only keys that it has."""
+    """A sorted set of keys."""
 
     __slots__ = ("_blocks", "_firsts", "_is_sorted")
 
@@ -53,14 +53,13 @@ class SortedKeys:
         if len(block) > BLOCK_KEYS_MAX:
             self._split(number, key)
 
-    def discard(self, keys: Iterable[bytes]) -> None:
-        """Remove keys."""
-        for key in keys:
-            number = bisect_right(self._firsts, key) - 1
-            block = self._blocks[number]
-            del block[key]
-            if number and len(block) < BLOCK_KEYS_MAX // 8:
-                self._join(number)
+    def remove(self, key: bytes) -> None:
+        """Remove a key that it has."""
+        number = bisect_right(self._firsts, key) - 1
+        block = self._blocks[number]
+        del block[key]
+        if number and len(block) < BLOCK_KEYS_MAX // 8:
+            self._join(number)
 
     def count(self, start: bytes, end: bytes | None) -> int:
         """Return how many keys `[start, end)` has, without reading each."""

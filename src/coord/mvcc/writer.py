@@ -66,19 +66,13 @@ class Writer:
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> None:
         """Set a key. The lease must exist or be 0."""
-        index, mod, sub = self.index, self.revision + 1, len(self.draft) >> 2
-        packed = index.packed(key)
-        old = None
-        create, version, old_lease = mod, 1, 0
-        if packed is not None:
-            old = _, _, old_create, old_version, old_lease = unpack_state(packed)
-            if old_version:
-                create, version = old_create, old_version + 1
-        record = encode_record(key, create, mod, version, lease, value)
-        self.draft += (key, _PUT, record, packed)
-        index.replace(key, old, (mod, sub, create, version, lease))
+        draft, mod = self.draft, self.revision + 1
+        create, version, old_lease, packed = self.index.put(key, mod, len(draft) >> 2, lease)
+        # S15: the draft has the change before anything else can raise, so that `rollback` finds it.
+        draft += (key, _PUT, b"", packed)
         if old_lease != lease:
             self.leases.move(key, old_lease, lease)
+        record = draft[-2] = encode_record(key, create, mod, version, lease, value)
         self.budget.work += 1 + (len(record) >> 10)
 
     def put_copy(self, key: bytes, value: bytes, lease: int) -> None:
@@ -98,16 +92,13 @@ class Writer:
 
     def delete(self, key: bytes) -> bool:
         """Delete a key. Return whether it existed."""
-        index, mod, sub = self.index, self.revision + 1, len(self.draft) >> 2
+        draft, mod = self.draft, self.revision + 1
         self.budget.work += 1 + (len(key) >> 10)
-        packed = index.packed(key)
-        if packed is None:
+        tombstone = encode_tombstone(key, mod)
+        if (old := self.index.delete(key, mod, len(draft) >> 2)) is None:
             return False
-        old = _, _, _, old_version, old_lease = unpack_state(packed)
-        if not old_version:
-            return False
-        self.draft += (key, _DELETE, encode_tombstone(key, mod), packed)
-        index.replace(key, old, (mod, sub, 0, 0, 0))
+        old_lease, packed = old
+        draft += (key, _DELETE, tombstone, packed)
         if old_lease:
             self.leases.move(key, old_lease, 0)
         return True
@@ -121,7 +112,7 @@ class Writer:
             start = keys[-1] + b"\0"
 
     def put_each(self, keys: Sequence[bytes], values: Sequence[bytes]) -> PutRun:
-        """Put keys without a lease, with one revision each. This takes a third of the time of `put` and `commit`.
+        """Put keys without a lease, with one revision each. For many, this is faster than `put` and `commit`.
 
         If a bug raises an error, the result has fewer puts than keys. The failed put and all after it have changed
         nothing (S15).

@@ -36,42 +36,36 @@ def check_write(write: list[Any], max_txn_ops: int) -> ApiError | None:
     operations in each branch. Nested transactions count as in etcd.
     """
     _, op, guard, arguments = write
+    if type(op) is not int:
+        return InvalidArgument(f"coord: op must be an integer, not {name_of(op)}")
+    if op not in _CHECKS and op != _CODE_TXN:
+        return Unimplemented(f"coord: this release knows no write with op {op}")
     try:
-        _validate(op, guard, arguments, max_txn_ops)
+        if guard is not None:
+            _check_guard(op, guard)
+        if op == _CODE_TXN:
+            check_txn(arguments, max_txn_ops)
+        else:
+            _CHECKS[op](arguments)
     except ApiError as error:
         return error
     return None
 
 
-def _validate(op: Any, guard: Any, arguments: Any, max_txn_ops: int) -> None:
-    if type(op) is not int:
-        raise InvalidArgument(f"coord: op must be an integer, not {name_of(op)}")
-    check = _CHECKS.get(op)
-    if check is None and op != _CODE_TXN:
-        raise Unimplemented(f"coord: this release knows no write with op {op}")
-    if guard is not None:
-        check_fields("guard", guard, _GUARD, required=2)
-        if not guard[0]:
-            raise errors.empty_key()
-        if guard[1] == 0:
-            raise InvalidArgument("coord: the create_revision of a guard must be above 0")
-        if op == _CODE_REGISTER:
-            raise InvalidArgument("coord: register takes no guard")
-    if check is None:
-        check_txn(arguments, max_txn_ops)
-    else:
-        check(arguments)
+def _check_guard(op: int, guard: Any) -> None:
+    check_fields("guard", guard, _GUARD, required=2)
+    if not guard[0]:
+        raise errors.empty_key()
+    if guard[1] == 0:
+        raise InvalidArgument("coord: the create_revision of a guard must be above 0")
+    if op == _CODE_REGISTER:
+        raise InvalidArgument("coord: register takes no guard")
 
 
 def _check_put(arguments: Any) -> None:
-    if type(arguments) is list and len(arguments) == 2:
+    if type(arguments) is list and 2 <= (count := len(arguments)) <= 3:
         # A fast path for most puts. The checks below would accept them too, in four times the time.
-        key, value = arguments
-        if type(key) is bytes and type(value) is bytes and key:
-            return
-    elif type(arguments) is list and len(arguments) == 3:
-        # And one for puts with a lease, such as that of a lock.
-        key, value, lease = arguments
+        key, value, lease = arguments[0], arguments[1], arguments[2] if count == 3 else 0
         if type(key) is bytes and type(value) is bytes and key and type(lease) is int and 0 <= lease <= LEASE_ID_MAX:
             return
     check_request(Op.PUT, arguments)
