@@ -25,7 +25,10 @@ _UINT64: Final = 1 << 64
 
 def encode_body(writes: Sequence[Write]) -> bytes:
     """Return the body for these writes. It is a run if possible."""
-    number = expected = writes[0][0]
+    number, op, _, arguments = writes[0]
+    if op != _PUT or len(arguments) != 2:
+        return _encode_writes(writes)
+    expected = number
     step = min(number, 1)
     parts = [array_head(1 + 2 * len(writes)), uint(number)]
     for stated, op, guard, arguments in writes:

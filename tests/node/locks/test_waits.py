@@ -88,6 +88,28 @@ def test_a_release_answers_the_next_waiter_in_one_step() -> None:
     assert member.is_empty
 
 
+def test_the_only_contender_is_answered_without_a_turn_whatever_other_keys_there_are() -> None:
+    member = Member()
+    member.write(Op.LEASE_GRANT, 60, 0xAB)
+    for key in (b"a/1", b"a/AB", b"a/0ab", b"a/b/ab", b"a/abc"):
+        member.put(key, b"", 0xAB)
+    member.contend(5)
+    assert member.states == {5: OWNED}
+    assert member.is_empty
+
+
+@pytest.mark.parametrize("change", ["created again", "detached", "snapshot"])
+def test_being_the_only_contender_is_not_enough(change: str) -> None:
+    member = queued(1)
+    if change == "created again":
+        member.leave(1)
+    member.put(b"a/1", b"", 0 if change == "detached" else 1)
+    member.waits.is_paused = change == "snapshot"
+    member.waits.add(member, 2, member.asked[1])
+    member.settled()
+    assert member.states.get(2) == (None if change == "snapshot" else ABSENT)
+
+
 def test_trying_once_leaves_no_waiter() -> None:
     member = queued(2, once=True)
     assert member.settled() == [OWNED, BEHIND]
@@ -112,7 +134,7 @@ def test_a_key_that_is_older_than_its_put_is_absent() -> None:
     assert member.settled() == [ABSENT]
 
 
-@pytest.mark.parametrize(("kind", "state"), [(LockKind.PLAIN, OWNED), (LockKind.ETCD, QUEUED)])
+@pytest.mark.parametrize(("kind", "state"), [(LockKind.ELECTION, OWNED), (LockKind.ETCD, QUEUED)])
 def test_other_keys_count_only_for_etcds_services(kind: int, state: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """S25. However many there are, they are read in slices (S39)."""
     monkeypatch.setattr(queue, "SCAN_SLICE_KEYS", 2)

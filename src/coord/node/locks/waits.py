@@ -32,6 +32,7 @@ from coord.protocol.locks import LockKind, LockState, LockWait, contender_key, i
 from coord.protocol.ops import Method
 from coord.types import prefix_end
 
+_OWNED: Final = LockState.OWNED
 _GONE: Final = ApiError("the connection has gone")
 
 
@@ -59,9 +60,21 @@ class LockWaits:
         """Begin a checked wait. Call it earlier in a pass than `turn`, because it does not wake the loop."""
         if sink in self._waiters and request_id in self._waiters[sink]:
             self._remove(self._waiters[sink][request_id])  # the client uses the id again, so it has given that one up
+        if self._is_alone(wait):
+            self._reply(sink, request_id, wait, _OWNED)
+            return
         waiter = LockWaiter(sink, request_id, wait, rivals_of(prefix_of(wait.key), wait.kind))
         self._waiters.setdefault(sink, {})[request_id] = waiter
         self.due[waiter] = None
+
+    def _is_alone(self, wait: LockWait) -> bool:
+        """Return True if a key is the only contender of its lock, and nothing else is left to examine."""
+        machine, key = self.machine, wait.key
+        if wait.kind or self.is_paused or machine.is_applying or machine.auth.is_enabled:
+            return False
+        state = machine.index.state(key)
+        is_own = state is not None and state[2] == wait.create_revision
+        return is_own and machine.locks.leases.named.get(prefix_of(key)) == {key: None}
 
     def on_applied(self, applied: ApplyResult) -> None:
         """Find the waiters that an entry concerns. Call it for each entry while there are `queues`."""
@@ -179,7 +192,7 @@ class LockWaits:
         return wait.key == contender_key(prefix_of(wait.key), state[4]) or wait.kind == LockKind.ETCD
 
     def _join(self, waiter: LockWaiter) -> Queue | None:
-        """Add a waiter to the queue of its next rivals. Return None if there are none, as for most locks."""
+        """Add a waiter to the queue of its next rivals. Return None if there are none."""
         prefix, kind = waiter.rivals[0], LockKind.ETCD if waiter.wait.kind == LockKind.ETCD else LockKind.PLAIN
         queue = self.queues.get((prefix, kind))
         if queue is None:
@@ -212,16 +225,16 @@ class LockWaits:
             waiter.is_queued = True
             self.load += 1 + len(waiter.wait.key) // KIB
             self._by_key.add(waiter.wait.key, b"", waiter)
-            self._reply(waiter, LockState.QUEUED)
+            self._reply(waiter.sink, waiter.request_id, waiter.wait, LockState.QUEUED)
         queue.park(waiter)
 
-    def _reply(self, waiter: LockWaiter, state: LockState) -> None:
-        result = b"\x82" + uint(state) + uint(waiter.wait.create_revision)
-        self.outbox.reply(waiter.sink, reply_ok(waiter.request_id, self.machine.revision, result))
+    def _reply(self, sink: Sink, request_id: int, wait: LockWait, state: LockState) -> None:
+        result = b"\x82" + uint(state) + uint(wait.create_revision)
+        self.outbox.reply(sink, reply_ok(request_id, self.machine.revision, result))
 
     def _answer(self, waiter: LockWaiter, state: LockState) -> None:
         self._remove(waiter)
-        self._reply(waiter, state)
+        self._reply(waiter.sink, waiter.request_id, waiter.wait, state)
 
     def _fail(self, waiter: LockWaiter, error: ApiError) -> None:
         self._remove(waiter)

@@ -145,8 +145,15 @@ class Applier:
 
     def _answer(self, applied: ApplyResult, waiters: Sequence[Waiter]) -> None:
         outcomes = applied.outcomes
-        if len(outcomes) == 1 and isinstance(outcomes[0], PutRun):
-            self._answer_puts(outcomes[0].first, waiters)
+        if len(outcomes) == 1 and not (applied.physical or applied.compacted):
+            outcome, waiter = outcomes[0], waiters[0]
+            if isinstance(outcome, PutRun):
+                self._answer_puts(outcome.first, waiters)
+            elif waiter.sink is not None:
+                [(request_id, _)] = waiter.ids
+                if request_id != ANSWERED:
+                    waiter.sink.reply(reply_answer(request_id, outcome))
+                    self.outbox.touch(waiter.sink)
             return
         answers, first, physical = applied.answers, 0, set(applied.physical)
         for waiter in waiters:

@@ -53,13 +53,13 @@ _REQUIRED_FEATURE: Final[dict[int, tuple[Feature, str]]] = {
     Op.REVERT: (REVERTS, "reverts"),
 }
 """Older members would refuse these writes while the others apply them (S15)."""
+_GROWING: Final = frozenset(map(int, (Op.PUT, Op.LEASE_GRANT, Op.IMPORT_PART)))
+_MAY_GROW: Final[dict[int, Callable[[list[Any]], bool]]] = {int(Op.TXN): has_put, int(Op.REVERT): revert.grows}
 
 
 def _grows(write: list[Any]) -> bool:
     op = write[1]
-    if op == Op.REVERT:
-        return revert.grows(write[3])
-    return op in (Op.PUT, Op.LEASE_GRANT, Op.IMPORT_PART) or (op == Op.TXN and has_put(write[3]))
+    return op in _GROWING or (op in _MAY_GROW and _MAY_GROW[op](write[3]))
 
 
 @define

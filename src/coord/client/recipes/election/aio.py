@@ -44,5 +44,6 @@ class Leadership(Ownership):
         self._session.driver.require_own_run()
         self.check()
         self._is_resigned = True
+        self._left = self._loop.event()
         self.end("it was resigned")
         await self._left.wait()

@@ -16,9 +16,9 @@ from coord.client.recipes.lock.release import send_release
 from coord.client.recipes.lock.state import Held, Reusable, timeout_text
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S
+from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S, Steps
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
-from coord.runtime.loop import Loop, Nursery, Scope
+from coord.runtime.loop import Event, Loop, Nursery, Scope
 
 WATCH_DELAY_S: Final = 0.02
 """A watch costs two more requests, which a shorter block is not worth. It begins in the past, so it misses nothing."""
@@ -38,7 +38,8 @@ class Ownership(Held):
         self._scope = BlockScope(self._loop, self._task)
         self._watching: Scope | None = None
         self._is_resigned = False
-        self._left = self._loop.event()
+        self._left: Event | None = None
+        """Set when its block has ended. It is made only if a task waits for that."""
 
     @property
     def has_failed(self) -> bool:
@@ -124,7 +125,12 @@ class LockContext(Reusable, AbstractAsyncContextManager[Owned]):
         session.dependents[owned] = None
         error: BaseException | None = None
         try:
-            if await _enter(owned, math.inf if tries_once else deadline, tries_once):
+            steps = contender.enter(tries_once=tries_once, on_node=session.driver.core.has_lock_wait)
+            if await (
+                run(session.driver, steps, when_sent=owned._scope.enter)
+                if wait is None or tries_once
+                else _enter_until(owned, steps, deadline)
+            ):
                 owned._why_lost = ""
                 self._key_watchers.add(owned)
                 self._held = owned
@@ -161,11 +167,8 @@ class LockContext(Reusable, AbstractAsyncContextManager[Owned]):
         return left is None
 
 
-async def _enter(owned: Ownership, deadline: float, tries_once: bool) -> bool:
+async def _enter_until(owned: Ownership, steps: Steps[bool], deadline: float) -> bool:
     driver = owned._session.driver
-    steps = owned._contender.enter(tries_once=tries_once, on_node=driver.core.has_lock_wait)
-    if deadline == math.inf:
-        return await run(driver, steps, when_sent=owned._scope.enter)
     owned._scope.enter()
     with driver.loop.scope(deadline=deadline):
         return await run(driver, steps)
@@ -187,7 +190,8 @@ async def _leave(owned: Ownership, in_background: bool = False) -> bool:
             is_removed = await session.leave(contender, owned._scope.leave)
     finally:
         owned._scope.leave()
-        owned._left.set()
+        if owned._left is not None:
+            owned._left.set()
     if owned._scope.misuse is not None:
         raise owned._scope.misuse
     return is_removed

@@ -25,19 +25,33 @@ async def run(
     `StepsTimeout` is raised. This costs less than a cancel scope, and is only for steps that wait for no change.
     `when_sent` is called after the first call was sent, before the wait for its answer.
     """
-    deadline = shielded_s if shielded_s == math.inf else driver.loop.now() + shielded_s
+    is_shielded = shielded_s != math.inf
+    deadline = driver.now() + shielded_s if is_shielded else math.inf
     try:
         step = next(steps)
         while True:
             try:
                 result = None
                 if isinstance(step, CallCluster):
-                    result = await _call(driver, step, deadline, when_sent)
-                    when_sent = None
+                    request, timeout = step.request, step.timeout
+                    if is_shielded and (timeout := deadline - driver.now()) <= 0:
+                        raise StepsTimeout
+                    call = await driver.call(
+                        request.is_write,
+                        request.code,
+                        request.arguments,
+                        timeout,
+                        request.fence,
+                        request.attempt_timeout_s,
+                        is_shielded=is_shielded,
+                        when_sent=when_sent,
+                        lock_wait=request.lock_wait,
+                    )
+                    result, when_sent = Reply(request.parse(call.header(), call.reply[2]), call.sends == 1), None
                 else:
                     await _await_change(driver, step)
             except CoordError as error:
-                if deadline != math.inf and driver.loop.now() >= deadline:
+                if is_shielded and driver.now() >= deadline:
                     raise StepsTimeout from error
                 step = steps.throw(error)
             else:
@@ -47,28 +61,6 @@ async def run(
         return outcome
     finally:
         steps.close()
-
-
-async def _call(
-    driver: Driver, step: CallCluster, deadline: float, when_sent: Callable[[], object] | None
-) -> Reply[object]:
-    request, timeout = step.request, step.timeout
-    if is_shielded := deadline != math.inf:
-        timeout = deadline - driver.loop.now()
-        if timeout <= 0:
-            raise StepsTimeout
-    call = await driver.call(
-        request.is_write,
-        request.code,
-        request.arguments,
-        timeout,
-        request.fence,
-        request.attempt_timeout_s,
-        is_shielded=is_shielded,
-        when_sent=when_sent,
-        lock_wait=request.lock_wait,
-    )
-    return Reply(request.parse(call.header(), call.reply[2]), call.sends == 1)
 
 
 async def _await_change(driver: Driver, step: AwaitChange) -> None:
