@@ -309,6 +309,16 @@ def test_a_backlog_does_not_go_through_the_cache() -> None:
     assert cache.young | cache.old == {1: b"kept", 3: b"one of few"}
 
 
+def test_a_store_that_nobody_reads_caches_nothing(open_lmdb: Open) -> None:
+    store = open_lmdb()
+    for index, cached in ((1, 0), (2, 51)):
+        job = write(store, index, 50)
+        job.run()
+        store.flushed(job)
+        assert len(store._cache.young) == cached
+        store.read(2, 7)
+
+
 def test_reads_fill_the_cache(open_lmdb: Open) -> None:
     job = write(open_lmdb(), 1, 50)
     job.run()

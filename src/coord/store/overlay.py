@@ -232,11 +232,18 @@ class ValueCache:
     young: dict[int, bytes] = field(factory=dict)
     old: dict[int, bytes] = field(factory=dict)
     _young_bytes: int = 0
+    _is_read: bool = False
 
     def keep(self, key: int, record: bytes) -> bool:
-        """Add a record. Return True if the generations changed."""
+        """Add a record that was read. Return True if the generations changed."""
+        self._is_read = True
         self.young[key] = record
         return self._grow(len(record) + RECORD_OVERHEAD_BYTES)
+
+    def keep_flushed(self, records: dict[int, bytes], size_bytes: int) -> None:
+        """Add flushed records, once a read has missed one. Many followers only store."""
+        if self._is_read:
+            self.keep_all(records, size_bytes)
 
     def keep_all(self, records: dict[int, bytes], size_bytes: int) -> bool:
         """Add records, unless they would push out all others. Return True if the generations changed."""
