@@ -7,8 +7,11 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
+from coord.node.ticker import Ticker
 from coord.observe.log import RecordingLog
+from coord.observe.stalls import UNKNOWN
 from coord.server.watchdog import Watchdog
 
 
@@ -21,13 +24,35 @@ def test_the_watchdog_is_fed_unless_one_write_takes_seconds(writing_s: float, is
         env=SimpleNamespace(clock=lambda: now_s),
         log_writer=SimpleNamespace(writing_for_s=lambda now: now - (now_s - writing_s)),
     )
-    notifier: Any = SimpleNamespace(watchdog_interval_s=1.0, watchdog=lambda: fed.append(trio.current_time()))
+    notifier: Any = SimpleNamespace(watchdog_interval_s=1.0, watchdog=lambda: fed.append(now_s))
     log = RecordingLog()
-
-    async def main() -> None:
-        with trio.move_on_after(0.4):
-            await Watchdog(node, notifier, log).run()
-
-    trio.run(main)
+    Watchdog(node, notifier, log).on_tick(now_s, 0.0)
     assert bool(fed) is is_fed
     assert bool(log.of("loop.watchdog.withheld")) is not is_fed
+
+
+@pytest.mark.parametrize("is_inside_a_tick", [False, True])
+def test_the_ticks_report_a_pause_of_the_process_once(is_inside_a_tick: bool) -> None:
+    clock, log = MockClock(autojump_threshold=0), RecordingLog()
+    node: Any = SimpleNamespace(
+        env=SimpleNamespace(clock=lambda: 100.0), why_stalled=lambda stall_s: {**UNKNOWN, "ms": stall_s * 1000}
+    )
+    watchdog = Watchdog(node, SimpleNamespace(watchdog_interval_s=None), log)
+    pauses = [2.0] * is_inside_a_tick
+
+    def on_tick(_: bool, late_s: float) -> None:
+        watchdog.on_tick(clock.current_time(), late_s)
+        if pauses:
+            clock.jump(pauses.pop())
+
+    async def main() -> None:
+        raft: Any = SimpleNamespace(quiet_ticks=9, ticks_to_heartbeat=0, tick=lambda: None)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Ticker(raft, clock.current_time, 0.02, 0.25, on_tick, lambda: True, int).run)
+            await trio.sleep(3)
+            clock.jump(0 if is_inside_a_tick else 2)
+            await trio.sleep(3)
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=clock)
+    assert [event["ms"] for event in log.of("loop.wake.delayed")] == [pytest.approx(2000, abs=200)]

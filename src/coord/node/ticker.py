@@ -23,14 +23,14 @@ _IDLE_TICKS: Final = 3
 
 @define(eq=False)
 class Ticker:
-    """Calls `on_tick(is_heartbeat, has_stalled)` for each tick that is not slept through."""
+    """Calls `on_tick(is_heartbeat, late_s)` for each tick that is not slept through."""
 
     raft: Raft
     clock: Callable[[], float]
     tick_s: float
     sleep_s_max: float
     """`on_tick` is called at least this often, or for each tick."""
-    on_tick: Callable[[bool, bool], None]
+    on_tick: Callable[[bool, float], None]
     is_idle: Callable[[], bool]
     """Returns True if nothing waits for a tick or a deadline, apart from Raft."""
     work_done: Callable[[], int]
@@ -44,22 +44,26 @@ class Ticker:
 
     async def run(self) -> None:
         """Tick until cancelled."""
+        ticked_at = trio.current_time()
         while True:
-            now, quiet = self.clock(), self._quiet_ticks()
+            now, quiet, began = self.clock(), self._quiet_ticks(), trio.current_time()
             self.skipped[:] = [now + ticks * self.tick_s for ticks in range(quiet, 0, -1)]
-            self._sleep = trio.CancelScope(deadline=trio.current_time() + (quiet + 1) * self.tick_s)
+            self._sleep = trio.CancelScope(deadline=began + (quiet + 1) * self.tick_s)
             with self._sleep:
                 await trio.sleep_forever()
-            if has_stalled := trio.current_time() - self._sleep.deadline > self.tick_s:
+            # Counted from the last tick, because the process may have stood still in the middle of that.
+            due_at = self._sleep.deadline - (began - ticked_at)
+            if trio.current_time() - due_at > self.tick_s:
                 for _ in range(_STALL_PASSES):
                     await trio.lowlevel.checkpoint()
+            ticked_at = trio.current_time()
             self.catch_up()
             self._since_heartbeat += 1
             # In step with Raft's heartbeats, so that an idle leader wakes once for both.
             is_heartbeat = self._since_heartbeat >= TICKS_PER_HEARTBEAT or self.raft.ticks_to_heartbeat == 1
             if is_heartbeat:
                 self._since_heartbeat = 0
-            self.on_tick(is_heartbeat, has_stalled)
+            self.on_tick(is_heartbeat, ticked_at - due_at)
 
     def catch_up(self) -> bool:
         """Count the ticks that were slept through. This is the first turn of a pass."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import trio
 from attrs import define, field
 
 from coord.node.node import Node
@@ -11,8 +10,10 @@ from coord.observe.sdnotify import Notifier
 from coord.observe.stalls import StallCauses
 from coord.server.overload import PERIOD_S, Overload, busy_s
 
-_TICK_S = 0.1
-_STATUS_EVERY_TICKS = 10
+_SAMPLE_INTERVAL_S = 0.09
+"""Just below the usual heartbeat interval, so that no heartbeat is skipped."""
+_STATUS_INTERVAL_S = 1.0
+_PAUSE_S = 0.5
 _DISK_STALL_S = 5.0
 
 
@@ -24,36 +25,39 @@ class Watchdog:
     notifier: Notifier
     log: Log
     stalls: StallCauses = field(factory=StallCauses)
+    _overload: Overload = field(init=False)
+    _next_sample: float = 0.0
+    _next_check: float = 0.0
+    _next_status: float = 0.0
+    _next_feed: float = 0.0
 
-    async def run(self) -> None:
-        """Run until cancelled."""
-        interval_s = self.notifier.watchdog_interval_s
-        next_feed = last = trio.current_time()
-        ticks = 0
-        overload = Overload(lambda count: self.node.logins.connected.busiest(count), self.log)
-        next_check = last + PERIOD_S
-        while True:
-            self.stalls.sample()
-            await trio.sleep(_TICK_S)
-            now = trio.current_time()
-            late_s = now - last - _TICK_S
-            last = now
-            if late_s > 5 * _TICK_S:
-                self.log("loop.wake.delayed", **self.node.why_stalled(late_s))
-            self.log.pump()
-            if now >= next_check:
-                next_check = now + PERIOD_S
-                overload.check(now, busy_s())
-            ticks += 1
-            if ticks % _STATUS_EVERY_TICKS == 0:
-                self.notifier.status(self.status())
-            if interval_s is not None and now >= next_feed:
-                next_feed = now + interval_s / 2
-                self._feed()
+    def __attrs_post_init__(self) -> None:
+        self._overload = Overload(lambda count: self.node.logins.connected.busiest(count), self.log)
+        now = self.node.env.clock()
+        self._next_check, self._next_status = now + PERIOD_S, now + _STATUS_INTERVAL_S
+        self.stalls.sample()
 
-    def _feed(self) -> None:
-        # This uses the node's clock, because Trio's differs from it by a random number of days.
-        writing_s = self.node.log_writer.writing_for_s(self.node.env.clock())
+    def on_tick(self, now: float, late_s: float) -> None:
+        """Do what is due. A timer of its own would be a fifth of an idle node's cost."""
+        if late_s > _PAUSE_S:
+            self.log("loop.wake.delayed", **self.node.why_stalled(late_s))
+        if now < self._next_sample:
+            return
+        self._next_sample = now + _SAMPLE_INTERVAL_S
+        self.stalls.sample()
+        self.log.pump()
+        if now >= self._next_check:
+            self._next_check = now + PERIOD_S
+            self._overload.check(now, busy_s())
+        if now >= self._next_status:
+            self._next_status = now + _STATUS_INTERVAL_S
+            self.notifier.status(self.status())
+        if (interval_s := self.notifier.watchdog_interval_s) is not None and now >= self._next_feed:
+            self._next_feed = now + interval_s / 2
+            self._feed(now)
+
+    def _feed(self, now: float) -> None:
+        writing_s = self.node.log_writer.writing_for_s(now)
         if writing_s > _DISK_STALL_S:
             self.log("loop.watchdog.withheld", reason=f"the log has been writing for {writing_s:.1f} s")
         else:
