@@ -12,6 +12,7 @@ import trio
 import trio.testing
 
 from coord.errors import CoordError, PermissionDenied
+from coord.node.reads.read import Read
 from coord.protocol.ops import Method, Op
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.sim.node import SimClient
@@ -98,6 +99,22 @@ def test_a_slow_network_is_a_wait_for_the_quorum() -> None:
             await client.request(Method.LEASE_KEEP_ALIVE, [[lease]])
             await trio.sleep(0.3)
             assert {slow(cluster, name, one)["stage"] for one in ("put", "range", "lease_keep_alive")} == {"quorum"}
+
+    play(3, scenario)
+
+
+def test_reads_that_wait_no_longer_than_under_load_are_not_timed_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(cluster: Cluster, leader: str) -> None:
+        for name in cluster.names:
+            if name != leader:
+                cluster.slow(name, leader, 0.015)
+        client, timed = SimClient(cluster.node(leader)), []
+        monkeypatch.setattr(Read, "charge", lambda read, stage, now: timed.append(stage) or {})
+        began = trio.current_time()
+        for _ in range(20):
+            await client.get(b"a")
+        assert trio.current_time() - began > 20 * 0.01
+        assert timed == []
 
     play(3, scenario)
 

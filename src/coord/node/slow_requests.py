@@ -27,6 +27,8 @@ LATE_S: Final = SLOW_REQUEST_S / 2
 """A request that has taken this long may become slow while its answer is sent."""
 NOTED_S: Final = 0.01
 """A shorter wait is not timed by itself. It counts for the next stage."""
+READ_NOTED_S: Final = SLOW_REQUEST_S / 6
+"""The same for reads. These are timed one by one, and under full load most of them wait longer than `NOTED_S`."""
 _STAGES: Final = ("queue", "sync", "quorum", "apply", "send")
 _SEND_S_MAX: Final = 5.0
 _PREFIX_BYTES: Final = 64
