@@ -147,6 +147,19 @@ def test_an_occasional_slow_job_keeps_jobs_inline(monkeypatch: pytest.MonkeyPatc
     with_rig(monkeypatch, body)
 
 
+def test_the_syncs_of_a_virtual_machine_stay_inline(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two members that share such a disk measure 0.45 to 0.6 ms. In the thread, a lock would take a quarter longer."""
+
+    async def body(rig: WorkerRig) -> None:
+        await run_quick_jobs(rig)
+        rig.takes_s = 0.0006
+        for _ in range(1000):
+            await rig.do()
+            assert rig.was_here
+
+    with_rig(monkeypatch, body)
+
+
 def test_large_job_does_not_count_against_short_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise, after a second of large writes, thousands of short ones would run in the thread."""
 

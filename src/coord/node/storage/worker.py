@@ -23,10 +23,10 @@ from coord.node.ports import Done, Job, Worker
 from coord.runtime.poller import current_poller
 
 CLOSE_TIMEOUT_S = 5.0
-QUICK_S: Final = 0.0005
-"""About three times the cost of a round trip to the thread."""
+QUICK_S: Final = 0.001
+"""About three times what the way through the thread adds to a write on a small virtual machine."""
 TRUSTED_S: Final = 0.05
-"""Short jobs run inline while there is this much credit. That takes a hundred quick jobs or more."""
+"""Short jobs run inline while there is this much credit. That takes fifty quick jobs or more."""
 SAVED_S: Final = (-1.0, 2 * TRUSTED_S)
 """The lowest and the highest credit. Quick jobs have to make up for the time of a stall."""
 
