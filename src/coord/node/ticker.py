@@ -51,7 +51,7 @@ class Ticker:
             self._sleep = trio.CancelScope(deadline=began + (quiet + 1) * self.tick_s)
             with self._sleep:
                 await trio.sleep_forever()
-            # Counted from the last tick, because the process may have stood still in the middle of that.
+            # Counted from the last tick, because the process may have stalled in the middle of that.
             due_at = self._sleep.deadline - (began - ticked_at)
             if trio.current_time() - due_at > self.tick_s:
                 for _ in range(_STALL_PASSES):
