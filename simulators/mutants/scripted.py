@@ -44,6 +44,12 @@ MUTANTS: Final = (
         ("coord.node.locks.waits", " or state[2] != wait.create_revision:", ":"),
     ),
     _mutant(
+        "give the only contender a lock by its name",
+        "S25",
+        _WAITS + "test_being_the_only_contender_is_not_enough",
+        ("coord.node.locks.waits", " and state[2] == wait.create_revision\n", "\n"),
+    ),
+    _mutant(
         "let a writer wait only for readers",
         "S25",
         _WAITS + "test_a_waiter_owns_exactly_when_few_enough_are_ahead",

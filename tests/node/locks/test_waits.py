@@ -227,3 +227,13 @@ def test_a_waiter_owns_exactly_when_few_enough_are_ahead(seed: int, monkeypatch:
     member.write(Op.DELETE_RANGE, b"a/", b"a0")
     assert QUEUED not in member.settled()
     assert member.is_empty
+
+
+def test_a_key_without_a_lease_owns_nothing():
+    member = Member()
+    member.put(b"a/0")
+    wait = LockWait(b"a/0", member.machine.revision, 0, 1)
+    member.contend(1)
+    member.waits.add(member, 9, wait)
+    member.settled()
+    assert member.states[9] == ABSENT

@@ -17,6 +17,11 @@ SCAN_SLICE_KEYS: Final = 256
 _CREATED: Final = attrgetter("wait.create_revision")
 
 
+def is_contender(key: bytes, prefix: bytes, lease: int, kind: int) -> bool:
+    """Return whether a key below `prefix` counts. S25: it must be named after its lease, except in etcd's services."""
+    return kind == LockKind.ETCD or (lease > 0 and key == contender_key(prefix, lease))
+
+
 @define(eq=False)
 class LockWaiter:
     """A `lock-wait`, until its last reply."""
@@ -73,8 +78,7 @@ class Queue:
         if old := self._created.pop(key, 0):
             del self._order[bisect_left(self._order, old)]
         state = index.state(key)
-        # S25: other keys below the name do not count.
-        if state is not None and (key == contender_key(self.prefix, state[4]) or self.kind == LockKind.ETCD):
+        if state is not None and is_contender(key, self.prefix, state[4], self.kind):
             self._created[key] = state[2]
             insort(self._order, state[2])
 

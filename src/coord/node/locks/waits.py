@@ -26,9 +26,9 @@ from coord.mvcc.machine import StateMachine
 from coord.mvcc.watch_index import WatchIndex
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_ok
-from coord.node.locks.queue import LockWaiter, Queue
+from coord.node.locks.queue import LockWaiter, Queue, is_contender
 from coord.node.ports import Refused, Sink
-from coord.protocol.locks import LockKind, LockState, LockWait, contender_key, interval_of, prefix_of, rivals_of
+from coord.protocol.locks import LockKind, LockState, LockWait, interval_of, prefix_of, rivals_of
 from coord.protocol.ops import Method
 from coord.types import prefix_end
 
@@ -189,7 +189,7 @@ class LockWaits:
         # S25: a key that was deleted and created again has lost its place. Nobody waits for one with another lease.
         if state is None or state[2] != wait.create_revision:
             return False
-        return wait.key == contender_key(prefix_of(wait.key), state[4]) or wait.kind == LockKind.ETCD
+        return is_contender(wait.key, prefix_of(wait.key), state[4], wait.kind)
 
     def _join(self, waiter: LockWaiter) -> Queue | None:
         """Add a waiter to the queue of its next rivals. Return None if there are none."""
