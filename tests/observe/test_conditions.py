@@ -8,7 +8,7 @@ import pytest
 from coord.limits import CONDITIONS_PER_EVENT_MAX, RECENT_EVENTS_BYTES_MAX
 from coord.observe.event_spec import Level
 from coord.observe.events import CATALOGUE, CONDITIONS
-from coord.observe.log import Log
+from coord.observe.log import Log, RecordingLog
 from coord.observe.output import MemoryOutput
 from coord.server.tls.weak_settings import WARN_INTERVAL_S
 from coord.tools.dev.log_format import DELAYS, format_event, is_shown
@@ -171,3 +171,18 @@ def test_a_reminder_is_written_once_for_each_reason(event: str, interval_s: floa
         rig.wait(interval_s)
     rig.wait(10 * interval_s)
     assert [line.get("count") for line in rig.lines()] == [None, None, 5, 5]
+
+
+def test_one_follower_that_catches_up_does_not_end_the_condition_of_another():
+    log = RecordingLog()
+    for _ in range(2):
+        log("raft.peer.snapshot", peer=3, match=0, first_index=9)
+    log("raft.peer.replicating", peer=2, match=20)
+    assert not [line for line in log.output.lines if b"log.condition.ended" in line]
+
+
+def test_each_successful_reset_of_roots_password_has_its_line():
+    log = RecordingLog()
+    for _ in range(2):
+        log("node.root.reset", reason="")
+    assert len(log.output.lines) == 2

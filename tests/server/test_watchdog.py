@@ -56,3 +56,23 @@ def test_the_ticks_report_a_pause_of_the_process_once(is_inside_a_tick: bool) ->
 
     trio.run(main, clock=clock)
     assert [event["ms"] for event in log.of("loop.wake.delayed")] == [pytest.approx(2000, abs=200)]
+
+
+def test_a_stall_inside_a_tick_is_reported_when_it_has_just_ended():
+    """An idle follower with --heartbeat-interval 500ms --election-timeout 5s."""
+    clock, ended, reported = MockClock(autojump_threshold=0), [], []
+
+    def on_tick(_, late_s):
+        if late_s > 0.5:
+            reported.append(clock.current_time())
+        if clock.current_time() > 3 and not ended:
+            clock.jump(1.5)
+            ended.append(clock.current_time())
+
+    async def main():
+        raft = SimpleNamespace(quiet_ticks=9, ticks_to_heartbeat=0, tick=lambda: None)
+        with trio.move_on_after(10):
+            await Ticker(raft, clock.current_time, 0.1, 1.0, on_tick, lambda: True, int).run()
+
+    trio.run(main, clock=clock)
+    assert reported[0] - ended[0] < 0.11

@@ -47,6 +47,8 @@ class Ticker:
         ticked_at = trio.current_time()
         while True:
             now, quiet, began = self.clock(), self._quiet_ticks(), trio.current_time()
+            if began - ticked_at > self.tick_s:
+                quiet = 0  # the cause of a stall can be found only just after it
             self.skipped[:] = [now + ticks * self.tick_s for ticks in range(quiet, 0, -1)]
             self._sleep = trio.CancelScope(deadline=began + (quiet + 1) * self.tick_s)
             with self._sleep:

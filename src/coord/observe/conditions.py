@@ -79,7 +79,7 @@ class Conditions:
         """End the conditions that this event ends. If it names a member, only those about that member."""
         for event in _ENDED_BY.get(ending, ()):
             for key, known in list(self._lasting.get(event, {}).items()):
-                if fields.get("member") in (None, known.first.get("member")):
+                if _member_of(fields) in (None, _member_of(known.first)):
                     known.last_at = now
                     self._end(event, key, "event", now)
 
@@ -111,6 +111,11 @@ class Conditions:
         }
         # Readers order lines by their terms, so the end has the term of its own time.
         self.write_end(event, counts | {name: one for name, one in known.worst.items() if name not in ("term", "role")})
+
+
+def _member_of(fields: Fields) -> object:
+    """Raft's events call the other member `peer`."""
+    return fields.get("member", fields.get("peer"))
 
 
 def _key(condition: Condition, fields: Fields) -> tuple[str, ...]:

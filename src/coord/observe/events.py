@@ -119,7 +119,7 @@ _warn("loop.turn.stalled",
       "none. `was_stopped` means by a signal.",
       task=TEXT, ms=FLOAT, cause=TEXT, cpu_ms=FLOAT, disk_ms=FLOAT, was_stopped=BOOL)
 _warn("loop.wake.delayed",
-      "A timer of the main loop came this late. The fields are those of `loop.turn.stalled`.",
+      "A tick came this late, so the process stalled at least as long. The fields are those of `loop.turn.stalled`.",
       ms=FLOAT, cause=TEXT, cpu_ms=FLOAT, disk_ms=FLOAT, was_stopped=BOOL)
 _warn("node.load.high",
       "Clients have kept the main loop busy for seconds. `requests` counts those of a second, and `clients` made most.",
@@ -445,7 +445,6 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "node.arrival.waiting": Condition(("reasons",), ("node.arrival.founding", "node.arrival.joined"), quiet_s=65),
     "node.load.high": Condition(),
     "node.past.unwritten": Condition(),
-    "node.root.reset": Condition(quiet_s=35, is_decision=True),
     "loop.turn.stalled": _STALL,
     "loop.wake.delayed": _STALL,
     "loop.watchdog.withheld": Condition(quiet_s=35),

@@ -37,11 +37,14 @@ class _NoConnection:
 async def poll_reset_file(data_dir: str, node: NodePort, metrics: Metrics, log: Log) -> None:
     """Poll for the file until cancelled."""
     path = Path(data_dir, RESET_FILE)
+    why = ""
     while True:
         await trio.sleep(_POLL_S)
         if hashed := _read(path):
-            why = await _set_password(hashed, node, metrics)
-            log("node.root.reset", reason=why)
+            why_before, why = why, await _set_password(hashed, node, metrics)
+            # No condition of the log: that would hide a second reset.
+            if not why or why != why_before:
+                log("node.root.reset", reason=why)
             if not why:
                 path.unlink(missing_ok=True)  # noqa: ASYNC240  # once, and a thread may not be available
 
