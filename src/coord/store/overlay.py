@@ -247,6 +247,7 @@ class ValueCache:
 
     def keep_all(self, records: dict[int, bytes], size_bytes: int) -> bool:
         """Add records, unless they would push out all others. Return True if the generations changed."""
+        self._is_read = True
         if size_bytes * 2 >= self.capacity_bytes:
             return False
         self.young.update(records)
