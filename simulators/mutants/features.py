@@ -51,7 +51,16 @@ MUTANTS: Final = (
     Mutant(
         "keep a lock's session over a restore",
         "S38",
-        (Patch("coord.client.reconnect", "            core.on_restored()\n", ""),),
+        (
+            Patch("coord.client.reconnect", "            core.on_restored()\n", ""),
+            # A lock adopts no key that it finds (S26). That alone keeps an old fence from coming back.
+            Patch(
+                "coord.node.node",
+                "        self.locks.add(sink, request_id, wait)\n",
+                "        found = self.machine.index.state(wait.key)[2]\n"
+                "        self.locks.add(sink, request_id, wait._replace(create_revision=found))\n",
+            ),
+        ),
         SEEDS_MAX,
         finds="with the fence",
         setting="locks restore",
