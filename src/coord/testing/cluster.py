@@ -276,6 +276,21 @@ class Cluster:
         self.trace("slow disk", member=name, delay_s_max=delay_s_max, log_only=log_only)
         self.members[name].host.slow_down(delay_s_max, log_only=log_only)
 
+    def hang_disk(self, name: str, *, log: bool = True, store: bool = True) -> None:
+        """Let no write of a member's log or store return, until `repair_disk` or a new start."""
+        self.trace("hang disk", member=name, log=log, store=store)
+        self.members[name].host.hang_disk(log=log, store=store)
+
+    def fill_disk(self, name: str, free_bytes: int = 0) -> None:
+        """Leave only `free_bytes` on a member's disk, until `repair_disk`."""
+        self.trace("fill disk", member=name, free_bytes=free_bytes)
+        self.members[name].host.fill_disk(free_bytes)
+
+    def repair_disk(self, name: str) -> None:
+        """Undo `slow_disk`, `hang_disk` and `fill_disk`."""
+        self.trace("repair disk", member=name)
+        self.members[name].host.repair_disk()
+
     async def fail_disk(self, name: str) -> None:
         """Make one of the next syncs of a member's disk fail, and return when its process has ended.
 
@@ -339,9 +354,20 @@ class Cluster:
         self.trace("slow", sender=sender, receiver=receiver, delay_s=delay_s)
         self.network.slow(sender, receiver, delay_s)
 
+    def narrow(self, sender: str, receiver: str, bytes_per_s: float) -> None:
+        """Limit each link from one process to another to `bytes_per_s`; 0 undoes it."""
+        self.trace("narrow", sender=sender, receiver=receiver, bytes_per_s=bytes_per_s)
+        self.network.narrow(sender, receiver, bytes_per_s)
+
+    def drop_flows(self, one: str, other: str) -> None:
+        """Silence the present links between two processes for good, as a NAT does that forgets them. New links work."""
+        self.trace("drop flows", one=one, other=other)
+        self.network.drop_flows(one, other)
+
     def heal(self) -> None:
-        """Undo all cuts and delays."""
+        """Undo all cuts, delays and limits of rates."""
         self.trace("heal")
+        self.network.widen()
         self.network.heal()
         for one in self.members:
             for other in self.members:

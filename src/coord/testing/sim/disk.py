@@ -275,6 +275,10 @@ class SimDisk:
 
     # What happens to a disk.
 
+    def fill(self, free_bytes: int) -> None:
+        """Leave only so much space, as if another program had taken the rest."""
+        self.capacity_bytes = self._used_bytes() + free_bytes
+
     def restart(self) -> None:
         """End the process like kill -9: files are closed and locks are released, but all written data stays."""
         self.generation += 1

@@ -49,11 +49,26 @@ class _SimLink(MemoryLink):
     ) -> None:
         super().__init__(name, peer, subprotocol, ping_timeouts)
         self._network = network
+        self._busy_until = 0.0
+        """When the last byte that was sent will have passed a narrow link."""
 
     def send(self, message: bytes) -> None:
         if self.closed is None:
             self._network.on_send(self, message)
+        delay_s, now = self.delay_s, trio.current_time()
+        if bytes_per_s := self._network.bytes_per_s(self.name, self.peer):
+            self._busy_until = max(self._busy_until, now) + len(message) / bytes_per_s
+            self.delay_s += self._busy_until - now
         super().send(message)
+        self.delay_s = delay_s
+
+    def on_tick(self, tick: int) -> None:
+        other = self.other
+        assert isinstance(other, _SimLink)
+        # A socket hears the first bytes of a message long before its last.
+        if other.buffered_bytes and not other.is_held and trio.current_time() < other._busy_until:
+            self._heard_at = tick
+        super().on_tick(tick)
 
 
 @ByteLink.register
@@ -87,6 +102,8 @@ class SimNetwork:
     _stopped: set[str] = field(factory=set)
     _silenced: set[str] = field(factory=set)
     _slow_s: dict[tuple[str, str], float] = field(factory=dict)
+    _bytes_per_s: dict[tuple[str, str], float] = field(factory=dict)
+    _dropped: set[MemoryLink] = field(factory=set)
     _changed: trio.Event = field(factory=trio.Event)
 
     def endpoint(self, name: str, subprotocol: str, ping_timeouts: PingTimeouts | None = None) -> Endpoint:
@@ -156,6 +173,23 @@ class SimNetwork:
             if (link.name, link.peer) == (sender, receiver):
                 link.delay_s = self._delay_s(link)
 
+    def narrow(self, sender: str, receiver: str, bytes_per_s: float) -> None:
+        """Limit each link from one process to another to a rate; 0 undoes it. Pings wait behind the data."""
+        self._bytes_per_s[sender, receiver] = bytes_per_s
+
+    def widen(self) -> None:
+        """Undo every `narrow`, for what is sent from now on."""
+        self._bytes_per_s.clear()
+
+    def bytes_per_s(self, sender: str, receiver: str) -> float:
+        """Return the rate of the links from one process to another, or 0 if it has no limit."""
+        return self._bytes_per_s.get((sender, receiver), 0.0)
+
+    def drop_flows(self, one: str, other: str) -> None:
+        """Let the present links between two processes carry nothing ever again. New links work."""
+        self._dropped.update(link for link in self._links if {link.name, link.peer} == {one, other})
+        self._update()
+
     @property
     def slowed(self) -> list[tuple[str, str]]:
         """The pairs of sender and receiver with a delay."""
@@ -213,7 +247,7 @@ class SimNetwork:
         return base + self._slow_s.get((link.name, link.peer), 0.0)
 
     def _is_held(self, link: MemoryLink) -> bool:
-        return self._links[link] in self._silenced or self.is_cut(link.name, link.peer)
+        return link in self._dropped or self._links[link] in self._silenced or self.is_cut(link.name, link.peer)
 
     def _update(self) -> None:
         for link in self._links:

@@ -16,6 +16,7 @@ from attrs import Factory, define, field
 
 from coord.codec import decode
 from coord.errors import ApiError
+from coord.limits import GIB
 from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.mvcc.machine import StateMachine
 from coord.node.compose import build_node
@@ -219,6 +220,24 @@ class SimHost:
         """
         for worker in self._workers[: 1 if log_only else None]:
             worker.delay_s_max = DELAY_S_MAX if delay_s_max is None else delay_s_max
+
+    def hang_disk(self, *, log: bool, store: bool) -> None:
+        """Let no job of this process end that writes the log, or the store and snapshots."""
+        for worker, hangs in zip(self._workers, (log, store, log, store), strict=True):
+            if hangs:
+                worker.hang()
+
+    def fill_disk(self, free_bytes: int) -> None:
+        """Let the store, and the other files, each grow by only `free_bytes` more."""
+        self.disk.fill(free_bytes)
+        self.medium.capacity_bytes = self.medium.state.size_bytes() + self.medium.reserve_bytes + free_bytes
+
+    def repair_disk(self) -> None:
+        """Undo `slow_down`, `hang_disk` and `fill_disk`."""
+        self.slow_down(None, log_only=False)
+        self.disk.capacity_bytes, self.medium.capacity_bytes = None, GIB
+        for worker in self._workers:
+            worker.resume()
 
     async def run(self, task_status: trio.TaskStatus[Node]) -> None:
         """Run a process until it is cancelled or fails. Reports its node once that serves."""

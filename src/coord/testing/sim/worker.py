@@ -28,11 +28,22 @@ class SimWorker:
         self._is_busy = False
         self._jobs: deque[tuple[Job, Done]] = deque()
         self._arrived = trio.Event()
+        self._resumed: trio.Event | None = None
         self.finished = 0
 
     @property
     def is_quick(self) -> bool:
-        return self.delay_s_max <= DELAY_S_MAX and not self._jobs and not self._is_busy
+        return self.delay_s_max <= DELAY_S_MAX and not self._jobs and not self._is_busy and self._resumed is None
+
+    def hang(self) -> None:
+        """Do no job until `resume`."""
+        self._resumed = self._resumed or trio.Event()
+
+    def resume(self) -> None:
+        """Undo `hang`."""
+        if self._resumed is not None:
+            self._resumed.set()
+            self._resumed = None
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         if is_short and self.is_quick and self._randomness.random() < AT_ONCE_SHARE:
@@ -54,6 +65,8 @@ class SimWorker:
             job, done = self._jobs.popleft()
             self._is_busy = True
             await trio.sleep(self._randomness.uniform(0, self.delay_s_max))
+            while self._resumed is not None:
+                await self._resumed.wait()
             error = self._do(job)
             await trio.sleep(self._randomness.uniform(0, self.delay_s_max))
             self._is_busy = False
