@@ -54,6 +54,8 @@ class Held:
         """Return the error that reports its loss."""
         return self._contender.lost(f"{self.name} is lost: {self._why_lost}")
 
+    loss = loss_error  # its name in 0.1 and 0.2
+
     def end(self, why: str) -> None:
         """Mark it as lost."""
         self._why_lost = self._why_lost or why

@@ -49,6 +49,17 @@ class Session(LeaseHolder):
         super().__init__(driver, nursery, keepalive, clock, ttl_s)
         self._key_watchers = key_watchers
 
+    @property
+    def was_ended(self) -> bool:
+        """True if the program closed the session."""
+        return self.was_closed
+
+    def again(self) -> Session:
+        """Return a new session like this one, to be entered; it gets a lease of its own."""
+        return Session(
+            self.driver, self.nursery, self._keepalive, self._key_watchers, self._clock, self._requested_ttl_s
+        )
+
     # -- locks
 
     def lock(

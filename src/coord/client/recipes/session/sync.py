@@ -33,6 +33,15 @@ class BlockingSession(BlockingLeaseHolder):
     the session is lost in the child (S21).
     """
 
+    @property
+    def was_ended(self) -> bool:
+        """True if the program closed the session."""
+        return self.was_closed
+
+    def again(self) -> BlockingSession:
+        """Return a new session like this one, to be entered; it gets a lease of its own."""
+        return BlockingSession(self.driver, self._requested_ttl_s)
+
     # -- locks
 
     def lock(
