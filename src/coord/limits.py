@@ -268,6 +268,8 @@ ARCHIVE_PENDING_BYTES_MAX: Final = 128 * MIB
 # Leases and watches.
 LEASES_EXPIRED_PER_ENTRY: Final = 500
 LEASES_CHECKPOINTED_PER_ENTRY: Final = 1_000
+LEASES_CHECKPOINTED_EARLY_PER_S: Final = 2_000
+"""How fast a leader repeats the checkpoints that it makes because the last term was short."""
 LEASES_PER_TICK: Final = 5_000
 """How many leases the lessor checks at once, which takes about 5 ms. The others wait for the next tick."""
 FINISH_UPGRADE_AFTER_S_DEFAULT: Final = 86_400.0

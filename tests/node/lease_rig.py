@@ -22,6 +22,11 @@ class LessorRig:
         self.proposed: list[bytes] = []
         self.has_capacity = True
         self.machine = StateMachine(MemoryBackend())
+        self.start(0.1)
+        self.grant(7, ttl_s)
+
+    def start(self, interval_s: float) -> None:
+        """Make the lessor of a new process."""
         self.lessor = Lessor(
             machine=self.machine,
             clock=lambda: self.now,
@@ -29,9 +34,8 @@ class LessorRig:
             propose=self.propose,
             start_read_index=self.rounds.append,
             term=lambda: self.term,
-            interval_s=0.1,
+            interval_s=interval_s,
         )
-        self.grant(7, ttl_s)
 
     def propose(self, entry: bytes) -> bool:
         if self.has_capacity:

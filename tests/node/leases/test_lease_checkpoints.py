@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from itertools import pairwise
+from itertools import cycle, pairwise
 
 import pytest
 import trio
@@ -69,20 +69,58 @@ def test_a_new_leader_uses_the_checkpointed_time_or_else_the_full_ttl() -> None:
     assert rig.expired() == [[8]]
 
 
-def test_many_leader_changes_let_a_dead_holders_lease_grow_by_less_than_half_its_ttl_each() -> None:
-    rig = leading(ttl_s=20)
-    began, changes = rig.now, 0
-    while 8 in [lease for lease, _ in rig.machine.leases()] and rig.now - began < 500:
-        for _ in range(73):
-            rig.wait(0.1)
-            for resume in rig.rounds:
-                resume()
-            rig.rounds.clear()
-            rig.commit()
+def lifetime_s(ttl_s: int, terms_s: list[float], tick_s: float = 0.1, *, restarts: bool = False) -> float:
+    """Return how long a lease lasts that nobody renews, if the terms have these lengths in turn."""
+    rig = LessorRig(ttl_s)
+    rig.start(tick_s)
+    began = rig.now
+    for term_s in cycle(terms_s):
+        if restarts:
+            rig.start(tick_s)
         next_leader(rig)
-        changes += 1
-    assert changes > 2
-    assert rig.now - began <= 20 + changes * 10
+        for _ in range(round(term_s / tick_s)):
+            rig.now += tick_s
+            rig.lessor.tick()
+            while rig.rounds:
+                rig.rounds.pop()()
+            rig.commit()
+            if not rig.machine.lease_ttl(7) or rig.now - began > 5 * ttl_s:
+                return rig.now - began
+    raise AssertionError
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("terms_s", [[0.2], [1], [2.4], [7.3], [9.9], [10.2], [9.9, 6.9, 0.5], [11, *[2] * 50]])
+def test_a_dead_holders_lease_ends_however_often_the_leader_changes(terms_s: list[float], restarts: bool) -> None:
+    assert 20 <= lifetime_s(20, terms_s, restarts=restarts) <= 45
+
+
+def test_a_change_of_leaders_adds_at_most_an_hour_to_a_long_lease() -> None:
+    day_s = 86_400
+    assert 7 * day_s <= lifetime_s(7 * day_s, [2 * day_s], tick_s=100) <= 7 * day_s + 3 * 3_600
+
+
+def test_living_sessions_cost_no_entries_if_each_leader_hears_them() -> None:
+    rig = LessorRig(ttl_s=30)
+    for second in range(200):
+        if second % 12 == 0:
+            next_leader(rig)
+        if second % 10 == 0:
+            rig.lessor.renew([7])
+        rig.wait(1)
+    assert rig.lessor.checkpointed == 0
+
+
+def test_a_renewal_clears_an_early_checkpoint_and_no_other_follows() -> None:
+    rig = LessorRig(ttl_s=30)
+    for _ in range(2):
+        next_leader(rig)
+        rig.wait(1)
+    assert rig.lessor.clear_checkpoints([7]) == 7
+    rig.lessor.turn()
+    rig.commit()
+    rig.wait(14)
+    assert (rig.proposed, rig.machine.lease_remaining_ms(7)) == ([], 0)
 
 
 def test_a_renewal_waits_for_the_entry_that_clears_a_checkpoint() -> None:

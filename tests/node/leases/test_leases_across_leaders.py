@@ -107,18 +107,31 @@ def test_a_leader_that_is_cut_off_acknowledges_no_renewal_that_waits() -> None:
     play(scenario)
 
 
+def test_a_lease_ends_although_no_leader_lasts_for_half_its_ttl() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        leader, _ = await stable_roles(cluster)
+        lease, granted_at = await grant(cluster, leader, 8), trio.current_time()
+        for _ in range(9):
+            await trio.sleep(2)
+            leader = cluster.names[cluster.names.index(leader) - 1]
+            await client(cluster, leader).request(Method.MOVE_LEADER, [cluster.node(leader).member_id])
+        assert (expired_at(cluster, lease) or 0) >= granted_at + 8
+
+    play(scenario)
+
+
 def test_timely_renewals_add_no_log_entries_across_leader_changes() -> None:
     async def scenario(cluster: Cluster) -> None:
-        _, (one, _) = await stable_roles(cluster)
+        _, (one, other) = await stable_roles(cluster)
         leases = [await grant(cluster, one, 9) for _ in range(20)]
         followed = client(cluster, one)
         applied = cluster.node(one).machine.applied_index
         for turn in range(8):
             await trio.sleep(3)
             assert await followed.request(Method.LEASE_KEEP_ALIVE, [leases]) == [[lease, 9] for lease in leases]
-            if turn == 3:
-                await followed.request(Method.MOVE_LEADER, [cluster.node(one).member_id])
-        assert cluster.node(one).machine.applied_index == applied + 1, "the new leader's first entry alone"
+            if turn in (3, 5):
+                await followed.request(Method.MOVE_LEADER, [cluster.node(one if turn == 3 else other).member_id])
+        assert cluster.node(one).machine.applied_index == applied + 2, "each new leader's first entry alone"
         assert cluster.happened["lease.checkpoint.proposed"] == 0
 
     play(scenario)

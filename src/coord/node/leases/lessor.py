@@ -3,7 +3,10 @@
 Renewals are not log entries. But for a lease that missed a renewal, the leader writes a *checkpoint* into the log: the
 time that is left. The next leader counts from it (S23). If there is a checkpoint, applied or proposed, a renewal is
 acknowledged only after the entry that clears it is committed. Otherwise the lease could end early (P10). A session that
-renews with half of its TTL left never has a checkpoint, and costs no entry.
+renews with half of its TTL left, and at least once an hour, costs no entry.
+
+If no leader lasts for half a TTL, none sees a missed renewal. So after such a term, the next leader checkpoints the
+leases that it *suspects* early and often, until each is renewed.
 
 A new leader renews leases as soon as it has committed an entry (`elected`), although it may need seconds to apply what
 earlier leaders left. It counts only after that (`promote`), so each lease still has at least what a renewal promised.
@@ -21,11 +24,17 @@ from time import time
 from attrs import define, field
 
 from coord.codec import encode
-from coord.limits import LEASES_CHECKPOINTED_PER_ENTRY, LEASES_EXPIRED_PER_ENTRY, LEASES_PER_TICK
+from coord.limits import (
+    LEASES_CHECKPOINTED_EARLY_PER_S,
+    LEASES_CHECKPOINTED_PER_ENTRY,
+    LEASES_EXPIRED_PER_ENTRY,
+    LEASES_PER_TICK,
+)
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.node.leases.expiries import ExpiryLog, Silence
 from coord.node.leases.stalls import Stalls
+from coord.node.leases.terms import Term, Terms
 from coord.node.leases.timer_wheel import TimerWheel
 from coord.node.ports import Log
 from coord.protocol.entries import encode_entry
@@ -35,8 +44,23 @@ _STALL_S = 0.05
 """If a tick is later than this, the process has stalled, and its clients could not renew."""
 _CHECKPOINT_AGAIN_S = 1.0
 """A lease gets another checkpoint after this time, or after an eighth of its TTL if that is longer (S23)."""
+_CHECKPOINT_S_MAX = 3_600.0
+"""No silent lease waits longer for a checkpoint. Otherwise each restart would add days to a lease of a week."""
+_RENEWED_WITHIN = 0.35
+"""The share of its TTL in which a living session renews: a third, and some delay."""
+_TERM_ERROR_TICKS = 3
+"""How well a member knows the length of a term. An idle follower looks at every second heartbeat."""
 _CONFIRM_S = 5.0
 """A ReadIndex that is not confirmed after this time is requested again."""
+
+
+def _silence_s_max(ttl_s: int) -> float:
+    """Return how long after a renewal the next one counts as missed."""
+    return min(ttl_s / 2, _CHECKPOINT_S_MAX)
+
+
+def _checkpoint_interval_s(ttl_s: int) -> float:
+    return min(max(ttl_s / 8, _CHECKPOINT_AGAIN_S), _CHECKPOINT_S_MAX)
 
 
 @define
@@ -74,6 +98,9 @@ class Lessor:
     """Leases whose clearing is wanted and not applied, with the applied index then. They get no new checkpoint."""
     to_clear: dict[int, None] = field(factory=dict)
     """Those for which the clearing is not proposed yet."""
+    _suspects: set[int] = field(factory=set)
+    """Leases that may have been silent under the last leader, and that this one has not renewed."""
+    _terms: Terms = field(init=False)
     _confirming_until: float = 0.0
     _promoted_at: float = 0.0
     _expiries: ExpiryLog = field(init=False)
@@ -86,6 +113,11 @@ class Lessor:
     def __attrs_post_init__(self) -> None:
         self._timers = TimerWheel(self.interval_s)
         self._expiries = ExpiryLog(self.machine, self.log)
+        self._terms = Terms(Term(0, self.machine.applied_index), _TERM_ERROR_TICKS * self.interval_s)
+
+    def leader_heard(self) -> None:
+        """Note that the leader runs. Call it on a follower at each heartbeat interval in which a message came."""
+        self._terms.heard(self.term(), self.machine.applied_index, self.clock())
 
     def elected(self) -> None:
         """Begin to renew leases. This member leads, and has committed an entry of its term."""
@@ -106,13 +138,23 @@ class Lessor:
         now = self._promoted_at = self.clock()
         self._timers.reset(now)
         self._expiries.forget()
+        self.leader_heard()
+        previous, existed_at = self._terms.previous, self.machine.auth.leases.existed_at
+        led_s = previous.led_s - self._terms.gap_s_max
         for lease, ttl_s in self.machine.leases():
-            if lease not in self._clearing and (remaining_ms := self.machine.lease_remaining_ms(lease)):
-                self._set(lease, now + remaining_ms / 1000)
+            is_renewed = lease in self._deadlines
+            remaining_s = 0 if lease in self._clearing else self.machine.lease_remaining_ms(lease) / 1000
+            wait_s = _silence_s_max(ttl_s)
+            if remaining_s:
                 self._with_checkpoint.add(lease)
-                self._check_again(lease, now)
-            else:
-                self._count(lease, now + ttl_s)
+                self._suspects.add(lease)
+                wait_s = min(remaining_s, _checkpoint_interval_s(ttl_s), led_s / 8)
+            elif led_s < wait_s and not is_renewed and existed_at(lease, previous.applied_index):
+                self._suspects.add(lease)
+                # If terms are long enough to hear the living sessions first, these cost no entry.
+                wait_s = ttl_s * _RENEWED_WITHIN if led_s > ttl_s * _RENEWED_WITHIN else led_s / 8
+            self._set(lease, now + (remaining_s or ttl_s))
+            self._timers.set(lease, now + wait_s)
         self.log("lease.clock.started", leases=len(self._deadlines), checkpointed=len(self._with_checkpoint))
 
     def demote(self) -> None:
@@ -120,6 +162,7 @@ class Lessor:
         self.is_leading, self.led_term = False, 0
         self._deadlines.clear()
         self._stalls_before.clear()
+        self._suspects.clear()
         self._timers.reset(0.0)
         for leases in (self._overdue, self._expiring, self._with_checkpoint, self._clearing, self.to_clear):
             leases.clear()
@@ -167,6 +210,7 @@ class Lessor:
             self.log("lease.clock.delayed", ms=round(late_s * 1000, 1))
         if not self.is_leading:
             return
+        self.leader_heard()
         self._check_due()
         if self._overdue and now >= self._confirming_until and not self.machine.is_corrupt:
             # S22: the ReadIndex begins after the deadlines. Every keep-alive that arrives before it is confirmed is
@@ -251,34 +295,39 @@ class Lessor:
     def _count(self, lease: int, deadline: float) -> None:
         """Begin to count a lease that has all of its time."""
         self._set(lease, deadline)
-        self._timers.set(lease, deadline - self.machine.lease_ttl(lease) / 2)
+        ttl_s = self.machine.lease_ttl(lease)
+        self._timers.set(lease, deadline - ttl_s + _silence_s_max(ttl_s))
 
     def _extend(self, lease: int, deadline: float) -> None:
         # Only the next check finds the new deadline, so a renewal costs no more than this.
         self._set(lease, deadline)
+        if lease in self._suspects:
+            self._suspects.remove(lease)
         if lease in self._overdue:
             del self._overdue[lease]
             self._count(lease, deadline)
 
     def _forget(self, lease: int) -> None:
         self._timers.discard(lease)
+        self._suspects.discard(lease)
         for table in (self._deadlines, self._stalls_before, self._overdue, self._clearing, self.to_clear):
             table.pop(lease, None)
         self._expiring.discard(lease)
         self._with_checkpoint.discard(lease)
 
     def _check_due(self) -> None:
-        """Check the leases that are due: past their deadline, past half of their time, or with an old checkpoint."""
+        """Check the leases that are due: past their deadline, silent for too long, or with an old checkpoint."""
         now = self.clock()
         missed: list[int] = []
-        ttl_s = self.machine.lease_ttl
         for lease in self._timers.pop_due(now, LEASES_PER_TICK):
-            deadline = self._deadline(lease)
-            half = deadline - ttl_s(lease) / 2
+            deadline, ttl_s = self._deadline(lease), self.machine.lease_ttl(lease)
+            missed_at = deadline - ttl_s + _silence_s_max(ttl_s)
             if deadline <= now:
                 self._overdue[lease] = now
-            elif half >= now:
-                self._timers.set(lease, half)
+            elif missed_at >= now and lease not in self._suspects:
+                self._timers.set(lease, missed_at)
+            elif deadline >= now + ttl_s:
+                self._check_again(lease, now)  # a stall has given it all its time back
             elif lease in self._clearing:
                 self._check_again(lease, now)
             else:
@@ -302,8 +351,13 @@ class Lessor:
 
     def _check_again(self, lease: int, now: float) -> None:
         """Check a lease that missed a renewal again when it ends, or when its checkpoint is old."""
-        again = now + max(self.machine.lease_ttl(lease) / 8, _CHECKPOINT_AGAIN_S)
-        self._timers.set(lease, min(self._deadline(lease), again))
+        wait_s = _checkpoint_interval_s(self.machine.lease_ttl(lease))
+        if lease in self._suspects:
+            # S23: this term may be as short as the last. Checkpoints get rarer once it is longer, or if they are many.
+            led_s = self._terms.previous.led_s
+            longer_s = now - self._promoted_at - led_s
+            wait_s = min(wait_s, max(led_s / 8, longer_s / 2, len(self._suspects) / LEASES_CHECKPOINTED_EARLY_PER_S))
+        self._timers.set(lease, min(self._deadline(lease), now + wait_s))
 
     def _propose(self, kind: EntryKind, items: Iterable[object]) -> bool:
         # The term in which this member leads, not the newest that Raft knows: a late entry is void, whoever leads then.

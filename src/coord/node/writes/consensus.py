@@ -119,6 +119,8 @@ class Consensus:
     is_stopping: bool = False
     _last_number: int = field(init=False)
     _copies: CopyLimiter = field(init=False)
+    has_heard: bool = False
+    """True if a message of Raft has come since the node last reset this."""
     _known_leader: int = 0
     _is_tick_due: bool = False
     _inbox: deque[tuple[Sink, int, int, Ids, bytes, list[Any]]] = field(factory=deque)
@@ -174,6 +176,7 @@ class Consensus:
         elif kind is Proposed:
             self._from_peers.append((self.forwarder.proposed, (message,)))
         else:
+            self.has_heard = True
             self._from_peers.append((self.raft.step, (message,)))
         self.wake_for_requests()
 
