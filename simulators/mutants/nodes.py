@@ -295,8 +295,8 @@ MUTANTS: Final = (
         "S23",
         (
             "coord.node.leases.lessor",
-            "                self._count(lease, now + ttl_s)\n        self.log(",
-            "                self._count(lease, now + ttl_s / 8)\n        self.log(",
+            "(remaining_s or ttl_s)",
+            "(remaining_s or ttl_s / 8)",
         ),
     ),
     _mutant(
@@ -304,8 +304,8 @@ MUTANTS: Final = (
         "S23",
         (
             "coord.node.leases.lessor",
-            "(remaining_ms := self.machine.lease_remaining_ms(lease)):\n",
-            "(remaining_ms := 0):\n",
+            "self.machine.lease_remaining_ms(lease) / 1000",
+            "0",
         ),
         setting="leaders_change_after_a_holder_died",
         seeds_max=5,
