@@ -84,7 +84,14 @@ CONTROL_FRAMES_PER_SECOND: Final = 128
 CLOSE_TIMEOUT_S: Final = 1.0
 """How long a closing link waits until the other side has read the rest and closed too."""
 CONNECTIONS_MAX: Final = 10_000
-"""It is lower if the process may open fewer files."""
+"""The default of --max-connections. It is lower if the process may open fewer files."""
+CONNECTIONS_HELD_PER_FREE: Final = 32
+"""An address leaves one connection free for so many that it holds. So a balancer gets 97 % of them."""
+OPERATOR_CONNECTIONS_MAX: Final = 16
+OPERATOR_CONNECTION_S_MIN: Final = 5.0
+"""Such a connection is not replaced within the default timeout of a command."""
+OPERATOR_HELLO_TIMEOUT_S: Final = 3.0
+"""A client names itself one round trip after the handshake. Beyond the limit, one that does not is refused."""
 DESCRIPTORS_OWN: Final = 128
 """File descriptors for the node's own files and its links to other members, with a margin."""
 

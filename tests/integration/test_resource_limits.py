@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
 from contextlib import ExitStack
 
 import pytest
@@ -62,3 +65,15 @@ def test_clients_cannot_exhaust_the_file_descriptors_for_peer_links(make_cluster
         # It becomes ready after the others have accepted it and sent it the writes.
         cluster[follower].start()
         client.put("a", b"2")
+
+
+def test_the_command_lists_the_clients_of_a_node_that_takes_no_more(
+    node: NodeProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("COORD_CLIENT_NAME", raising=False)
+    node.wrapper = ("env", "COORD_MAX_CONNECTIONS=5")
+    node.start()
+    with ExitStack() as stack:
+        assert connect_until_refused(stack, node.endpoint) == 4
+        command = [sys.executable, "-m", "coord", "clients", "--endpoints", node.endpoint, "-w", "json"]
+        assert json.loads(subprocess.run(command, capture_output=True, check=True).stdout)["count"] >= 5

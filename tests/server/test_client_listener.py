@@ -18,6 +18,7 @@ from coord.errors import ConfigError, no_leader
 from coord.limits import SEND_BUFFER_HIGH_BYTES
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
+from coord.protocol.client_protocol import hello
 from coord.protocol.ops import Method
 from coord.runtime.poller import Poller
 from coord.server.client_listener import ClientListener
@@ -35,15 +36,20 @@ HANDSHAKE = (
 class Served:
     """A listener that serves on a port, with the node behind it."""
 
-    def __init__(self) -> None:
+    def __init__(self, **limits: int) -> None:
         self.node = FakeNode()
         self.log = RecordingLog()
         self.metrics = Metrics()
-        self.listener = ClientListener(self.node, self.log, self.metrics)
+        self.listener = ClientListener(self.node, self.log, self.metrics, **limits)
         [self.url] = self.listener.listen([Url("127.0.0.1", 0)])
 
     async def connect(self) -> Link:
         return await open_link(self.url.host, self.url.port, subprotocol="coord.v1")
+
+    async def connect_as(self, name: str) -> Link:
+        link = await self.connect()
+        link.send(hello(name, 0))
+        return link
 
     async def raw(self, data: bytes = b"") -> trio.SocketStream:
         stream = await trio.open_tcp_stream(self.url.host, self.url.port)
@@ -52,8 +58,8 @@ class Served:
 
 
 @asynccontextmanager
-async def served() -> AsyncIterator[Served]:
-    made = Served()
+async def served(**limits: int) -> AsyncIterator[Served]:
+    made = Served(**limits)
     with trio.fail_after(30):
         async with trio.open_nursery() as nursery:
             await nursery.start(made.listener.serve)
@@ -169,17 +175,16 @@ def test_a_client_that_never_reads_costs_bounded_memory_and_delays_no_other() ->
 
 def test_half_open_handshakes_are_bounded() -> None:
     async def main() -> None:
-        async with served() as made:
-            made.listener.handshakes_max = 5
+        async with served(handshakes_max=6) as made:
             slow = [await made.raw(b"GET / HTTP/1.1\r\n") for _ in range(5)]
-            await until(lambda: made.listener._handshakes == 5)
+            await until(lambda: made.listener._handshakes.count == 5)
             async with await made.raw() as stream:
                 assert (await stream.receive_some()).startswith(b"HTTP/1.1 503")
             with pytest.raises(LinkFailed) as failed:
                 await made.connect()
             assert failed.value.status in (0, 503)
             await slow.pop().aclose()
-            await until(lambda: made.listener._handshakes == 4)
+            await until(lambda: made.listener._handshakes.count == 4)
             async with await made.connect() as link:
                 await link.recv()
                 await works(link)
@@ -193,11 +198,11 @@ def test_connections_are_bounded_and_health_checks_are_still_answered() -> None:
     """An orchestrator that gets no answer would end the member. Then all its clients would move to the next one."""
 
     async def main() -> None:
-        async with served() as made, await made.connect() as first, await made.connect():
-            made.listener.connections_max = 2
+        async with served(connections_max=1) as made, await made.connect() as first:
             await first.recv()
-            with pytest.raises(LinkFailed, match="status 503: too many connections: this member takes 2"):
-                await made.connect()
+            async with await made.connect_as("app[1]@host") as refused:
+                with pytest.raises(LinkClosed, match="too many connections: this member takes 1"):
+                    await refused.recv()
             assert made.log.of("client.connection.refused")[0]["status"] == 503
             assert made.metrics.client_refused_total == 1
             async with await made.raw(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n") as stream:

@@ -23,6 +23,7 @@ from coord.config.addresses import (
 from coord.config.quantities import duration_ms, duration_text, size_bytes, size_text
 from coord.limits import (
     BACKUPS_KEPT_DEFAULT,
+    CONNECTIONS_MAX,
     KIB,
     MAX_REQUEST_BYTES_MAX,
     MAX_TXN_OPS_DEFAULT,
@@ -298,6 +299,11 @@ _LIMITS: Final = (
     Option(
         "max-request-bytes", "Limits", "SIZE", "1536KiB", "Largest request that a client may send.",
         _size(1 * KIB, MAX_REQUEST_BYTES_MAX),
+    ),
+    Option(
+        "max-connections", "Limits", "COUNT", str(CONNECTIONS_MAX),
+        "Most connections of clients to this node. Near it, the address that holds the most is refused first. The "
+        "coord command and the page still get in.", _integer(1, 1_000_000),
     ),
     Option(
         "max-txn-ops", "Limits", "COUNT", str(MAX_TXN_OPS_DEFAULT),

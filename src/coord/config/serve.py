@@ -12,6 +12,7 @@ from coord.config.options import CLIENT_URL_DEFAULT, PEER_URL_DEFAULT
 from coord.limits import (
     BACKUP_INTERVAL_S_DEFAULT,
     BACKUPS_KEPT_DEFAULT,
+    CONNECTIONS_MAX,
     FINISH_UPGRADE_AFTER_S_DEFAULT,
     HASH_CHECK_INTERVAL_S_DEFAULT,
     MAX_REQUEST_BYTES_DEFAULT,
@@ -52,6 +53,7 @@ class ServeConfig:
     snapshot_count: int = 10_000
     corrupt_check_time_ms: int = int(HASH_CHECK_INTERVAL_S_DEFAULT * 1000)
     max_request_bytes: int = MAX_REQUEST_BYTES_DEFAULT
+    max_connections: int = CONNECTIONS_MAX
     max_txn_ops: int = MAX_TXN_OPS_DEFAULT
     quota_backend_bytes: int = QUOTA_BACKEND_BYTES_DEFAULT
     auto_compaction_mode: str = "periodic"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from typing import Final
 
 import trio
@@ -25,6 +25,9 @@ from coord.limits import (
     CLOSE_TIMEOUT_S,
     CONNECTIONS_MAX,
     HANDSHAKES_PENDING_MAX,
+    OPERATOR_CONNECTIONS_MAX,
+    OPERATOR_HELLO_TIMEOUT_S,
+    SHORT_MESSAGE_BYTES,
 )
 from coord.mvcc.auth.store import Login
 from coord.node.clients.connected import ConnectedClients
@@ -33,7 +36,8 @@ from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.protocol.client_protocol import frame_bytes_max
 from coord.protocol.ops import SUBPROTOCOL
-from coord.protocol.server_protocol import FrameHeads, hello
+from coord.protocol.server_protocol import ClientHello, FrameHeads, decode_message, hello
+from coord.server.admission import FairLimit, OperatorReserve, address_of, is_operator
 from coord.server.connection import Connection
 from coord.server.listen_sockets import ListenSockets
 from coord.server.pages import Pages
@@ -41,7 +45,7 @@ from coord.server.ui import ReadOnlyConnection, Ui
 from coord.transport.budget import BufferBudget
 from coord.transport.http import AllowedNames, PageLink, Router
 from coord.transport.http2.server import Http2Server
-from coord.transport.link import CLOSE_INTERNAL, CLOSE_RESTART, CLOSE_TRY_LATER, Link, LinkEnd
+from coord.transport.link import CLOSE_INTERNAL, CLOSE_RESTART, CLOSE_TRY_LATER, Link, LinkClosed, LinkEnd
 from coord.transport.tcp import peer_name
 
 SHUTDOWN_GRACE_S: Final = 0.2
@@ -90,7 +94,9 @@ class ClientListener:
     _listeners: ListenSockets = field(factory=ListenSockets)
     _connections: dict[Connection | EtcdConnection, None] = field(factory=dict)
     _by_peer: dict[str, Connection | EtcdConnection] = field(factory=dict)
-    _handshakes: int = 0
+    _handshakes: FairLimit = field(init=False)
+    _admitted: FairLimit = field(init=False)
+    _operators: OperatorReserve = field(init=False)
     _links: int = 0
     _accepting: trio.CancelScope = field(factory=trio.CancelScope)
     _closing: bool = False
@@ -98,6 +104,8 @@ class ClientListener:
 
     def __attrs_post_init__(self) -> None:
         self.budget = BufferBudget(self._on_evicted)
+        self._handshakes, self._admitted = FairLimit(self.handshakes_max), FairLimit(self.connections_max)
+        self._operators = OperatorReserve(min(OPERATOR_CONNECTIONS_MAX, self.handshakes_max), self._on_replaced)
         self._heads = FrameHeads(self.node.member_id)
         self._protobuf = ProtobufEncoding(self.node)
         add_grpc_methods(self.metrics)
@@ -128,13 +136,13 @@ class ClientListener:
         finally:
             self._listeners.close()
 
-    async def serve_link(self, link: Link) -> None:
-        """Serve one client until its link ends, then close the link."""
+    async def serve_link(self, link: Link, client_hello: ClientHello | None = None) -> None:
+        """Serve one client until its link ends, then close the link. Pass its hello if that is read already."""
         self._links += 1
         link.budget = self.budget  # type: ignore[misc]  # `Link` has no slots, its subclasses do
         try:
             async with link:
-                await self._isolate(link)
+                await self._isolate(link, client_hello)
         finally:
             self._links -= 1
             self._link_gone.unpark_all()
@@ -198,7 +206,8 @@ class ClientListener:
             max_message_bytes=frame_bytes_max(self.node.max_request_bytes),
             on_refused=self._on_refused,
             on_answered=self._on_answered,
-            why_full=self._why_full,
+            # Only the hello of a native client says whether it is an operator.
+            why_full=lambda peer, is_native: "" if is_native else self._why_full(address_of(peer)),
             tls=self.tls,
             certified_hosts=self.certified_hosts,
             allows_plain=not is_tls,
@@ -213,19 +222,24 @@ class ClientListener:
 
     async def _accept(self, nursery: trio.Nursery, routers: Mapping[bool, Router]) -> None:
         def on_accept(url: Url, sock: socket.socket) -> None:
-            if self._handshakes >= self.handshakes_max:
-                self._refuse_socket(sock)
+            peer = peer_name(sock)
+            if self._handshakes.admits(address_of(peer)):
+                self._handshakes.add(address_of(peer))
+                nursery.start_soon(self._handshake, sock, peer, routers[url.is_tls])
             else:
-                self._handshakes += 1
-                nursery.start_soon(self._handshake, sock, routers[url.is_tls])
+                self._refuse_socket(sock)
 
         with self._accepting:
             async with trio.open_nursery() as listening:
                 self._listeners.accept(listening, on_accept, self._on_pause)
         self._listeners.close()
 
-    def _why_full(self) -> str:
-        return f"{_TOO_MANY}: this member takes {self.connections_max}" if self._links >= self.connections_max else ""
+    def _why_full(self, address: str) -> str:
+        admitted = self._admitted
+        if admitted.admits(address):
+            return ""
+        rest = ", and keeps the last for other addresses" if admitted.count < admitted.limit else ""
+        return f"{_TOO_MANY}: this member takes {admitted.limit}{rest}: see 'coord clients'"
 
     def _on_pause(self, url: Url, why: str, pause_s: float) -> None:
         self.log("client.listener.paused", url=str(url), error=why, ms=pause_s * 1000)
@@ -235,22 +249,55 @@ class ClientListener:
         with suppress(OSError), sock:
             sock.send(_FULL)
 
-    async def _handshake(self, sock: socket.socket, router: Router) -> None:
-        peer = peer_name(sock)
+    async def _handshake(self, sock: socket.socket, peer: str, router: Router) -> None:
+        address, operator = address_of(peer), None
         try:
-            link = await router.route(sock)
+            if (link := await router.route(sock)) is None:
+                return
+            if (why := self._why_full(address)) and (operator := await self._admit_operator(link, why)) is None:
+                return
         except Exception as error:
             self.log("client.connection.failed", peer=peer, error=repr(error))
             return
         finally:
-            self._handshakes -= 1
-        if link is not None:
-            await self.serve_link(link)
+            self._handshakes.remove(address)
+        if operator is None:
+            self._admitted.add(address)
+        try:
+            await self.serve_link(link, operator)
+        finally:
+            if operator is None:
+                self._admitted.remove(address)
+            else:
+                self._operators.remove(link)
 
-    async def _isolate(self, link: Link) -> None:
+    async def _admit_operator(self, link: Link, why_full: str) -> ClientHello | None:
+        """S47: return the hello of an operator, who gets a reserved place. Refuse anybody else, and return None."""
+        link.budget = self.budget  # type: ignore[misc]  # as in `serve_link`
+        async with AsyncExitStack() as refusal:
+            refusal.push_async_callback(link.aclose, CLOSE_TRY_LATER, why_full)
+            with trio.move_on_after(OPERATOR_HELLO_TIMEOUT_S), suppress(LinkClosed):
+                data = await link.recv()
+                message = decode_message(data) if len(data) <= SHORT_MESSAGE_BYTES else None
+                if (
+                    isinstance(message, ClientHello)
+                    and (is_operator(message.name) or isinstance(link, PageLink))
+                    and self._operators.add(link, trio.current_time())
+                ):
+                    refusal.pop_all()
+                    return message
+            self._on_refused(link.peer, 503, why_full)
+        return None
+
+    def _on_replaced(self, link: Link) -> None:
+        reason = f"{_TOO_MANY}: another operator needs this one"
+        self.log("client.connection.dropped", **self._who(link.peer), reason=reason)
+        link.close(CLOSE_TRY_LATER, reason)
+
+    async def _isolate(self, link: Link, client_hello: ClientHello | None) -> None:
         """Serve one connection. An error ends this connection alone (law 7)."""
         try:
-            await self._serve_connection(link)
+            await self._serve_connection(link, client_hello)
         except OSError as error:
             # The kernel was short of something, such as memory to poll this socket.
             self._on_refused(link.peer, 503, error.strerror or str(error))
@@ -259,7 +306,7 @@ class ClientListener:
             self.log("client.connection.failed", peer=link.peer, error=repr(error))
             link.close(CLOSE_INTERNAL, "internal error, see this node's log")
 
-    async def _serve_connection(self, link: Link) -> None:
+    async def _serve_connection(self, link: Link, client_hello: ClientHello | None) -> None:
         metrics = self.metrics
         if self._closing:
             link.close(CLOSE_TRY_LATER, errors.server_stopped().text)
@@ -272,6 +319,8 @@ class ClientListener:
         metrics.client_connections = len(self._connections)
         self.log("client.connection.opened", peer=link.peer, connections=len(self._connections))
         try:
+            if client_hello is not None and isinstance(connection, Connection):
+                connection.handle_hello(client_hello)
             end = await connection.serve()
             if end.end in (LinkEnd.SILENT, LinkEnd.MISUSED):
                 self.log("client.connection.dropped", **self._who(link.peer), reason=str(end))
@@ -288,7 +337,7 @@ class ClientListener:
         node, metrics = self.node, self.metrics
         message_bytes_max = node.max_request_bytes + _GRPC_OVERHEAD_BYTES
         # The name in a certificate is that of a user, unless a password or a token comes.
-        login = Login(link.common_name if self.has_certificate_users else "", address=link.peer.rpartition(":")[0])
+        login = Login(link.common_name if self.has_certificate_users else "", address=address_of(link.peer))
         if isinstance(link, JsonLink):
             server = JsonServer(message_bytes_max, link.plain)
             return JsonConnection(link, node, server, JsonEncoding(node), metrics, login)

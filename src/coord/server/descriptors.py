@@ -11,9 +11,9 @@ from typing import Final
 
 from attrs import frozen
 
-from coord.limits import CONNECTIONS_MAX, DESCRIPTORS_OWN, HANDSHAKES_PENDING_MAX, PEER_LINKS_MAX
+from coord.limits import DESCRIPTORS_OWN, HANDSHAKES_PENDING_MAX, PEER_LINKS_MAX
 
-_WANTED: Final = DESCRIPTORS_OWN + PEER_LINKS_MAX + 2 * HANDSHAKES_PENDING_MAX + CONNECTIONS_MAX
+_BESIDES_CONNECTIONS: Final = DESCRIPTORS_OWN + PEER_LINKS_MAX + 2 * HANDSHAKES_PENDING_MAX
 
 
 @frozen
@@ -26,24 +26,25 @@ class DescriptorShares:
     connections: int
 
 
-def shares_of(limit: int) -> DescriptorShares:
+def shares_of(limit: int, connections_max: int) -> DescriptorShares:
     """Return how `limit` descriptors are shared out. If there are few, the node keeps half for itself."""
     left = limit - min(DESCRIPTORS_OWN, limit // 2)
     peer_links = min(PEER_LINKS_MAX, left // 4)
     handshakes = min(HANDSHAKES_PENDING_MAX, (left - peer_links) // 8)
-    # Twice, because all admitted handshakes may become connections while the next ones come in.
-    return DescriptorShares(limit, peer_links, handshakes, min(CONNECTIONS_MAX, left - peer_links - 2 * handshakes))
+    # Twice, because operators get up to as many connections beyond the limit.
+    return DescriptorShares(limit, peer_links, handshakes, min(connections_max, left - peer_links - 2 * handshakes))
 
 
-def raise_descriptor_limit() -> DescriptorShares:
+def raise_descriptor_limit(connections_max: int) -> DescriptorShares:
     """Raise this process's limit to what a node can use, as far as allowed, and share it out."""
+    usable = _BESIDES_CONNECTIONS + connections_max
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
-        return shares_of(_WANTED)
-    wanted = max(soft, _WANTED if hard == resource.RLIM_INFINITY else min(_WANTED, hard))
+        return shares_of(usable, connections_max)
+    wanted = max(soft, usable if hard == resource.RLIM_INFINITY else min(usable, hard))
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
     except (OSError, ValueError):
         # The system allows fewer than this limit says. The node has to do with what there is.
         wanted = soft
-    return shares_of(wanted)
+    return shares_of(wanted, connections_max)

@@ -78,7 +78,7 @@ class MetricsListener:
             hosts=("*",),
             on_refused=self._on_refused,
             on_answered=lambda peer, path, status: self.log("http.request.served", peer=peer, path=path, status=status),
-            why_full=lambda: self.hint,
+            why_full=lambda peer, is_native: self.hint,
             tls=self.tls,
             allows_plain=not is_tls,
             requires_certificate=self.requires_certificate and is_tls,

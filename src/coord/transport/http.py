@@ -183,8 +183,8 @@ class Router:
     requires_certificate: bool = False
     """If True, a client without a certificate gets only the pages for health checks."""
     allowed: AllowedNames = field(factory=AllowedNames)
-    why_full: Callable[[], str] = str
-    """Why no more links are possible, or an empty string. Plain requests are still answered."""
+    why_full: Callable[[str, bool], str] = lambda peer, is_native: ""
+    """Why a peer gets no link, or an empty string. `is_native` means `subprotocol`. Pages are still answered."""
     has_page: bool = False
     """If True, the server's own origin is allowed too. Its WebSockets become `PageLink`s."""
     lets_page_call: bool = False
@@ -234,13 +234,11 @@ class Router:
             request = _parse(head)
             self._check_request(request, sock)
             if self.api is not None and self.is_api(request.path):
-                if why := self.why_full():
-                    raise RefusedError(503, why)
+                self._check_capacity(sock, is_native=False)
                 return self.api(sock, head + received, partial(self._answer_later, sock))
             if is_upgrade(request):
                 self._check_upgrade(request)
-                if why := self.why_full():
-                    raise RefusedError(503, why)
+                self._check_capacity(sock, is_native=True)
                 return self._upgrade(sock, request, received)
             response = self.answer(request)
             self.on_answered(peer_name(sock), request.path, response.status)
@@ -257,6 +255,7 @@ class Router:
             self._check_certificate(sock)
             if self.http2 is None:
                 raise RefusedError(505, "; ".join(filter(None, ("gRPC is not served at this port", self.hint))))
+            self._check_capacity(sock, is_native=False)
         except RefusedError as error:
             await self._answer_one_stream(sock, received, error)
             return None
@@ -316,6 +315,10 @@ class Router:
         self._check_host_and_origin(request, sock)
         if not request.path.startswith(_HEALTH):
             self._check_certificate(sock)
+
+    def _check_capacity(self, sock: socket.socket, *, is_native: bool) -> None:
+        if why := self.why_full(peer_name(sock), is_native):
+            raise RefusedError(503, why)
 
     def _check_certificate(self, sock: socket.socket) -> None:
         if isinstance(sock, TlsSocket) and (names := sock.names()) is not None:
