@@ -131,7 +131,7 @@ def test_entries_keep_index_term_and_bytes(previous: int, term: int, items: list
 
 
 def test_the_log_knowledge_of_release_0_2_is_decoded() -> None:
-    sent = decode(encode_hello(HELLO))
+    sent = decode(encode_hello(HELLO))[:18]
     sent[16] = [2, 90, 3, 100, True, [5], [[8, 21, 80]]]
     assert decode_hello(encode(sent)).knowledge == Knowledge(
         (2, 90), (3, 100), True, (5,), ((8, 21, (0, 80)),), held=(2, 90)
@@ -152,6 +152,29 @@ def test_items_of_a_newer_release_are_ignored() -> None:
     assert decode_frame(encode(frame)) == MESSAGES
     assert decode_hello(encode([*decode(encode_hello(HELLO)), 1])) == HELLO
     assert decode_answer(encode([*decode(encode_answer(WELCOME)), 1])) == WELCOME
+
+
+CHECKED = pytest.mark.parametrize(
+    ("data", "read"),
+    [
+        (encode_frame(MESSAGES), decode_frame),
+        (encode_hello(HELLO), decode_hello),
+        (encode_answer(WELCOME), decode_answer),
+    ],
+    ids=["messages", "hello", "welcome"],
+)
+
+
+@CHECKED
+def test_every_flipped_bit_is_noticed(data: bytes, read: Any) -> None:
+    for bit in range(8 * len(data)):
+        with pytest.raises(DecodeError):
+            read((int.from_bytes(data) ^ 1 << bit).to_bytes(len(data)))
+
+
+@CHECKED
+def test_an_older_release_needs_no_checksum(data: bytes, read: Any) -> None:
+    assert read(encode(decode(data)[:-1])) == read(data)
 
 
 def frame_of(*items: Any) -> bytes:

@@ -16,7 +16,7 @@ OLDEST: Final = 1
 NEWEST: Final = 3
 
 RELEASES: Final[Mapping[int, str]] = {1: "0.1", 2: "0.2", 3: "0.3"}
-"""For each cluster version, the first release that knows it."""
+"""For each cluster version, the first release that knows it. A release without new formats, such as 0.4, has no row."""
 
 
 @frozen
@@ -214,6 +214,9 @@ PAST: Final = Feature(
 )
 REVISION_TIMES: Final = Feature("times-of-revisions", 3, ("file store times",))
 REVERTS: Final = Feature("reverts", 3, ("coord.cddl arguments", "coord.cddl op-code", "coord.cddl revert"))
+PEER_CHECKSUMS: Final = Feature(
+    "peer-checksums", 1, ("peer.cddl checksum", "peer.cddl hello", "peer.cddl messages", "peer.cddl welcome")
+)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -250,6 +253,7 @@ FEATURES: Final = (
     PAST,
     REVISION_TIMES,
     REVERTS,
+    PEER_CHECKSUMS,
 )
 
 

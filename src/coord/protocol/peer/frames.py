@@ -15,6 +15,7 @@ from coord.errors import DecodeError, InvalidArgument
 from coord.limits import CBOR_ITEMS_MAX
 from coord.protocol.fields import BOOL, LIST, TEXT, UINT, Field, name_of, read_fields
 from coord.protocol.ops import PeerFrame, PeerKind
+from coord.protocol.peer.checksum import join_with_checksum, verify_checksum
 from coord.protocol.peer.messages import (
     Append,
     AppendReply,
@@ -102,7 +103,7 @@ _ERROR: Final = (Field("code", TEXT), Field("text", TEXT), Field("details", LIST
 
 @lru_cache(maxsize=64)
 def _frame_head(sender: int, to: int) -> bytes:
-    return b"\x84" + uint(PeerFrame.MESSAGES) + uint(sender) + uint(to)
+    return b"\x85" + uint(PeerFrame.MESSAGES) + uint(sender) + uint(to)
 
 
 def encode_frame(messages: Sequence[PeerMessage]) -> bytes:
@@ -112,7 +113,7 @@ def encode_frame(messages: Sequence[PeerMessage]) -> bytes:
     for message in messages:
         assert (message.sender, message.to) == (first.sender, first.to), message
         _ENCODERS[type(message)](message, parts)
-    return b"".join(parts)
+    return join_with_checksum(parts)
 
 
 def decode_frame(data: bytes) -> list[PeerMessage]:
@@ -121,6 +122,7 @@ def decode_frame(data: bytes) -> list[PeerMessage]:
     The caller must check the sender (S2). Raises `DecodeError`, which says what is wrong.
     """
     kind, sender, to, items = read_fields("a frame", decode(data), _FRAME)
+    verify_checksum(data, len(_FRAME))
     if kind != PeerFrame.MESSAGES:
         raise DecodeError(f"messages come in frames of kind {int(PeerFrame.MESSAGES)}, not {kind}")
     if not items:

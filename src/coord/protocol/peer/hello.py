@@ -16,6 +16,7 @@ from coord.errors import DecodeError
 from coord.protocol.entries import Member
 from coord.protocol.fields import BOOL, LIST, TEXT, UINT, Field, name_of, read_fields
 from coord.protocol.ops import PEER_PROTOCOL_VERSION, PeerFrame
+from coord.protocol.peer.checksum import encode_with_checksum, verify_checksum
 from coord.protocol.peer.rollback_evidence import Knowledge, read_knowledge
 from coord.protocol.release import FIRST, Release, read_release
 
@@ -187,7 +188,7 @@ _MEMBER: Final = (
 
 def encode_hello(hello: Hello) -> bytes:
     """Return the first message of a link."""
-    return encode(
+    return encode_with_checksum(
         [
             int(PeerFrame.HELLO),
             hello.version,
@@ -222,7 +223,7 @@ def decode_hello(data: bytes) -> Hello:
         raise DecodeError(f"this release knows no link for purpose {items[13]}") from None
     later = sent[len(_HELLO) :]
     listen_urls, claimants = read_fields("the hello", later, _HELLO_LATER) if later else ([], [])
-    return Hello(
+    hello = Hello(
         version=items[1],
         bootstrap_id=items[2],
         cluster_id=items[3],
@@ -241,6 +242,8 @@ def decode_hello(data: bytes) -> Hello:
         knowledge=read_knowledge("the hello", sent, len(_HELLO) + len(_HELLO_LATER)),
         release=read_release("the hello", sent, len(_HELLO) + len(_HELLO_LATER) + 1),
     )
+    verify_checksum(data, len(_HELLO) + len(_HELLO_LATER) + 2)
+    return hello
 
 
 def encode_answer(answer: Welcome | Refusal) -> bytes:
@@ -248,7 +251,7 @@ def encode_answer(answer: Welcome | Refusal) -> bytes:
     if isinstance(answer, Refusal):
         knowledge = [] if answer.knowledge is None else [answer.knowledge.to_wire()]
         return encode([int(PeerFrame.REFUSAL), PEER_PROTOCOL_VERSION, str(answer.code), answer.text, *knowledge])
-    return encode(
+    return encode_with_checksum(
         [
             int(PeerFrame.WELCOME),
             answer.version,
@@ -283,7 +286,7 @@ def decode_answer(data: bytes) -> Welcome | Refusal:
     _, version, cluster_id, member, your_member, members, incarnation, boot, nonce, leader = items
     if len(members) > _MEMBERS_MAX:
         raise DecodeError(f"the welcome has {len(members)} members")
-    return Welcome(
+    welcome = Welcome(
         cluster_id,
         member,
         your_member,
@@ -296,6 +299,8 @@ def decode_answer(data: bytes) -> Welcome | Refusal:
         read_knowledge("the welcome", sent, len(_WELCOME)),
         read_release("the welcome", sent, len(_WELCOME) + 1),
     )
+    verify_checksum(data, len(_WELCOME) + 2)
+    return welcome
 
 
 def _later_items(knowledge: Knowledge | None, release: Release) -> list[Any]:
