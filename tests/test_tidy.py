@@ -58,6 +58,7 @@ RUNNING_NODES = {
     "tools.mirror.grpc_client",
     "cli.output.dev_screen",
     "cli.commands.upgrade.command",
+    "cli.commands.upgrade.large_values",
     "cli.commands.import_export.to_etcd_file",
     "cli.commands.import_export.from_running_etcd",
     "cli.commands.snapshot.command",

@@ -13,7 +13,7 @@ from coord.testing.checks.history import History, Kind, WatchEnd
 from coord.testing.cluster import Cluster
 from simulators.model.replay import Replay
 from simulators.nodes.imports import ImportOutcome
-from simulators.nodes.old_release import COMPARED, old_source
+from simulators.nodes.old_release import COMMITS, COMPARED, old_source
 from simulators.nodes.plan import EVERYTHING
 from simulators.nodes.releases import release_faults
 from simulators.nodes.restores import RestoreMethod
@@ -84,7 +84,7 @@ FAULTS_INJECTED: Final = tuple(
 
 def must_happen() -> list[str]:
     """Return what a set of runs must have seen."""
-    return [*EVENTS.values(), *SEEN, *OF_FEATURES, *FAULTS_INJECTED, *[COMPARED] * (old_source() is not None)]
+    return [*EVENTS.values(), *SEEN, *OF_FEATURES, *FAULTS_INJECTED, *[COMPARED] * any(map(old_source, COMMITS))]
 
 
 def count_events(cluster: Cluster, lifetimes: Sequence[Lifetime], faults: Counter[str]) -> Counter[str]:

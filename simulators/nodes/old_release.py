@@ -1,4 +1,4 @@
-"""Checks a run against the real state machine of release 0.2 (S15, S39).
+"""Checks a run against the real state machines of releases 0.2 and 0.3 (S15, S39).
 
 A simulated member of an older release is today's code with a limit on what it knows, so it cannot show that apply has
 changed. Here a process with the old source replays the ledger, as long as the cluster version allows such a member.
@@ -29,28 +29,28 @@ from coord.codec import decode
 from coord.errors import AnswerGone
 from coord.mvcc.backend import Table
 from coord.protocol.features import USERS
+from coord.protocol.release import known_by
 from coord.testing.checks.ledger import Ledger
 from coord.testing.cluster import Cluster
 from coord.testing.sim.backend import SimState
 from simulators.model.replay import Replay
 
-COMMIT: Final = "018c179"
-KNOWS: Final = 2
-"""Its newest cluster version."""
-COMPARED: Final = "stores compared with the real release 0.2"
+COMMITS: Final = {"0.2": "018c179", "0.3": "5754793"}
+COMPARED: Final = "stores compared with a real older release"
 _PROGRAM: Final = Path(__file__).with_name("old_release_program.py")
 
 
 @cache
-def old_source() -> Path | None:
+def old_source(release: str) -> Path | None:
     """Return a directory with the old release, or None if the history lacks it, as that of a shallow clone does."""
-    command = ["git", "-C", str(Path(__file__).parents[2]), "archive", COMMIT, "src", "simulators/stores"]
+    commit = COMMITS[release]
+    command = ["git", "-C", str(Path(__file__).parents[2]), "archive", commit, "src", "simulators/stores"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
-        print(f"nothing is compared with release 0.2, because the history here lacks commit {COMMIT}", file=sys.stderr)
+        print(f"nothing is compared with {release}, because the history here lacks commit {commit}", file=sys.stderr)
         return None
-    directory = Path(mkdtemp(prefix="coord-0.2-"))
+    directory = Path(mkdtemp(prefix=f"coord-{release}-"))
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
     with tarfile.open(fileobj=BytesIO(archive)) as files:
         files.extractall(directory, filter="data")
@@ -76,10 +76,14 @@ class OldRelease:
                 self.stored[name, state.applied[0]] = state.copy()
 
     def check(self, ledger: Ledger, played: Replay) -> Iterator[str]:
-        """Yield where the old release would differ. The ledger must begin with the first entry."""
-        if (source := old_source()) is None:
-            return
-        indexes = takewhile(lambda index: played.versions[index] <= KNOWS, sorted(ledger.entries))
+        """Yield where an old release would differ. The ledger must begin with the first entry."""
+        for release in COMMITS:
+            if source := old_source(release):
+                yield from self._compare(release, source, ledger, played)
+
+    def _compare(self, release: str, source: Path, ledger: Ledger, played: Replay) -> Iterator[str]:
+        knows = known_by(release)
+        indexes = takewhile(lambda index: played.versions[index] <= knows, sorted(ledger.entries))
         request = [(index, *ledger.entries[index]) for index in indexes], {index for _, index in self.stored}
         environment = {**os.environ, "PYTHONPATH": f"{source / 'src'}{os.pathsep}{source}"}
         command = [sys.executable, "-P", str(_PROGRAM)]
@@ -93,14 +97,14 @@ class OldRelease:
                 old = revision, ok, decode(payload) if ok else replayed.answer.result
                 # The model keeps answers of any size.
                 if old != replayed.answer and (ok or AnswerGone.outcome.encode() not in payload):
-                    yield f"release 0.2 answers {revision, ok, payload!r:.200} to {replayed!r:.400}"
+                    yield f"release {release} answers {revision, ok, payload!r:.200} to {replayed!r:.400}"
         for (name, index), state in self.stored.items():
             if index in rows:
                 self.compared += 1
                 for table, own in state.rows.items():
                     if table is Table.AUTH and not USERS.is_on(played.versions[index]):
                         continue  # a snapshot of that version lacks what deleted users have left
-                    if own != (old_rows := rows[index].get(table.value, {})):
-                        yield f"{name} has the {table} {own!r:.300} at entry {index}, and release 0.2 {old_rows!r:.300}"
+                    if own != (theirs := rows[index].get(table.value, {})):
+                        yield f"{name} has the {table} {own!r:.300} at entry {index}, release {release} {theirs!r:.300}"
                 if not state.records.items() <= records.items():
-                    yield f"{name} has records at entry {index} that release 0.2 does not make"
+                    yield f"{name} has records at entry {index} that release {release} does not make"

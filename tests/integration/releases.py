@@ -20,7 +20,9 @@ FIRST: Final = "bb75cdaa7b09e60092732d44152d0d8bf1dc2d11"
 """The first release that people have stored data with."""
 SECOND: Final = "018c1798d0136572b260e94d80789074a03f7b97"
 """Release 0.2.0."""
-EARLIER: Final = {"0.1": FIRST, "0.2": SECOND}
+THIRD: Final = "5754793aec7c0537c7f8cef101a59b1fbf93662e"
+"""Release 0.3.0."""
+EARLIER: Final = {"0.1": FIRST, "0.2": SECOND, "0.3": THIRD}
 _PROGRAM: Final = Path(__file__).with_name("release_program.py")
 _PROGRAM_TIMEOUT_S: Final = 120.0
 _REPOSITORY: Final = Path(__file__).parents[2]

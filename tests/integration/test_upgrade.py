@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import re
+import shutil
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +13,8 @@ import pytest
 
 import coord
 from coord.errors import PermissionDenied
+from coord.limits import MIB
+from coord.protocol.features import NEWEST
 from tests.cli.runners import clean_environ, run_here
 
 from .cluster import NodeProcess, free_port
@@ -68,6 +73,56 @@ def test_a_data_directory_is_upgraded_and_downgraded_without_loss(node: NodeProc
     assert loaded["applied"] < recovered["last_index"], "the kill left something to replay"
 
 
+@pytest.mark.parametrize(("name", "is_read_back"), [("0.2", False), ("0.3", True)])
+def test_a_backup_of_an_earlier_release_is_restored(node: NodeProcess, name: str, is_read_back: bool) -> None:
+    """A release with today's cluster version also restores today's backups. The first release made none."""
+    earlier, file = unpack(EARLIER[name], node.directory / "earlier"), node.directory / "backup"
+
+    def snapshot(release: Release, *words: str) -> None:
+        subprocess.run([*release.wrapper, sys.executable, "-m", "coord", "snapshot", *words, file], check=True)
+
+    earlier.put_on(node)
+    node.start()
+    for saving, restoring in [(earlier, TODAY), *[(TODAY, earlier)] * is_read_back]:
+        with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
+            write(client, saving.name)
+            before = list(client.range("", prefix=True)), sorted(client.leases())
+        snapshot(saving, "save", f"--endpoints={node.endpoint}", "--command-timeout=60s", "--dial-timeout=60s")
+        node.kill()
+        shutil.rmtree(node.data)
+        peers = f"--initial-advertise-peer-urls={node.peer_url}", f"--initial-cluster={node.name}={node.peer_url}"
+        snapshot(restoring, "restore", f"--name={node.name}", f"--data-dir={node.data}", *peers)
+        restoring.put_on(node)
+        node.start()
+        with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
+            assert (list(client.range("", prefix=True)), sorted(client.leases())) == before
+
+
+def test_the_version_is_not_lowered_while_a_value_is_too_large_for_the_older_release(node: NodeProcess) -> None:
+    node.start(f"--max-request-bytes={7 * MIB}")
+    node.wait_for_event("cluster.version.changed")
+    environ = clean_environ(COORD_ENDPOINTS=node.endpoint, COORD_COMMAND_TIMEOUT="60s", COORD_DIAL_TIMEOUT="60s")
+
+    def is_refused(line: str) -> bool:
+        status, output, stderr = run_here(line.split(), environ)
+        assert bool(status) == (b"'large' at revision" in output + stderr), output + stderr
+        return bool(status)
+
+    with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
+        client.put("fits", bytes(3 * MIB - len("fits")))
+        client.put("large", bytes(6 * MIB))
+        assert not is_refused("upgrade lower --to 0.3")
+        assert is_refused("upgrade lower --to 0.2")
+        client.delete("large")
+        assert is_refused("upgrade lower"), "the history has it"
+        assert client.status().cluster_version == NEWEST
+        assert not is_refused(f"compact --physical {client.revision}")
+        assert not is_refused("upgrade lower --to 0.2")
+        client.put("large", bytes(6 * MIB))
+        assert is_refused("upgrade check --to 0.2")
+        assert is_refused("upgrade lower --to 0.2")
+
+
 def replace(cluster: ProcessCluster, name: str, release: Release, *, is_killed: bool = False) -> None:
     """Restart a node with another release."""
     node = cluster[name]
@@ -101,7 +156,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_again(make_cluster: MakeClu
     cluster.check_agreement()
 
 
-@pytest.mark.parametrize(("name", "version"), [("0.1", 1), ("0.2", 2)])
+@pytest.mark.parametrize(("name", "version"), [("0.1", 1), ("0.2", 2), ("0.3", 3)])
 def test_the_command_guides_an_upgrade_and_a_downgrade(
     make_cluster: MakeCluster, tmp_path: Path, name: str, version: int
 ) -> None:
@@ -128,17 +183,19 @@ def test_the_command_guides_an_upgrade_and_a_downgrade(
             until(lambda: upgrade(f"check {to}")[0] == 0, LEADER_TIMEOUT_S, "that nothing is in the way")
             replace(cluster, found.group(1), release)
 
-    assert ("needs coord 0.2 (unknown method 55)" if version == 1 else "cluster version 2") in upgrade("finish")[1]
+    assert ("needs coord 0.2 (unknown method 55)" if version == 1 else f"version {version}") in upgrade("finish")[1]
     replace_as_advised(TODAY)
     status, output = upgrade("status")
-    assert (status, "next: 'coord upgrade finish'" in output) == (1, True), output
+    assert (status, "next: 'coord upgrade finish'" in output) == ((1, True) if version < NEWEST else (0, False)), output
     status, output = upgrade("finish")
     assert (status, output.splitlines()[0]) == (0, "cluster version 3 (coord 0.3)"), output
     assert upgrade("status")[0] == 0
     cluster.put("written by", b"today")
 
     status, output = upgrade(f"check --to {name}")
-    assert (status, output.count(f"'coord upgrade lower --to {name}'")) == (1, 4), output
+    assert (status, output.count(f"'coord upgrade lower --to {name}'")) == ((1, 4) if version < NEWEST else (0, 0)), (
+        output
+    )
     status, output = upgrade(f"lower --to {name}")
     assert (status, output.splitlines()[0]) == (0, f"cluster version {version} (coord {name})"), output
     replace_as_advised(earlier, "--to", name)

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
-from coord.protocol.features import FEATURES, NEWEST, OLDEST, RELEASES
+import hashlib
+
+from coord.protocol.features import FEATURES, NEWEST, OLDEST, RELEASES, REVERTS
 from tests.protocol.formats import changed, fingerprints, written_down
+
+RELEASED = FEATURES[: FEATURES.index(REVERTS) + 1]
+"""The features of release 0.3."""
+RELEASED_SHA256 = "9dce9194eb09750e58b82502ba483d70c4b5be58ff74d375396842ed59accbf0"
 
 
 def test_every_change_of_a_format_is_a_feature_with_the_cluster_version_that_it_needs() -> None:
@@ -31,3 +37,17 @@ def test_each_change_names_a_feature_of_the_table() -> None:
 def test_each_cluster_version_has_a_release() -> None:
     assert list(RELEASES) == list(range(OLDEST, NEWEST + 1))
     assert {feature.since for feature in FEATURES} <= RELEASES.keys()
+
+
+def test_the_formats_of_a_released_feature_stay_as_they_are() -> None:
+    since = {feature.name: feature.since for feature in RELEASED}
+    lines = sorted(
+        (name, *change) for name, by in written_down().items() for change in by.items() if change[0] in since
+    )
+    assert hashlib.sha256(repr((since, lines)).encode()).hexdigest() == RELEASED_SHA256, "add a new feature instead"
+
+
+def test_a_released_cluster_version_gets_no_new_feature() -> None:
+    """Its release would claim to know the feature. Version 1 is for what all releases ignore."""
+    closed = {feature.since for feature in RELEASED} - {OLDEST}
+    assert not [feature.name for feature in FEATURES[len(RELEASED) :] if feature.since in closed]

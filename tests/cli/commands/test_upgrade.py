@@ -145,6 +145,19 @@ def test_status_names_each_step_of_a_downgrade(fake: FakeCluster) -> None:
     assert (status, output.splitlines()[-1]) == (0, "next: nothing, all run coord 0.1.0")
 
 
+def test_two_releases_with_one_cluster_version_need_only_restarts(fake: FakeCluster) -> None:
+    for node in fake.nodes.values():
+        node.versions = [3, 3, 3, -1]
+    fake.nodes["n2"].release = "0.3.0"
+    assert f"next: install coord {__version__} on n2;" in fake.coord("status")[1]
+    assert "next: install coord 0.3 on n3, then on n1;" in fake.coord("status --to 0.3")[1]
+    assert fake.coord("check --to 0.3")[0] == 0
+    fake.nodes["n2"].release = __version__
+    for line in ("status", "status --to 0.4", "finish", "lower --to 0.3", "lower --to 0.4"):
+        status, output, _ = fake.coord(line)
+        assert (status, "cluster version 3 " in output) == (0, True), line
+
+
 @pytest.mark.slow
 def test_status_shows_members_that_are_down_by_their_last_name_and_needs_no_quorum(fake: FakeCluster) -> None:
     for listener in fake.listeners[:2]:
@@ -273,13 +286,13 @@ def test_check_says_which_members_are_down_and_that_there_is_no_leader(fake: Fak
     assert (alone[0], "cluster, has no leader, " in alone[1]) == (1, True)
 
 
-@pytest.mark.parametrize("release", ["0.4", "1", "0.0", "new", "-1", "2.0"])
+@pytest.mark.parametrize("release", ["0.5", "1", "0.0", "new", "-1", "2.0"])
 def test_a_release_that_is_not_known_gets_one_sentence(fake: FakeCluster, release: str) -> None:
     for command in ("check", "status", "lower"):
         status, said, stderr = fake.coord(f"{command} --to={release}")
         assert (status, said) == (1, "")
         assert stderr.startswith(
-            f'Error: invalid argument "{release}" for "--to" flag: coord knows the releases 0.1, 0.2'
+            f'Error: invalid argument "{release}" for "--to" flag: coord knows the releases 0.1 to {__version__}'
         )
 
 

@@ -8,11 +8,12 @@ from typing import Final
 
 from attrs import define, field, frozen
 
+from coord._version import __version__
 from coord.codec import decode_trusted
 from coord.errors import DataDirError
 from coord.mvcc.backend import Table
 from coord.mvcc.restore import Meta, read_meta
-from coord.protocol.features import NEWEST, RELEASES
+from coord.protocol.features import NEWEST
 from coord.store.layout import CHECKSUM_BYTES, RECORDS
 from coord.store.snapshot.file import PairConsumer, Read, SnapshotHead, TooNewError, scan_snapshot
 
@@ -91,7 +92,7 @@ class ContentsCollector:
             if self.meta.cluster_version > NEWEST:
                 raise TooNewError(
                     f"{self.name} is of a cluster with version {self.meta.cluster_version}, but coord "
-                    f"{RELEASES[NEWEST]} only knows {NEWEST}"
+                    f"{__version__} only knows {NEWEST}"
                 )
         if self.consumer is not None:
             self.consumer.put(name, keys, values)

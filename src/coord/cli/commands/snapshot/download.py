@@ -19,6 +19,7 @@ from coord.cli.output.rows import human_bytes
 from coord.errors import CoordError, DeadlineExceeded, Unavailable
 from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
+from coord.store.snapshot.file import Read
 from coord.tools.errors import CommandError
 
 CHUNK_TIMEOUT_S: Final = 30.0
@@ -86,19 +87,29 @@ class _Progress:
             print("\r\033[K", end="", file=sys.stderr, flush=True)
 
 
-def to_pipe(chunks: Iterator[bytes], out: BinaryIO) -> Contents:
-    """Write the chunks, and check them on their way."""
+def reader_of(chunks: Iterator[bytes]) -> Read:
+    """Return a function that reads the chunks like a file."""
     left = bytearray()
 
     def read(length: int) -> bytes:
         while len(left) < length and (chunk := next(chunks, b"")):
-            out.write(chunk)
             left.extend(chunk)
         data = bytes(left[:length])
         del left[:length]
         return data
 
-    contents = inspect(read, "the backup")
+    return read
+
+
+def to_pipe(chunks: Iterator[bytes], out: BinaryIO) -> Contents:
+    """Write the chunks, and check them on their way."""
+
+    def written() -> Iterator[bytes]:
+        for chunk in chunks:
+            out.write(chunk)
+            yield chunk
+
+    contents = inspect(reader_of(written()), "the backup")
     out.flush()
     return contents
 

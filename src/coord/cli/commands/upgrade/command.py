@@ -5,8 +5,11 @@ from __future__ import annotations
 import time
 from typing import Final
 
+from attrs import evolve
+
 from coord import __version__
 from coord.cli.command import Command, Group
+from coord.cli.commands.upgrade.large_values import find_large_values
 from coord.cli.commands.upgrade.members import ClusterView, hashes, lags, query_members
 from coord.cli.commands.upgrade.plan import Finding, Goal, findings, next_step, rough_duration, to_replace, waits_for
 from coord.cli.flags import Flag, Parsed, text_value
@@ -15,7 +18,7 @@ from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ConfigError, OutcomeUnknown
-from coord.protocol.features import OLDEST, RELEASES
+from coord.protocol.features import LARGE_WRITES, OLDEST, RELEASES
 from coord.protocol.release import known_by
 from coord.tools.errors import CommandError, bad_arguments, describe_error
 
@@ -32,7 +35,7 @@ def release_value(text: str) -> str:
     """Read a release that this one knows, such as `0.1` or `0.1.0`; raises `ValueError` for anything else."""
     release = text.strip().removeprefix("v")
     if not release[:1].isdigit() or "." not in release or not known_by(release):
-        raise ValueError(f"coord knows the releases {', '.join(RELEASES.values())}; a later one checks for itself")
+        raise ValueError(f"coord knows the releases {RELEASES[OLDEST]} to {__version__}; a later one checks for itself")
     return release
 
 
@@ -70,6 +73,8 @@ def _check(line: Parsed, settings: Settings) -> None:
         alarms = client.alarms().alarms if is_led else []
         late = lags(client, view)
         found = findings(view, goal, late, hashes(client, view, late) if is_led else {}, alarms)
+        if is_led and goal.is_below(LARGE_WRITES.since) and (large := _large_values(settings, view, goal.release)):
+            found.append(large)
     if path := line.text("config-file"):
         found += check_config_file(path)
     left = to_replace(view, goal)
@@ -118,11 +123,29 @@ def _change(settings: Settings, wanted: int) -> None:
         if not wanted and any(status.known_version > current for _, status in view.answers):
             show_message("the members compare what they hold first: a minute for some 500 000 keys")
         if version != current:
+            _refuse_large_values(settings, view, version, current)
             version = _set(client, version, current)
         view = _wait_for_version(client, version)
+        if wanted:
+            # Clients could write such values until now.
+            _refuse_large_values(settings, view, version, version)
     meaning = _finished(version) if not wanted else _lowered(view, version)
     summary = _version(version) | {"meaning": meaning}
     show(printer.report(Report("members", (), (), summary, [_version_line(version), meaning])))
+
+
+def _large_values(settings: Settings, view: ClusterView, release: str) -> Finding | None:
+    """Search the data, unless all members run a release before 0.3 already."""
+    newer = [found.member for found, status in view.answers if LARGE_WRITES.is_on(status.known_version)]
+    # The command's own endpoints may run 0.1, which sends no backup.
+    endpoints = (*settings.endpoints, *(url for member in newer for url in member.client_urls))
+    return find_large_values(evolve(settings, endpoints=endpoints), release) if newer else None
+
+
+def _refuse_large_values(settings: Settings, view: ClusterView, version: int, current: int) -> None:
+    """Raise `CommandError` if the release of a cluster version could not take a snapshot of the data."""
+    if OLDEST <= version < LARGE_WRITES.since and (large := _large_values(settings, view, RELEASES[version])):
+        raise CommandError(f"the cluster is at version {current}, and {large.problem}", hint=large.remedy)
 
 
 def _set(client: BlockingClient, wanted: int, current: int) -> int:
@@ -162,7 +185,9 @@ def _wait_for_version(client: BlockingClient, version: int) -> ClusterView:
 def _finished(version: int) -> str:
     """Return what holds from now on."""
     earlier = RELEASES.get(version - 1)
-    return f"coord {earlier} starts on no member now, until 'coord upgrade lower'" if earlier else "nothing is new"
+    if not earlier:
+        return "nothing is new"
+    return f"coord {earlier} starts on no member now, until 'coord upgrade lower'; all later releases do"
 
 
 def _lowered(view: ClusterView, version: int) -> str:
@@ -246,7 +271,8 @@ upgrade = Group(
             The members first compare their data. Then they start to use the formats of the new release, and the old
             release can no longer start on their data directories; 'coord upgrade lower' takes this back. An upgrade
             also finishes by itself after a day: see --finish-upgrade-after of 'coord serve'. The exit status is 0
-            when every member is done, and 1 if the cluster refuses.
+            when every member is done, and 1 if the cluster refuses. Releases 0.3 and 0.4 have the same formats, so
+            there is nothing to finish between them.
             """,
             examples="coord upgrade finish",
         ),
@@ -257,13 +283,14 @@ upgrade = Group(
             text="""
             Take 'coord upgrade finish' back, so that the old release can be installed again.
 
+            Release 0.3 needs no such step. For earlier ones, the command reads all data and refuses values above 3 MiB.
             The exit status is 0 when every data directory is ready for the old release, and 1 if the cluster refuses.
             """,
             examples="coord upgrade lower --to 0.1",
             flags=(
                 Flag(
                     "to",
-                    "Release to go back to, such as 0.1. Without this flag it is the one before.",
+                    "Release to go back to, such as 0.1. Without this flag the cluster version falls by one.",
                     "",
                     release_value,
                     "VERSION",
