@@ -106,7 +106,7 @@ torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes u
 	@command -v strace >/dev/null || { echo 'needs strace, to make syncs fail: apt-get install strace'; exit 1; }
 	SEED=$(SEED) ROUNDS=$(ROUNDS) $(BIN)/python -m pytest -q -m torture tests/integration
 
-soak: $(VENV)/.dev ## run all features at once on real nodes, under the faults of torture and an upgrade; MINUTES=n, SEED=n
+soak: $(VENV)/.dev ## run all features at once on real nodes, under total and partial faults and an upgrade; MINUTES=n, SEED=n
 	@mkdir -p build
 	SEED=$(SEED) MINUTES=$(MINUTES) GRPC_VERBOSITY=NONE $(BIN)/python -m pytest -q -s --tb=short --basetemp=build/soak \
 		tests/integration/test_torture.py::test_soak </dev/null

@@ -41,8 +41,7 @@ class TlsRelay(Relay):
         if fault.is_cut or not connection.dialer:
             raise _InjectedReset
         connection.bytes_left = fault.bytes_left
-        async for data in connection.front:
-            await self._deliver(connection, bytes(data))
+        await self._copy(connection, connection.front, connection.back)
         scope.cancel()
 
     def _owner_of(self, port: int) -> str:
@@ -94,6 +93,10 @@ class FaultProxies:
             lambda: any(one.dialer == source for one in relay._connections)
         )
         self._do(lambda: relay.set_fault(source, fault))
+
+    def drop_flows(self, source: str, target: str) -> int:
+        """Silence the open links that `source` has dialed to `target` for good, and return how many there were."""
+        return self._do(lambda: self.relays[target].drop_flows(source))
 
     def isolate(self, name: str, fault: LinkFault) -> None:
         """Set a fault on all links of a node, in both directions."""

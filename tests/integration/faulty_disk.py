@@ -1,4 +1,7 @@
-"""Runs the command `python -m coord …` that follows a directory. Files there make its disk `slow` or `full`."""
+"""Runs the command `python -m coord …` that follows a directory. Files there make its disk `slow`, `hung` or `full`.
+
+A write that meets such a fault leaves the file `noticed`. LMDB's own writes can be slow or hang, but do not fail.
+"""
 
 from __future__ import annotations
 
@@ -6,20 +9,38 @@ import errno
 import os
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from coord.cli.main import main
+from coord.disk import RealDisk
+from coord.store.lmdb.engine import LmdbEngine
 
 if __name__ == "__main__":
-    directory, write = Path(sys.argv[1]), os.pwritev
+    directory, write, free_bytes = Path(sys.argv[1]), os.pwritev, RealDisk.free_bytes
 
-    def faulty_write(*arguments: Any) -> int:
-        if (directory / "full").exists():
+    def has(fault: str) -> bool:
+        if is_there := (directory / fault).exists():
+            (directory / "noticed").touch()
+        return is_there
+
+    def delayed(call: Callable[..., Any]) -> Callable[..., Any]:
+        def wait_and_call(*arguments: Any, **named: Any) -> Any:
+            if has("slow"):
+                time.sleep(1.2)
+            while has("hung"):
+                time.sleep(0.1)
+            return call(*arguments, **named)
+
+        return wait_and_call
+
+    def write_unless_full(*arguments: Any) -> int:
+        if has("full"):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        if (directory / "slow").exists():
-            time.sleep(1.2)
         return write(*arguments)
 
-    os.pwritev = faulty_write  # type: ignore[assignment]
+    os.pwritev = delayed(write_unless_full)
+    LmdbEngine.commit = delayed(LmdbEngine.commit)
+    RealDisk.free_bytes = lambda disk, path: 0 if has("full") else free_bytes(disk, path)
     sys.exit(main(sys.argv[5:]))

@@ -70,10 +70,10 @@ class Round:
         if self.failures:
             raise self.failures[0]
 
-    def wait_for_writes(self, count: int) -> None:
-        """Wait until each API has made so many more writes."""
-        wanted = {(api.name, "writes"): self.done[api.name, "writes"] + count for api in APIS}
-        self.wait(lambda: all(self.done[key] >= least for key, least in wanted.items()), "writes by every API")
+    def wait_for(self, kind: str) -> None:
+        """Wait until each API has done one more call of a kind."""
+        wanted = {(api.name, kind): self.done[api.name, kind] + 1 for api in APIS}
+        self.wait(lambda: all(self.done[key] >= least for key, least in wanted.items()), f"{kind} by every API")
 
     @contextmanager
     def running(self) -> Iterator[None]:

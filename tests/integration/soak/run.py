@@ -1,4 +1,4 @@
-"""A soak: three nodes begin with the last release, and are upgraded. Then they meet all faults, round after round.
+"""A soak: three nodes begin with an earlier release, and are upgraded. Then they meet all faults, round after round.
 
 A round has its own clients and keys, and is checked when it ends. Once, the cluster is restored from a backup.
 """
@@ -22,20 +22,21 @@ from attrs import define, field
 import coord
 from coord.protocol.features import NEWEST
 from coord.store.snapshot.contents import inspect
-from tests.integration.fault_injector import DISK_COPY, FaultInjector, shut_down_gracefully
+from tests.integration.fault_injector import DISK_COPY, Fault, FaultInjector, shut_down_gracefully
 from tests.integration.processes import until
-from tests.integration.releases import SECOND, TODAY, unpack
+from tests.integration.releases import SECOND, THIRD, unpack
 from tests.integration.secured import SecuredCluster
 
 from .apis import APIS, PASSWORD
 from .check import RoundChecker
 from .clients import WAIT_TIMEOUT_S, Round
+from .partial_faults import QUOTA_BYTES, PartialFaults, use_faulty_disk
 
-FAULTS_PER_ROUND = 5
+FAULTS_PER_ROUND = 4
 REST_S = 5.0
 """After each fault, besides the time until every API has written again."""
-MINUTES_PER_FAULT = 10
-"""Each kind of fault must have an effect this often, and at least once."""
+RETRIES = 5
+"""Each kind of fault must have had an effect. At the end, those that had none get so many more rounds."""
 LEAST_PER_MINUTE = {
     "writes": 6, "transactions": 3, "reads": 10, "events": 30, "renewals": 2, "locks": 0.3, "elections": 0.3,
     "grants": 0.1, "denials": 0.1,
@@ -53,7 +54,7 @@ class SoakCluster(SecuredCluster):
         for node in self.nodes.values():
             node.flags += (
                 f"--archive-dir={self.directory / 'archive'}", "--snapshot-count=500", "--corrupt-check-time=30s",
-                "--auth-token-ttl=60s", "--log-level=info",
+                "--auth-token-ttl=60s", "--log-level=info", f"--quota-backend-bytes={QUOTA_BYTES}",
             )  # fmt: skip
 
     def root(self) -> coord.BlockingClient:
@@ -90,6 +91,19 @@ class Soak:
     done: Counter[tuple[str, str]] = field(factory=Counter)
     backups: list[tuple[int, int]] = field(factory=list)
     """The revision and the number of keys of each backup of this round."""
+    round: Round = field(init=False)
+    partial_faults: PartialFaults = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.partial_faults = PartialFaults(self.injector, lambda: self.round, self.cluster.root)
+
+    @property
+    def faults(self) -> tuple[Fault, ...]:
+        return *self.injector.faults, *self.partial_faults.faults
+
+    @property
+    def without_effect(self) -> list[Fault]:
+        return [fault for fault in self.faults if not self.injector.fired[fault.__name__]]
 
     @property
     def minutes(self) -> float:
@@ -104,20 +118,25 @@ class Soak:
 
     def run(self, minutes: float) -> None:
         self.upgrade()
-        faults, randomness, is_restored = self.injector.faults, self.injector.randomness, False
-        waiting: list[Callable[[], str]] = []
-        while self.minutes < minutes or waiting or not is_restored:
-            if not waiting:
-                waiting = [partial(self.injector.inject, fault) for fault in randomness.sample(faults, len(faults))]
-            steps, waiting = waiting[:FAULTS_PER_ROUND], waiting[FAULTS_PER_ROUND:]
-            self.play(steps)
-            if not is_restored and self.minutes >= minutes / 2:
-                is_restored = self.restore()
-                waiting = waiting or [self.injector.inject]
+        is_restored = False
+        waiting: list[Fault] = []
+        while self.minutes < minutes or not is_restored:
+            # It comes before a round, so that the restored cluster is checked too.
+            is_restored = is_restored or (self.minutes >= minutes / 2 and self.restore())
+            waiting = waiting or self.injector.randomness.sample(self.faults, len(self.faults))
+            self.play_faults(waiting[:FAULTS_PER_ROUND])
+            del waiting[:FAULTS_PER_ROUND]
+        for _ in range(len(self.faults) // FAULTS_PER_ROUND + RETRIES):
+            if left := self.without_effect:
+                self.play_faults(left[:FAULTS_PER_ROUND])
         self.check_counts(minutes)
 
+    def play_faults(self, faults: Sequence[Fault]) -> None:
+        steps = [partial(self.injector.inject, fault) for fault in faults]
+        self.play(steps, fills_store=self.partial_faults.full_store in faults)
+
     def upgrade(self) -> None:
-        """Replace one node after the other, with a fault after each. Only faults that the last release survives."""
+        """Replace one node after the other, with a fault after each. Only faults that earlier releases survive."""
         injector, randomness = self.injector, self.injector.randomness
         faults = randomness.sample((injector.kill, injector.pause, injector.isolate, injector.one_way), 2)
         first, second, third = (
@@ -131,7 +150,9 @@ class Soak:
             third,
             self.finish,
         ]
-        self.play(steps, has_old_members=True)
+        with self.cluster.root() as root:
+            version = root.status().cluster_version
+        self.play(steps, has_old_members=version < NEWEST)
 
     def replace(self, name: str) -> str:
         node = self.cluster[name]
@@ -139,13 +160,12 @@ class Soak:
             node.kill()
         else:
             shut_down_gracefully(node)
-        TODAY.put_on(node)
+        use_faulty_disk(node)
         node.start()
         return f"upgrade {name}"
 
     def finish(self) -> str:
         with self.cluster.root() as root:
-            assert root.status().cluster_version == NEWEST - 1
             until(
                 lambda: self.cluster.command("upgrade", "finish").returncode == 0,
                 WAIT_TIMEOUT_S,
@@ -155,7 +175,9 @@ class Soak:
         self.injector.fired["upgrade"] += 1
         return "finish the upgrade"
 
-    def play(self, steps: Sequence[Callable[[], str]], *, has_old_members: bool = False) -> None:
+    def play(
+        self, steps: Sequence[Callable[[], str]], *, has_old_members: bool = False, fills_store: bool = False
+    ) -> None:
         """Run a round with these faults, and check it."""
         self.rounds += 1
         randomness = random.Random(f"{self.seed} {self.rounds}")
@@ -163,14 +185,16 @@ class Soak:
             root.delete("soak/", prefix=True)
             revision = root.put("round", b"%d" % self.rounds)
             root.compact(revision)
-        round_ = Round(self.cluster, self.rounds, revision, randomness, has_old_members)
+            if fills_store:
+                revision = self.partial_faults.fill_history()
+        round_ = self.round = Round(self.cluster, self.rounds, revision, randomness, has_old_members)
         with round_.running():
-            round_.wait_for_writes(1)
+            round_.wait_for("writes")
             backup_at = randomness.randrange(len(steps))
             for number, step in enumerate(steps):
                 with self.backing_up(round_, is_due=number == backup_at):
                     self.say(step())
-                round_.wait_for_writes(1)
+                round_.wait_for("writes")
                 time.sleep(REST_S)
         self.check(round_)
 
@@ -254,9 +278,9 @@ class Soak:
             done = [f"{count} {kind}" for (name, kind), count in sorted(self.done.items()) if name == api.name and kind]
             self.say(f"{api.name}: {', '.join(done)}")
         self.say(f"the search for an order gave up on {self.checker.undecided} keys")
-        kinds = ("backup", *(fault.__name__ for fault in self.injector.faults))
-        few = [kind for kind in kinds if fired[kind] < max(1, minutes // MINUTES_PER_FAULT)]
-        assert not few, f"too few faults had an effect: {few}"
+        assert not self.without_effect, (
+            f"these faults had no effect: {[fault.__name__ for fault in self.without_effect]}"
+        )
         wanted = {(api.name, kind): least for api in APIS for kind, least in LEAST_PER_MINUTE.items()}
         rare = [key for key, least in (wanted | LEAST_BY_API).items() if self.done[key] < max(1, least * minutes)]
         assert not rare, f"too few operations have succeeded: {rare}"
@@ -264,7 +288,7 @@ class Soak:
 
 def soak(directory: Path, seed: int, minutes: float) -> None:
     """Run for at least so many minutes. Raises `AssertionError`."""
-    before = unpack(SECOND, directory / "before")
+    before = unpack(SECOND if seed % 2 else THIRD, directory / "before")
     cluster = SoakCluster(directory, has_proxies=True)
     try:
         for node in cluster.nodes.values():

@@ -210,6 +210,33 @@ async def test_a_delay_postpones_delivery() -> None:
 
 
 @played
+async def test_a_narrow_link_takes_time_for_each_byte() -> None:
+    async with relayed() as (relay, node):
+        relay.set_fault("n1", LinkFault(bytes_per_s=100_000))
+        stream = await dial(relay, N1)
+        started = trio.current_time()
+        await stream.send_all(bytes(10_000))
+        await node.wait(lambda: bool(node.received) and node.received[0].endswith(bytes(10_000)))
+        assert trio.current_time() - started >= 0.1
+
+
+@played
+async def test_a_dropped_flow_delivers_not_even_its_end_and_a_new_one_works() -> None:
+    async with relayed() as (relay, node):
+        stream = await dial(relay, N1)
+        await node.wait(lambda: bool(node.received) and node.received[0].endswith(frame(hello(N1))))
+        assert (relay.drop_flows("n2"), relay.drop_flows("n1")) == (0, 1)
+        await node.streams[0].send_all(b"lost")
+        await node.streams[0].send_eof()
+        await stream.send_all(b"lost")
+        with trio.move_on_after(0.05) as waiting:
+            await stream.receive_some()
+        assert waiting.cancelled_caught
+        await dial(relay, N1)
+        await node.wait(lambda: node.received == [HEAD + frame(hello(N1))] * 2)
+
+
+@played
 async def test_it_listens_only_while_its_node_does() -> None:
     """S10: a refused connection tells peers that the node is dead, so the relay must not hide it."""
     node = Node(free_port())

@@ -10,8 +10,10 @@ relays, and draws the same conclusion (S10).
 
 from __future__ import annotations
 
+import math
 import socket
 import struct
+from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
@@ -23,6 +25,9 @@ from coord.errors import ProtocolViolation
 
 HOST: Final = "127.0.0.1"
 _CHUNK_BYTES: Final = 64 * 1024
+_DELAYED_CHUNKS_MAX: Final = 256
+_PACKET_BYTES: Final = 4 * 1024
+"""A narrow link delivers so much at a time."""
 _HELLO_BYTES_MAX: Final = 256 * 1024
 _PROBE_INTERVAL_S: Final = 0.05
 _DYING_S: Final = 0.005
@@ -37,14 +42,15 @@ class LinkFault:
     """What is wrong with a link.
 
     `is_cut`: it is reset, and so is each new one. `is_silent`: it stays open but delivers nothing, as when packets are
-    lost; what was sent arrives when the fault ends. `delay_s`: the delay of each chunk. `bytes_left`: it is reset after
-    so many more bytes, even in the middle of a frame.
+    lost; what was sent arrives when the fault ends. `delay_s`: half of its round trip. `bytes_left`: it is reset after
+    so many more bytes, even in the middle of a frame. `bytes_per_s`: its bandwidth in each direction, if limited.
     """
 
     is_cut: bool = False
     is_silent: bool = False
     delay_s: float = 0.0
     bytes_left: int | None = None
+    bytes_per_s: int = 0
 
 
 HEALTHY: Final = LinkFault()
@@ -111,11 +117,30 @@ class _Connection:
     dialer: str = ""
     """Empty until its hello was seen."""
     bytes_left: int | None = None
+    is_dropped: bool = False
+    open_ends: int = 2
 
     def reset(self) -> None:
         """End both sides by a reset, as a crash or a middlebox does."""
         for stream in (self.front, self.back):
             stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+
+    async def receive(self, source: trio.SocketStream) -> bytes:
+        """Return the next bytes of one side, or none at its end. A dropped flow passes on no reset."""
+        try:
+            return await source.receive_some(_CHUNK_BYTES)
+        except trio.BrokenResourceError:
+            if self.is_dropped:
+                return b""
+            raise
+
+    async def discard(self, source: trio.SocketStream) -> None:
+        """Throw away what one side sends. Return only for the side that gives up last."""
+        while await self.receive(source):
+            pass
+        self.open_ends -= 1
+        if self.open_ends:
+            await trio.sleep_forever()
 
 
 @define(eq=False)
@@ -144,6 +169,16 @@ class Relay:
                     connection.scope.cancel()
         self._changed.set()
         self._changed = trio.Event()
+
+    def drop_flows(self, dialer: str) -> int:
+        """Forget the open links of `dialer`, as a firewall may, and return how many there were.
+
+        They deliver nothing any more, not even their end. New links work.
+        """
+        dropped = [one for one in self._connections if one.dialer == dialer and not one.is_dropped]
+        for connection in dropped:
+            connection.is_dropped = True
+        return len(dropped)
 
     async def run(self) -> None:
         """Relay until cancelled. Raises `OSError` if the port is taken."""
@@ -192,7 +227,7 @@ class Relay:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._forward_requests, connection, nursery.cancel_scope)
-                await self._forward_replies(connection)
+                await self._copy(connection, connection.back, connection.front)
                 nursery.cancel_scope.cancel()
         except* (OSError, trio.BrokenResourceError, ProtocolViolation, _InjectedReset):
             connection.reset()
@@ -218,29 +253,46 @@ class Relay:
         if fault.is_cut:
             raise _InjectedReset
         connection.bytes_left = fault.bytes_left
-        while held:
-            await self._deliver(connection, held)
-            held = await connection.front.receive_some(_CHUNK_BYTES)
+        await self._copy(connection, connection.front, connection.back, held)
         scope.cancel()
 
     def _dialer_of(self, hello: bytes) -> str:
         return next((name for url, name in self.names.items() if encode(url) in hello), "")
 
-    async def _deliver(self, connection: _Connection, data: bytes) -> None:
+    async def _copy(
+        self, connection: _Connection, source: trio.SocketStream, target: trio.SocketStream, held: bytes = b""
+    ) -> None:
+        """Relay one direction until it ends. It reads on while chunks are delayed, so that delays do not add up."""
+        delayed = deque([(self._due_at(connection), held)] if held else [])
+        while not connection.is_dropped:
+            due_at = delayed[0][0] if delayed else math.inf
+            if due_at <= trio.current_time():
+                if not (data := delayed.popleft()[1]):
+                    return
+                await self._deliver(connection, target, data)
+            elif len(delayed) >= _DELAYED_CHUNKS_MAX or (delayed and not delayed[-1][1]):
+                await trio.sleep_until(due_at)
+            else:
+                with trio.move_on_at(due_at):
+                    data = await connection.receive(source)
+                    delayed.append((self._due_at(connection), data))
+        await connection.discard(source)
+
+    def _due_at(self, connection: _Connection) -> float:
+        return trio.current_time() + self._fault_of(connection).delay_s
+
+    async def _deliver(self, connection: _Connection, target: trio.SocketStream, data: bytes) -> None:
         await self._wait_while_silent(connection)
-        if delay_s := self._fault_of(connection).delay_s:
-            await trio.sleep(delay_s)
-        if connection.bytes_left is not None:
+        if target is connection.back and connection.bytes_left is not None:
             if len(data) > connection.bytes_left:
-                await connection.back.send_all(data[: connection.bytes_left])
+                await target.send_all(data[: connection.bytes_left])
                 raise _InjectedReset
             connection.bytes_left -= len(data)
-        await connection.back.send_all(data)
-
-    async def _forward_replies(self, connection: _Connection) -> None:
-        while data := await connection.back.receive_some(_CHUNK_BYTES):
-            await self._wait_while_silent(connection)
-            await connection.front.send_all(data)
+        while data and (bytes_per_s := self._fault_of(connection).bytes_per_s):
+            packet, data = data[:_PACKET_BYTES], data[_PACKET_BYTES:]
+            await trio.sleep(len(packet) / bytes_per_s)
+            await target.send_all(packet)
+        await target.send_all(data)
 
     async def _wait_while_silent(self, connection: _Connection) -> None:
         while self._fault_of(connection).is_silent:
