@@ -43,7 +43,7 @@ MUTANTS: Final = (
     Mutant(
         "found before later members have called",
         "S34",
-        (Patch(_ARRIVAL, "trio.current_time() + LISTEN_S", "0.0"),),
+        (Patch(_ARRIVAL, "trio.current_time() + self.timeouts.listen_s", "0.0"),),
         SEEDS_MAX,
         setting="the_initial_member_of_a_grown_cluster_loses_its_disk",
     ),

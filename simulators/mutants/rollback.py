@@ -142,7 +142,13 @@ MUTANTS: Final = (
     Mutant(
         "lead at once as a single voter",
         "S34",
-        (Patch("coord.node.identity.rejoin", "await_peers(round(LISTEN_S / options.tick_s))", "await_peers()"),),
+        (
+            Patch(
+                "coord.node.identity.rejoin",
+                "await_peers(round(options.peer_timeouts.listen_s / options.tick_s))",
+                "await_peers()",
+            ),
+        ),
         SEEDS_MAX,
         setting="a_member_is_rolled_back_to_a_single_voter",
     ),

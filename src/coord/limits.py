@@ -64,7 +64,9 @@ SEND_BUFFER_HARD_BYTES: Final = 128 * MIB
 CLIENT_BUFFERS_BYTES_MAX: Final = 256 * MIB
 """Incomplete requests and unread output of all clients together. See `transport/budget.py`."""
 CLIENT_BUFFERS_STALL_S: Final = 2.0
+"""It applies only while that memory is short. Other clients wait meanwhile, so it is below a request's timeout."""
 HANDSHAKE_TIMEOUT_S: Final = 5.0
+"""TLS and the first request take two round trips at most. Anybody can hold a pending handshake for this long."""
 METRICS_CONNECTIONS_MAX: Final = 64
 """At --listen-metrics-urls. Each serves one request."""
 HANDSHAKES_PENDING_MAX: Final = 512
@@ -76,10 +78,15 @@ CONDITIONS_PER_EVENT_MAX: Final = 32
 HTTP_HEAD_BYTES_MAX: Final = 8 * KIB
 HTTP_IDLE_S: Final = 300.0
 """How long a connection with etcd's JSON may be idle between two requests."""
+PROGRESS_BYTES: Final = 16 * KIB
+"""So much of a message restarts its timeout (S45). If each byte did, a trickle could hold a buffer for ever."""
 MESSAGE_COMPLETE_TIMEOUT_S: Final = 10.0
+"""For a message that has begun, or for its next `PROGRESS_BYTES`: a link needs 13 kbit/s."""
 WRITE_STALL_TIMEOUT_S: Final = 10.0
+"""How long the other side may take no byte at all: as long as it may be silent."""
 PING_IDLE_S: Final = 5.0
 PING_TIMEOUT_S: Final = 10.0
+"""A ping has the 5 s between the two, as long as a request has by default. Bytes that move count as its answer."""
 CONTROL_FRAMES_PER_SECOND: Final = 128
 CLOSE_TIMEOUT_S: Final = 1.0
 """How long a closing link waits until the other side has read the rest and closed too."""
@@ -121,9 +128,10 @@ limit for data in flight is lower, so this one is reached only if the network st
 PEER_HELLO_BYTES_MAX: Final = 128 * KIB
 """The first message of a link. Anybody who reaches the port can send it."""
 PEER_DIAL_TIMEOUT_S: Final = 2.0
-"""For connecting, the handshake and the answer to the hello."""
+"""This and the ping's timeout grow with the election timeout: see `node/peers/timeouts.py`."""
 PEER_REDIAL_S_MIN: Final = 0.05
 PEER_REDIAL_S_MAX: Final = 1.0
+"""The pause between dials. It ends no dial, and a member that returns ends it by its own hello."""
 PEER_PING_IDLE_S: Final = 1.0
 PEER_PING_TIMEOUT_S: Final = 3.0
 PEER_LINKS_MAX: Final = 256
@@ -220,6 +228,8 @@ INFLIGHT_BYTES_MAX: Final = 16 * MIB
 """The size of their entries. One append is always allowed, whatever its size."""
 APPEND_BYTES_MAX: Final = 1 * MIB
 """The size of entries in one append. One entry is always allowed."""
+PROBE_BYTES_MAX: Final = 4 * KIB
+"""The same in a probe, which is empty otherwise. It is repeated at each heartbeat, and must not fill a narrow link."""
 CATCH_UP_BYTES_PER_TICK: Final = 512 * KIB
 """How much a lagging follower is sent in each tick, at least, while new entries are written. It is 26 MB/s."""
 
@@ -256,8 +266,8 @@ BACKUPS_MAX: Final = 2
 """Each can take as much of the disk as the store."""
 BACKUP_IDLE_S: Final = 60.0
 """A backup that nobody has asked for in this time is dropped."""
-BACKUP_DISCONNECTED_S: Final = 3.0
-"""The same after its connection has ended. A client that lost it connects again and goes on."""
+BACKUP_DISCONNECTED_S: Final = 2 * HANDSHAKE_TIMEOUT_S
+"""The same after its connection has ended. A client that lost it connects again, logs in, and goes on."""
 
 # Scheduled backups.
 BACKUP_INTERVAL_S_DEFAULT: Final = 86_400.0
@@ -352,7 +362,7 @@ LARGE_ANSWERS_MAX: Final = 64
 LARGE_ANSWERS_SORTED_MAX: Final = 4
 """The same for sorted ranges, which keep 20 bytes for each key."""
 LARGE_ANSWER_STALL_S: Final = 10.0
-"""An answer whose client reads nothing for this long is aborted if others wait."""
+"""An answer whose client reads no slice for this long is aborted, but only if others wait for its place."""
 LARGE_ANSWERS_KEPT_BYTES: Final = REPLY_BYTES_MAX
 """The size of an answer is sent first. What all answers together have more than this is read twice."""
 COMPACTION_HELD_S_MAX: Final = 60.0

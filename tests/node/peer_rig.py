@@ -10,9 +10,9 @@ import trio
 from attrs import define, field
 from trio.testing import MockClock
 
-from coord.limits import PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S
 from coord.node.identity.hello_check import BootId, Introduction, LocalView
 from coord.node.peers.links import Peers
+from coord.node.peers.timeouts import PeerTimeouts
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import Member
 from coord.protocol.ops import PEER_SUBPROTOCOL
@@ -23,7 +23,8 @@ from coord.testing.sim.network import SimNetwork
 from coord.transport.link import Link, PingTimeouts
 
 CLUSTER = 0xC1
-PING_TIMEOUTS = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S)
+TIMEOUTS = PeerTimeouts(heartbeat_s=0.1, election_s=1.0)
+PING_TIMEOUTS = TIMEOUTS.pings
 
 
 def url_of(number: int) -> str:
@@ -91,7 +92,7 @@ class Rig:
         self.known = dict(self.known)
         self.members = {number: member_row(number) for number in range(1, self.cluster.size + 1)}
         endpoint = self.cluster.network.endpoint(self.name, PEER_SUBPROTOCOL)
-        self.peers = Peers(endpoint, self, self.log, trio.current_time, random.Random(self.number))
+        self.peers = Peers(endpoint, self, self.log, trio.current_time, random.Random(self.number), TIMEOUTS)
         others = {number: row.peer_urls for number, row in self.members.items() if number != self.number}
         self.peers.set_members(others, {number: f"n{number}" for number in others})
 
@@ -173,6 +174,9 @@ class Rig:
 
     def introduced(self, peer: Introduction) -> None:
         self._note("introduced", peer.member, peer.boot)
+
+    def receiving(self, member: int) -> None:
+        self._note("receiving", member)
 
     def link_up(self, member: int) -> None:
         self._note("up", member)

@@ -191,6 +191,19 @@ def test_a_client_that_reads_a_large_answer_need_not_answer_the_ping_behind_it()
     play(scenario)
 
 
+@pytest.mark.parametrize("is_read", [True, False])
+def test_the_last_answer_of_a_connection_is_sent_for_as_long_as_it_is_read(is_read: bool) -> None:
+    async def scenario(rig: Rig) -> None:
+        reader = await rig.connect("json", post(GETS["json"]).replace(b"Host:", b"Connection: close\r\nHost:"))
+        answer = b""
+        for _ in range(int(PING_TIMEOUT_S) + 3):
+            await rig.pass_time(1)
+            answer += await rig.read(reader, 80 * KIB * is_read)
+        assert (b'"count"' in answer + await rig.read(reader)) == is_read
+
+    play(scenario)
+
+
 def test_bytes_that_trickle_into_a_request_are_no_progress() -> None:
     async def scenario(rig: Rig) -> None:
         crowd = [await rig.connect("json", post(bytes(MIB))[:-100]) for _ in range(3)]

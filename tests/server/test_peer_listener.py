@@ -22,7 +22,7 @@ from coord.protocol.peer.messages import Append
 from coord.server.peer_listener import PeerListener, SocketNetwork
 from coord.testing.sim.network import SimNetwork
 from coord.transport.link import LinkFailed
-from tests.node.peer_rig import PeerCluster, Rig, beat
+from tests.node.peer_rig import TIMEOUTS, PeerCluster, Rig, beat
 from tests.transport.helpers import open_link
 
 ROOT = Path(__file__).parent.parent.parent
@@ -33,9 +33,9 @@ class Member:
 
     def __init__(self, cluster: PeerCluster, number: int, boot: int = 1) -> None:
         self.rig = Rig(cluster, number, boot)
-        self.rig.peers.network = SocketNetwork()
+        self.rig.peers.network = SocketNetwork(TIMEOUTS)
         self.log = RecordingLog()
-        self.listener = PeerListener(self.rig.peers, self.log, ())
+        self.listener = PeerListener(self.rig.peers, self.log, TIMEOUTS)
         self.scope = trio.CancelScope()
         [self.url] = self.listener.listen([Url("127.0.0.1", 0)])
 
@@ -141,7 +141,7 @@ def test_a_client_at_the_peer_port_is_pointed_to_the_client_port() -> None:
 
 def test_dial_says_what_is_wrong() -> None:
     async def main() -> None:
-        network = SocketNetwork()
+        network = SocketNetwork(TIMEOUTS)
         async with members(1) as (one,):
             link = await network.dial(str(one.url))
             assert link.subprotocol == PEER_SUBPROTOCOL
@@ -194,7 +194,7 @@ def test_too_many_links_are_refused() -> None:
             for stream in held:
                 await stream.aclose()
             await trio.sleep(0.05)
-            link = await SocketNetwork().dial(str(one.url))
+            link = await SocketNetwork(TIMEOUTS).dial(str(one.url))
             link.abort()
 
     trio.run(main)
@@ -204,6 +204,6 @@ def test_a_port_in_use_is_reported() -> None:
     async def main() -> None:
         async with members(1) as (one,):
             with pytest.raises(ConfigError, match="cannot listen on"):
-                PeerListener(one.rig.peers, one.log, ()).listen([one.url])
+                PeerListener(one.rig.peers, one.log, TIMEOUTS).listen([one.url])
 
     trio.run(main)

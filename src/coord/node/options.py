@@ -22,6 +22,7 @@ from coord.limits import (
     WATCH_PROGRESS_INTERVAL_S_DEFAULT,
 )
 from coord.node.members.listing import Listing
+from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Directory, Network, Worker
 from coord.observe.log import Log
 from coord.observe.stalls import UNKNOWN
@@ -60,7 +61,8 @@ class Options:
     """As the leader, it replaces a member that answers with an empty data directory."""
     heartbeat_s: float = 0.1
     election_s: float = 1.0
-    request_timeout_s: float = 5.0
+    request_timeout_s: float = Factory(lambda options: 5.0 + 2 * options.peer_timeouts.slack_s, takes_self=True)
+    """For a request that names none. A write through a follower takes two round trips."""
     max_request_bytes: int = 1536 * 1024
     max_txn_ops: int = 128
     quota_bytes: int = 2 * 1024**3
@@ -111,6 +113,11 @@ class Options:
     def first_number(self) -> int:
         """Frames, ReadIndex rounds and calls get numbers above this. So none is used again after a restart."""
         return self.boot << _FRAME_BITS
+
+    @property
+    def peer_timeouts(self) -> PeerTimeouts:
+        """How long to wait for other members."""
+        return PeerTimeouts(self.heartbeat_s, self.election_s)
 
     @property
     def tick_s(self) -> float:

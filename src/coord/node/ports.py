@@ -249,6 +249,9 @@ class PeerHandler(Protocol):
     def introduced(self, peer: Introduction) -> None:
         """Note that a member said hello and was accepted. Its messages follow."""
 
+    def receiving(self, member: int) -> None:
+        """Note that a long message of `member` is arriving."""
+
     def link_up(self, member: int) -> None:
         """Note that this node's link to `member` is up."""
 

@@ -13,12 +13,18 @@ from attrs import define
 from coord.config import ServeConfig
 from coord.node.members.auto_rejoin import EmptyMember
 from coord.node.members.bootstrap import Flags, found_or_join
+from coord.node.peers.timeouts import PeerTimeouts
 from coord.observe.log import Log
 from coord.server.metrics_listener import MetricsListener, answer_while_starting
 from coord.server.peer_listener import PeerListener, SocketNetwork
 from coord.server.tls.settings import NodeTls
 from coord.store.data_directory import DataDirectory
 from coord.transport.http import HttpRequest, HttpResponse
+
+
+def peer_timeouts_of(config: ServeConfig) -> PeerTimeouts:
+    """Return how long a node with these settings waits for other members."""
+    return PeerTimeouts(config.heartbeat_interval_ms / 1000, config.election_timeout_ms / 1000)
 
 
 @define(eq=False)
@@ -50,20 +56,22 @@ class Arrival:
         scope.cancel()
 
     async def _found_or_join(self) -> None:
-        network, timeout_s = SocketNetwork(self.tls.members), self.config.election_timeout_ms / 1000
+        timeouts = peer_timeouts_of(self.config)
+        network = SocketNetwork(timeouts, self.tls.members)
         await found_or_join(
-            self.directory, self.flags, network, self.log, random.Random(), trio.current_time, timeout_s, self.on_wait
+            self.directory, self.flags, network, self.log, random.Random(), trio.current_time, timeouts, self.on_wait
         )
 
     async def _rejoin(self) -> None:
         config, tls, monitors = self.config, self.tls, self.metrics_listener
-        empty = EmptyMember(self.directory, self.flags, SocketNetwork(tls.members).dial, self.log)
+        timeouts = peer_timeouts_of(config)
+        empty = EmptyMember(self.directory, self.flags, SocketNetwork(timeouts, tls.members).dial, self.log, timeouts)
 
         def pages(request: HttpRequest) -> HttpResponse:
             return answer_while_starting(request, f"{config.name} has an empty data directory: {empty.why}")
 
         hosts = (*(url.host for url in config.initial_advertise_peer_urls), *config.host_whitelist)
-        peers = PeerListener(empty, self.log, hosts, tls=tls.members)
+        peers = PeerListener(empty, self.log, timeouts, hosts, tls=tls.members)
         # The wait can be long, and a probe that finds the client port closed would have the process restarted.
         context = None if tls.metrics is None else tls.metrics.context
         clients = MetricsListener(self.log, context, monitors.requires_certificate, monitors.allowed, pages)

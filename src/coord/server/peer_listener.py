@@ -12,25 +12,23 @@ from attrs import define, field, frozen
 from coord.config import Url
 from coord.config.addresses import parse_url
 from coord.limits import (
-    PEER_DIAL_TIMEOUT_S,
+    HANDSHAKE_TIMEOUT_S,
     PEER_FRAME_BYTES_MAX,
     PEER_LINKS_MAX,
-    PEER_PING_IDLE_S,
-    PEER_PING_TIMEOUT_S,
 )
+from coord.node.peers.timeouts import PeerTimeouts
 from coord.observe.log import Log
 from coord.protocol.features import OLDEST
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.server.listen_sockets import ListenSockets
 from coord.server.pages import ONLY_GET, version_page
 from coord.transport.http import AllowedNames, HttpRequest, HttpResponse, Router
-from coord.transport.link import CLOSE_RESTART, Link, LinkFailed, PingTimeouts
+from coord.transport.link import CLOSE_RESTART, Link, LinkFailed
 from coord.transport.tcp import peer_name
 from coord.transport.tls.context import ReloadingContext
 from coord.transport.websocket.dial import open_link
 from coord.transport.websocket.trio_handshake import trio_handshake
 
-PEER_PING_TIMEOUTS: Final = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S)
 _HINT: Final = "this is the port for members of the cluster, clients are served at --advertise-client-urls"
 
 
@@ -74,6 +72,7 @@ class PeerTls:
 class SocketNetwork:
     """Dials members over sockets."""
 
+    timeouts: PeerTimeouts
     tls: PeerTls | None = None
 
     async def dial(self, url: str) -> Link:
@@ -85,25 +84,26 @@ class SocketNetwork:
         tls = self.tls
         if tls is not None and tls.mode != "accept":
             try:
-                link = await _open(where, tls.dialing)
+                link = await _open(where, tls.dialing, self.timeouts)
                 tls.track(link)
                 return link
             except LinkFailed as error:
                 # If nobody listens there, this is no matter of TLS (S10).
                 if tls.mode == "require" or error.is_refused:
                     raise
-        return await _open(where, None)
+        return await _open(where, None, self.timeouts)
 
 
-async def _open(where: Url, tls: ReloadingContext | None) -> Link:
+async def _open(where: Url, tls: ReloadingContext | None, timeouts: PeerTimeouts) -> Link:
     return await open_link(
         where.host,
         where.port,
         subprotocol=PEER_SUBPROTOCOL,
         # The caller's own timeout must come second, because only this one knows how far the dial came.
-        timeout=PEER_DIAL_TIMEOUT_S - 0.1,
+        timeout=timeouts.dial_s - 0.1,
+        connect_timeout=timeouts.connect_s,
         max_message_bytes=PEER_FRAME_BYTES_MAX,
-        ping_timeouts=PEER_PING_TIMEOUTS,
+        ping_timeouts=timeouts.pings,
         tls=tls,
         handshake=trio_handshake,
         may_block=False,
@@ -119,6 +119,7 @@ class PeerListener:
 
     acceptor: Acceptor
     log: Log
+    timeouts: PeerTimeouts
     hosts: Iterable[str] = ()
     links_max: int = PEER_LINKS_MAX
     cluster_version: Callable[[], int] = lambda: OLDEST
@@ -140,7 +141,8 @@ class PeerListener:
             hosts=(*(url.host for url in self._listeners.urls), *self.hosts),
             hint=_HINT,
             max_message_bytes=PEER_FRAME_BYTES_MAX,
-            ping_timeouts=PEER_PING_TIMEOUTS,
+            ping_timeouts=self.timeouts.pings,
+            timeout_s=max(HANDSHAKE_TIMEOUT_S, self.timeouts.probe_s),
             on_refused=self._on_refused,
             on_answered=self._on_answered,
             tls=None if self.tls is None else self.tls.accepting.context,

@@ -23,7 +23,7 @@ from attrs import define, field, frozen
 from websockets.utils import accept_key
 
 from coord.config.addresses import is_certified
-from coord.limits import CLOSE_TIMEOUT_S, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX
+from coord.limits import CLOSE_TIMEOUT_S, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX, PROGRESS_BYTES
 from coord.transport.http2.events import Called, Ended, Requested
 from coord.transport.http2.server import Http2Server
 from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, PingTimeouts
@@ -189,18 +189,20 @@ class Router:
     """If True, the server's own origin is allowed too. Its WebSockets become `PageLink`s."""
     lets_page_call: bool = False
     """If True, that origin may also make the calls of `is_api`."""
+    timeout_s: float = HANDSHAKE_TIMEOUT_S
+    """For the handshake, and then for each `PROGRESS_BYTES` of a page."""
 
     async def route(self, sock: socket.socket) -> Link | None:
         """Return the link that `sock` becomes, or None if it was answered and closed.
 
-        Takes at most `HANDSHAKE_TIMEOUT_S`. If it is cancelled, it closes the socket.
+        If it is cancelled, it closes the socket.
         """
         link: Link | None = None
         peer = peer_name(sock)
         try:
-            with trio.move_on_after(HANDSHAKE_TIMEOUT_S) as scope:
+            with trio.move_on_after(self.timeout_s) as scope:
                 sock, received = await self._start_tls(sock)
-                link = await self._route(sock, received)
+                link = await self._route(sock, received, scope)
             if scope.cancelled_caught:
                 self.on_refused(peer, 408, "no complete request in time")
         except (BrokenPipeError, ConnectionResetError):
@@ -221,7 +223,7 @@ class Router:
             return await secure(sock, self.tls())
         return sock, b""
 
-    async def _route(self, sock: socket.socket, received: bytes) -> Link | None:
+    async def _route(self, sock: socket.socket, received: bytes, scope: trio.CancelScope) -> Link | None:
         head = b""
         try:
             head, received = await read_head(sock, _NO_METHOD, received)
@@ -242,12 +244,18 @@ class Router:
                 return self._upgrade(sock, request, received)
             response = self.answer(request)
             self.on_answered(peer_name(sock), request.path, response.status)
-            await _send_and_close(sock, _encode(response, head))
+            await self._send_page(sock, _encode(response, head), scope)
         except HeadTooLargeError:
             await self._refuse(sock, head, RefusedError(431, f"a head may have {HTTP_HEAD_BYTES_MAX} bytes"))
         except RefusedError as error:
             await self._refuse(sock, head, error)
         return None
+
+    async def _send_page(self, sock: socket.socket, data: bytes, scope: trio.CancelScope) -> None:
+        for start in range(0, len(data), PROGRESS_BYTES):
+            scope.deadline = trio.current_time() + self.timeout_s
+            await write_all(sock, data[start : start + PROGRESS_BYTES])
+        await _send_and_close(sock, b"")
 
     async def _route_http2(self, sock: socket.socket, received: bytes) -> Link | None:
         """Make a link. A client that gets none may still ask for one page, as over HTTP/1.1."""

@@ -121,6 +121,8 @@ class Link(ABC):
     """What counts the link's buffers. Only a node's links to its clients have one."""
     on_abort: Callable[[], None] | None = None
     """Called when a link over a socket is dropped. Its owner must free what it holds for the link."""
+    on_partial: Callable[[], None] | None = None
+    """Called when more of a message has arrived, but not its end."""
 
     @property
     def names(self) -> frozenset[str] | None:
@@ -152,6 +154,9 @@ class Link(ABC):
 
     def measure_round_trips(self, observe: Callable[[float], None]) -> None:  # noqa: B027  # only WebSockets do
         """Ping the other side every few seconds, and pass the seconds until each answer to `observe`."""
+
+    def pong(self) -> None:  # noqa: B027  # HTTP/2 has window updates instead
+        """Tell the other side, unasked, that this one lives. Its ping may wait behind much data (S45)."""
 
     @abstractmethod
     def send(self, message: bytes) -> None:

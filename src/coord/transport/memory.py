@@ -59,12 +59,12 @@ class MemoryLink(Link):
         self._is_transmitting = False
         self._ping_timeouts = ping_timeouts
         self._timer: LinkTimer | None = None
-        self._heard_at = 0
+        self._heard_at = self._sent_at = 0
         self._is_pinged = False
         self._is_pong_due = False
         if ping_timeouts is not None:
             self._timer = current_link_timer()
-            self._heard_at = self._timer.tick
+            self._heard_at = self._sent_at = self._timer.tick
             self._timer.add(self)
 
     @property
@@ -77,7 +77,14 @@ class MemoryLink(Link):
         if self.closed is None:
             self._post(message, len(message))
 
+    def pong(self) -> None:
+        """See `Link`."""
+        if self.closed is None:
+            self._post(_Control.PONG, 0)
+
     def _post(self, item: bytes | LinkClosed | _Control, size: int) -> None:
+        if self._timer is not None:
+            self._sent_at = self._timer.tick
         due = self._loop.now() + self.delay_s if self.delay_s else 0.0
         self._outbox.append((due, item))
         self._outbox_bytes += size
@@ -146,6 +153,8 @@ class MemoryLink(Link):
         elif tick - self._heard_at > ticks(self._ping_timeouts.idle_s) and not self._is_pinged:
             self._is_pinged = True
             self._post(_Control.PING, 0)
+        elif tick - self._heard_at <= 1 and tick - self._sent_at > ticks(self._ping_timeouts.idle_s):
+            self.pong()
 
     def _wake_reader(self) -> None:
         if self._reader is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import socket
+import sys
 from typing import Final
 
 from coord.limits import HTTP_HEAD_BYTES_MAX
@@ -13,6 +14,7 @@ from coord.runtime.loop import Event
 from coord.transport.resolver import Address, Addresses, address_of, look_up
 
 STAGGER_S: Final = 0.25
+"""As in RFC 8305. The earlier attempt goes on."""
 _HEAD_END: Final = re.compile(rb"\n\r?\n")
 """RFC 9112 §2.2: a line may end without a carriage return, for example if somebody types a request."""
 _READ_BYTES: Final = 4096
@@ -136,6 +138,17 @@ async def write_all(sock: socket.socket, data: bytes) -> None:
         except BlockingIOError:
             await loop.wait_writable(sock.fileno())
     await loop.checkpoint()
+
+
+def unacknowledged_bytes(sock: socket.socket) -> int:
+    """Return how many sent bytes the kernel still holds, or 0 on a system that does not tell."""
+    try:
+        from fcntl import ioctl  # most clients never get here
+        from termios import TIOCOUTQ
+
+        return int.from_bytes(ioctl(sock, TIOCOUTQ, bytes(4)), sys.byteorder)
+    except (ImportError, OSError):
+        return 0
 
 
 def peer_name(sock: socket.socket) -> str:

@@ -18,7 +18,7 @@ from coord.testing.sim.node import SimHost, peer_url
 from coord.transport.memory import MemoryLink
 from coord.types import Role
 from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster, until
-from tests.node.peer_rig import member_row
+from tests.node.peer_rig import TIMEOUTS, member_row
 from tests.raft.rig import Rig as RaftRig
 from tests.raft.rig import voters
 
@@ -27,7 +27,7 @@ async def bootstrap(host: SimHost) -> None:
     """Run the steps of a start that come before the node is built."""
     host.open_directory()
     flags, network = host.settings.flags, host._network()
-    await found_or_join(host.directory, flags, network, host.log, random.Random(1), trio.current_time, 1.0)
+    await found_or_join(host.directory, flags, network, host.log, random.Random(1), trio.current_time, TIMEOUTS)
 
 
 def test_members_bootstrap_a_new_cluster_from_their_flags() -> None:

@@ -16,7 +16,7 @@ from coord.errors import DiskError
 from coord.limits import KIB, MIB, PEER_PING_TIMEOUT_S
 from coord.mvcc.backend import Table
 from coord.node.snapshots import sender as snapshots_module
-from coord.node.snapshots.sender import RETRY_S, Snapshotter
+from coord.node.snapshots.sender import FILE_LIFE_S, RETRY_S, Snapshotter
 from coord.protocol.peer.hello import Purpose
 from coord.protocol.peer.messages import SnapshotReceived
 from coord.protocol.peer.snapshot import (
@@ -66,6 +66,7 @@ class SnapshotMember:
     raft_term: int = 7
     first_index: int = 1
     is_useful: bool = True
+    asks_again: bool = False
     install_s: float = 0.0
     sent: list[tuple[int, int]] = field(factory=list)
     failed: list[int] = field(factory=list)
@@ -119,6 +120,8 @@ class SnapshotMember:
 
     def snapshot_failed(self, member: int) -> None:
         self.failed.append(member)
+        if self.asks_again:
+            self.snapshotter.send_to(member)
 
     def events(self) -> list[str]:
         return [name for name in self.rig.log.names if name.startswith("snapshot.")]
@@ -271,6 +274,7 @@ def test_a_broken_transfer_is_reported_and_leaves_no_file() -> None:
         assert trio.current_time() - broke_at >= RETRY_S
         assert leader.failed == [2]
         assert not follower.received
+        await sleep(FILE_LIFE_S + 1)
         assert leader.files == follower.files == []
         assert "snapshot.receipt.failed" in follower.events()
         assert "snapshot.transfer.failed" in leader.events()
@@ -367,6 +371,7 @@ def test_a_disk_that_fills_up_or_fails_during_a_transfer() -> None:
         await until(lambda: leader.failed)
         assert follower.files == []
         follower.disk.write_budget_bytes = None
+        await sleep(FILE_LIFE_S + 1)
         leader.disk.write_budget_bytes = 20_000
         leader.snapshotter.send_to(2)
         await until(lambda: len(leader.failed) == 2)
@@ -483,6 +488,7 @@ def test_a_transfer_to_an_unreachable_member_fails() -> None:
         leader.snapshotter.send_to(2)
         leader.snapshotter.send_to(9)
         await until(lambda: len(leader.failed) == 2)
+        await sleep(FILE_LIFE_S + 1)
         assert leader.files == []
 
     play(scenario)
@@ -495,6 +501,47 @@ def test_transfer_to_a_silent_member_times_out() -> None:
         await until(lambda: follower.files)
         cluster.network.stop("n2")
         await until(lambda: leader.failed, PEER_PING_TIMEOUT_S + RETRY_S + 3)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("cause", ["full", "fills up", "hung", "cut off"])
+def test_a_member_that_cannot_take_a_snapshot_costs_few_files_and_recovers_soon(cause: str) -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster, entries=30)
+        follower.disk.capacity_bytes = 64 * MIB if cause == "full" else None
+        follower.disk.write_budget_bytes = 20_000 if cause == "fills up" else None
+        if cause == "hung":
+            follower.worker.hang()
+        elif cause == "cut off":
+            cluster.network.cut("n1", "n2")
+        leader.asks_again = True
+        leader.snapshotter.send_to(2)
+        for _ in range(17):
+            await sleep(10)
+            fill(leader.store, 5, 10)
+            leader.first_index = leader.applied_index
+        assert not leader.sent
+        assert leader.events().count("snapshot.file.started") == (1 if cause == "hung" else 2)
+        follower.disk.capacity_bytes = follower.disk.write_budget_bytes = None
+        follower.worker.resume()
+        cluster.network.heal()
+        await until(lambda: leader.sent, 10)
+        await sleep(0.1)
+        assert leader.files == []
+
+    play(scenario)
+
+
+def test_a_file_that_the_member_has_outgrown_is_not_offered_again() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        leader, follower = await pair(cluster)
+        fill(follower.store, 100, 10)
+        leader.snapshotter.send_to(2)
+        await until(lambda: leader.failed)
+        fill(leader.store, 50, 10)
+        leader.snapshotter.send_to(2)
+        await until(lambda: leader.sent == [(2, 150)], 5)
 
     play(scenario)
 
@@ -582,6 +629,7 @@ def test_receiving_cancelled_at_any_step_leaves_nothing() -> None:
             finished = len(leader.failed) + len(leader.sent)
             leader.snapshotter.send_to(2)
             await until(lambda finished=finished: len(leader.failed) + len(leader.sent) > finished)  # type: ignore[misc]
+            leader.snapshotter.stop_sending()
             await sleep(0.1)
             assert not follower.files + leader.files, f"step {cut.step}"
         assert cut.step > 20

@@ -18,6 +18,7 @@ from coord.server.peer_listener import SocketNetwork
 from coord.transport.http import HttpRequest, HttpResponse, Router
 from coord.transport.link import Link, LinkClosed, LinkEnd, LinkFailed
 from coord.transport.listener import accept_all, listen
+from tests.node.peer_rig import TIMEOUTS
 from tests.transport.helpers import cancelled_at, open_link, run
 
 SUBPROTOCOL = "coord.v1"
@@ -199,7 +200,7 @@ def test_a_member_without_threads_does_not_wait_for_the_name_server(monkeypatch:
         monkeypatch.setattr("coord.transport.resolver._thread", SimpleNamespace(start_new_thread=refuse))
         monkeypatch.setattr("coord.transport.resolver._is_from_signal_handler", lambda _: False)
         with pytest.raises(LinkFailed, match="can't start a thread"):
-            await SocketNetwork().dial("http://localhost:1")
+            await SocketNetwork(TIMEOUTS).dial("http://localhost:1")
 
     run(main)
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from coord.limits import MESSAGE_COMPLETE_TIMEOUT_S, PING_IDLE_S, PING_TIMEOUT_S, WRITE_STALL_TIMEOUT_S
+from coord.limits import KIB, MESSAGE_COMPLETE_TIMEOUT_S, MIB, PING_IDLE_S, PING_TIMEOUT_S, WRITE_STALL_TIMEOUT_S
 from coord.transport.link import LinkClosed, LinkEnd
+from coord.transport.websocket.link import WebSocketLink
 from tests.transport.helpers import (
     BINARY,
     CLOSE,
@@ -19,6 +22,7 @@ from tests.transport.helpers import (
     receive_all,
     run,
     server_and_raw,
+    socket_pair,
 )
 
 
@@ -219,5 +223,54 @@ def test_round_trips_are_measured_one_at_a_time() -> None:
             assert len(times) == 3
             link.abort()
         raw.close()
+
+    run(main, clock)
+
+
+def test_a_long_message_passes_a_narrow_proxy_that_has_taken_all_of_it() -> None:
+    clock = MockClock()
+
+    async def main() -> None:
+        (receiver, far), (sock, near) = server_and_raw(), socket_pair()
+        sender = WebSocketLink(sock, is_client=True, subprotocol="test")
+        held, received, partials = bytearray(), list[bytes](), list[float]()
+        receiver.on_partial = lambda: partials.append(trio.current_time())
+        with near, far:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(sender.deliver, list)
+                nursery.start_soon(receiver.deliver, received.extend)
+                sender.send(bytes(MIB))
+                for _ in range(40):
+                    with suppress(BlockingIOError):
+                        held += near.recv(MIB)
+                    with suppress(BlockingIOError):
+                        near.send(far.recv(MIB))
+                    del held[: far.send(held[: 32 * KIB])]
+                    await pass_time(clock, 1)
+                assert (sender.closed, receiver.closed, received) == (None, None, [bytes(MIB)])
+                assert len(partials) > 25
+                sender.abort()
+                receiver.abort()
+
+    run(main, clock)
+
+
+def test_a_reader_that_says_nothing_lives_while_it_empties_the_kernels_buffer() -> None:
+    clock = MockClock()
+
+    async def main() -> None:
+        link, raw = server_and_raw()
+        with raw:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(link.deliver, list)
+                for _ in range(40):
+                    link.send(bytes(3 * KIB))
+                assert not link.buffered_bytes
+                for _ in range(2 * int(PING_TIMEOUT_S)):
+                    raw.recv(4 * KIB)
+                    await pass_time(clock, 1)
+                assert link.closed is None
+                await pass_time(clock, PING_TIMEOUT_S + 1)
+                assert link.closed is not None
 
     run(main, clock)

@@ -8,21 +8,15 @@ another boot of it.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
 
 import trio
 
 from coord.errors import DataDirError, DecodeError
-from coord.limits import PEER_DIAL_TIMEOUT_S
 from coord.node.identity.hello_check import LocalView, Responder, clone_error
 from coord.node.ports import Prober
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Refusal, Welcome, decode_answer, encode_hello
 from coord.transport.link import Link, LinkClosed, LinkFailed
-
-PROBE_TIMEOUT_S: Final = PEER_DIAL_TIMEOUT_S / 2
-"""Shorter than `PEER_DIAL_TIMEOUT_S`, after which the waiting dialer is given up."""
-
 
 Dial = Callable[[str], Awaitable[Link]]
 Answer = Welcome | Refusal | str
@@ -38,7 +32,7 @@ def unheard_warning(member: Member) -> str:
     )
 
 
-async def probe_member(dial: Dial, urls: Sequence[str], hello: Hello) -> Responder | None:
+async def probe_member(dial: Dial, urls: Sequence[str], hello: Hello, timeout_s: float) -> Responder | None:
     """Say `hello` at all `urls` at once. Return the first process that answers as `hello.to`, or None."""
     found: list[Responder] = []
 
@@ -48,7 +42,7 @@ async def probe_member(dial: Dial, urls: Sequence[str], hello: Hello) -> Respond
             found.append(Responder(url, (welcome.incarnation, welcome.boot, welcome.nonce), welcome.knowledge))
             nursery.cancel_scope.cancel()
 
-    with trio.move_on_after(PROBE_TIMEOUT_S):
+    with trio.move_on_after(timeout_s):
         async with trio.open_nursery() as nursery:
             for url in urls:
                 nursery.start_soon(probe, url)
@@ -61,14 +55,14 @@ async def probe_url(dial: Dial, url: str, hello: Hello) -> Welcome | None:
     return answer if isinstance(answer, Welcome) else None
 
 
-async def ask_all(dial: Dial, urls: Sequence[str], hello: Hello) -> dict[str, Answer]:
+async def ask_all(dial: Dial, urls: Sequence[str], hello: Hello, timeout_s: float) -> dict[str, Answer]:
     """Say `hello` at all `urls` at once, and return the answer of each. Nothing is checked or remembered."""
-    answers: dict[str, Answer] = dict.fromkeys(urls, f"none came within {PEER_DIAL_TIMEOUT_S:g} s")
+    answers: dict[str, Answer] = dict.fromkeys(urls, f"none came within {timeout_s:g} s")
 
     async def ask(url: str) -> None:
         answers[url] = await _ask(dial, url, hello)
 
-    with trio.move_on_after(PEER_DIAL_TIMEOUT_S):
+    with trio.move_on_after(timeout_s):
         async with trio.open_nursery() as nursery:
             for url in urls:
                 nursery.start_soon(ask, url)

@@ -20,7 +20,6 @@ from typing import Final
 from attrs import define, evolve, field
 
 from coord.errors import DiskFullError
-from coord.limits import PEER_REDIAL_S_MAX
 from coord.mvcc.machine import StateMachine
 from coord.node.options import Options
 from coord.node.ports import Directory, Log
@@ -29,8 +28,6 @@ from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
 from coord.raft.core import Raft
 from coord.store.peer_history import PeerHistory
 
-LISTEN_S: Final = 1.5 * PEER_REDIAL_S_MAX
-"""How long one of few voters waits after a restart for members that it does not know (S34)."""
 _LEADERLESS_TIMEOUTS: Final = 2
 """After so many election timeouts, members that can elect a leader by themselves have done so."""
 
@@ -85,7 +82,7 @@ class Rejoin:
         self._readmit, self._election_s = readmit, options.election_s
         # S33: after a restart, hear the others first. The first start of a data directory has nothing to forget.
         if options.boot > 1:
-            self.raft.await_peers(round(LISTEN_S / options.tick_s))
+            self.raft.await_peers(round(options.peer_timeouts.listen_s / options.tick_s))
 
     # What hellos carry.
 

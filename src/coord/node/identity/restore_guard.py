@@ -12,13 +12,14 @@ from collections.abc import Callable, Mapping
 import trio
 from attrs import evolve
 
-from coord.node.identity.clone_check import PROBE_TIMEOUT_S, probe_url
+from coord.node.identity.clone_check import probe_url
 from coord.node.node import Node
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Purpose, Welcome
 
 RETRY_S = 1.0
+"""The pause between tries. The node waits for an operator."""
 
 
 async def wait_for_free_addresses(node: Node, on_wait: Callable[[], None]) -> None:
@@ -54,7 +55,7 @@ async def _find_clusters(node: Node, others: Mapping[int, Member]) -> dict[int, 
             if welcome is not None and welcome.cluster_id not in (0, node.cluster_id):
                 found[member.id] = welcome
 
-    with trio.move_on_after(PROBE_TIMEOUT_S):
+    with trio.move_on_after(node.peers.timeouts.probe_s):
         async with trio.open_nursery() as nursery:
             for member in others.values():
                 nursery.start_soon(probe, member)

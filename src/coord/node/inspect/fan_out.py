@@ -23,6 +23,7 @@ from coord.protocol.peer.frames import check_call
 from coord.protocol.peer.messages import Call, CallReply, PeerMessage
 
 TIMEOUT_S: Final = 0.5
+"""A view that is drawn each second must not wait longer for a paused member."""
 NO_LINK: Final = "it cannot be reached"
 NO_ANSWER: Final = "it has not answered in time"
 OLDER_RELEASE: Final = "it runs an older release"
@@ -92,6 +93,8 @@ class FanOut:
     is_linked: Callable[[int], bool]
     buffered_bytes: Callable[[int], int]
     """Returns how much waits on the link to a member."""
+    slack_s: float
+    """Is added to each timeout, for a slow network (S45)."""
     send: Callable[[Sequence[PeerMessage]], None]
     serve: Serve
     clock: Callable[[], float]
@@ -129,7 +132,7 @@ class FanOut:
         names[self.member_id] = self.name
         awaited = {member: name for member, name in names.items() if members is None or member in members}
         call_id = self.new_id()
-        asked = self._rounds[call_id] = _Round(self.clock() + timeout_s, done, awaited)
+        asked = self._rounds[call_id] = _Round(self.clock() + timeout_s + self.slack_s, done, awaited)
         for member in tuple(awaited):
             call = Call(self.member_id, member, call_id, int(method), round(timeout_s * 1000), arguments, login.name)
             if member == self.member_id:

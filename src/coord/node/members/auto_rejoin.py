@@ -18,12 +18,12 @@ import trio
 from attrs import define, evolve, field
 
 from coord.errors import DecodeError
-from coord.limits import PEER_DIAL_TIMEOUT_S, PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX
+from coord.limits import PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX
 from coord.node.identity.clone_check import Answer, Dial, ask_all
 from coord.node.identity.hello_check import check_flags
-from coord.node.identity.rejoin import LISTEN_S
 from coord.node.members.bootstrap import RETRY_S, Flags, hello_of, join
 from coord.node.peers.certificates import check_certificate_names
+from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Directory, Log
 from coord.protocol.entries import Member, initial_member_id
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode, Welcome, decode_hello, encode_answer
@@ -40,6 +40,7 @@ _NO_LEADER: Final = (
 )
 
 _REMIND_S = 30.0
+"""How often the log repeats what the node waits for."""
 
 
 def answer_as_empty(hello: Hello, own: Hello, flags: Flags, later_urls: Collection[str]) -> Welcome | Refusal:
@@ -89,6 +90,7 @@ class EmptyMember:
     flags: Flags
     dial: Dial
     log: Log
+    timeouts: PeerTimeouts
     release: Release = OWN
     why: str = "it asks the other members whether there is a cluster"
     """What it waits for, and what the operator can do."""
@@ -105,7 +107,7 @@ class EmptyMember:
             # This directory began to found a cluster, and got nowhere. Its peers may have lost theirs since.
             self.directory.forget_others()
         # S34: members that were added later cannot be asked, but they dial.
-        listens_until = trio.current_time() + LISTEN_S
+        listens_until = trio.current_time() + self.timeouts.listen_s
         while not await self._try(may_found=trio.current_time() >= listens_until):
             on_wait()
             left_s = listens_until - trio.current_time()
@@ -114,7 +116,7 @@ class EmptyMember:
     async def accept(self, link: Link) -> None:
         """Answer the hello on a link that another node has dialed."""
         async with link:
-            with trio.move_on_after(PEER_DIAL_TIMEOUT_S):
+            with trio.move_on_after(self.timeouts.dial_s):
                 try:
                     hello = decode_hello(await link.recv_short(PEER_HELLO_BYTES_MAX))
                     link.send(encode_answer(check_certificate_names(link.names, hello, {}) or self._answer(hello)))
@@ -139,7 +141,7 @@ class EmptyMember:
         flags, incarnation = self.flags, self.directory.identity.incarnation
         # The flags may be older than the cluster's members, so only the peer URL says which member this is.
         joining = self._hello(evolve(flags, is_existing=True))
-        answers = await ask_all(self.dial, [*flags.other_urls, *self._later_urls], joining)
+        answers = await ask_all(self.dial, [*flags.other_urls, *self._later_urls], joining, self.timeouts.dial_s)
         for answer in answers.values():
             if isinstance(answer, Welcome) and is_published(answer, incarnation):
                 join(self.directory, answer, self.log)
@@ -147,7 +149,7 @@ class EmptyMember:
         if flags.is_existing or self._later_urls or any(map(_is_of_a_cluster, answers.values())):
             self._wait(_why_not_joined(answers.values(), self._later_urls), answers)
         elif may_found:
-            answers = await ask_all(self.dial, flags.other_urls, self._hello(flags))
+            answers = await ask_all(self.dial, flags.other_urls, self._hello(flags), self.timeouts.dial_s)
             missing = [
                 member.name
                 for member in flags.members

@@ -23,6 +23,7 @@ from coord.node.identity.hello_check import Introduction, LocalView, bootstrap_i
 from coord.node.members.membership import initial_members
 from coord.node.options import Options
 from coord.node.peers.links import Peers
+from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Directory, Log, Network
 from coord.protocol.entries import Member, decode_entry, initial_member_id
 from coord.protocol.ops import EntryKind
@@ -191,6 +192,9 @@ class _ProbeHandler:
     def introduced(self, peer: Introduction) -> None:
         """Not called."""
 
+    def receiving(self, member: int) -> None:
+        """Not called."""
+
     def link_up(self, member: int) -> None:
         """Not called."""
 
@@ -231,25 +235,25 @@ async def found_or_join(
     log: Log,
     randomness: random.Random,
     clock: Callable[[], float],
-    timeout_s: float,
+    timeouts: PeerTimeouts,
     on_wait: Callable[[], None] = lambda: None,
     release: Release = OWN,
 ) -> None:
     """Ask the peers, and make durable how this member enters the cluster and who it is.
 
-    The others have `timeout_s` to answer. A member that joins an existing cluster asks until one does, and calls
-    `on_wait` before each new try. Raises `DataDirError` with the remedy if this data directory is refused.
+    The others have an election timeout to answer. A member that joins an existing cluster asks until one does, and
+    calls `on_wait` before each new try. Raises `DataDirError` with the remedy if this data directory is refused.
     """
     if try_decide_alone(directory, flags):
         return
-    peers = Peers(network, _ProbeHandler(flags, directory, release), log, clock, randomness)
+    peers = Peers(network, _ProbeHandler(flags, directory, release), log, clock, randomness, timeouts)
     is_logged = False
     while True:
-        answers = await peers.probe(flags.other_urls, timeout_s)
+        answers = await peers.probe(flags.other_urls, timeouts.election_s)
         welcomes = [answer for answer in answers if isinstance(answer, Welcome) and answer.cluster_id]
         refusals = [answer for answer in answers if isinstance(answer, Refusal)]
         if not flags.is_existing and any(refusal.code in _OTHER_ID_CODES for refusal in refusals):
-            await _check_not_added(directory, flags, network, release)
+            await _check_not_added(directory, flags, peers, release)
         if final := [refusal for refusal in refusals if refusal.code.is_final]:
             raise DataDirError(final[0].text)
         if welcomes:
@@ -266,13 +270,13 @@ async def found_or_join(
         await trio.sleep(RETRY_S)
 
 
-async def _check_not_added(directory: Directory, flags: Flags, network: Network, release: Release) -> None:
+async def _check_not_added(directory: Directory, flags: Flags, peers: Peers, release: Release) -> None:
     """Raise `DataDirError` if the cluster waits for this node under another id than the flags give it.
 
     The refusal of that id would tell the operator to add the member, which is done already.
     """
     hello = hello_of(evolve(flags, is_existing=True), directory.identity, release)
-    for answer in (await ask_all(network.dial, flags.other_urls, hello)).values():
+    for answer in (await ask_all(peers.network.dial, flags.other_urls, hello, peers.timeouts.dial_s)).values():
         if isinstance(answer, Welcome) and answer.cluster_id and answer.your_member != flags.member_id:
             raise DataDirError(
                 f"{flags.name} was added to cluster {answer.cluster_id:x} as member {answer.your_member:x}: start it "

@@ -132,6 +132,9 @@ class NodePeerHandler:
         node = self.node
         node.consensus.enqueue(node.rejoin.report_unreachable, member)
 
+    def receiving(self, member: int) -> None:
+        self.node.consensus.enqueue(self.node.raft.receiving, member)
+
     def link_up(self, member: int) -> None:
         node = self.node
         node.refusals.on_accepted(member)

@@ -15,7 +15,7 @@ import trio
 from attrs import define, evolve, field
 
 from coord.errors import DecodeError, DiskFullError, NodeError, ProtocolViolation
-from coord.limits import PEER_DIAL_TIMEOUT_S, PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX
+from coord.limits import PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX
 from coord.node.identity.clone_check import probe_member
 from coord.node.identity.hello_check import (
     ROLLBACK_CODES,
@@ -32,6 +32,7 @@ from coord.node.identity.hello_check import (
 )
 from coord.node.peers.certificates import check_certificate_names
 from coord.node.peers.dialer import Dialer, HelloRefused
+from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log, Network, PeerHandler, SnapshotLinkHandler
 from coord.protocol.entries import HashRequest
 from coord.protocol.peer.frames import decode_frame
@@ -81,6 +82,7 @@ class Peers:
     log: Log
     clock: Callable[[], float]
     randomness: random.Random
+    timeouts: PeerTimeouts
     snapshots: SnapshotLinkHandler | None = None
     is_stopping: bool = False
     _dialers: dict[int, Dialer] = field(factory=dict)
@@ -148,7 +150,7 @@ class Peers:
         """Say hello to all others, to pass on what it contains."""
         if self._nursery is not None:
             urls = [url for dialer in self._dialers.values() for url in dialer.urls]
-            self._nursery.start_soon(self.probe, urls, PEER_DIAL_TIMEOUT_S)
+            self._nursery.start_soon(self.probe, urls, self.timeouts.dial_s)
 
     def send(self, messages: Sequence[PeerMessage]) -> None:
         """Send each message to its `to` in the next `turn`. Without a link it is dropped."""
@@ -248,7 +250,7 @@ class Peers:
         if row is None:
             return None
         hello = evolve(self.handler.hello(member, Purpose.PROBE), claimants=claimants)
-        return await probe_member(self.network.dial, row.peer_urls, hello)
+        return await probe_member(self.network.dial, row.peer_urls, hello, self.timeouts.probe_s)
 
     async def open_snapshot_link(self, member: int) -> Link:
         """Return a separate link for a snapshot to `member`. Raises `LinkFailed`."""
@@ -275,7 +277,7 @@ class Peers:
         )
 
     async def _open(self, member: int, url: str, purpose: Purpose) -> tuple[Link, Welcome]:
-        with trio.move_on_after(PEER_DIAL_TIMEOUT_S):
+        with trio.move_on_after(self.timeouts.dial_s):
             link = await self.network.dial(url)
             try:
                 return link, await self._send_hello(link, member, url, purpose)
@@ -287,7 +289,7 @@ class Peers:
                 link.close(CLOSE_POLICY)
                 link.abort()
                 raise
-        raise LinkFailed(f"{url}: no answer to the hello within {PEER_DIAL_TIMEOUT_S:g} s")
+        raise LinkFailed(f"{url}: no answer to the hello within {self.timeouts.dial_s:g} s")
 
     async def _send_hello(self, link: Link, member: int, url: str, purpose: Purpose) -> Welcome:
         hello = self.handler.hello(member, purpose)
@@ -346,10 +348,10 @@ class Peers:
 
     async def _handshake(self, link: Link) -> Hello | None:
         """Receive the hello and answer it. Return None if its sender is refused."""
-        why = f"no hello came within {PEER_DIAL_TIMEOUT_S:g} s"
+        why = f"no hello came within {self.timeouts.dial_s:g} s"
         hello: Hello | None = None
         try:
-            with trio.move_on_after(PEER_DIAL_TIMEOUT_S):
+            with trio.move_on_after(self.timeouts.dial_s):
                 hello = decode_hello(await link.recv_short(PEER_HELLO_BYTES_MAX))
         except LinkClosed as error:
             # A port check, a scan, or a dialer that was cut off. These are frequent, and nobody was refused.
@@ -428,7 +430,7 @@ class Peers:
             await self._serve_messages(link, hello)
         else:
             # A probe, or a new member that asked for its id. The welcome was enough.
-            with trio.move_on_after(PEER_DIAL_TIMEOUT_S):
+            with trio.move_on_after(self.timeouts.dial_s):
                 await _wait_end(link)
 
     async def _serve_messages(self, link: Link, hello: Hello) -> None:
@@ -469,7 +471,13 @@ class Peers:
         dialer.redial()
 
     async def _read(self, inbound: _Inbound, member: int) -> LinkClosed:
-        link = inbound.link
+        link, reported_at = inbound.link, self.clock()
+
+        def on_partial() -> None:
+            nonlocal reported_at
+            if (now := self.clock()) - reported_at >= self.timeouts.heartbeat_s:
+                reported_at = now
+                self.handler.receiving(member)
 
         def receive(messages: list[bytes]) -> None:
             for data in messages:
@@ -478,6 +486,7 @@ class Peers:
                 if self._inbound.get(member) is inbound:
                     self.handler.received(member, _decode_checked(data, member, inbound.own_id))
 
+        link.on_partial = on_partial  # type: ignore[misc]  # `Link` has no slots, its subclasses do
         try:
             return await link.deliver(receive)
         except ProtocolViolation as error:

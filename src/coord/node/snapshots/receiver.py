@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 import trio
 from attrs import define
@@ -20,10 +21,9 @@ from coord.errors import (
     DataDirError,
     DecodeError,
     DiskFullError,
-    NodeError,
     ProtocolViolation,
 )
-from coord.limits import PEER_DIAL_TIMEOUT_S, SPACE_RESERVE_BYTES
+from coord.limits import PEER_PING_IDLE_S, SPACE_RESERVE_BYTES
 from coord.node.ports import Log, ReceivingNode, Worker
 from coord.node.storage.worker import ignore, run_on_worker
 from coord.observe.stalls import disk_wait
@@ -37,7 +37,10 @@ from coord.protocol.peer.snapshot import (
 )
 from coord.store.port import StorePort
 from coord.store.snapshot.file import PART_SUFFIX
-from coord.transport.link import CLOSE_INVALID_DATA, CLOSE_POLICY, Link, LinkClosed
+from coord.transport.link import CLOSE_INVALID_DATA, Link, LinkClosed
+
+APPLIED_ALREADY: Final = "are applied here already"
+"""How the refusal of a snapshot that is too old ends, in all releases."""
 
 
 class SnapshotRejectedError(CoordError):
@@ -97,16 +100,12 @@ class SnapshotReceiver:
 
     async def receive(self, link: Link, sender: int) -> None:
         """Receive a snapshot from a link whose hello is done, and answer with the result."""
-        head: SnapshotHead | None = None
         try:
-            with trio.move_on_after(PEER_DIAL_TIMEOUT_S):
-                head = _read_head(decode_snapshot_frame(await link.recv()), sender, self.node.member_id)
+            # The link's pings notice a sender that has gone.
+            head = _read_head(decode_snapshot_frame(await link.recv()), sender, self.node.member_id)
         except (LinkClosed, ProtocolViolation) as error:
             self.log("snapshot.receipt.failed", member=sender, index=None, error=error)
             link.close(CLOSE_INVALID_DATA, str(error)[:100])
-            return
-        if head is None:
-            link.close(CLOSE_POLICY, "no snapshot came")
             return
         refusal = ""
         try:
@@ -123,7 +122,7 @@ class SnapshotReceiver:
         if head.term < self.node.raft_term:
             raise SnapshotRejectedError(f"its term {head.term} is over, this member is in term {self.node.raft_term}")
         if head.index <= self.node.applied_index:
-            raise SnapshotRejectedError(f"entries up to {self.node.applied_index} are applied here already")
+            raise SnapshotRejectedError(f"entries up to {self.node.applied_index} {APPLIED_ALREADY}")
         if self.is_installing:
             raise SnapshotRejectedError("another snapshot is being installed here")
         # Space for the file, for the store that is built from it, and for deletes meanwhile (S16).
@@ -150,9 +149,7 @@ class SnapshotReceiver:
         refusal = "a newer snapshot took its place"
         try:
             with scope:
-                await self._fetch(link, head, part)
-                self._fetching = None
-                await self._install_while_listening(link, head, part, began)
+                await self._take(link, head, part, began)
                 refusal = ""
         except (
             LinkClosed,
@@ -187,20 +184,22 @@ class SnapshotReceiver:
                 await run_on_worker(self.worker, partial(part.write, offset, frame.data))
                 offset += len(frame.data)
 
-    async def _install_while_listening(self, link: Link, head: SnapshotHead, part: _PartFile, began: float) -> None:
-        """Install while the link's pings are answered. It takes longer than the sender would wait in silence."""
+    async def _take(self, link: Link, head: SnapshotHead, part: _PartFile, began: float) -> None:
+        """Fetch and install. The disk may take longer than the sender would wait in silence (S45)."""
         failure: CoordError | None = None
-        self.is_installing = True
-        try:
-            async with trio.open_nursery() as nursery:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_keep_alive, link)
+            try:
+                await self._fetch(link, head, part)
+                self._fetching, self.is_installing = None, True
                 nursery.start_soon(_listen, link)
                 try:
                     await self._install(head, part, began)
-                except (NodeError, SnapshotRejectedError) as error:
-                    failure = error
-                nursery.cancel_scope.cancel()
-        finally:
-            self.is_installing = False
+                finally:
+                    self.is_installing = False
+            except CoordError as error:
+                failure = error
+            nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
 
@@ -233,6 +232,12 @@ def _read_head(frame: object, sender: int, own_id: int) -> SnapshotHead:
     if (frame.sender, frame.to) != (sender, own_id):
         raise ProtocolViolation(f"a snapshot from {frame.sender:x} to {frame.to:x} on the link of {sender:x}")
     return frame
+
+
+async def _keep_alive(link: Link) -> None:
+    while link.closed is None:
+        await trio.sleep(PEER_PING_IDLE_S)
+        link.pong()
 
 
 async def _listen(link: Link) -> None:

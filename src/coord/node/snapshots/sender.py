@@ -14,7 +14,7 @@ from coord.disk import Disk, File, remove_if_there
 from coord.errors import CoordError, DamageError, DiskFullError, ProtocolViolation
 from coord.limits import SNAPSHOT_BYTES_PER_S, SNAPSHOT_CHUNK_BYTES
 from coord.node.ports import Log, SnapshotLinks, SnapshotNode, Worker
-from coord.node.snapshots.receiver import SnapshotReceiver, SnapshotRejectedError
+from coord.node.snapshots.receiver import APPLIED_ALREADY, SnapshotReceiver, SnapshotRejectedError
 from coord.node.storage.worker import ignore, run_on_worker
 from coord.protocol.peer.snapshot import (
     SnapshotChunk,
@@ -28,7 +28,13 @@ from coord.store.snapshot.jobs import clean_snapshots
 from coord.transport.link import Link, LinkClosed, LinkFailed
 
 RETRY_S: Final = 1.0
-"""Raft learns of a failure after this time, and asks again at once if the member still needs a snapshot."""
+"""Raft learns of the first failure after this time, and asks again when it hears the member. The pause doubles."""
+_RETRY_S_MAX: Final = 30.0
+FILE_LIFE_S: Final = 60.0
+"""A file waits so long for a member that restarts. One that still fails after this time is made again, because it may
+be the cause itself: damaged, or larger than the store is by now. Each next file lives twice as long."""
+_FILE_LIFE_S_MAX: Final = 900.0
+_FAILURES: Final = (LinkFailed, LinkClosed, ProtocolViolation, SnapshotRejectedError, DiskFullError, DamageError)
 
 
 @define(eq=False)
@@ -44,6 +50,17 @@ class _SnapshotFile:
     log_term: int = 0
     size_bytes: int = 0
     users: int = 0
+    expires_at: float = 0.0
+
+
+@define(eq=False)
+class _Transfer:
+    """All tries to send one member a snapshot."""
+
+    scope: trio.CancelScope = field(factory=trio.CancelScope)
+    is_wanted: trio.Event = field(factory=trio.Event)
+    """Set while Raft waits for the outcome of a try."""
+    file: _SnapshotFile | None = None
 
 
 @define(eq=False)
@@ -83,7 +100,7 @@ class Snapshotter:
     clock: Callable[[], float]
     log: Log
     _receiver: SnapshotReceiver = field(init=False)
-    _transfers: dict[int, trio.CancelScope] = field(factory=dict)
+    _transfers: dict[int, _Transfer] = field(factory=dict)
     _file: _SnapshotFile | None = None
     _free_at: float = 0.0
     """When the next chunk may leave, by the rate."""
@@ -103,22 +120,22 @@ class Snapshotter:
 
     def send_to(self, member: int) -> None:
         """Send `member` a snapshot, unless that is under way. It ends with `snapshot_sent` or `snapshot_failed`."""
-        if member in self._transfers:
-            return
-        scope = self._transfers[member] = trio.CancelScope()
-        if self._nursery is not None:
-            self._nursery.start_soon(self._transfer, member, scope)
+        if member not in self._transfers:
+            self._transfers[member] = _Transfer()
+            if self._nursery is not None:
+                self._nursery.start_soon(self._transfer, member, self._transfers[member])
+        self._transfers[member].is_wanted.set()
 
     def stop_sending(self) -> None:
         """Cancel all transfers, because this member no longer leads."""
-        for scope in self._transfers.values():
-            scope.cancel()
+        for transfer in self._transfers.values():
+            transfer.scope.cancel()
 
     @property
     def held_index(self) -> int | None:
-        """The index of the snapshot that is being sent, if any. The entries after it will be needed next."""
-        file = self._file
-        return (file.index or file.min_index) if file is not None and file.users else None
+        """The index of the oldest snapshot that is being sent, if any. The entries after it will be needed next."""
+        held = (one.file.index or one.file.min_index for one in self._transfers.values() if one.file is not None)
+        return min(held, default=None)
 
     async def receive(self, link: Link, sender: int) -> None:
         """See `SnapshotLinkHandler`."""
@@ -129,56 +146,64 @@ class Snapshotter:
         await run_on_worker(self.worker, partial(clean_snapshots, self.disk, self.directory, keep=0))
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            for member, scope in self._transfers.items():
-                nursery.start_soon(self._transfer, member, scope)
+            for member, transfer in self._transfers.items():
+                nursery.start_soon(self._transfer, member, transfer)
             await trio.sleep_forever()
 
     # ---- one transfer
 
-    async def _transfer(self, member: int, scope: trio.CancelScope) -> None:
+    async def _transfer(self, member: int, transfer: _Transfer) -> None:
         index: int | None = None
         try:
-            with scope:
-                try:
-                    index = await self._deliver(member)
-                except (
-                    LinkFailed,
-                    LinkClosed,
-                    ProtocolViolation,
-                    SnapshotRejectedError,
-                    DiskFullError,
-                    DamageError,
-                ) as error:
-                    self.log("snapshot.transfer.failed", member=member, error=error)
-                    await trio.sleep(RETRY_S)
+            with transfer.scope:
+                index = await self._try_while_wanted(member, transfer)
         finally:
             del self._transfers[member]
-        if index is None:
-            self.node.snapshot_failed(member)
-        else:
+            self._release(transfer)
+        if index is not None:
             self.node.snapshot_sent(member, index)
+        elif transfer.is_wanted.is_set():
+            self.node.snapshot_failed(member)
 
-    async def _deliver(self, member: int) -> int:
+    async def _try_while_wanted(self, member: int, transfer: _Transfer) -> int | None:
+        """Return the index of the snapshot that `member` has installed, or None if Raft asks no more.
+
+        S45: all tries offer the same file, even after the log has lost the entries behind it. A member that takes such
+        a file needs one more snapshot, but one that refuses it has cost no copy of the store.
+        """
+        pause_s, life_s = RETRY_S, FILE_LIFE_S
+        while transfer.is_wanted.is_set():
+            began = self.clock()
+            file = transfer.file = transfer.file or self._use_file(life_s)
+            try:
+                return await self._deliver(member, file)
+            except _FAILURES as error:
+                self.log("snapshot.transfer.failed", member=member, error=error)
+                if file.failure or self.clock() >= file.expires_at or str(error).endswith(APPLIED_ALREADY):
+                    self._release(transfer)
+                    life_s = min(2 * life_s, _FILE_LIFE_S_MAX)
+            # A quick refusal is repeated soon. Tries that fail after much work get a fifth of the time.
+            await trio.sleep(min(pause_s, 4 * max(RETRY_S, self.clock() - began)))
+            pause_s = min(2 * pause_s, _RETRY_S_MAX)
+            transfer.is_wanted = trio.Event()
+            self.node.snapshot_failed(member)
+            with trio.move_on_after(FILE_LIFE_S):
+                await transfer.is_wanted.wait()
+        return None
+
+    async def _deliver(self, member: int, file: _SnapshotFile) -> int:
         """Send a snapshot. Return its index when `member` has installed it."""
-        file = self._current_file()
-        file.users += 1
+        await file.is_made.wait()
+        if file.failure is not None:
+            raise SnapshotRejectedError(str(file.failure))
+        link = await self.links.open_snapshot_link(member)
         source = _FileReader(self.disk, file.path)
         try:
-            await file.is_made.wait()
-            if file.failure is not None:
-                raise SnapshotRejectedError(str(file.failure))
-            source.path = file.path
-            link = await self.links.open_snapshot_link(member)
-            try:
-                await self._send(link, member, file, source)
-            finally:
-                link.close()
-                link.abort()
+            await self._send(link, member, file, source)
         finally:
+            link.close()
+            link.abort()
             self.worker.submit(source.close, ignore)
-            file.users -= 1
-            if not file.users and file.is_made.is_set():
-                self._forget(file)
         return file.index
 
     async def _send(self, link: Link, member: int, file: _SnapshotFile, source: _FileReader) -> None:
@@ -225,17 +250,29 @@ class Snapshotter:
 
     # ---- the file
 
-    def _current_file(self) -> _SnapshotFile:
-        """Return the current file if the log still has the entries after it, else a new one."""
+    def _use_file(self, life_s: float) -> _SnapshotFile:
+        """Return the current file, or a new one if that is outdated. `_release` gives it back."""
         file = self._file
-        is_stale = file is not None and file.is_made.is_set() and file.index + 1 < self.node.first_index
-        if file is None or is_stale:
+        if file is None or (file.is_made.is_set() and self._is_outdated(file)):
             file = self._file = _SnapshotFile(self.store.applied_index)
             assert self._nursery is not None
-            self._nursery.start_soon(self._make, file)
+            self._nursery.start_soon(self._make, file, life_s)
+        file.users += 1
         return file
 
-    async def _make(self, file: _SnapshotFile) -> None:
+    def _is_outdated(self, file: _SnapshotFile) -> bool:
+        # A new file of the same index would have the same name.
+        has_expired = self.clock() >= file.expires_at and self.store.applied_index > file.index
+        return has_expired or file.index + 1 < self.node.first_index
+
+    def _release(self, transfer: _Transfer) -> None:
+        file, transfer.file = transfer.file, None
+        if file is not None:
+            file.users -= 1
+            if not file.users and file.is_made.is_set():
+                self._forget(file)
+
+    async def _make(self, file: _SnapshotFile, life_s: float) -> None:
         began = self.clock()
         job = self.store.snapshot_job(self.directory)
         self.log("snapshot.file.started")
@@ -252,6 +289,7 @@ class Snapshotter:
             self.log(
                 "snapshot.file.finished", index=file.index, log_term=file.log_term, bytes=file.size_bytes, ms=took_ms
             )
+        file.expires_at = self.clock() + life_s
         file.is_made.set()
         if not file.users or file.failure is not None:
             self._forget(file)

@@ -68,6 +68,8 @@ class _SimLink(MemoryLink):
         # A socket hears the first bytes of a message long before its last.
         if other.buffered_bytes and not other.is_held and trio.current_time() < other._busy_until:
             self._heard_at = tick
+            if self.on_partial is not None and self.closed is None and not self.is_stopped:
+                self.on_partial()
         super().on_tick(tick)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import trio
 from attrs import Factory, define, field
@@ -51,7 +51,6 @@ from coord.transport.link import Link, LinkFailed
 from coord.wal.log import Wal
 from coord.wal.recovery import recover
 
-_JOIN_TIMEOUT_S: Final = 1.0
 TOKEN = "sim"
 _DIRECTORY = Path("/data")
 _IDENTITY = Path("/data/member")
@@ -271,14 +270,13 @@ class SimHost:
     async def _arrive(self) -> None:
         settings, directory, network = self.settings, self.directory, self._network()
         flags, at, url = settings.flags, settings.network, peer_url(settings.location)
+        timeouts = options_of(flags, directory.identity, (), **settings.options).peer_timeouts
         # Older releases lack the setting.
         if at is None or not flags.auto_rejoin or self.release is not OWN or try_decide_alone(directory, flags):
             randomness, clock = fork(self.randomness), trio.current_time
-            await found_or_join(
-                directory, flags, network, self.log, randomness, clock, _JOIN_TIMEOUT_S, release=self.release
-            )
+            await found_or_join(directory, flags, network, self.log, randomness, clock, timeouts, release=self.release)
             return
-        empty = EmptyMember(directory, flags, network.dial, self.log, self.release)
+        empty = EmptyMember(directory, flags, network.dial, self.log, timeouts, self.release)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._accept, empty.accept, at.listen(settings.location, url))
             await empty.run()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Awaitable, Callable
+from math import inf
 from typing import TYPE_CHECKING
 
 from websockets.client import ClientProtocol
@@ -46,10 +47,11 @@ async def open_link(
     handshake: Handshake = _handshake,
     may_block: bool = True,
     address: tuple[str, int] | None = None,
+    connect_timeout: float = inf,
 ) -> Link:
     """Return a link to a server, within `timeout` seconds. `may_block` is for `resolver.look_up`.
 
-    With `address`, only that address of the host is dialed.
+    With `address`, only that address of the host is dialed. `connect_timeout` limits TCP alone.
 
     Raises `LinkFailed` if the address cannot be reached, or the server refuses or does not answer in time.
     """
@@ -57,7 +59,10 @@ async def open_link(
     sock: socket.socket | None = None
     try:
         with current_loop().within(timeout):
-            sock = await connect(*(address or (host, port)), may_block=may_block)
+            with current_loop().within(min(connect_timeout, timeout)):
+                sock = await connect(*(address or (host, port)), may_block=may_block)
+            if sock is None:
+                raise LinkFailed(f"{where}: no answer within {min(connect_timeout, timeout):g} s")
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if tls is not None:
                 sock = await _secure(sock, host, tls)

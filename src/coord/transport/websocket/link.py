@@ -21,6 +21,7 @@ from coord.limits import (
     FRAGMENTS_PER_MESSAGE,
     FRAME_BYTES_MAX,
     MESSAGE_COMPLETE_TIMEOUT_S,
+    PROGRESS_BYTES,
     SEND_BUFFER_HARD_BYTES,
     SEND_BUFFER_HIGH_BYTES,
 )
@@ -51,6 +52,7 @@ from coord.transport.websocket.frames import (
 _MESSAGE_COMPLETE_TICKS: Final = ticks(MESSAGE_COMPLETE_TIMEOUT_S)
 _CONTROL_FRAMES_PER_TICK: Final = int(CONTROL_FRAMES_PER_SECOND * TICK_S)
 _ROUND_TRIP_TICKS: Final = ticks(5.0)
+"""How often the metric gets a sample. Nothing waits for it."""
 _TIMED_PING: Final = b"timed"
 
 # `websockets` logs each connection. coord has its own events for that.
@@ -78,6 +80,7 @@ class WebSocketLink(SocketStream):
         "_max_message_bytes",
         "_needed",
         "_observe_round_trip",
+        "_partial_bytes",
         "_partial_since",
         "_rest",
         "_timed_ping_at",
@@ -106,7 +109,8 @@ class WebSocketLink(SocketStream):
         self._fragments: list[bytes] | None = None
         self._control_frames = 0
         self._partial_since: int | None = None
-        """The tick when the current incomplete message began to arrive."""
+        self._partial_bytes = 0
+        """The tick when the incomplete message began or last made progress, and its size then."""
         self._observe_round_trip: Callable[[float], None] | None = None
         self._timed_ping_at: float | None = None
         if answer:
@@ -176,6 +180,8 @@ class WebSocketLink(SocketStream):
         if rest:
             rest += data
             if len(rest) < self._needed:
+                if self.on_partial is not None:
+                    self.on_partial()
                 return
             data, self._rest = rest, bytearray()
             rest = self._rest
@@ -205,6 +211,7 @@ class WebSocketLink(SocketStream):
             start = after
         if self._fragments is None and has_frames:
             self._partial_since = self._timer.tick if rest else None
+            self._partial_bytes = 0
         elif self._partial_since is None:
             self._partial_since = self._timer.tick
 
@@ -292,15 +299,22 @@ class WebSocketLink(SocketStream):
         self._protocol.send_ping(b"")
         self._push_protocol()
 
+    def pong(self) -> None:
+        """See `Link`. RFC 6455 §5.5.3 allows that, so browsers and older releases take it."""
+        if self.closed is None:
+            self._protocol.send_pong(b"")
+            self._push_protocol()
+
     def on_tick(self, tick: int) -> None:
-        """End the link if a message is not complete in time, and check the other timeouts."""
+        """End the link if a message makes no progress, and check the other timeouts."""
         self._control_frames = 0
         if self._observe_round_trip is not None and not tick % _ROUND_TRIP_TICKS:
             self._send_timed_ping()
-        if (
-            self.closed is None
-            and self._partial_since is not None
-            and tick - self._partial_since > _MESSAGE_COMPLETE_TICKS
-        ):
-            self._fail(CLOSE_POLICY, f"a message was not completed in {MESSAGE_COMPLETE_TIMEOUT_S:g} s")
+        if self.closed is None and self._partial_since is not None:
+            size_bytes = self._incomplete_bytes()
+            if size_bytes >= self._partial_bytes + PROGRESS_BYTES or not self._is_reading:
+                self._partial_since, self._partial_bytes = tick, size_bytes
+            elif tick - self._partial_since > _MESSAGE_COMPLETE_TICKS:
+                reason = f"a message was not completed, and has hardly grown for {MESSAGE_COMPLETE_TIMEOUT_S:g} s"
+                self._fail(CLOSE_POLICY, reason)
         super().on_tick(tick)
