@@ -20,6 +20,7 @@ import trio
 from coord.runtime.poller import Poller, existing_poller
 
 STALL_S = 0.05
+"""Ten times a turn's budget. A longer one is only reported."""
 
 Turn = Callable[[], bool]
 """Handles what is in an actor's inbox. Returns True if it stopped early to let others run."""

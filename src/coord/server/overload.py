@@ -13,6 +13,7 @@ from coord.node.clients.connected import Load
 from coord.node.ports import Log
 
 PERIOD_S: Final = 2.0
+"""Long enough that one burst is no overload."""
 _BUSY_SHARE: Final = 0.85
 _REQUESTS_PER_S_MIN: Final = 500
 _BYTES_PER_S_MIN: Final = 5_000_000

@@ -22,7 +22,9 @@ from coord.protocol.passwords import RESET_FILE
 
 _CHARACTERS_MAX: Final = 1_000
 _POLL_S: Final = 1.0
+"""An operator waits for the file to be noticed."""
 _TIMEOUT_S: Final = 10.0
+"""Twice a request's default. It ends only the wait, and not the write."""
 
 
 class _NoConnection:

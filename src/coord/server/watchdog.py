@@ -13,8 +13,11 @@ from coord.server.overload import PERIOD_S, Overload, busy_s
 _SAMPLE_INTERVAL_S = 0.09
 """Just below the usual heartbeat interval, so that no heartbeat is skipped."""
 _STATUS_INTERVAL_S = 1.0
+"""People read the status, in `systemctl status`."""
 _PAUSE_S = 0.5
+"""Half of the default election timeout. A longer pause is only logged."""
 _DISK_STALL_S = 5.0
+"""After this time in one write, systemd's `WatchdogSec` begins to run out. That setting decides."""
 
 
 @define

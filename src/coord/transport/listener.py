@@ -30,6 +30,7 @@ _QUEUE_LENGTH: Final = struct.Struct("24xI")
 """In Linux's `tcp_info` of a listening socket."""
 _PAUSE_S: Final = 0.1
 _PAUSE_MAX_S: Final = 1.0
+"""Pauses while the process has no descriptors or memory. Connections wait in the kernel meanwhile."""
 _EXHAUSTED: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.ENOSPC))
 _ADDRESS_MISSING: Final = frozenset((errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT))
 

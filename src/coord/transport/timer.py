@@ -13,6 +13,7 @@ from coord.runtime.current import current_loop
 from coord.runtime.loop import Loop
 
 TICK_S: Final = 0.5
+"""Half of the shortest time that a link counts."""
 
 
 def ticks(seconds: float) -> int:

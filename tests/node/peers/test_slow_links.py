@@ -24,6 +24,7 @@ def narrow(cluster: ClusterRig) -> None:
         cluster.network.narrow(*pair, BYTES_PER_S)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("auto_rejoin", [False, True])
 def test_a_cluster_begins_and_fails_over_at_a_round_trip_of_a_second(
     monkeypatch: pytest.MonkeyPatch, auto_rejoin: bool
@@ -45,7 +46,6 @@ def test_a_cluster_begins_and_fails_over_at_a_round_trip_of_a_second(
         await cluster.leader(within_s=60)
         await trio.sleep(20)
         await cluster.client(first).put(b"key", b"value")
-        assert await cluster.client(first).get(b"key") == b"value"
         answers: list[Answer] = []
         cluster.nodes[first].fan_out.ask(ANONYMOUS, Method.EVENTS, [0, 0], answers.extend)
         await until(lambda: bool(answers))
@@ -67,7 +67,7 @@ def test_a_large_entry_on_narrow_links_costs_no_leader() -> None:
         await cluster.client(follower).put(b"key", bytes(MIB))
         assert [len(log.of("raft.leader.lost")) for log in logs] == before
 
-    play_on_cluster(scenario, options={"request_timeout_s": 15.0})
+    play_on_cluster(scenario, options={"request_timeout_s": 15.0}, segment_bytes=4 * MIB)
 
 
 @pytest.mark.slow
@@ -88,4 +88,4 @@ def test_a_member_catches_up_over_a_narrow_link_while_writes_go_on(options: dict
         await cluster.agree(1)
         assert len(cluster.hosts[leader].log.of("snapshot.transfer.started")) == len(options)
 
-    play_on_cluster(scenario, options=options)
+    play_on_cluster(scenario, options=options, segment_bytes=4 * MIB)

@@ -1,4 +1,4 @@
-"""Snapshots between members: whole or rejected, one at a time, on their own link, without leftovers (S6)."""
+"""Snapshots between members: whole or rejected, one at a time, on their own link, without leftovers (S6, S45)."""
 
 from __future__ import annotations
 

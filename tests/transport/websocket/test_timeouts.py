@@ -1,4 +1,4 @@
-"""Time limits of a link: pings, incomplete messages and stalled writes. Also what must not end a link."""
+"""Time limits of a link: pings, incomplete messages and stalled writes. Also what must not end a link (S45)."""
 
 from __future__ import annotations
 

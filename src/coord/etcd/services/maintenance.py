@@ -19,6 +19,7 @@ _BLOB_BYTES: Final = 32 * KIB
 _SHA_BYTES: Final = 32
 """The file ends with a SHA-256, which has a message of its own."""
 _POLL_S: Final = 0.1
+"""This and the backoff are pauses in waits without a deadline."""
 _BACKOFF_S: Final = 0.005
 _BACKOFF_S_MAX: Final = 1.0
 """Nothing wakes this call when the client has read more. So it polls, with exponential backoff."""

@@ -45,6 +45,7 @@ FREE_FAILURES: Final = 5
 PAUSE_S_MIN: Final = 0.5
 PAUSE_S_MAX: Final = 60.0
 _CLOCK_SKEW_S: Final = 60.0
+"""The member that made a token may have another time."""
 
 UserAddress = tuple[str, str]
 

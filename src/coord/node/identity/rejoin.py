@@ -80,7 +80,7 @@ class Rejoin:
     def start(self, options: Options, readmit: Callable[[int, int, int], None]) -> None:
         """Begin. `readmit(member, former, incarnation)` has a new incarnation published when this member leads."""
         self._readmit, self._election_s = readmit, options.election_s
-        # S33: after a restart, hear the others first. The first start of a data directory has nothing to forget.
+        # S33, S34: after a restart, hear the others first. The first start of a data directory has nothing to forget.
         if options.boot > 1:
             self.raft.await_peers(round(options.peer_timeouts.listen_s / options.tick_s))
 

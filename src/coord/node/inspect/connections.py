@@ -27,6 +27,7 @@ from coord.protocol.connections import ORDERS, Connection, sort_connections
 from coord.protocol.ops import Method
 
 _ANSWER_TIMEOUT_S = 1.0
+"""Twice the usual time, because a member goes over all its connections."""
 
 
 @define

@@ -18,6 +18,7 @@ Serve = Callable[[], bytes | Steps | None]
 """Makes the reply: at once, in slices, or later by itself (None)."""
 
 _RECOUNT_INTERVAL_S: Final = 0.02
+"""A count goes over all that waits, so a flood must not cause one for each request."""
 
 
 @define(eq=False)

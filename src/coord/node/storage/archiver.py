@@ -21,11 +21,13 @@ from coord.wal.archive.file import EntryChunk, Fingerprint, Origin, fingerprint
 from coord.wal.archive.writer import ArchiveWriter, find_end
 
 _RETRY_S: Final = 5.0
+"""The pause after a failed write. Entries wait meanwhile."""
 _ENTRY_OVERHEAD_BYTES: Final = 128
 FAILING: Final = "archive"
 GAP: Final = "archive gap"
 """Keys of the warnings in `endpoint status`."""
 _GAP_WARNING_S: Final = 86_400.0
+"""The default time between backups. The next one makes a gap harmless."""
 
 
 @frozen

@@ -25,7 +25,9 @@ from coord.raft.log import RaftLog
 from coord.store.port import FlushJobPort, StorePort
 
 _RETRY_FULL_S = 1.0
+"""Nothing reports that space is free again, so the flush is repeated."""
 _SLOW_S = 0.5
+"""A longer flush is only logged."""
 
 
 @define

@@ -23,6 +23,7 @@ from coord.node.ports import Done, Job, Worker
 from coord.runtime.poller import current_poller
 
 CLOSE_TIMEOUT_S = 5.0
+"""A hung disk must not keep the process from ending. The next start recovers as after a crash."""
 QUICK_S: Final = 0.001
 """About three times what the way through the thread adds to a write on a small virtual machine."""
 TRUSTED_S: Final = 0.05

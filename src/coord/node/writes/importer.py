@@ -11,6 +11,7 @@ from coord.mvcc.machine import StateMachine
 from coord.protocol.entries import encode_import_step
 
 _RETRY_S: Final = 1.0
+"""A step is proposed again after this time. The first one still counts if it is only slow."""
 
 
 @define(eq=False)

@@ -24,10 +24,12 @@ WARN_DAYS: Final = (30, 7, 1)
 _CRL_WARN_DAYS: Final = (1,)
 """A CRL often lasts only a week."""
 POLL_S: Final = 5.0
+"""Certificates are renewed days before they expire, so seconds do not matter."""
 REVOKED: Final = "certificates were revoked: connect again"
 _INVALID: Final = "is not valid now: 'coord cert show' says why"
 _DAY_S: Final = 86_400.0
 _EXPIRY_CHECK_S: Final = 600.0
+"""The warning comes days ahead."""
 
 Disconnect = Callable[[Callable[[Link], bool], str], Awaitable[None]]
 """Ends the links for which the first argument returns True, and gives the second as the reason."""

@@ -16,6 +16,7 @@ from coord.protocol.entries import Member
 from coord.transport.tls.certificate import read_certificate
 
 WARN_INTERVAL_S: Final = 3_600.0
+"""Often enough to be in any log that is kept."""
 
 
 async def warn_of_weak_settings(config: ServeConfig, members: Callable[[], Collection[Member]], log: Log) -> None:

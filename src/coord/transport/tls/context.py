@@ -21,6 +21,7 @@ _ALPN_OF_SERVERS: Final = ["h2", "http/1.1"]
 _CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """For TLS 1.2. Python would also take those with CBC, which scanners report as weak."""
 _RETRY_S: Final = 2.0
+"""Files that failed to load are not read again for each connection."""
 
 
 @frozen(kw_only=True)

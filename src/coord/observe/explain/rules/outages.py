@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from math import inf
 from typing import Final
@@ -36,7 +37,11 @@ class Outage:
 
 def _began_s(event: Event) -> float:
     if event.name == "peer.link.lost":
-        return event.at_s - (PEER_PING_TIMEOUT_S if event.text("end") == "silent" else 0)
+        if event.text("end") != "silent":
+            return event.at_s
+        # The timeout depends on that member's settings.
+        said = re.fullmatch(r"silent for (\d{1,4}(?:\.\d+)?) s", event.text("reason"))
+        return event.at_s - (float(said[1]) if said else PEER_PING_TIMEOUT_S)
     return event.at_s - event.seconds()
 
 
