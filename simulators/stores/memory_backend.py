@@ -52,6 +52,9 @@ class MemoryBackend:
                 return
             yield revision, sub, self.records[(revision, sub)]
 
+    def check_record_count(self, found: int) -> None:
+        """Memory loses nothing."""
+
     def put_row(self, table: Table, key: bytes, value: bytes | None) -> None:
         """Set or delete a row."""
         if value is None:

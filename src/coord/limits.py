@@ -376,6 +376,21 @@ COMPACTION_SHARE_BEHIND: Final = 1 / 3
 """The share if the next compaction is waiting already, because more is written than the normal share removes."""
 COMPACTION_TURN_S: Final = 0.002
 COMPACTION_PAUSE_S_MAX: Final = 0.5
+REPACK_RATIO: Final = 1.3
+"""A store is repacked if it uses this many times the space that it needs (S46)."""
+REPACK_RATIO_NEAR_QUOTA: Final = 1.1
+"""Near the quota, it pays sooner: this much ends a NOSPACE alarm."""
+REPACK_STEP_BYTES: Final = MIB
+REPACK_STEP_PAIRS: Final = 4_000
+"""A flush waits for at most one step of a repack."""
+REPACK_SHARE: Final = 1 / 4
+"""Its share of time if there is other work, and nobody needs the space."""
+REPACK_INTERVAL_S: Final = 1.0
+"""Without this pause, a small store under load would be measured after each flush."""
+REPACK_RETRY_S: Final = 5.0
+"""How soon a repack notices that the disk has space again."""
+REPACK_SPARE_BYTES: Final = FLUSH_BYTES
+"""A repack leaves this much of the disk free for the next flush."""
 
 # Hash checks.
 HASH_CHECK_INTERVAL_S_DEFAULT: Final = 3_600.0
@@ -387,6 +402,8 @@ STATE_HASH_SHARE: Final = 1 / 10
 # Space.
 QUOTA_BACKEND_BYTES_DEFAULT: Final = 2 * GIB
 QUOTA_CLEAR_RATIO: Final = 0.9
+QUOTA_NEAR_RATIO: Final = 0.75
+"""From this share of the quota on, a node hurries to free space."""
 SPACE_REPORT_INTERVAL_S: Final = 5.0
 """How often a member reports its disk space to the leader. It also reports at once when a limit is crossed."""
 SPACE_RESERVE_BYTES: Final = 64 * MIB

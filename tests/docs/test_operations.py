@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+import time
 from pathlib import Path
 
 import pytest
 
 import coord
-from coord.errors import Compacted
+from coord.errors import Compacted, ResourceExhausted
 from coord.mvcc.restore import JUMP
 from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 
@@ -64,3 +65,31 @@ def test_keys_are_copied_as_text(shell: Shell) -> None:
         assert trial[-1] == "2 keys would be written, 2 are the same"
         assert done[-1] == "2 keys were written, 2 are the same"
         assert {pair.key: pair.value for pair in client.range("", prefix=True)} == pairs
+
+
+def test_the_runbook_makes_a_full_store_take_writes_again(shell: Shell) -> None:
+    """S46: the keys that stay share their pages with those that go."""
+    sections = SECTION.split(PAGE.read_text(encoding="utf-8"))
+    (runbook,) = BLOCK.findall(sections[sections.index("Handle a full store or disk") + 1])
+    shell.run(SERVE.replace("coord serve", "coord serve --quota-backend-bytes=2MiB"))
+    with coord.connect_sync(f"127.0.0.1:{shell.ports['7379']}", timeout=60) as client:
+
+        def put(number: int) -> None:
+            keys = [f"{prefix}/{number}/{part}" for part in range(20) for prefix in ("old", "needed")]
+            client.txn(when=[], then=[coord.op.put(key, bytes(700)) for key in keys])
+
+        number = 0
+        # Writes that wait for a flush count as larger than they will be, so the first refusal can come early.
+        while True:
+            try:
+                put(number)
+                number += 1
+            except ResourceExhausted:
+                time.sleep(0.1)
+                if client.status().db_size_in_use >= 0.9 * 2**21:
+                    break
+        assert "NOSPACE" in shell.run(runbook)
+        shell.run("for _ in $(seq 60); do coord alarm list | grep -q NOSPACE || break; sleep 0.5; done")
+        for more in range(number // 4):
+            put(number + more)
+        assert len(list(client.range("needed/", prefix=True))) == 20 * (number + number // 4)

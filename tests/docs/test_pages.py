@@ -84,7 +84,9 @@ def uncommented(text: str) -> str:
 def test_the_sample_configuration_is_valid_unchanged() -> None:
     config = load({"config-file": "configs/coord.toml"}, {}, lambda path: (ROOT / path).read_text(encoding="utf-8"))
     assert config.data_dir == "/var/lib/coord"
-    assert (config.auto_compaction_mode, config.auto_compaction_retention) == ("periodic", 3_600_000)
+    assert (config.auto_compaction_mode, config.auto_compaction_retention) == ("periodic", 86_400_000)
+    assert config.auto_compaction_before_quota
+    assert not ServeConfig().auto_compaction_before_quota
 
 
 def test_the_sample_configuration_shows_real_options_and_their_defaults() -> None:

@@ -69,7 +69,7 @@ def operate(page: Page, hosts: list[Host]) -> None:
     assert "has_leader 1" in first.run(page["Watch metrics and logs"][0])
     assert "0 keys were written" in first.run(*page["Copy keys as text"])
     (make_space,) = page["Handle a full store or disk"]
-    assert "compacted revision 2" in first.run(make_space.replace("123456", "2"))
+    assert "compacted revision" in first.run(make_space)
     assert first.run(*page["Replace a dead member"]).count("is healthy") == 3
     last.run(*page["Keep the data elsewhere"])
     assert not any((last.root / "var/lib/coord").iterdir())

@@ -5,15 +5,20 @@ from __future__ import annotations
 import os
 import random
 import resource
+import struct
 from collections.abc import Callable
 from pathlib import Path
 
 import lmdb
 import pytest
 
+from coord.codec import encode
 from coord.errors import ConfigError, DamageError, DataDirError, DiskError
 from coord.limits import GIB, MIB
 from coord.mvcc.backend import Table
+from coord.mvcc.history import load_records
+from coord.mvcc.key_index import KeyIndex
+from coord.mvcc.leases import LeaseTable
 from coord.store.layout import DATABASES, FORMAT_KEY, OWN, check_values, seal_value
 from coord.store.lmdb.env import MAP_BYTES, map_bytes_allowed
 from coord.store.store import Store
@@ -69,6 +74,53 @@ def test_a_misplaced_record_is_detected(open_lmdb: Open, directory: Path) -> Non
         txn.put(key, txn.get(other, db=records), db=records)
     with pytest.raises(DamageError, match=r"record 10\.0"):
         open_lmdb().read(10, 0)
+
+
+def drop_the_last_entry(page: memoryview) -> None:
+    struct.pack_into("<H", page, 12, struct.unpack_from("<H", page, 12)[0] - 2)
+
+
+def list_an_entry_twice(page: memoryview) -> None:
+    page[20:22] = page[18:20]
+
+
+def raise_a_key(page: memoryview) -> None:
+    page[struct.unpack_from("<H", page, 20)[0] + 8] ^= 0x10
+
+
+def load(store: Store) -> None:
+    store.rows(Table.LEASES)
+    list(load_records(store, KeyIndex(), LeaseTable(), 1_000))
+
+
+def snapshot(store: Store) -> None:
+    store.snapshot_job(store.directory / "snapshots").run()
+
+
+def repack(store: Store) -> None:
+    list(store.engine.repack(0))
+
+
+@pytest.mark.parametrize("read", [load, snapshot, repack])
+@pytest.mark.parametrize("harm", [drop_the_last_entry, list_an_entry_twice, raise_a_key])
+@pytest.mark.parametrize("place", [b"key 100", b"key 499", b"lease 100", b"members"])
+def test_a_page_that_has_lost_an_entry_is_damage(
+    open_lmdb: Open, directory: Path, place: bytes, harm: Callable[[memoryview], None], read: Callable[[Store], None]
+) -> None:
+    store = open_lmdb()
+    for revision in range(2, 500):
+        store.append(revision, 0, encode([b"key %d" % revision, revision, revision, 1, 0, b"value"]))
+        store.put_row(Table.LEASES, b"lease %d" % revision, b"row")
+    fill(store, 0)
+    load(store)
+    store.close()
+    data, size = bytearray((directory / "data.mdb").read_bytes()), resource.getpagesize()
+    for start in range(0, len(data), size):
+        if place in data[start : start + size]:
+            harm(memoryview(data)[start : start + size])
+    (directory / "data.mdb").write_bytes(data)
+    with pytest.raises(DamageError, match="add it again"):
+        read(open_lmdb())
 
 
 def test_a_changed_row_is_found(open_lmdb: Open, directory: Path) -> None:

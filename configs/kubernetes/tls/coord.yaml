@@ -82,7 +82,8 @@ spec:
             # Not the volume's root, which may have lost+found.
             - --data-dir=/var/lib/coord/data
             - --backup-dir=/backups
-            - --auto-compaction-retention=1h
+            - --auto-compaction-retention=24h
+            - --auto-compaction-before-quota=true
             - --auto-rejoin
             - --initial-cluster=coord-0=https://coord-0.$(DOMAIN):7380,coord-1=https://coord-1.$(DOMAIN):7380,coord-2=https://coord-2.$(DOMAIN):7380
             - --initial-advertise-peer-urls=https://$(POD).$(DOMAIN):7380

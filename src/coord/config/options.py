@@ -329,6 +329,11 @@ _LIMITS: Final = (
         "How much history to keep. With periodic a duration such as 90m, where a plain number is hours; with revision "
         "a number of revisions. 0 keeps everything.", _retention_text,
     ),
+    Option(
+        "auto-compaction-before-quota", "Compaction", "", "false",
+        "Compact the oldest history when a member uses three quarters of --quota-backend-bytes, even if "
+        "--auto-compaction-retention would keep it. Set it on all members.", _bool,
+    ),
 )  # fmt: skip
 
 _RELOADED: Final = "If the file changes, the node reads it again."

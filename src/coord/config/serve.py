@@ -58,6 +58,7 @@ class ServeConfig:
     quota_backend_bytes: int = QUOTA_BACKEND_BYTES_DEFAULT
     auto_compaction_mode: str = "periodic"
     auto_compaction_retention: int = 0
+    auto_compaction_before_quota: bool = False
     watch_progress_notify_interval_ms: int = int(WATCH_PROGRESS_INTERVAL_S_DEFAULT * 1000)
     finish_upgrade_after_ms: int = int(FINISH_UPGRADE_AFTER_S_DEFAULT * 1000)
     backup_dir: str = ""

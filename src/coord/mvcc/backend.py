@@ -55,6 +55,9 @@ class Backend(Protocol):
         Take what is needed at once, without an await in between. The rest costs nothing.
         """
 
+    def check_record_count(self, found: int) -> None:
+        """Raise `DamageError` if a scan of all records, which found so many, has missed some."""
+
     def put_row(self, table: Table, key: bytes, value: bytes | None) -> None:
         """Set a row, or delete it with None."""
 

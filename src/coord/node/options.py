@@ -67,6 +67,7 @@ class Options:
     max_txn_ops: int = 128
     quota_bytes: int = 2 * 1024**3
     compaction_mode: str = "periodic"
+    compacts_before_quota: bool = False
     compaction_retention: float = 0.0
     snapshot_count: int = 10_000
     catch_up_entries: int = CATCH_UP_ENTRIES

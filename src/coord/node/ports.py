@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
+from attrs import define
+
 if TYPE_CHECKING:
     import random
     from collections.abc import Iterable, Mapping, Sequence
@@ -91,6 +93,14 @@ class LoginsPort(Protocol):
         """Return True if there is such a user, and it is not one for certificates alone."""
 
 
+@define
+class Defragmentation:
+    """The outcome of a repack that somebody asked for."""
+
+    is_done: bool = False
+    failure: str = ""
+
+
 class NodePort(Protocol):
     """The node, as the server sees it. The server decodes and checks, and the node decides.
 
@@ -170,6 +180,9 @@ class NodePort(Protocol):
 
     def after_compaction(self, resume: Callable[[], None]) -> None:
         """Call `resume` when the space of all compactions so far is free, and the quota knows that."""
+
+    def defragment(self) -> Defragmentation:
+        """Repack the store, which shrinks its file."""
 
     def forget(self, sink: Sink) -> None:
         """Drop the watches and waiting reads of a connection that has gone. Its writes continue."""

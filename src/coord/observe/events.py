@@ -276,6 +276,10 @@ _warn("store.disk.full", "The disk is full. Applied changes wait in memory.", er
 _info("store.compaction.started", "The member starts to remove the history up to this revision.", revision=INT)
 _info("store.compaction.finished", "The history is removed, and its space can be used again.",
       revision=INT, records=INT, ms=FLOAT)
+_info("store.repack.finished", "The member has replaced its store by a copy without the gaps of removed data.",
+      before_bytes=INT, in_use_bytes=INT, ms=FLOAT)
+_warn("store.repack.failed", "The member could not repack its store, so gaps still count against the quota.",
+      error=TEXT)
 _error("apply.write.raised",
        "A bug in coord made a write fail. The write changed nothing on any member. Please report it.",
        limited=True, index=INT, position=INT, error=TEXT)
@@ -473,6 +477,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "archive.disk.failed": Condition(until=("archive.disk.recovered",), quiet_s=inf),
     "store.flush.slow": _TIMED,
     "store.disk.full": Condition(),
+    "store.repack.failed": Condition(until=("store.repack.finished",), quiet_s=65),
     "snapshot.file.started": Condition(until=("snapshot.file.finished",), quiet_s=65, is_decision=True),
     "snapshot.file.failed": Condition(("error",), ("snapshot.file.finished",), quiet_s=65),
     "snapshot.transfer.started": Condition(("member",), _SENT, quiet_s=65, is_decision=True),

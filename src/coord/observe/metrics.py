@@ -171,7 +171,7 @@ class Metrics:
     archive_pending_bytes: int = _gauge("Log entries that wait to be written to --archive-dir.")
     archive_missing_entries_total: int = _counter("Log entries that this member could not archive.")
 
-    mvcc_db_total_size_in_bytes: int = _gauge("Size of the store's file. It never shrinks.")
+    mvcc_db_total_size_in_bytes: int = _gauge("Size of the store's file. A repack or Defragment shrinks it.")
     mvcc_db_total_size_in_use_in_bytes: int = _gauge("Part of the store's file that is in use. The quota counts this.")
     mvcc_overlay_bytes: int = _gauge("Applied changes in memory that are not written to the store yet.")
     mvcc_current_revision: int = _gauge("Revision of the store on this member.")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Protocol
 
@@ -11,6 +11,8 @@ from coord.store.overlay import Segment
 
 Pair = tuple[bytes, bytes]
 """A key and a value as they are stored, with the checksum."""
+Switch = Callable[[], None]
+"""Lets the engine use its packed copy. The event loop calls it, before any other commit or sync."""
 
 
 class View(Protocol):
@@ -48,7 +50,7 @@ class Stage(Protocol):
 class Engine(Protocol):
     """Keeps committed records and rows.
 
-    Workers call `commit`, `sync`, `view` and `stage`. The event loop calls the rest.
+    Workers call `commit`, `sync`, `view` and `stage`, and run the steps of `repack`. The event loop calls the rest.
     """
 
     def applied(self) -> tuple[int, int]:
@@ -66,6 +68,9 @@ class Engine(Protocol):
     def scan(self, low: int, high: int) -> Iterator[tuple[int, int, bytes]]:
         """Yield `(revision, sub, record)` for `low <= key <= high`, as they are at the first step."""
 
+    def record_count(self) -> int:
+        """Return how many records were committed and not removed, without reading them."""
+
     def rows(self, table: Table) -> dict[bytes, bytes]:
         """Return the rows of a table."""
 
@@ -81,6 +86,17 @@ class Engine(Protocol):
 
     def size(self) -> tuple[int, int, int]:
         """Return the size of the file, of the pages in use, and the largest size possible, in bytes."""
+
+    @property
+    def may_be_sparse(self) -> bool:
+        """True if so much was removed that `repack` should run."""
+
+    def repack(self, ratio: float) -> Iterator[Switch | None]:
+        """Return the steps that measure the store, and replace it by a packed copy if it is sparse (S46).
+
+        It is sparse if it uses `ratio` times the space that it needs, and always with 0. Commits may come between the
+        steps. A `DiskFullError` ends them, and leaves the store as it was. `switch` and `close` end them too.
+        """
 
     def use_reserve(self) -> None:
         """Let the store use the space that is kept free for deletes (S16)."""

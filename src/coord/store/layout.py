@@ -72,8 +72,20 @@ def open_values(name: str, keys: Sequence[bytes], stored: Sequence[bytes | memor
 
 def damage(name: str, key: bytes) -> DamageError:
     """Return the error for a damaged value."""
-    where = "record {}.{}".format(*RECORD_KEY.unpack(key)) if name == RECORDS else f"row {key!r}"
+    is_record = name == RECORDS and len(key) == RECORD_KEY.size
+    where = "record {}.{}".format(*RECORD_KEY.unpack(key)) if is_record else f"row {key[:64]!r}"
     return DamageError(f"store database {name}: the checksum of {where} is wrong; {REMEDY}")
+
+
+def check_count(name: str, found: int, written: int) -> None:
+    """Raise `DamageError` unless all pairs of a database were found. No checksum covers a page's list of its pairs."""
+    if found != written:
+        raise DamageError(f"store database {name}: {found} entries can be read, but it should have {written}; {REMEDY}")
+
+
+def disorder(name: str) -> DamageError:
+    """Return the error for a page that lists one pair in the place of another."""
+    return DamageError(f"store database {name}: its keys are out of order; {REMEDY}")
 
 
 def missing(key: int) -> DamageError:

@@ -62,6 +62,17 @@ class SyncJobPort(JobPort, Protocol):
         """After `run`: the applied index that a power loss cannot undo."""
 
 
+class RepackJobPort(JobPort, Protocol):
+    """Repacks the store (S46). Each `run` is one step, on the worker that flushes. A `DiskFullError` ends the job."""
+
+    @property
+    def is_done(self) -> bool:
+        """True after the last step."""
+
+    def switch(self) -> bool:
+        """Call this after each step, before the next flush or sync. Return True if the store is packed from now on."""
+
+
 class SnapshotJobPort(JobPort, Protocol):
     """Writes a snapshot file. Index, term and path are known after `run`."""
 
@@ -133,6 +144,13 @@ class StorePort(Backend, Protocol):
 
     def synced(self, job: SyncJobPort) -> None:
         """Take back a finished sync job. `synced_index` rises."""
+
+    @property
+    def may_be_sparse(self) -> bool:
+        """True if a `repack_job` should run."""
+
+    def repack_job(self, ratio: float) -> RepackJobPort:
+        """Return a job that repacks the store if it uses `ratio` times the space that it needs. Only one may exist."""
 
     def snapshot_job(self, directory: Path, *, is_backup: bool = False) -> SnapshotJobPort:
         """Return a job that writes a snapshot of the data that is committed when it runs into `directory` (S6).

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
 import trio
 
-from coord.errors import Unavailable
+from coord.errors import ResourceExhausted, Unavailable
 from coord.etcd.services.multi_step import CallerGone, MultiStepCall, Pause, Request, Steps
 from coord.etcd.status import ETCD_RELEASE, OK
 from coord.limits import KIB
@@ -32,7 +32,7 @@ class _MaintenanceCall(MultiStepCall):
 
 
 class Defragment(_MaintenanceCall):
-    """Waits until the space of all compactions is free. Nothing else is left to do, because free pages are reused.
+    """Waits for all compactions, and then repacks the store, which shrinks its file (S46).
 
     Operators compact, defragment, and disarm NOSPACE. Their next write must then find the space.
     """
@@ -48,10 +48,17 @@ class Defragment(_MaintenanceCall):
                 yield Request(Method.ALARM_LIST, [])
         is_free = trio.Event()
         node.after_compaction(is_free.set)
-        while not is_free.is_set():
+        yield from self._wait_until(is_free.is_set)
+        outcome = node.defragment()
+        yield from self._wait_until(lambda: outcome.is_done)
+        if outcome.failure:
+            raise ResourceExhausted(f"coord: {outcome.failure}")
+        self.connection.answer(self.stream, self.connection.encoding.write(self.response_type, []))
+
+    def _wait_until(self, condition: Callable[[], bool]) -> Steps[None]:
+        while not condition():
             yield Pause(_POLL_S)
             self._raise_if_gone()
-        self.connection.answer(self.stream, self.connection.encoding.write(self.response_type, []))
 
 
 class MoveLeader(_MaintenanceCall):

@@ -42,7 +42,7 @@ class Compactor:
 
     All members compact at once, and nobody waits for it. While there is other work, the compactor takes a small share
     of the time, for its turns and the commits of its removals together. The share is larger while the next compaction
-    waits. Without other work, it takes all of the time.
+    waits, or the store is nearly full. Without other work, it takes all of the time.
     """
 
     machine: StateMachine
@@ -58,6 +58,7 @@ class Compactor:
     other members may need the same CPUs."""
     is_needed: Callable[[int], bool] = lambda revision: False
     """Returns whether something that was compacted at a revision is still being sent to a client (S7)."""
+    is_nearly_full: Callable[[], bool] = lambda: False
     removed: int = 0
     """Records removed by all compactions since the start."""
     _steps: Generator[Sequence[Position], None, None] | None = None
@@ -111,6 +112,11 @@ class Compactor:
         """True if no physical compaction is under way."""
         return self._steps is None and not self._next
 
+    @property
+    def is_node_busy(self) -> bool:
+        """True if the member has other work, which comes first."""
+        return self.clock() < self._busy_until
+
     def turn(self) -> bool:
         """Remove what fits into the turn. Return True if more waits and can go on.
 
@@ -152,7 +158,7 @@ class Compactor:
 
     def _pause(self, took_s: float) -> None:
         """Leave the others their share of the time. A pause is bounded, so compaction ends even on the slowest disk."""
-        share = COMPACTION_SHARE_BEHIND if self._next else COMPACTION_SHARE
+        share = COMPACTION_SHARE_BEHIND if self._next or self.is_nearly_full() else COMPACTION_SHARE
         pause_s = min(took_s * (1 / share - 1), COMPACTION_PAUSE_S_MAX)
         self._resumes_at = self.clock() + pause_s
 

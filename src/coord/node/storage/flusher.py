@@ -20,7 +20,7 @@ from coord.limits import (
     WAL_BYTES_BEFORE_SYNC,
 )
 from coord.mvcc.machine import StateMachine
-from coord.node.ports import Log, Worker
+from coord.node.ports import Job, Log, Worker
 from coord.raft.log import RaftLog
 from coord.store.port import FlushJobPort, StorePort
 
@@ -70,6 +70,8 @@ class Flusher:
     _covered: list[Callable[[], None]] = field(factory=list)
     _waiting_sync: list[Callable[[], None]] = field(factory=list)
     _pending: FlushJobPort | None = None
+    _between: tuple[Job, Callable[[DiskFullError | None], None]] | None = None
+    _has_run_between: bool = False
 
     @property
     def is_idle(self) -> bool:
@@ -94,21 +96,46 @@ class Flusher:
 
         self.flush(flushed)
 
+    def run_between(self, job: Job, done: Callable[[DiskFullError | None], None]) -> None:
+        """Run a job, and then `done`, while the store is not flushed, synced or replaced. One may wait at a time."""
+        self._between = job, done
+        self.wake()
+
     def turn(self) -> bool:
         """Start a flush or a sync, if one is due and the worker is free."""
         if self._failure is not None:
             raise self._failure
         if self._is_working or self._is_paused():
             return False
-        if not self._is_due():
-            return False
+        # Flushes and the job between them take turns, so that neither starves.
+        if self._is_due() and (self._between is None or self._has_run_between):
+            self._has_run_between = False
+            self._flush_or_sync()
+        if self._between is not None and not self._is_working:
+            self._run_between(*self._between)
+        return False
+
+    def _flush_or_sync(self) -> None:
         # A sync comes before the next flush: under load there is always another, and the log would never be released.
         # But a flush that met a full disk goes first, because no sync can pass it.
         if self._pending is None and self._is_sync_due():
             self._run_sync()
         elif (job := self._pending or self._next_job()) is not None:
             self._run_flush(job)
-        return False
+
+    def _run_between(self, job: Job, resume: Callable[[DiskFullError | None], None]) -> None:
+        self._between, self._is_working, self._has_run_between = None, True, True
+
+        def done(error: BaseException | None) -> None:
+            self._is_working = False
+            if error is None or isinstance(error, DiskFullError):
+                resume(error)
+            else:
+                self._failure = error
+                self.log("store.flush.failed", error=error)
+            self.wake()
+
+        self.worker.submit(job, done)
 
     def tick(self) -> None:
         """Start a flush that is due, even if only puts and gets wake the loop."""

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence, Set
 from attrs import define, evolve, field
 
 from coord.codec import encode
-from coord.limits import QUOTA_CLEAR_RATIO, SPACE_REPORT_INTERVAL_S
+from coord.limits import QUOTA_CLEAR_RATIO, QUOTA_NEAR_RATIO, SPACE_REPORT_INTERVAL_S
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Log
 from coord.protocol.entries import encode_entry
@@ -51,6 +51,8 @@ class QuotaMonitor:
     """Returns whether these members can commit without the others."""
     hand_over: Callable[[], bool]
     """Starts a leadership transfer. Returns False if that is not possible now."""
+    on_nearly_full: Callable[[], None]
+    """Called for each write while the store is near its quota."""
     size_bytes: int = 0
     in_use_bytes: int = 0
     _pending: set[tuple[AlarmAction, int]] = field(factory=set)
@@ -80,7 +82,22 @@ class QuotaMonitor:
             return False
         if self.quota_bytes <= 0:
             return True
-        return self.in_use_bytes + self.store.overlay_bytes + growth_bytes <= self.quota_bytes
+        used_bytes = self.in_use_bytes + self.store.overlay_bytes + growth_bytes
+        if used_bytes >= self.quota_bytes * QUOTA_NEAR_RATIO:
+            self.on_nearly_full()
+        return used_bytes <= self.quota_bytes
+
+    def is_nearly_full(self) -> bool:
+        """Return whether this member's store is near its quota."""
+        return self._own_share() >= QUOTA_NEAR_RATIO
+
+    def fullest(self, reported_after: float) -> float:
+        """Return the largest share of its quota that a member uses. Older reports of other members do not count."""
+        reports = (report for came_at, report in self._reports.values() if came_at > reported_after)
+        return max([self._own_share(), *(report.in_use_bytes / max(report.quota_bytes, 1) for report in reports)])
+
+    def _own_share(self) -> float:
+        return (self.in_use_bytes + self.store.overlay_bytes) / self.quota_bytes if self.quota_bytes > 0 else 0.0
 
     def on_refusal(self) -> bool:
         """Learn that a write is refused for lack of space, and check the sizes at once. Return False."""
@@ -184,7 +201,8 @@ class QuotaMonitor:
         """
         now = self.clock()
         state = (report.to, _is_over(report, True), _is_clear(report, True))
-        if state == self._last_report and now < self._report_at:
+        # Near the quota, the leader may compact by these sizes.
+        if state == self._last_report and now < self._report_at and not self.is_nearly_full():
             return
         self._last_report, self._report_at = state, now + SPACE_REPORT_INTERVAL_S
         to = self.machine.members.keys() if report.is_full or has_changed else {report.to}

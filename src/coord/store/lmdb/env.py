@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import resource
+import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,6 +19,9 @@ from coord.store.layout import DATABASES, REMEDY
 
 MAP_BYTES: Final = 64 * GIB
 MAP_BYTES_MIN: Final = 256 * MIB
+
+UNMAPPING: Final = threading.Lock()
+"""Held by a thread that closes a replaced file, and by one that uses the address of a map."""
 
 _FULL: Final = (lmdb.MapFullError, lmdb.DiskError)
 """lmdb raises `DiskError` only for ENOSPC."""
@@ -79,6 +83,12 @@ def open_env(path: Path, map_bytes: int, *, subdir: bool = True, sync: bool = Tr
         metasync=False,
         writemap=False,
     )
+
+
+def close_env(env: Any) -> None:
+    """Close an environment that is or was the store, on any thread."""
+    with UNMAPPING:
+        env.close()
 
 
 def open_databases(env: Any, *, create: bool = True) -> dict[str, Any]:

@@ -11,6 +11,7 @@ import ctypes
 import mmap
 import resource
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +19,7 @@ from attrs import field, frozen
 
 from coord.limits import STORE_MAPPED_BYTES_MAX
 from coord.store.lmdb.engine import DATA_FILE
+from coord.store.lmdb.env import UNMAPPING
 
 _MAPS: Final = Path("/proc/self/maps")
 _SIZES: Final = Path("/proc/self/statm")
@@ -36,20 +38,22 @@ class StoreMap:
         Call this on the thread that opens, switches and closes the store, because the map must not change meanwhile. It
         takes 20 µs, and a millisecond for each 100 MiB that it releases.
         """
-        if not sys.platform.startswith("linux"):
+        if not sys.platform.startswith("linux") or not UNMAPPING.acquire(blocking=False):
             return False
         try:
-            found = self._find() if mapped_bytes() > STORE_MAPPED_BYTES_MAX else None
+            found = self._find() if mapped_bytes() > STORE_MAPPED_BYTES_MAX else ()
+            return 0 in [
+                self._process.madvise(ctypes.c_void_p(first), ctypes.c_size_t(size), mmap.MADV_DONTNEED)
+                for first, size in found
+            ]
         except OSError:
             # There is no free file descriptor. Try again another time.
             return False
-        if found is None:
-            return False
-        first, size = found
-        return bool(self._process.madvise(ctypes.c_void_p(first), ctypes.c_size_t(size), mmap.MADV_DONTNEED) == 0)
+        finally:
+            UNMAPPING.release()
 
-    def _find(self) -> tuple[int, int] | None:
-        """Return the address and the size of the map."""
+    def _find(self) -> Iterator[tuple[int, int]]:
+        """Yield the address and the size of the map, and of those that a repack has replaced."""
         path = str(self.directory / DATA_FILE)
         for line in _MAPS.read_text().splitlines():
             bounds, permissions, _, _, _, *name = line.split(maxsplit=5)
@@ -57,8 +61,7 @@ class StoreMap:
             # After a spill, Linux calls the file deleted, although it has its name again.
             if name in ([path], [f"{path} (deleted)"]) and permissions == "r--s":
                 first, end = (int(bound, 16) for bound in bounds.split("-"))
-                return first, end - first
-        return None
+                yield first, end - first
 
 
 def mapped_bytes() -> int:

@@ -11,7 +11,8 @@ import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import chain
+from itertools import chain, pairwise, starmap
+from operator import ge
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,7 +24,7 @@ from coord.errors import DiskError, DiskFullError, NodeError
 from coord.limits import KIB, MIB
 from coord.store.engine import Pair
 from coord.store.large_files import copy_gradually, free_gradually
-from coord.store.layout import APPLIED_KEY, CONTENT, DATABASES, OWN, unpack_applied
+from coord.store.layout import APPLIED_KEY, CONTENT, DATABASES, OWN, check_count, disorder, unpack_applied
 from coord.store.lmdb.env import open_databases, translated
 
 HELD_BYTES: Final = 128 * MIB
@@ -41,7 +42,7 @@ class LmdbView:
     _copy_path: Path
     _initial_size: tuple[int, int, int]
     """See `Engine.size`."""
-    pair_count: int = 0
+    _counts: dict[str, int] = field(factory=dict)
     _applied: tuple[int, int] = (0, 0)
     _txn: Any = None
     _copy: Any = None
@@ -53,7 +54,12 @@ class LmdbView:
     def __attrs_post_init__(self) -> None:
         self._txn = self._env.begin()
         self._applied = unpack_applied(self._txn.get(APPLIED_KEY, db=self._databases[OWN]))
-        self.pair_count = sum(self._txn.stat(self._databases[name])["entries"] for name in CONTENT)
+        self._counts = {name: self._txn.stat(database)["entries"] for name, database in self._databases.items()}
+
+    @property
+    def pair_count(self) -> int:
+        """See `StoreView`."""
+        return sum(self._counts[name] for name in CONTENT)
 
     @property
     def applied(self) -> tuple[int, int]:
@@ -65,10 +71,14 @@ class LmdbView:
         return chain.from_iterable(self._batches(name))
 
     def _batches(self, name: str) -> Iterator[list[Pair]]:
-        last = None
+        last, count = None, 0
         while batch := self._batch(name, last):
-            last = batch[-1][0]
+            if batch[0][0] <= (last or b"") or any(starmap(ge, pairwise(batch))):
+                raise disorder(name)
+            last, count = batch[-1][0], count + len(batch)
             yield batch
+        # Otherwise a snapshot or a backup would pass on a loss as if it were the state.
+        check_count(name, count, self._counts[name])
 
     def _batch(self, name: str, after: bytes | None) -> list[Pair]:
         with self._lock, translated("snapshot"):
@@ -84,6 +94,10 @@ class LmdbView:
                 if size >= _BATCH_BYTES:
                     break
             return batch
+
+    def reads(self, env: Any) -> bool:
+        """Return True if this view began on `env`."""
+        return env is self._env
 
     def committed(self, size: tuple[int, int, int]) -> None:
         """Learn the store's size after a commit. If this view holds too much of it, it begins to move out."""

@@ -55,6 +55,7 @@ class ReadOnlyEngine(LmdbEngine):
             self._env = lmdb.open(str(path), size, subdir=False, readonly=True, lock=False, max_dbs=len(DATABASES))
             try:
                 self._check_size(path)
+                self._check_databases()
                 for name in DATABASES:
                     try:
                         self._databases[name] = self._env.open_db(name.encode(), create=False)

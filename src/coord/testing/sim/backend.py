@@ -23,7 +23,7 @@ from coord.disk import Disk
 from coord.errors import DamageError, DiskError, DiskFullError
 from coord.limits import GIB
 from coord.mvcc.backend import Table
-from coord.store.engine import Pair
+from coord.store.engine import Pair, Switch
 from coord.store.layout import RECORD_KEY, RECORDS, REMEDY, missing, open_value, seal_value, stored_records
 from coord.store.overlay import Segment
 from coord.store.reserve import Reserve
@@ -176,6 +176,8 @@ class SimEngine:
 
     _medium: SimBackend
     _generation: int
+    may_be_sparse: bool = False
+    """Dicts have no gaps."""
 
     def _live(self) -> SimState:
         if self._generation != self._medium.generation:
@@ -203,6 +205,13 @@ class SimEngine:
         keys = state.keys[bisect_left(state.keys, low) : bisect_right(state.keys, high)]
         for key, record in [(key, state.records[key]) for key in keys]:
             yield key >> 32, key & 0xFFFFFFFF, record
+
+    def record_count(self) -> int:
+        return len(self._live().records)
+
+    def repack(self, ratio: float) -> Iterator[Switch | None]:
+        yield None
+        yield self.sync
 
     def rows(self, table: Table) -> dict[bytes, bytes]:
         return dict(self._live().rows[table])

@@ -1,0 +1,79 @@
+"""With `auto-compaction-before-quota`, the leader compacts the oldest history when a store is nearly full.
+
+Nobody knows beforehand how much space a compaction frees. So it works in rounds: it compacts the oldest third of the
+revisions, waits for the space, and looks again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from attrs import define
+
+from coord.limits import QUOTA_CLEAR_RATIO, QUOTA_NEAR_RATIO
+from coord.mvcc.machine import StateMachine
+from coord.node.storage.compactor import Compactor
+from coord.node.storage.quota import QuotaMonitor
+from coord.node.storage.repacker import Repacker
+
+_RETRY_S = 1.0
+"""The pause after a proposal that may be lost, and after all history is gone."""
+
+
+@define
+class QuotaCompaction:
+    """Decides when to compact, and at which revision. `propose` takes that revision."""
+
+    machine: StateMachine
+    quota: QuotaMonitor
+    compactor: Compactor
+    repacker: Repacker
+    clock: Callable[[], float]
+    is_leading: Callable[[], bool]
+    propose: Callable[[int], None]
+    _mark: float = QUOTA_NEAR_RATIO
+    """The share of the quota at which the rounds begin."""
+    _last_revision: int = 0
+    """The revision at which the rounds began, or 0. They end there at the latest."""
+    _compacted: int = 0
+    _removing: int = 0
+    """How many compactions have not freed their space yet."""
+    _removed_at: float = 0.0
+    _resumes_at: float = 0.0
+
+    def turn(self) -> bool:
+        """Begin the next round, if one is due."""
+        if not self.is_leading():
+            self._last_revision = 0
+        elif self.machine.compact_revision > self._compacted:
+            self._compacted = self.machine.compact_revision
+            self._removing += 1
+            self.compactor.after_removal(self._on_removed)
+        elif not self._removing:
+            # A report from before the last round would cost history for space that is free already.
+            self._decide(self.quota.fullest(reported_after=self._removed_at + _RETRY_S))
+        return False
+
+    def _on_removed(self) -> None:
+        self._removing -= 1
+        self._removed_at = self._resumes_at = self.clock()
+        self.compactor.wake()
+
+    def _decide(self, share: float) -> None:
+        if share < QUOTA_NEAR_RATIO:
+            self._mark, self._last_revision = QUOTA_NEAR_RATIO, 0
+            return
+        if self.clock() < self._resumes_at or (share < self._mark and not self._last_revision):
+            return
+        # A repack may free enough. It is awaited while there is room, or when writes are refused anyway.
+        if not self.repacker.is_idle and (share < QUOTA_CLEAR_RATIO or self.quota.is_raised()):
+            return
+        self._last_revision = self._last_revision or self.machine.revision
+        self._resumes_at = self.clock() + _RETRY_S
+        if (revisions := self._last_revision - self._compacted) > 0:
+            self.propose(self._compacted + (revisions + 2) // 3)
+        else:
+            # The current data alone is above the mark. Watches need some history, so it gets half of what is left.
+            self._mark, self._last_revision = min((1 + share) / 2, QUOTA_CLEAR_RATIO), 0
+            if share < self._mark:
+                self._resumes_at = 0.0

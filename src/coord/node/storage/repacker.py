@@ -1,0 +1,107 @@
+"""The repacker gives back the space that removed data has left in the store's pages (S46).
+
+Each member does this for itself, in steps between its flushes. No replicated state changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from attrs import define
+
+from coord.errors import DiskFullError
+from coord.limits import (
+    COMPACTION_PAUSE_S_MAX,
+    REPACK_INTERVAL_S,
+    REPACK_RATIO,
+    REPACK_RATIO_NEAR_QUOTA,
+    REPACK_RETRY_S,
+    REPACK_SHARE,
+)
+from coord.node.ports import Defragmentation, Log
+from coord.node.storage.compactor import Compactor
+from coord.node.storage.flusher import Flusher
+from coord.node.storage.quota import QuotaMonitor
+from coord.store.port import RepackJobPort, StorePort
+
+_RETRY_FACTOR = 20
+"""A try that failed is repeated after this many times its duration, if that is longer than `REPACK_RETRY_S`."""
+
+
+@define
+class Repacker:
+    """Decides when the store is repacked, and how fast."""
+
+    store: StorePort
+    flusher: Flusher
+    compactor: Compactor
+    quota: QuotaMonitor
+    clock: Callable[[], float]
+    log: Log
+    wake_after: Callable[[float], None]
+    _job: RepackJobPort | None = None
+    _asked: Defragmentation | None = None
+    """All who ask before the next repack begins share it."""
+    _serving: Defragmentation | None = None
+    _is_working: bool = False
+    _started: float = 0.0
+    _resumes_at: float = 0.0
+    """The repacker pauses until then, unless somebody needs the space."""
+    _retry_at: float = 0.0
+
+    @property
+    def is_idle(self) -> bool:
+        """True if no space is about to come back."""
+        return self._job is None and not self._is_due()
+
+    def defragment(self) -> Defragmentation:
+        """Repack even a store that is not sparse, because that shrinks its file."""
+        self._asked = self._asked or Defragmentation()
+        self.wake_after(0)
+        return self._asked
+
+    def turn(self) -> bool:
+        """Hand the next step to the flusher, if one is due."""
+        if self._is_working or self.is_idle or (self.clock() < self._resumes_at and not self._is_urgent()):
+            return False
+        if self._job is None:
+            if self._asked is None and not self.compactor.is_idle:
+                return False
+            self._serving, self._asked, self._started = self._asked, None, self.clock()
+            ratio = REPACK_RATIO_NEAR_QUOTA if self.quota.is_nearly_full() else REPACK_RATIO
+            self._job = self.store.repack_job(ratio if self._serving is None else 0)
+        job, began = self._job, self.clock()
+        self._is_working = True
+        self.flusher.run_between(job.run, lambda error: self._on_step(job, error, self.clock() - began))
+        return False
+
+    def _is_due(self) -> bool:
+        return self._asked is not None or (self.store.may_be_sparse and self.clock() >= self._retry_at)
+
+    def _is_urgent(self) -> bool:
+        return self._asked is not None or self._serving is not None or self.quota.is_nearly_full()
+
+    def _on_step(self, job: RepackJobPort, error: DiskFullError | None, took_s: float) -> None:
+        self._is_working = False
+        if error is not None:
+            self._retry_at = self.clock() + max(REPACK_RETRY_S, _RETRY_FACTOR * (self.clock() - self._started))
+            self.log("store.repack.failed", error=error)
+            self._end(str(error))
+        elif job.is_done:
+            self._end("")
+        elif job.switch():
+            before = self.quota.in_use_bytes
+            # The leader must know of the space before an operator disarms the alarm.
+            self.quota.check()
+            took_ms = round((self.clock() - self._started) * 1000, 1)
+            self.log("store.repack.finished", before_bytes=before, in_use_bytes=self.quota.in_use_bytes, ms=took_ms)
+        elif self.compactor.is_node_busy and not self._is_urgent():
+            pause_s = min(took_s * (1 / REPACK_SHARE - 1), COMPACTION_PAUSE_S_MAX)
+            self._resumes_at = self.clock() + pause_s
+            self.wake_after(pause_s)
+
+    def _end(self, failure: str) -> None:
+        if self._serving is not None:
+            self._serving.is_done, self._serving.failure = True, failure
+        self._job = self._serving = None
+        self._resumes_at = self.clock() + REPACK_INTERVAL_S

@@ -1,0 +1,90 @@
+"""Finds out how much space a store would need if its pages were full (S46).
+
+Records are only appended, so nothing fills the gap that a removed one leaves in its page. LMDB merges pages only when
+they are less than a quarter full, and it does not count the gaps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import Any, Final
+
+from attrs import define, field
+
+from coord.limits import KIB, REPACK_STEP_BYTES, REPACK_STEP_PAIRS
+
+_LOST_SHARE: Final = 1 / 20
+"""A store is measured again when it has lost this share of its data. A pair takes at most twice its size in a packed
+store. So until then, the ratio stays below `REPACK_RATIO` / (1 - 2 / 20), which is less than 1.5."""
+_LOST_BYTES_MIN: Final = 4 * KIB
+_GAP_PAGES_MIN: Final = 4
+"""Less than half of an empty store."""
+
+# The sizes of `mdb.c`.
+_PAGE_HEAD_BYTES: Final = 16
+_NODE_HEAD_BYTES: Final = 10
+"""With the node's offset at the head of its page."""
+_PAGE_NUMBER_BYTES: Final = 8
+
+
+def pair_bytes(key: bytes, stored: bytes | None) -> int:
+    """Return the space of a pair, or 0 if there is none."""
+    return 0 if stored is None else _NODE_HEAD_BYTES + len(key) + len(stored)
+
+
+@define
+class Losses:
+    """How much data a store has lost since it was last measured."""
+
+    _lost_bytes: dict[str, int] = field(factory=dict)
+
+    def add(self, name: str, lost_bytes: int) -> None:
+        """Count a change of a database. It is negative for rows that have grown, because they fill gaps again."""
+        self._lost_bytes[name] = max(0, self._lost_bytes.get(name, 0) + lost_bytes)
+
+    def are_large(self, in_use_bytes: int) -> bool:
+        """Return True if the store must be measured again."""
+        return sum(self._lost_bytes.values()) >= max(in_use_bytes * _LOST_SHARE, _LOST_BYTES_MIN)
+
+
+def is_sparse(in_use_bytes: int, packed_bytes: int, page_bytes: int, ratio: float) -> bool:
+    """Return True if a repack is worth its work."""
+    return in_use_bytes >= max(packed_bytes * ratio, packed_bytes + _GAP_PAGES_MIN * page_bytes)
+
+
+def pairs_after(txn: Any, database: Any, last: bytes, steps: int = 1) -> Iterator[tuple[Any, Any]]:
+    """Yield the pairs above the key `last`, as many as so many steps may take."""
+    cursor = txn.cursor(database)
+    if not (cursor.set_range(last) if last else cursor.first()) or (cursor.key() == last and not cursor.next()):
+        return
+    left_bytes = steps * REPACK_STEP_BYTES
+    for _, pair in zip(range(steps * REPACK_STEP_PAIRS), cursor.iternext(), strict=False):
+        yield pair
+        left_bytes -= len(pair[1])
+        if left_bytes <= 0:
+            return
+
+
+def gap_bytes(env: Any, database: Any) -> Generator[None, None, int]:
+    """Return how much space a database would save if it were packed. Commits may come between the steps."""
+    with env.begin() as txn:
+        stat, cursor = txn.stat(database), txn.cursor(database)
+        end = cursor.key() if cursor.last() else b""
+    room = stat["psize"] - _PAGE_HEAD_BYTES
+    pages, left, last = 0, 0, b""
+    while last < end:
+        with env.begin(buffers=True) as txn:
+            found, last = pairs_after(txn, database, last, steps=4), end
+            for key, stored in found:
+                if (last := bytes(key)) > end:
+                    break
+                size = pair_bytes(last, stored)
+                if size > room // 2:  # The value has pages of its own.
+                    size += _PAGE_NUMBER_BYTES - len(stored)
+                size += size & 1
+                if size > left:
+                    pages, left = pages + 1, room
+                left -= size
+        if last < end:
+            yield
+    return int(max(0, stat["leaf_pages"] - pages) * stat["psize"])
