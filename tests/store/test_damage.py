@@ -20,7 +20,7 @@ from coord.mvcc.history import load_records
 from coord.mvcc.key_index import KeyIndex
 from coord.mvcc.leases import LeaseTable
 from coord.store.layout import DATABASES, FORMAT_KEY, OWN, check_values, seal_value
-from coord.store.lmdb.env import MAP_BYTES, map_bytes_allowed
+from coord.store.lmdb.env import MAP_BYTES, map_bytes_allowed, translate
 from coord.store.store import Store
 
 Open = Callable[..., Store]
@@ -121,6 +121,11 @@ def test_a_page_that_has_lost_an_entry_is_damage(
     (directory / "data.mdb").write_bytes(data)
     with pytest.raises(DamageError, match="add it again"):
         read(open_lmdb())
+
+
+def test_a_cursor_that_loses_its_way_is_damage() -> None:
+    for error in (lmdb.CursorFullError("x"), lmdb.BadTxnError("x")):
+        assert isinstance(translate("scan", error), DamageError)
 
 
 def test_a_changed_row_is_found(open_lmdb: Open, directory: Path) -> None:

@@ -33,6 +33,9 @@ _DAMAGED: Final = (
     lmdb.InvalidError,
     lmdb.VersionMismatchError,
     lmdb.IncompatibleError,
+    # A cursor gives these after a damaged branch page has led it astray.
+    lmdb.CursorFullError,
+    lmdb.BadTxnError,
 )
 
 
