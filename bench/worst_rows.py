@@ -8,6 +8,7 @@ import json
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
 from attrs import frozen
@@ -294,6 +295,53 @@ def _compact(at: Setting) -> Send:
     return at.connect().encoded("KV/Compact", [[at.count(1_000_000) + 2, True]])
 
 
+_LOCKS: dict[str, Callable[[int], tuple[bytes, int]]] = {
+    "one-lease": lambda number: (b"k/%x/" % (number * 7_919 % 100_003), 0),
+    "workers": lambda number: (b"k/%d/" % number, number // 1_000),
+    "leases": lambda number: (b"k/%x/" % (number * 7_919 % 100_003), number),
+    "one-name": lambda number: (b"k/", number),
+    "readers": lambda number: (b"k/read/", number),
+}
+"""The prefix of each of 100 000 contenders, and the number of its lease."""
+
+
+def _take_locks(shape: str, ttl_s: int, at: Setting) -> None:
+    contenders = [(prefix, LEASE + number) for prefix, number in map(_LOCKS[shape], range(at.count(100_000)))]
+    leases: dict[int, None] = {}
+    for first in range(0, len(contenders), 10_000):
+        some = contenders[first : first + 10_000]
+        if new := {lease: None for _, lease in some if lease not in leases}:
+            at.own.ask(Op.LEASE_GRANT, *([ttl_s, lease] for lease in new))
+        leases |= new
+        at.own.ask(Op.PUT, *([prefix + b"%x" % lease, b"", lease] for prefix, lease in some))
+        at.own.ask(Method.LEASE_KEEP_ALIVE, [list(leases)])
+
+
+def _locks_are_used(shape: str, at: Setting) -> Send:
+    """List the locks and compact, both twice: the first compaction saves times that the second finds."""
+    _take_locks(shape, 3_600, at)
+
+    def send() -> int:
+        size = 0
+        for revision in (at.count(100_000), at.count(100_000) + 1):
+            size += at.own.ask(Method.LOCKS, []) + at.own.ask(Method.LOCKS, [b"", LEASE])
+            at.own.ask(Op.COMPACT, [revision])
+        return size
+
+    return send
+
+
+def _locks_expire(shape: str, at: Setting) -> Send:
+    _take_locks(shape, 15, at)
+
+    def wait() -> int:
+        while at.own.ask(Method.RANGE, [*ALL, 1]) and at.own.result[2]:
+            time.sleep(0.5)
+        return 0
+
+    return wait
+
+
 _OWN = ("coord",)
 _WRITE = _set(b"z")
 """With it, a transaction goes through the log."""
@@ -321,6 +369,8 @@ ROWS = [
         _after(_grant_leases, _own(Method.LEASE_KEEP_ALIVE, lambda at: [[[lease for _, lease in _leases(at)]]])),
         True, apis=_OWN,
     ),
+    *(Row(f"locks-{shape}", "empty", partial(_locks_are_used, shape), True, apis=_OWN) for shape in _LOCKS),
+    *(Row(f"locks-end-{shape}", "empty", partial(_locks_expire, shape), True, apis=_OWN) for shape in _LOCKS),
     Row("import", "empty", _import, True, apis=_OWN),
     *(Row(f"stranger-{kind}", "users", _tiny(kind)) for kind in _TINY),
     *(Row(f"user-{kind}", "users", _tiny(kind), user="app") for kind in _TINY),

@@ -59,7 +59,7 @@ MUTANTS: Final = (
         "let a waiter outlive its permission",
         "S30",
         "tests/simulation/test_lock_waits.py::test_a_waiter_needs_to_read_its_rivals_for_as_long_as_it_waits",
-        ("coord.node.locks.waits", " or applied.auth_changed:", ":"),
+        ("coord.node.locks.waits", "if applied.auth_changed:", "if False:"),
     ),
     _mutant(
         "own by a recorded answer at an older node",

@@ -180,8 +180,6 @@ LOCK_WAITERS_MAX: Final = 65_536
 """Contenders that wait at one member. A large key counts once more for each KiB."""
 LOCK_CONTENDERS_MAX: Final = 65_536
 """The keys that contend for one name."""
-LOCK_CHANGES_AT_ONCE_MAX: Final = 4_096
-"""After an entry that changes more keys, the contenders are read again in slices."""
 LOCKS_LISTED_MAX: Final = 1_000
 """The holders, and the waiters, that a list shows of one lock. It shows as many instances of one service."""
 LOCK_LIST_BYTES_MAX: Final = MIB
@@ -190,7 +188,11 @@ INSTANCE_METADATA_BYTES_LISTED: Final = 4 * KIB
 LOCK_NOTES_BYTES_PER_LEASE: Final = 32 * KIB
 """What the row of a lease remembers of its locks. Each takes the size of its key, and 24 bytes."""
 LOCKS_NOTED_PER_COMPACTION: Final = 10_000
-"""How many locks one compaction searches for the times that it would forget. The next writes wait for that."""
+"""How many locks one compaction searches for the times that it would forget. The next requests wait for that. It
+decides what apply stores, so another limit needs a feature."""
+EXPIRY_LOCKS_EXAMINED: Final = 2_000
+EXPIRY_CONTENDERS_EXAMINED: Final = 10_000
+"""For the log lines of one entry's leases. That takes some 50 ms."""
 EXPIRIES_LOGGED_PER_S: Final = 10
 EXPIRIES_WITH_LOCKS_LOGGED_PER_S: Final = 100
 """Further leases that expire are summed up."""

@@ -166,6 +166,19 @@ def test_a_deleted_role_is_removed_from_many_users_in_steps(many_keys: Rig) -> N
     assert {user.roles for user in many_keys.machine.auth.users.values()} == {()}
 
 
+def test_a_merge_of_permissions_ends_although_the_role_keeps_changing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(slicing, "SLICE_WORK", 2)
+    rig = Rig()
+    rig.apply(encode_version(NEWEST))
+    with_users(rig)
+    for number in range(20):
+        must(change(rig, Op.ROLE_GRANT, "app", 1, b"p%d" % number))
+    assert not rig.machine.auth.merge_slice("ann")
+    must(change(rig, Op.ROLE_GRANT, "app", 1, b"q"))
+    assert rig.machine.auth.merge_slice("ann")
+    must(change(rig, Op.PUT, b"q", b"", user="ann"))
+
+
 def test_grants_neither_encode_nor_merge_the_whole_role_each_time(monkeypatch: pytest.MonkeyPatch) -> None:
     rig = Rig()
     rig.apply(encode_version(NEWEST))

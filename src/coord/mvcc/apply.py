@@ -271,7 +271,9 @@ class WriteApplier:
                 yield
 
     def _put_lease(self, lease: int) -> None:
-        self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), encode(self.writer.leases.row(lease)))
+        row = encode(self.writer.leases.row(lease))
+        self.writer.budget.work += len(row) >> 7  # a row can have a thousand notes
+        self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), row)
 
     def _apply_write(self, context: EntryContext, write: list[Any]) -> Steps[Answer]:
         """Run a write in its own draft. Either all of it is applied, or nothing."""
@@ -342,7 +344,7 @@ class WriteApplier:
         state = self.writer.index.state(key)
         if LEASE_HOLDERS.is_on(self.cluster.version) and state is not None and state[4]:
             _, _, fence, _, lease = state
-            if self.writer.leases.note(lease, key, LockNote(fence, permits, is_election=is_election)):
+            if self.writer.leases.note(lease, key, LockNote(fence, permits, is_election=is_election), {}):
                 self._put_lease(lease)
 
     def _delete(self, context: EntryContext, arguments: list[Any]) -> bytes | Steps[bytes | TooLarge]:

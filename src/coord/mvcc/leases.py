@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from coord.limits import LOCK_NOTES_BYTES_PER_LEASE
 from coord.mvcc.slicing import SliceBudget, Steps
+from coord.protocol.locks import prefix_of
 from coord.types import Holder
 
 LeaseVersion = tuple[int, int]
@@ -34,10 +35,25 @@ class LockNote(NamedTuple):
     is_election: bool = False
 
 
+LiveNotes = dict[int, tuple[dict[bytes, LockNote], int]]
+"""By lease: the notes of the keys that it still has, and their size."""
+
+
 class LeaseTable:
     """All leases. The keys of a lease are found in the records, and not stored again."""
 
-    __slots__ = ("_attachments", "_granted", "_keys", "_notes", "_remaining", "_ttl", "holders", "large", "named")
+    __slots__ = (
+        "_attachments",
+        "_granted",
+        "_keys",
+        "_notes",
+        "_remaining",
+        "_ttl",
+        "holders",
+        "large",
+        "named",
+        "saved",
+    )
 
     def __init__(self) -> None:
         self._granted: dict[int, int] = {}
@@ -52,6 +68,8 @@ class LeaseTable:
         self._notes: dict[int, dict[bytes, LockNote]] = {}
         self.named: dict[bytes, dict[bytes, None]] = {}
         """The keys that are named after their lease, by their prefix. So locks are found among any number of keys."""
+        self.saved: set[bytes] = set()
+        """Prefixes in `named` whose notes a compaction found complete. The next skips them, which changes no result."""
 
     def __len__(self) -> int:
         return len(self._ttl)
@@ -101,19 +119,37 @@ class LeaseTable:
         note = self._notes.get(lease, {}).get(key)
         return note if note is not None and note.fence == fence else LockNote(fence)
 
-    def note(self, lease: int, key: bytes, note: LockNote) -> bool:
-        """Keep a note, and drop those of deleted keys. Return False if the row is full: then nothing changes."""
-        notes = {other: old for other, old in self._notes.get(lease, {}).items() if other in self._keys[lease]}
-        notes[key] = note
-        if sum(map(len, notes)) + _NOTE_BYTES * len(notes) > LOCK_NOTES_BYTES_PER_LEASE:
+    def note(self, lease: int, key: bytes, note: LockNote, live: LiveNotes) -> bool:
+        """Keep a note, and drop those of deleted keys. Return False if the row is full: then nothing changes.
+
+        Calls may share `live` while no key changes. Then only the first for a lease goes through all its notes.
+        """
+        if lease in live:
+            notes, size_bytes = live[lease]
+        elif lease in self._notes:
+            notes = {other: old for other, old in self._notes[lease].items() if other in self._keys[lease]}
+            size_bytes = sum(map(len, notes)) + _NOTE_BYTES * len(notes)
+            live[lease] = notes, size_bytes
+        else:
+            notes, size_bytes = {}, 0
+        if key not in notes:
+            size_bytes += len(key) + _NOTE_BYTES
+        if size_bytes > LOCK_NOTES_BYTES_PER_LEASE:
             return False
-        self._notes[lease] = notes
+        notes[key] = note
+        if self.saved:
+            self.saved.discard(prefix_of(key))
+        self._notes[lease], live[lease] = notes, (notes, size_bytes)
         return True
+
+    def notes(self) -> list[dict[bytes, LockNote]]:
+        """Return the notes of each lease by key. Some may be of deleted keys."""
+        return list(self._notes.values())
 
     def forget_holders(self) -> list[int]:
         """Drop all holders and notes, for a lower cluster version. Return the leases that had any."""
         leases = sorted(self.holders.keys() | self._notes.keys())
-        self.holders, self._notes = {}, {}
+        self.holders, self._notes, self.saved = {}, {}, set()
         return leases
 
     def prefixes_named_after(self, lease: int) -> list[bytes]:
@@ -121,7 +157,8 @@ class LeaseTable:
         own, keys = b"%x" % lease, self._keys.get(lease, {})
         if len(keys) > len(self.named):
             return [prefix for prefix in self.named if prefix + own in keys]
-        return [key[: -len(own)] for key in keys if key.endswith(b"/" + own)]
+        suffix, end = b"/" + own, -len(own)
+        return [key[:end] for key in keys if key.endswith(suffix)]
 
     def key_count(self, lease: int) -> int:
         """Return how many keys are attached."""
@@ -190,6 +227,8 @@ class LeaseTable:
         # Each lock and unlock comes here, so operators stand in for calls.
         name, slash, own = key.rpartition(b"/")
         prefix, named = name + slash, self.named
+        if prefix in self.saved:
+            self.saved.remove(prefix)
         if old in self._keys and key in (keys := self._keys[old]):
             del keys[key]
             if not keys:

@@ -71,8 +71,12 @@ class RevisionTimes:
 
     def time_ms(self, revision: int) -> int:
         """Return the Unix time of a revision, good to a second, or 0 if it is not known."""
-        place = bisect_left(self, revision, key=lambda span: span.last)
-        return self[place].time_ms if place < len(self) and self[place].first <= revision else 0
+        spans, size = self._spans, _SPAN.size
+        place = bisect_right(range(0, len(spans), size), revision, key=lambda at: _SPAN.unpack_from(spans, at)[0])
+        if not place:
+            return 0
+        _, last, time_ms, _ = _SPAN.unpack_from(spans, (place - 1) * size)
+        return time_ms if revision <= (self.last if place * size == len(spans) else last) else 0
 
     def revisions_at(self, time_ms: int, newest: int) -> tuple[int, int]:
         """Return the lowest and the highest revision that the store can have had at a time. `newest` is its own."""

@@ -346,11 +346,12 @@ _debug("lease.checkpoint.cleared",
 _info("lease.holder.expired",
       "A lease expired, with the `locks` that it held and those that it `awaited`. It was not renewed for `silent_ms`. "
       "That is counted from the last `renewal`, or is a lower bound: from this leader's `election`, or from a "
-      "`checkpoint` of the leader before. The leader itself stalled for `stalled_ms` of it.",
+      "`checkpoint` of the leader before. The leader itself stalled for `stalled_ms` of it. Of very many locks, some "
+      "stay `unexamined`, and are in neither list.",
       lease=ID, client=TEXT, user=TEXT, peer=TEXT, ttl_s=INT, silent_ms=FLOAT, counted_from=TEXT, stalled_ms=FLOAT,
-      locks=TEXTS, awaited=TEXTS, keys=INT)
+      locks=TEXTS, awaited=TEXTS, unexamined=INT, keys=INT)
 _warn("lease.mass.expired", "More leases expired than are logged one by one. `holders` of them held locks.",
-      leases=INT, holders=INT, locks=TEXTS, clients=TEXTS, silent_ms=FLOAT, counted_from=TEXT)
+      leases=INT, holders=INT, locks=TEXTS, unexamined=INT, clients=TEXTS, silent_ms=FLOAT, counted_from=TEXT)
 _info("lease.batch.expired", "Leases expired. The leader proposes to delete their keys.", leases=INT)
 _warn("lease.clock.delayed", "The node did not run for a while. That time does not count against any lease.",
       ms=FLOAT)

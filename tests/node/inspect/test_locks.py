@@ -13,6 +13,7 @@ import trio.testing
 from coord.client.client import Client
 from coord.client.locks import LockStatus
 from coord.errors import FenceLost, LockTimeout
+from coord.node.leases import expiries
 from coord.testing.cluster import Cluster, open_cluster
 
 pytestmark = pytest.mark.slow
@@ -151,6 +152,24 @@ def test_an_expiry_is_logged_with_its_holder_and_many_are_summed_up() -> None:
         await trio.sleep(4)
         assert len(logged(cluster, "lease.holder.expired")) == 2 + 10
         assert sum(one["leases"] for one in logged(cluster, "lease.mass.expired")) == 40
+
+    play(scenario)
+
+
+def test_the_line_of_an_expiry_says_how_many_locks_it_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """S47."""
+    monkeypatch.setattr(expiries, "EXPIRY_LOCKS_EXAMINED", 12)
+    monkeypatch.setattr(expiries, "EXPIRY_CONTENDERS_EXAMINED", 20)
+
+    async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
+        for ttl, count in ((4, 15), (60, 15), (2, 1), (6, 15)):
+            lease = (await ann.lease_grant(ttl)).id
+            prefix = "own" if ttl == 6 else "job"
+            await ann.put_many({f"{prefix}{number}/{lease:x}": b"" for number in range(count)}, lease=lease)
+        await trio.sleep(8)
+        lines = logged(cluster, "lease.holder.expired")
+        counts = [(len(one["locks"]), len(one["awaited"]), one["unexamined"]) for one in lines]
+        assert counts == [(0, 1, None), (10, 0, 5), (12, 0, 3)]
 
     play(scenario)
 

@@ -10,14 +10,15 @@ import pytest
 
 from coord.codec import decode
 from coord.errors import Unavailable
-from coord.mvcc.apply_result import ApplyResult
+from coord.mvcc import slicing
+from coord.mvcc.apply_result import ApplyResult, Changes
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.node.clients.outbox import Outbox
 from coord.node.locks import queue, waits
 from coord.node.locks.waits import LockWaits
 from coord.protocol.locks import LockKind, LockState, LockWait, prefix_of, rivals_of
 from coord.protocol.ops import Op
-from tests.mvcc.rig import Rig
+from tests.mvcc.rig import Rig, run
 
 OWNED, QUEUED, BEHIND, DELETED, ABSENT = LockState
 
@@ -38,7 +39,7 @@ class Member(Rig):
     def apply(self, data: bytes) -> ApplyResult:
         applied = super().apply(data)
         if self.locks is not None and self.locks.queues:
-            self.locks.on_applied(applied)
+            run(self.locks.follow(applied))
         return applied
 
     def reply(self, reply: bytes) -> None:
@@ -144,12 +145,28 @@ def test_other_keys_count_only_for_etcds_services(kind: int, state: int, monkeyp
     for key in keys:
         member.put(key, b"", 0xAB)
     member.contend(5, kind=kind)
-    assert member.waits.turn()
+    assert member.waits.turn() == (kind == LockKind.ETCD)
     assert member.settled() == [state]
     for key in keys:
         assert member.settled() == [state]
         member.write(Op.DELETE_RANGE, key)
     assert member.settled() == [OWNED]
+
+
+@pytest.mark.parametrize("auth_changed", [False, True])
+def test_a_scan_goes_on_between_large_entries(auth_changed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """S47."""
+    monkeypatch.setattr(queue, "SCAN_SLICE_KEYS", 2)
+    member = Member()
+    for lease in range(1, 7):
+        member.write(Op.LEASE_GRANT, 60, lease)
+        member.put(b"a/%x" % lease, b"", lease)
+    member.contend(7, permits=7)
+    large = ApplyResult(0, 0, False, changes=[Changes(0, [b"other", 0, b"", None] * 5_000)], auth_changed=auth_changed)
+    for _ in range(4):
+        member.waits.turn()
+        assert len(list(member.waits.follow(large))) == 5
+    assert member.states == {7: OWNED}
 
 
 def test_nothing_is_decided_on_a_state_that_is_half_there() -> None:
@@ -211,7 +228,7 @@ def expected(member: Member, wait: LockWait) -> LockState:
 def test_a_waiter_owns_exactly_when_few_enough_are_ahead(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """All kinds come and go between any two steps of a scan. In half of the seeds, each entry counts as huge."""
     monkeypatch.setattr(queue, "SCAN_SLICE_KEYS", 2)
-    monkeypatch.setattr(waits, "LOCK_CHANGES_AT_ONCE_MAX", seed % 2)
+    monkeypatch.setattr(slicing, "SLICE_WORK", 1 if seed % 2 else 1_000)
     randomness, member, present = random.Random(seed), Member(), []
     kinds = [(b"a/", 0, 1), (b"a/", 0, 3), (b"a/read/", 1, 1), (b"a/write/", 2, 1)]
     for lease in randomness.sample(range(1, 1000), 60):

@@ -336,6 +336,7 @@ class AuthStore:
 
         The conditions and texts are etcd's.
         """
+        awaited = list(self._merging)
         if op == Op.AUTH_ENABLE:
             self._enable(token_key)
         elif op == Op.AUTH_DISABLE:
@@ -348,6 +349,10 @@ class AuthStore:
             self.revision += 1
         self.last_valid_login = None
         self.backend.put_row(Table.AUTH, *state_row(self.is_enabled, self.revision, self.token_key))
+        # S47: a request waits for each of these merges. Under a stream of changes, they would start again for ever.
+        for name in [one for one in awaited if one not in self._merging]:
+            while not self.merge_slice(name):
+                yield
 
     def reset(self, revision: int) -> None:
         """Reset the state that deleted users have left. Logins name a revision, so this must be above all earlier."""

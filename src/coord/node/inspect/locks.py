@@ -18,7 +18,7 @@ from coord.limits import (
     LOCK_VALUE_BYTES_LISTED,
     LOCKS_LISTED_MAX,
 )
-from coord.mvcc.locks import INSTANCES, Contender, LockId, LockQueue
+from coord.mvcc.locks import INSTANCES, Contender, LockQueue
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.records import decode_record
 from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
@@ -79,7 +79,10 @@ class LockLists:
 
     def _locks(self, user: str, prefix: bytes = b"", lease: int = 0, limit: int = 0) -> Steps[bytes]:
         budget, locks, listed = SliceBudget(), self.machine.locks, _Listed()
-        names: Iterable[LockId] = locks.of_lease(lease) if lease else (yield from locks.names(prefix, budget))
+        if lease:
+            names = yield from locks.of_lease(lease, budget)
+        else:
+            names = yield from locks.names([one for one in locks.leases.named if one.startswith(prefix)], budget)
         known: dict[tuple[int, bytes], int] = {}
         for lock, _ in groupby(names):
             if budget.should_yield(4):
@@ -88,7 +91,7 @@ class LockLists:
                 continue
             queue = yield from locks.queue(lock, budget)
             # The place of one contender tells of the others, so a user sees a whole lock or nothing of it.
-            if not queue.contenders or not all(self._may_read(user, one.key) for one in queue.contenders):
+            if not queue.contenders or not (yield from self._may_see(user, queue, budget)):
                 continue
             if 0 < limit <= len(listed.items):
                 listed.is_cut = True
@@ -98,6 +101,15 @@ class LockLists:
         if not lease:
             self._since_ms = known
         return b"\x83" + listed.encoded() + encode(listed.is_cut) + encode(int(self.leases.wall_clock() * 1000))
+
+    def _may_see(self, user: str, queue: LockQueue, budget: SliceBudget) -> Steps[bool]:
+        is_long = len(queue.contenders) > slice_keys()
+        for one in queue.contenders if self.machine.auth.is_enabled else ():
+            if not self._may_read(user, one.key):
+                return False
+            if is_long and budget.should_yield(1):
+                yield
+        return True
 
     def _lock(self, queue: LockQueue, known: dict[tuple[int, bytes], int], budget: SliceBudget) -> Steps[list[Any]]:
         machine, held = self.machine, queue.held

@@ -2,6 +2,8 @@
 
 A lease is described when its expiry is proposed, while its keys still exist. It is logged when that entry is applied,
 because an expiry that a new leader overtakes ends nothing (S22).
+
+S47: a lease can have any number of locks, and a lock any number of contenders. So only some are examined.
 """
 
 from __future__ import annotations
@@ -12,8 +14,13 @@ from math import inf
 
 from attrs import define, field, frozen
 
-from coord.limits import EXPIRIES_LOGGED_PER_S, EXPIRIES_WITH_LOCKS_LOGGED_PER_S
-from coord.mvcc.locks import LockId
+from coord.limits import (
+    EXPIRIES_LOGGED_PER_S,
+    EXPIRIES_WITH_LOCKS_LOGGED_PER_S,
+    EXPIRY_CONTENDERS_EXAMINED,
+    EXPIRY_LOCKS_EXAMINED,
+)
+from coord.mvcc.locks import LockId, Locks
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import SliceBudget, run
 from coord.node.ports import Log
@@ -38,7 +45,32 @@ class _Expiry:
     silence: Silence
     locks: list[str]
     awaited: list[str]
+    unexamined: int
     keys: int
+
+
+@define
+class _Roles:
+    """Finds who holds locks, within one bound for all calls."""
+
+    locks: Locks
+    _contenders_left: int
+    _known: dict[LockId, tuple[dict[int, bool], bool | None]] = field(factory=dict)
+    """Whether each of the first contenders holds the lock, and the same for all later ones."""
+
+    def holds(self, lock: LockId, lease: int) -> bool | None:
+        """Return whether a contender holds a lock, or None if that takes too long to find."""
+        if lock not in self._known:
+            if self._contenders_left <= 0:
+                return None
+            queue = run(self.locks.queue(lock, SliceBudget(), EXPIRY_CONTENDERS_EXAMINED // 10))
+            self._contenders_left -= len(queue.contenders)
+            waiting = {one.lease: False for one in queue.contenders[queue.held :]}
+            roles = waiting | {one.lease: True for one in queue.contenders[: queue.held]}
+            # A reader that was not examined may be ahead of a writer that was.
+            self._known[lock] = roles, False if waiting and not lock[1] else None
+        roles, later = self._known[lock]
+        return roles.get(lease, later)
 
 
 @define
@@ -54,17 +86,19 @@ class ExpiryLog:
 
     def proposed(self, silences: dict[int, Silence]) -> None:
         """Describe leases whose expiry is proposed."""
-        machine, owners = self.machine, dict[LockId, set[int]]()
-        for lease, silence in silences.items():
-            held, awaited = list[str](), list[str]()
-            for lock in machine.locks.of_lease(lease):
-                if lock not in owners:
-                    queue = run(machine.locks.queue(lock, SliceBudget()))
-                    owners[lock] = {one.lease for one in queue.contenders[: queue.held]}
-                name = lock[0][:KEY_BYTES_SHOWN].decode("utf-8", "backslashreplace")
-                (held if lease in owners[lock] else awaited).append(name)
-            holder, keys = machine.lease_holder(lease), machine.auth.leases.key_count(lease)
-            self._proposed[lease] = _Expiry(lease, holder, machine.lease_ttl(lease), silence, held, awaited, keys)
+        machine, locks = self.machine, self.machine.locks
+        roles, locks_left = _Roles(locks, EXPIRY_CONTENDERS_EXAMINED), EXPIRY_LOCKS_EXAMINED
+        for place, (lease, silence) in enumerate(silences.items(), 1):
+            prefixes = locks.leases.prefixes_named_after(lease)
+            # One is left for each later lease.
+            some = prefixes[: max(1, locks_left - (len(silences) - place))]
+            locks_left -= len(some)
+            names: dict[bool | None, list[str]] = {True: [], False: [], None: []}
+            for lock in sorted(filter(None, {locks.lock_of(prefix, lease) for prefix in some})):
+                names[roles.holds(lock, lease)].append(lock[0][:KEY_BYTES_SHOWN].decode("utf-8", "backslashreplace"))
+            unexamined = len(prefixes) - len(some) + len(names[None])
+            holder, ttl_s, keys = machine.lease_holder(lease), machine.lease_ttl(lease), locks.leases.key_count(lease)
+            self._proposed[lease] = _Expiry(lease, holder, ttl_s, silence, names[True], names[False], unexamined, keys)
 
     def ended(self, leases: Iterable[int], now: float, *, is_expiry: bool) -> None:
         """Log the leases that an entry has ended, if it is an expiry."""
@@ -103,6 +137,7 @@ class ExpiryLog:
             stalled_ms=round(silence.stalled_s * 1000),
             locks=one.locks,
             awaited=one.awaited,
+            unexamined=one.unexamined or None,
             keys=one.keys,
         )
 
@@ -114,6 +149,7 @@ class ExpiryLog:
             leases=len(ended),
             holders=sum(bool(one.locks) for one in ended),
             locks=list(dict.fromkeys(name for one in ended for name in one.locks)),
+            unexamined=sum(one.unexamined for one in ended) or None,
             clients=[f"{name} ({count})" for name, count in clients.most_common(8)],
             silent_ms=round(silence.silent_s * 1000),
             counted_from=silence.counted_from,

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterator
+from itertools import islice
 from operator import attrgetter
 from typing import Final
 
@@ -11,7 +13,7 @@ from attrs import define, field
 from coord.errors import ApiError
 from coord.mvcc.key_index import KeyIndex
 from coord.node.ports import Sink
-from coord.protocol.locks import LockKind, LockWait, contender_key, interval_of
+from coord.protocol.locks import LockKind, LockWait, contender_key
 
 SCAN_SLICE_KEYS: Final = 256
 _CREATED: Final = attrgetter("wait.create_revision")
@@ -47,16 +49,14 @@ class Queue:
     prefix: bytes
     kind: int
     """`PLAIN`, or `ETCD` if every key counts."""
+    _unread: Iterator[bytes]
+    """The keys that may have contended when it was made."""
     waiters: dict[LockWaiter, None] = field(factory=dict)
     _created: dict[bytes, int] = field(factory=dict)
     _order: list[int] = field(factory=list)
     """The values of `_created`, sorted."""
     _parked: dict[int, list[LockWaiter]] = field(factory=dict)
     """By their permits, the oldest first."""
-    _unread: tuple[bytes, bytes] | None = field(init=False)
-
-    def __attrs_post_init__(self) -> None:
-        self._unread = interval_of(self.prefix, self.kind)
 
     @property
     def key_count(self) -> int:
@@ -65,13 +65,10 @@ class Queue:
 
     def scan(self, index: KeyIndex) -> bool:
         """Read one more slice of the keys, and return whether all are known. Meanwhile, `update` each that changes."""
-        if self._unread is not None:
-            start, end = self._unread
-            keys = index.keys.slice(start, end, SCAN_SLICE_KEYS)
-            for key in keys:
-                self.update(key, index)
-            self._unread = (keys[-1] + b"\0", end) if len(keys) == SCAN_SLICE_KEYS else None
-        return self._unread is None
+        keys = list(islice(self._unread, SCAN_SLICE_KEYS))
+        for key in keys:
+            self.update(key, index)
+        return len(keys) < SCAN_SLICE_KEYS
 
     def update(self, key: bytes, index: KeyIndex) -> None:
         """Take over the present state of a key."""

@@ -20,9 +20,10 @@ from attrs import define, field
 from coord import errors
 from coord.codec import uint
 from coord.errors import ApiError, ResourceExhausted
-from coord.limits import KIB, LOCK_CHANGES_AT_ONCE_MAX, LOCK_CONTENDERS_MAX, LOCK_WAITERS_MAX, TURN_BUDGET_S
+from coord.limits import KIB, LOCK_CONTENDERS_MAX, LOCK_WAITERS_MAX, TURN_BUDGET_S
 from coord.mvcc.apply_result import ApplyResult, PutRun
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.slicing import Steps, slice_keys
 from coord.mvcc.watch_index import WatchIndex
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_ok
@@ -76,15 +77,15 @@ class LockWaits:
         is_own = state is not None and state[2] == wait.create_revision
         return is_own and machine.locks.leases.named.get(prefix_of(key)) == {key: None}
 
-    def on_applied(self, applied: ApplyResult) -> None:
-        """Find the waiters that an entry concerns. Call it for each entry while there are `queues`."""
-        changes = applied.changes
-        count = sum([len(one.keys) if isinstance(one, PutRun) else len(one.items) >> 2 for one in changes])
-        if count > LOCK_CHANGES_AT_ONCE_MAX or applied.auth_changed:
-            self.restart()
-            return
-        index, changed = self.machine.index, dict[Queue, None]()
-        for change in changes:
+    def follow(self, applied: ApplyResult) -> Steps[None]:
+        """Find the waiters that an entry concerns. Run it as the last slices of each entry while there are `queues`.
+
+        S47: a queue that was dropped for a large entry would be read again, and never be complete if they keep coming.
+        """
+        if applied.auth_changed:
+            self.due.update(dict.fromkeys(self._all()))
+        index, changed, keys_left = self.machine.index, dict[Queue, None](), slice_keys()
+        for change in applied.changes:
             for key in change.keys if isinstance(change, PutRun) else change.items[::4]:
                 for found in self._by_key.match(key):
                     if isinstance(found, Queue):
@@ -92,6 +93,9 @@ class LockWaits:
                         changed[found] = None
                     else:
                         self.due[found] = None
+                if not (keys_left := keys_left - 1):
+                    keys_left = slice_keys()
+                    yield
         for queue in changed:
             for waiter in queue.waiters if queue.key_count > LOCK_CONTENDERS_MAX else queue.ready():
                 self.due[waiter] = None
@@ -198,10 +202,20 @@ class LockWaits:
         if queue is None:
             if self.machine.index.keys.slice(*interval_of(prefix, kind), 2) in ([waiter.wait.key], []):
                 return None
-            queue = self.queues[prefix, kind] = Queue(prefix, kind)
+            queue = self.queues[prefix, kind] = Queue(prefix, kind, self._keys_of(prefix, kind))
             self._by_key.add(prefix, prefix_end(prefix), queue)
         waiter.queue, queue.waiters[waiter] = queue, None
         return queue
+
+    def _keys_of(self, prefix: bytes, kind: int) -> Iterator[bytes]:
+        """Yield the keys that may contend. A lock may guard any number of others below its name."""
+        if kind != LockKind.ETCD:
+            yield from list(self.machine.locks.leases.named.get(prefix, ()))
+            return
+        start, end = interval_of(prefix, kind)
+        while keys := self.machine.index.keys.slice(start, end, slice_keys()):
+            yield from keys
+            start = keys[-1] + b"\0"
 
     def _leave(self, waiter: LockWaiter, queue: Queue) -> None:
         if waiter.is_parked:

@@ -22,6 +22,7 @@ from coord.mvcc.machine import StateMachine, read_entry
 from coord.mvcc.slicing import Steps
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_answer
+from coord.node.locks.waits import LockWaits
 from coord.node.ports import Sink
 from coord.node.slow_requests import LATE_S
 from coord.node.writes.audit import Audit
@@ -52,6 +53,7 @@ class Applier:
     """Delays the reply to any other compaction until the other members know of it."""
     outbox: Outbox
     audit: Audit
+    locks: LockWaits
     archive: Callable[[Entry], None] | None = None
     """Receives each entry after it was applied."""
     must_wait: Callable[[], bool] = lambda: False
@@ -125,6 +127,8 @@ class Applier:
         yield from steps
         if self.audit.is_full or applied.is_denied or applied.leases_revoked:
             yield from self.audit.applied(applied, data, None if proposal is None else proposal.waiters)
+        if self.locks.queues:
+            yield from self.locks.follow(applied)
         machine.finish(index, term)
         self.queue.popleft()
         waiters.applying = None

@@ -21,7 +21,7 @@ def _who(event: Event) -> list[str]:
 
 def omits_locks(expiry: Event) -> bool:
     """Return True if more locks were lost than the line names."""
-    return len(expiry.texts("locks")) > LIST_ITEMS_SHOWN
+    return len(expiry.texts("locks")) > LIST_ITEMS_SHOWN or bool(expiry.number("unexamined"))
 
 
 def _locks(run: list[Event]) -> str:
