@@ -352,6 +352,15 @@ def test_add_is_refused(arguments: list[Any], text: str) -> None:
     assert Rig().refused(ADD, *arguments) == text
 
 
+def test_a_learner_is_added_while_a_voter_is_missing_but_not_without_a_quorum() -> None:
+    rig = Rig()
+    rig.raft.inactive.update((N2, N3))
+    assert "unhealthy cluster: n2, n3 cannot" in rig.refused(ADD, ["http://n4:7380"], True)
+    rig.raft.inactive.remove(N3)
+    rig.change(ADD, ["http://n4:7380"], True)
+    assert rig.configuration().learners == ids(50)
+
+
 def test_add_is_refused_while_a_voter_is_missing() -> None:
     rig = Rig()
     rig.raft.inactive.add(N2)

@@ -98,7 +98,9 @@ def add(view: View, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable
     urls, given = _checked_urls(peer_urls)
     if not is_learner:
         _check_started(view.voters, more=1)
-    if missing := [voter for voter in view.voters if voter.id not in view.active]:
+    missing = [voter for voter in view.voters if voter.id not in view.active]
+    # A learner changes no quorum. Its promotion adds a voter that is heard, which costs no quorum either.
+    if missing and (not is_learner or 2 * len(missing) >= len(view.voters)):
         raise unhealthy(f"{_names(missing)} cannot be reached; remove a dead member before adding another")
     _check_unused(membership, urls, 0)
     if sum(member.is_learner for member in membership.members) >= LEARNERS_MAX:
