@@ -171,6 +171,8 @@ ENTRY_COPIED_BYTES_MAX: Final = MAX_TXN_OPS_DEFAULT * MAX_REQUEST_BYTES_DEFAULT
 """The values that the puts with `ignore_value` of one entry store again: as much as one transaction can by default."""
 INTERNAL_RESERVE: Final = 1_024
 """The part of the proposal queue that is reserved for internal entries (S11)."""
+READ_ROUNDS_OPEN_MAX: Final = 32
+"""ReadIndex rounds of one member that wait for their answers. There are several only on slow links."""
 READS_PENDING_MAX: Final = 65_536
 READS_PENDING_BYTES_MAX: Final = 64 * MIB
 """The memory of the requests of these reads, and of the large responses that are being sent."""

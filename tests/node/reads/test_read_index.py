@@ -8,6 +8,7 @@ from attrs import define, field
 
 from coord.codec import decode, encode
 from coord.errors import ApiError, no_leader
+from coord.limits import READ_ROUNDS_OPEN_MAX
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
@@ -98,18 +99,28 @@ def test_a_lost_round_requeues_its_reads_in_order_and_delays_the_next() -> None:
     assert set(rig.answers) == {1, 2, 3}
 
 
-def test_an_unanswered_round_is_retried() -> None:
-    """The message that asked for it, or its answer, may have been lost."""
+def test_a_late_answer_serves_the_reads_of_its_own_round_and_no_later_ones() -> None:
+    """S45, S8."""
     rig = Rig()
     rig.ask(1)
     first = rig.reader.start_read_index()
-    rig.tick(0.3)
+    rig.tick(3)
     assert rig.reader.start_read_index() == 0
-    rig.tick(0.3)
+    rig.ask(2)
     second = rig.reader.start_read_index()
-    assert second not in (0, first)
-    rig.confirm(second)
+    rig.confirm(first)
     assert rig.answers == {1: "served"}
+    rig.confirm(second)
+    assert rig.answers == {1: "served", 2: "served"}
+
+
+def test_open_rounds_are_bounded() -> None:
+    rig = Rig()
+    for number in range(2 * READ_ROUNDS_OPEN_MAX):
+        rig.ask(number)
+        rig.reader.start_read_index()
+        rig.tick(1)
+    assert rig.rounds == READ_ROUNDS_OPEN_MAX
 
 
 def test_a_confirmed_round_that_waits_for_apply_is_not_retried() -> None:

@@ -77,9 +77,9 @@ class Readiness:
         """True from the first call of `on_leaderless` until a tick finds a leader again."""
         return self._logged_at is not None
 
-    def confirmed(self, began_at: float) -> None:
+    def confirmed(self, began_at: float, index: int) -> None:
         """Note that a ReadIndex round of this member was confirmed. Its entries need not be applied yet."""
-        self._confirmed_at, self._unconfirmed_s = began_at, 0.0
+        self._confirmed_at, self._unconfirmed_s = max(began_at, self._confirmed_at), 0.0
 
     def caught_up(self) -> None:
         """Note that a ReadIndex round was confirmed and applied here."""
