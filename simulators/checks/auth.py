@@ -50,10 +50,8 @@ def _check(access: Access, passwords: Mapping[str, str], played: Replay, ledger:
         return any(users.allows(access.user, Op.RANGE, keys) for users in states(first))
 
     what, who = access.what, f"user {access.user!r} with the password {access.password!r}"
-    # A new member of a restored cluster knows no users until its snapshot comes. It has no keys to show either.
-    is_empty = not access.applied and what is not None
     is_open = (has_password(users) or not (users.is_enabled or what is None) for users in states(access.applied))
-    if not (is_empty or any(is_open)):
+    if not any(is_open):
         yield f"{who} was let in at {access.called_at:.3f}: {what or 'it got a token'}"
     if isinstance(what, Operation):
         first = access.applied

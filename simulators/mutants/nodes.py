@@ -169,7 +169,8 @@ MUTANTS: Final = (
         (
             "coord.node.reads.reader",
             "            self.waiting.append(read)\n            self.wake()\n",
-            "            next(iter(self._rounds.values()), (0, self.waiting))[1].append(read)\n            self.wake()\n",
+            "            next(iter(self._rounds.values()), (0, self.waiting))[1].append(read)\n"
+            "            self.wake()\n",
         ),
         setting="slow links",
     ),

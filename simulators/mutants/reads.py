@@ -51,7 +51,7 @@ MUTANTS: Final = (
         "S41",
         "a_member_receives_but_cannot_send",
         "members.readiness",
-        "            if self.is_cut_off:\n",
+        "            if self.is_suspended:\n",
         "            if False:\n",
     ),
 )

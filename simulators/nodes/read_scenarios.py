@@ -54,7 +54,15 @@ async def a_revoke_is_committed_but_not_applied(cluster: Cluster) -> None:
     nodes = [cluster.node(name) for name in cluster.names]
     for node in nodes:
         node.applier.is_held = True
+
+    async def count_slices() -> None:
+        while nodes[0].applier.is_held:
+            for node in nodes:
+                node.applier.slices += 1
+            await trio.sleep(0.1)
+
     async with trio.open_nursery() as nursery:
+        nursery.start_soon(count_slices)
         revoke = [0, int(Op.LEASE_REVOKE), None, [_ENDING]]
         nursery.start_soon(cluster.connection(leader).write, 0, 0, revoke, 30.0)
         # The living lease gets a checkpoint meanwhile. The entry that clears it is not applied either.

@@ -409,6 +409,11 @@ def no_leader(why: str = "") -> ApiError:
     return _etcd(Unavailable, f"no leader: {why}" if why else "no leader")
 
 
+def not_current(why: str) -> ApiError:
+    """This member cannot serve, though the cluster may. Nothing was done."""
+    return _etcd(Unavailable, f"member is not current: {why}")
+
+
 def server_stopped() -> ApiError:
     """The node is stopping; nothing was proposed."""
     return _etcd(Unavailable, "server stopped")

@@ -226,7 +226,7 @@ def test_a_partitioned_follower_gets_a_snapshot_without_a_restart() -> None:
         away = cluster.followers()[0]
         watcher = cluster.client(away)
         # Normally its clients would go to another member. This client stays.
-        cluster.nodes[away].readiness.on_leaderless = lambda reason: None
+        cluster.nodes[away].readiness.on_leaderless = lambda: None
         await watcher.request(Method.WATCH_CREATE, [b"k", b"l"])
         others = [name for name in NAMES if name != away]
         for other in others:

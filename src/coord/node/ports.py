@@ -348,6 +348,15 @@ class Directory(Protocol):
     def set_new_incarnation(self, incarnation: int) -> None:
         """Make durable that this directory continues under a new incarnation."""
 
+    def is_replaying(self) -> bool:
+        """Return True between `begin_replay` and `end_replay`, also after a restart (S44)."""
+
+    def begin_replay(self) -> None:
+        """Make durable that this member's data is not for clients. `set_new_incarnation` does that too."""
+
+    def end_replay(self) -> None:
+        """Make durable that this member has been current."""
+
     def forget_others(self) -> None:
         """Make durable that nothing is known of other members."""
 

@@ -72,4 +72,6 @@ class Watchdog:
         role = node.raft.role.name.lower() if node.leader_id else "no leader"
         missing = node.readiness.missing()
         misses = f" misses={','.join(missing)}" if missing else ""
+        if node.leader_id and (why := node.readiness.why_not_ready()) is not None:
+            misses += f" ({why.text.removeprefix('etcdserver: ')})"
         return f"{role} term={node.raft_term} commit={node.raft.log.committed} revision={node.revision}{misses}"

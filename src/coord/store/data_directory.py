@@ -18,6 +18,7 @@ from crc32c import crc32c
 from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
 from coord.errors import DamageError, DataDirError, DecodeError
+from coord.observe.inline_syncs import INLINE_SYNCS
 from coord.observe.stalls import disk_wait
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
 from coord.store.peer_history import HISTORY_FORMAT, PeerHistory
@@ -33,6 +34,7 @@ _CHECKSUM_BYTES: Final = 4
 IDENTITY_NAME: Final = "identity"
 _PEERS: Final = "peers"
 _HISTORY: Final = "past"
+_REPLAYING: Final = "replaying"
 _PART: Final = ".part"
 LOCK_NAME: Final = "lock"
 LOST_AND_FOUND: Final = "lost+found"
@@ -141,9 +143,25 @@ class DataDirectory:
 
         Raises `DiskFullError`.
         """
+        self.begin_replay()
         # This order matters: a start that finds its own incarnation among the former ones chooses a new one.
         self.remember_history(self.history.with_former(self.identity.incarnation))
         self._change(evolve(self.identity, incarnation=incarnation, join_mode=JoinMode.JOINED))
+
+    def is_replaying(self) -> bool:
+        """Return True between `begin_replay` and `end_replay`, also after a restart (S44)."""
+        return self._disk.exists(self.path / _REPLAYING)
+
+    def begin_replay(self) -> None:
+        """Save that this member's data is not for clients. Raises `DiskFullError`."""
+        if not self.is_replaying():
+            self._disk.create(self.path / _REPLAYING).close()
+        self._disk.sync_directory(self.path)
+
+    def end_replay(self) -> None:
+        """Save that this member has been current."""
+        remove_if_there(self._disk, self.path / _REPLAYING)
+        self._disk.sync_directory(self.path)
 
     def forget_others(self) -> None:
         """Forget the other members and all rollbacks, because this is the first member of a new cluster."""
@@ -337,7 +355,10 @@ def _write_identity(disk: Disk, path: Path, identity: Identity) -> None:
 @disk_wait()
 def _write(disk: Disk, path: Path, items: list[Any]) -> None:
     """Replace a whole file. After a crash, either the old or the new one is there."""
-    payload = encode(items)
+    INLINE_SYNCS.run(path.name, lambda: _replace(disk, path, encode(items)))
+
+
+def _replace(disk: Disk, path: Path, payload: bytes) -> None:
     part = path.with_name(path.name + _PART)
     remove_if_there(disk, part)
     file = disk.create(part)

@@ -65,6 +65,7 @@ _HINTS: Final[Mapping[str, str]] = {
     "etcdserver: no leader": (
         "too few members live or reach each other; see 'coord endpoint status', or 'coord recover' if most are lost"
     ),
+    "etcdserver: member is not current": "name other members with --endpoints; 'coord top' shows which ones serve",
     "etcdserver: server stopped": "the node is stopping; name others with --endpoints",
     "etcdserver: request timed out": "nothing was changed; try again, and see 'coord endpoint status'",
     "etcdserver: request timed out, leader transfer took too long": (

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
+import pytest
 from attrs import define, field
 
+from coord.node.members.apply_lag import Progress
 from coord.node.members.readiness import Readiness
 from coord.observe.log import RecordingLog
 
@@ -15,6 +19,7 @@ class Rig:
     leader: int = 0
     linked: set[int] = field(factory=set)
     others: dict[int, str] = field(factory=lambda: {2: "n2", 3: "n3"})
+    progress: Progress = field(factory=lambda: Progress(0, 0, 0, False))
     now: float = 50.0
     log: RecordingLog = field(factory=RecordingLog)
     reported: list[str] = field(factory=list)
@@ -29,7 +34,9 @@ class Rig:
             clock=lambda: self.now,
             log=self.log,
             election_s=1.0,
-            on_leaderless=self.reported.append,
+            progress=lambda: self.progress,
+            disk=SimpleNamespace(is_log_full=False, is_log_hung=False, problem=str),
+            on_leaderless=lambda: self.reported.append(self.readiness.refusal().text),
         )
         self.readiness.start()
 
@@ -75,7 +82,7 @@ def test_a_missing_leader_is_reported_every_tick_and_logged_once() -> None:
     rig.tick(0.9)
     assert rig.reported == []
     rig.tick(0.5)
-    assert set(rig.reported) == {"etcdserver: no leader"}
+    assert set(rig.reported) == {"etcdserver: no leader: n1 waits for n2, n3"}
     assert len(rig.reported) >= 3
     assert [event["missing"] for event in rig.log.of("cluster.leader.missing")] == [["n2", "n3"]]
     rig.tick(60)
@@ -116,3 +123,32 @@ def test_members_that_lack_committed_entries_wait_for_the_one_that_has_them() ->
     assert (
         rig.readiness.no_leader().text == "etcdserver: no leader: n1 waits for n2: committed entries are missing here"
     )
+
+
+@pytest.mark.parametrize(
+    ("progress", "cause"),
+    [
+        pytest.param(lambda tick: Progress(10 * tick, max(0, 10 * tick - 50), 0, False), "", id="keeps up"),
+        pytest.param(lambda tick: Progress(10 * tick, 0, tick // 5, False), "", id="a large entry that spills"),
+        pytest.param(lambda tick: Progress(10 * tick, tick, 0, True), "", id="an overloaded leader"),
+        pytest.param(lambda tick: Progress(10 * tick, tick, tick, False), "applies too slowly", id="falls behind"),
+        pytest.param(lambda tick: Progress(10 * tick, 0, min(tick, 9), False), "too slowly", id="stuck in an entry"),
+        pytest.param(lambda tick: Progress(10 * tick, 1, 0, True), "too slowly", id="a stuck leader"),
+        pytest.param(lambda tick: Progress(0, 0, 0, False), "waits for the leader's data", id="gets nothing"),
+    ],
+)
+def test_a_confirmed_round_counts_only_if_it_is_applied_or_worked_on(progress, cause: str) -> None:
+    """S43."""
+    rig = Rig(leader=2)
+    rig.readiness.caught_up()
+    for tick in range(1, 300):
+        rig.progress = progress(tick)
+        rig.readiness.confirmed(rig.now, 10 * tick)
+        rig.tick(0.1)
+    why = rig.readiness.why_not_ready()
+    assert cause in why.text if cause else why is None
+    assert bool(rig.reported) == bool(cause) == ("node.service.suspended" in rig.log.names)
+    assert len(rig.readiness._lag._unapplied) < 30
+    rig.progress = Progress(3000, 3000, 0, False)
+    rig.tick(0.1)
+    assert rig.readiness.why_not_ready() is None

@@ -133,7 +133,7 @@ def test_a_node_whose_disk_stalls_is_not_ready() -> None:
         writes = [[0, int(Op.PUT), None, [b"a", b"1"]]]
         node.writes(client, 0, 0, [(99, 0)], encode(writes), writes)
         await trio.sleep(6)
-        assert str(node.health()["linearizable_read"]) == "etcdserver: request timed out"
+        assert "its disk has not finished a write to the log for 6 s" in str(node.health()["linearizable_read"])
         held.release()
         assert await client.get(b"a") == b"1"
         assert node.health()["linearizable_read"] is None

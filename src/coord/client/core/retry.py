@@ -20,6 +20,7 @@ from coord.errors import (
     Unavailable,
     Unimplemented,
     no_leader,
+    not_current,
 )
 from coord.protocol.client_protocol import ServerHello
 from coord.protocol.ops import Method
@@ -147,8 +148,8 @@ def needs_login(error: Exception | None) -> bool:
 
 
 def has_no_leader(error: ApiError) -> bool:
-    """Return whether the node knows no leader; another member may know one."""
-    return error.text.startswith(no_leader().text)
+    """Return whether the node knows no leader, or does not keep up with it. Another member may."""
+    return error.text.startswith((no_leader().text, not_current("").text))
 
 
 def other_cluster(known: int, found: int) -> str:

@@ -75,9 +75,9 @@ class Logins:
     new_id: Callable[[], int]
     are_members_open: Callable[[], bool]
     """Returns True if any host could impersonate a member. Then authentication keeps nobody out."""
+    is_replaying: Callable[[], bool]
+    """Returns True while this member's users may be those of long ago (S44)."""
     token_life_s: float = TOKEN_TTL_S_DEFAULT
-    is_cut_off: Callable[[], bool] = bool
-    """Returns True if this member hears a leader, but gets no ReadIndex round confirmed (S41)."""
     connected: ConnectedClients = field(default=Factory(lambda logins: ConnectedClients(logins.clock), takes_self=True))
     _secret: bytes = b""
     """The key of these digests. It is drawn when the first password comes."""
@@ -98,9 +98,11 @@ class Logins:
     def admits(self, sink: Sink, ids: Ids) -> bool:
         """Return whether a client may write while authentication is enabled. If not, refuse its writes."""
         try:
+            self._check_current()
             self.machine.auth.check_login(sink.login)
         except ApiError as error:
-            self.log("client.write.denied", peer=sink.login.address, user=sink.login.name, reason=error.text)
+            if not isinstance(error, errors.Unavailable):
+                self.log("client.write.denied", peer=sink.login.address, user=sink.login.name, reason=error.text)
             self.outbox.refuse(sink, ids, error)
             self.wake()
             return False
@@ -108,6 +110,7 @@ class Logins:
 
     def admit(self, login: Login) -> None:
         """Raise `ApiError` if authentication is enabled and this login is not valid."""
+        self._check_current()
         if self.machine.auth.is_enabled:
             try:
                 self.machine.auth.check_login(login)
@@ -120,6 +123,10 @@ class Logins:
         self.admit(login)
         if self.machine.auth.is_enabled:
             self.machine.auth.check_root(login.name, what)
+
+    def _check_current(self) -> None:
+        if self.is_replaying():
+            raise errors.not_current("it does not know today's users yet")
 
     # ---- passwords
 
@@ -155,7 +162,7 @@ class Logins:
         # A crowd needs no ReadIndex. If its password has just changed, these logins end as their tokens would. But a
         # right password must not overtake the guesses before it, or they would not count.
         skips_read_index = is_known and self._awaiting_read_index.get(name, (0, 0.0))[1] < self.clock()
-        if self.reader.can_read_index and not skips_read_index and not self.is_cut_off():
+        if self.reader.can_read_index and not skips_read_index:
             self.reader.linearizable(read)
         else:
             # An operator who repairs a cluster without a leader must be able to log in.
@@ -344,6 +351,7 @@ class Logins:
 
     def verify_token(self, token: str, address: str) -> Login:
         """Return whom a token belongs to, and prolong it on this node. Raises `ApiError`."""
+        self._check_current()
         auth = self.machine.auth
         if not auth.is_enabled:
             return Login(address=address)

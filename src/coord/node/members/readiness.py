@@ -1,17 +1,20 @@
-"""Readiness: whether this member has a leader, whether its ReadIndex rounds are confirmed, and whom it cannot reach.
+"""Readiness: the one answer to whether this member can serve, and why not (S41, S43).
 
-Clients, health checks and logs all get the reason for a missing leader from here.
+A member is current if it has applied what a recent ReadIndex round confirmed, and its log takes writes. One that is not
+is not ready. If that lasts, it is suspended: it sends its clients to other members.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 
-from attrs import define
+from attrs import define, field
 
 from coord import errors
 from coord.errors import ApiError, Unavailable
+from coord.node.members.apply_lag import ApplyLag, Progress
 from coord.node.ports import Log
+from coord.node.storage.disk_health import DiskHealth
 
 _REPEAT_S = 1.0
 """The log counts a missing leader this often."""
@@ -33,8 +36,10 @@ class Readiness:
     clock: Callable[[], float]
     log: Log
     election_s: float
-    on_leaderless: Callable[[str], None]
-    """Called with the reason at every tick, once this member has been cut off for an election timeout (S30, S41)."""
+    progress: Callable[[], Progress]
+    disk: DiskHealth
+    on_leaderless: Callable[[], None]
+    """Called at every tick while this member is suspended, or has had no leader for an election timeout (S30)."""
     rolled_back: Callable[[], Collection[int]] = frozenset
     """Returns the members that count in no quorum, because their disks were rolled back (S1)."""
     is_outdated: Callable[[], bool] = lambda: False
@@ -52,6 +57,10 @@ class Readiness:
     _unconfirmed_s: float = 0.0
     """For how long since then this member has run and known a leader."""
     _ticked_at: float = 0.0
+    _lag: ApplyLag = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._lag = ApplyLag(self._round_interval_s, self._round_interval_s + self.election_s)
 
     def start(self) -> None:
         """Start to count the time."""
@@ -73,6 +82,21 @@ class Readiness:
         return self._unconfirmed_s >= 2 * self._round_interval_s + self.election_s
 
     @property
+    def is_behind(self) -> bool:
+        """True if a confirmed index has waited too long for its apply."""
+        return self._lag.lag_s > self._round_interval_s
+
+    @property
+    def is_suspended(self) -> bool:
+        """True if clients should leave, though this member may know a leader."""
+        return self.is_cut_off or self._lag.lag_s > self._lag.lag_s_max or self._is_log_stuck
+
+    @property
+    def _is_log_stuck(self) -> bool:
+        """A leader hands over instead. While it cannot, no other member would serve its clients better."""
+        return not self._lag.progress.is_leader and (self.disk.is_log_full or self.disk.is_log_hung)
+
+    @property
     def is_leaderless(self) -> bool:
         """True from the first call of `on_leaderless` until a tick finds a leader again."""
         return self._logged_at is not None
@@ -80,6 +104,7 @@ class Readiness:
     def confirmed(self, began_at: float, index: int) -> None:
         """Note that a ReadIndex round of this member was confirmed. Its entries need not be applied yet."""
         self._confirmed_at, self._unconfirmed_s = max(began_at, self._confirmed_at), 0.0
+        self._lag.confirmed_index = index
 
     def caught_up(self) -> None:
         """Note that a ReadIndex round was confirmed and applied here."""
@@ -92,6 +117,22 @@ class Readiness:
     def no_leader(self) -> ApiError:
         """Return etcd's error, and the reason why this member has no leader."""
         return errors.no_leader(self._why_no_leader())
+
+    def refusal(self) -> ApiError:
+        """Return the error for a read that this member gives up."""
+        return self._why_not_current() or self.no_leader()
+
+    def _why_not_current(self) -> ApiError | None:
+        if not self.leader_id() or self.is_cut_off:
+            return None
+        if self._is_log_stuck or self.disk.is_log_hung:
+            return errors.not_current(f"{self.name} cannot write its log: {self.disk.problem()}")
+        if not self.is_behind:
+            return None
+        progress, confirmed = self._lag.progress, self._lag.confirmed_index
+        has_entries = progress.committed > progress.applied
+        cause = self.disk.problem() or ("it applies too slowly" if has_entries else "it waits for the leader's data")
+        return errors.not_current(f"{self.name} has applied {progress.applied} of {confirmed} entries: {cause}")
 
     def _why_no_leader(self) -> str:
         if self.leader_id() and self.is_cut_off:
@@ -124,6 +165,8 @@ class Readiness:
         """Return why linearizable requests cannot be served here now, or None."""
         if not self.leader_id():
             return self.no_leader()
+        if (why := self._why_not_current()) is not None:
+            return why
         if not self.has_caught_up:
             return Unavailable(f"etcdserver: {self.name} has not caught up with the leader since it started")
         # S41: a member that hears heartbeats may still be unable to call anybody.
@@ -132,16 +175,17 @@ class Readiness:
         return None
 
     def tick(self) -> None:
-        """Ask for a round if none was confirmed lately. Report it if this member is cut off."""
+        """Ask for a round if none was confirmed lately. Report it if this member cannot serve."""
         now = self.clock()
         # S11: a member that stalled has had no chance to ask.
         passed_s, self._ticked_at = min(now - self._ticked_at, self.tick_gap_s_max), now
+        self._lag.tick(passed_s, self.progress())
         if self.leader_id():
             self._leaderless_since = None
             self._unconfirmed_s += passed_s
             if now - self._confirmed_at >= self._round_interval_s:
                 self.start_read_index()
-            if self.is_cut_off:
+            if self.is_suspended:
                 self._report_leaderless(now, now - self._confirmed_at)
             else:
                 self._logged_at = None
@@ -151,8 +195,11 @@ class Readiness:
             self._report_leaderless(now, now - self._leaderless_since)
 
     def _report_leaderless(self, now: float, since_s: float) -> None:
-        self.on_leaderless(errors.no_leader().text)
+        self.on_leaderless()
         if self._logged_at is None or now - self._logged_at >= _REPEAT_S:
             self._logged_at = now
+            if (why := self._why_not_current()) is not None:
+                self.log("node.service.suspended", reason=why.text.removeprefix(errors.not_current("").text))
+                return
             reason = self._why_no_leader()
             self.log("cluster.leader.missing", ms=round(since_s * 1000, 1), missing=self.missing(), reason=reason)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from functools import partial
 from queue import SimpleQueue
 from time import perf_counter
 from typing import Final, TypeVar
@@ -20,6 +21,7 @@ from typing import Final, TypeVar
 import trio
 
 from coord.node.ports import Done, Job, Worker
+from coord.observe.inline_syncs import INLINE_SYNCS
 from coord.runtime.poller import current_poller
 
 CLOSE_TIMEOUT_S = 5.0
@@ -80,7 +82,7 @@ class ThreadWorker:
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         """See `Worker`."""
         if is_short and self.is_quick:
-            done(self._execute(job, is_short))
+            done(self._execute(partial(INLINE_SYNCS.run, "log", job), is_short))
             return
         self._open += 1
         if self._poller is not None:

@@ -59,6 +59,8 @@ class Applier:
     must_wait: Callable[[], bool] = lambda: False
     """Returns whether too many events wait to be sent. Their sender wakes the loop when that is over."""
     applied_entries: int = 0
+    slices: int = 0
+    """How often the apply of a large entry has paused."""
     is_held: bool = False
     """True while a snapshot replaces the state. Nothing is applied then."""
     queue: deque[Entry] = field(factory=deque)
@@ -99,6 +101,7 @@ class Applier:
             is_sliced = self._steps is not None
             self._steps = self._steps or self._apply(*self.queue[0])
             if next(self._steps, self) is None:
+                self.slices += 1
                 break
             index, self._steps = self.machine.applied_index, None
             # Reads and flushes have waited for a sliced entry. They get their turn before the next can begin.

@@ -1,0 +1,59 @@
+"""Keeps clients from the states that a member passes through while it replays the cluster's log (S44).
+
+These states have deleted keys, old passwords, and perhaps no authentication at all. So they decide nothing about a
+request: it waits, and is dispatched when a ReadIndex round of its own is applied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from attrs import define, field
+
+from coord.limits import REQUEST_TIMEOUT_MS_MAX
+from coord.node.dispatch import Dispatcher
+from coord.node.ports import Directory, Sink, Worker
+from coord.node.reads.read import Read, size_of
+from coord.node.storage.worker import ignore
+from coord.protocol.ops import Method
+
+_WITHOUT_DATA: Final = frozenset((Method.STATUS, Method.CANCEL, Method.WATCH_CANCEL))
+
+
+@define
+class Replay:
+    """Knows whether this member began empty or was rolled back, and has not been current since."""
+
+    directory: Directory
+    dispatcher: Dispatcher
+    sync_store: Callable[[Callable[[], None]], None]
+    worker: Worker
+    is_active: bool = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.is_active = self.directory.is_replaying()
+
+    def hold(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
+        """Take a client's request in place of the dispatcher."""
+        dispatcher = self.dispatcher
+        dispatch = partial(dispatcher.dispatch, sink, request_id, method, timeout_ms, arguments)
+        if method in _WITHOUT_DATA:
+            dispatch()
+            return
+        now, timeout_s = dispatcher.clock(), min(timeout_ms, REQUEST_TIMEOUT_MS_MAX) / 1000
+        read = Read(sink, request_id, now + (timeout_s or dispatcher.request_timeout_s), dispatch, since=now)
+        # Anybody may wait for that method. The dispatcher checks the permissions for the real one.
+        read.method, read.size_bytes = Method.AUTH_STATUS, size_of(arguments)
+        dispatcher.reader.linearizable(read)
+
+    def end(self) -> None:
+        """Serve clients. A restart may do so only when the store holds this state, or it would serve an older one."""
+
+        def remove_mark() -> None:
+            if not self.is_active:
+                self.directory.end_replay()
+
+        self.is_active = False
+        self.sync_store(lambda: self.worker.submit(remove_mark, ignore))

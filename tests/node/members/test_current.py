@@ -1,0 +1,141 @@
+"""A member that is not current says so everywhere (S43). One that replays the log shows nobody the past (S44)."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from coord.errors import InvalidArgument, Unavailable
+from coord.mvcc.auth.store import Login
+from coord.protocol.ops import Method, Notification
+from coord.testing.cluster import Cluster
+from tests.node.cluster_rig import until
+from tests.node.members.test_clients_of_members import client, play, stable_roles, watch
+
+SERIALIZABLE = [b"k", b"", 0, 0, 0, 0, True]
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    ("fault", "cause"), [(Cluster.hang_disk, "its disk has not finished a write"), (Cluster.fill_disk, "disk is full")]
+)
+def test_a_follower_with_a_bad_disk_sends_its_clients_away_and_counts_for_nothing(fault, cause: str) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        leader, (name, _) = await stable_roles(cluster)
+        node, there = cluster.node(name), client(cluster, name)
+        await watch(there, b"other")
+        fault(cluster, name)
+        for _ in range(250):
+            await client(cluster, leader).put(b"k", bytes(2000))
+            await trio.sleep(0.025)
+        await trio.sleep(3.2)
+        assert cause in str(node.health()["linearizable_read"])
+        assert cause in node.status()["errors"][0]
+        assert cause in node.log.of("node.service.suspended")[-1]["reason"]
+        assert there.notifications[-1][0] == Notification.CANCELED
+        assert not node.has_leader
+        for request in (there.get(b"k"), watch(there, b"k", start=1)):
+            with trio.fail_after(2.5), pytest.raises(Unavailable, match=cause):
+                await request
+        async with cluster.client(endpoints=[leader]) as operator:
+            overview = await operator.overview()
+        assert overview.may_fail == 0
+        assert cause in next(one.detail for one in overview.members if one.name == name)
+        cluster.repair_disk(name)
+        await until(lambda: node.health()["linearizable_read"] is None, 30)
+        assert await there.get(b"k")
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("what", ["log", "store"])
+def test_a_write_is_logged_while_it_hangs(what: str) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        leader, (name, _) = await stable_roles(cluster)
+        await trio.sleep(1)
+        cluster.hang_disk(name, log=what == "log", store=what == "store")
+        await client(cluster, leader).put(b"k", b"v")
+        await trio.sleep(4)
+        assert {one["what"] for one in cluster.node(name).log.of("node.disk.stuck")} == {what}
+
+    play(scenario)
+
+
+def test_a_leader_whose_store_holds_up_apply_hands_over(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.node.writes.applier.OVERLAY_BYTES_MAX", 5000)
+
+    async def scenario(cluster: Cluster) -> None:
+        leader, (name, _) = await stable_roles(cluster)
+        cluster.hang_disk(leader, log=False)
+        for _ in range(5):
+            await client(cluster, name).put(b"k", bytes(2000))
+        await trio.sleep(5)
+        assert await cluster.leader() != leader
+
+    play(scenario)
+
+
+async def refuses_all_data(cluster: Cluster, name: str) -> None:
+    node = cluster.node(name)
+    assert node.machine.get(b"k") is not None
+    assert not node.is_auth_on
+    requests = {
+        Method.RANGE: SERIALIZABLE,
+        Method.WATCH_CREATE: [b"k", b"", 1],
+        Method.SNAPSHOT: [0, 0, True],
+        Method.AUTHENTICATE: ["root", "wrong"],
+        Method.MEMBER_LIST: [],
+        Method.EVENTS: [],
+    }
+    for method, arguments in requests.items():
+        with pytest.raises(Unavailable):
+            await client(cluster, name).request(method, arguments, timeout_ms=300)
+    with pytest.raises(Unavailable):
+        node.verify_token("token", "address")
+    assert await client(cluster, name).request(Method.STATUS, [])
+
+
+@pytest.mark.parametrize("is_rolled_back", [False, True])
+def test_the_time_before_authentication_is_never_served_and_not_after_a_restart(is_rolled_back: bool) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        leader, (name, _) = await stable_roles(cluster)
+        host = cluster.members[name].host
+        await client(cluster, leader).put(b"k", b"secret")
+        await trio.sleep(1)
+        copy, past = host.image(), cluster.node(leader).machine.applied_index
+        async with cluster.client() as admin:
+            await admin.user_add("root", "pw")
+            await admin.user_grant("root", "root")
+            await admin.auth_enable(insecure=True)
+        await trio.sleep(1)
+        await cluster.wipe(name)
+        if is_rolled_back:
+            cluster.put_back(name, copy)
+        observe = host.settings.on_node
+
+        def stay_in_the_past(_, node) -> None:
+            observe(name, node)
+            commit = node.consensus.handlers.to_applier
+            node._replay_to = 0
+            node.consensus.handlers.to_applier = lambda entries: commit([one for one in entries if one[0] <= past])
+
+        host.settings.on_node = stay_in_the_past
+        for _ in range(2):
+            await cluster.start(name)
+            await until(lambda: cluster.node(name).machine.applied_index == past, 10)
+            await trio.sleep(0.5)
+            await refuses_all_data(cluster, name)
+            await cluster.kill(name)
+        host.settings.on_node = observe
+        await cluster.start(name)
+        with pytest.raises(InvalidArgument, match="user name is empty"):
+            await client(cluster, name).request(Method.RANGE, SERIALIZABLE)
+        await trio.sleep(1)
+        for one in cluster.names:
+            await cluster.kill(one)
+        await cluster.start(name)
+        root = client(cluster, name)
+        root.login = Login("root")
+        assert (await root.request(Method.RANGE, SERIALIZABLE))[0], "once current, it needs no quorum"
+
+    play(scenario, auto_rejoin=True)
