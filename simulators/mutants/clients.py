@@ -216,7 +216,7 @@ MUTANTS: Final = (
     _mutant(
         "keep waiters at a member whose disk hangs",
         "S30",
-        ("coord.node.node", "if self.locks.load and not self.leadership.is_leading and ", "if False and "),
+        ("coord.node.node", "        if self.locks.load:\n", "        if False:\n"),
         setting="the_disk_of_a_waiters_member_hangs",
         seeds_max=5,
     ),

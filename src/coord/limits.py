@@ -173,7 +173,7 @@ INTERNAL_RESERVE: Final = 1_024
 """The part of the proposal queue that is reserved for internal entries (S11)."""
 DISK_STUCK_S: Final = 2.0
 """A write that takes longer is logged before it ends. That is before its clients time out, and before systemd acts."""
-READ_ROUNDS_OPEN_MAX: Final = 32
+READ_INDEX_ROUNDS_MAX: Final = 32
 """ReadIndex rounds of one member that wait for their answers. There are several only on slow links."""
 READS_PENDING_MAX: Final = 65_536
 READS_PENDING_BYTES_MAX: Final = 64 * MIB

@@ -11,7 +11,7 @@ from coord.node.storage import worker
 from coord.observe.inline_syncs import InlineSyncs
 
 
-def test_a_hung_inline_job_is_reported_while_the_loop_stands_still(monkeypatch) -> None:
+def test_a_hung_inline_job_is_reported_while_the_loop_is_blocked(monkeypatch) -> None:
     syncs, is_reported, order = InlineSyncs(0.01), threading.Event(), []
     monkeypatch.setattr(worker, "INLINE_SYNCS", syncs)
     monkeypatch.setattr(worker, "TRUSTED_S", 0.0)

@@ -147,7 +147,7 @@ _warn("node.service.suspended",
       "This member has a leader, but is not current. It ends its watches and lock waits, so that their clients go to "
       "other members.",
       reason=TEXT)
-_warn("node.disk.stuck", "A write to the disk has taken this long, and has not ended.", what=TEXT, ms=FLOAT)
+_warn("node.disk.stuck", "A write to the disk has taken this long, and has not ended.", file=TEXT, ms=FLOAT)
 _warn("cluster.leader.missing",
       "This member has had no leader, or none that confirms its reads, for an election timeout or longer. It cannot "
       "reach the members in `missing`.",
@@ -455,7 +455,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "node.arrival.waiting": Condition(("reasons",), ("node.arrival.founding", "node.arrival.joined"), quiet_s=65),
     "node.load.high": Condition(),
     "node.service.suspended": Condition(("reason",), quiet_s=3),
-    "node.disk.stuck": Condition(("what",), quiet_s=5),
+    "node.disk.stuck": Condition(("file",), quiet_s=5),
     "node.past.unwritten": Condition(),
     "loop.turn.stalled": _STALL,
     "loop.wake.delayed": _STALL,

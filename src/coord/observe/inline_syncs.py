@@ -34,7 +34,7 @@ class InlineSyncs:
 
     @contextmanager
     def monitored(self, report: Callable[[str, float], None]) -> Iterator[None]:
-        """Call `report(what, seconds)` again and again while a sync is stuck. The loop stands still during the call."""
+        """Call `report(what, seconds)` again and again while a sync is stuck. The loop is blocked during the call."""
         has_ended = threading.Event()
 
         def monitor() -> None:

@@ -228,6 +228,7 @@ def test_a_member_is_not_ready_before_it_has_caught_up_once() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (one, other) = await stable_roles(cluster)
         await client(cluster, leader).put(b"k", b"1")
+        await trio.sleep(0.5)  # S44: until its disk knows that it has been current
         await cluster.kill(one)
         await client(cluster, leader).put(b"k", b"2")
         cluster.partition([one], [leader, other])

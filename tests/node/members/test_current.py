@@ -56,7 +56,7 @@ def test_a_write_is_logged_while_it_hangs(what: str) -> None:
         cluster.hang_disk(name, log=what == "log", store=what == "store")
         await client(cluster, leader).put(b"k", b"v")
         await trio.sleep(4)
-        assert {one["what"] for one in cluster.node(name).log.of("node.disk.stuck")} == {what}
+        assert {one["file"] for one in cluster.node(name).log.of("node.disk.stuck")} == {what}
 
     play(scenario)
 
@@ -138,4 +138,4 @@ def test_the_time_before_authentication_is_never_served_and_not_after_a_restart(
         root.login = Login("root")
         assert (await root.request(Method.RANGE, SERIALIZABLE))[0], "once current, it needs no quorum"
 
-    play(scenario, auto_rejoin=True)
+    play(scenario, auto_rejoin=True, founds_newest=True)

@@ -8,7 +8,7 @@ from attrs import define, field
 
 from coord.codec import decode, encode
 from coord.errors import ApiError, no_leader
-from coord.limits import READ_ROUNDS_OPEN_MAX
+from coord.limits import READ_INDEX_ROUNDS_MAX
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
@@ -116,11 +116,11 @@ def test_a_late_answer_serves_the_reads_of_its_own_round_and_no_later_ones() -> 
 
 def test_open_rounds_are_bounded() -> None:
     rig = Rig()
-    for number in range(2 * READ_ROUNDS_OPEN_MAX):
+    for number in range(2 * READ_INDEX_ROUNDS_MAX):
         rig.ask(number)
         rig.reader.start_read_index()
         rig.tick(1)
-    assert rig.rounds == READ_ROUNDS_OPEN_MAX
+    assert rig.rounds == READ_INDEX_ROUNDS_MAX
 
 
 def test_a_confirmed_round_that_waits_for_apply_is_not_retried() -> None:

@@ -14,7 +14,7 @@ from coord.node.storage.log_writer import LogWriter
 
 def log_stuck_disk(log: Log, what: str, for_s: float) -> None:
     """Log a write that has not ended."""
-    log("node.disk.stuck", what=what, ms=round(for_s * 1000, 1))
+    log("node.disk.stuck", file=what, ms=round(for_s * 1000, 1))
 
 
 @define

@@ -20,7 +20,9 @@ from coord.wal.batch import SnapshotMark
 from coord.wal.log import ReleaseJob, Wal, WriteJob
 
 _SLOW_S = 0.1
+"""Ten times what a spinning disk needs. It only decides what is logged."""
 _RETRY_FULL_S = 0.5
+"""Nothing reports freed space. More tries would keep the disk busy."""
 _SHORT_BYTES = 4096
 """A write up to this size takes hardly longer than its sync."""
 
