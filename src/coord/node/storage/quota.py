@@ -60,8 +60,9 @@ class QuotaMonitor:
     _reports: dict[int, tuple[float, SpaceReport]] = field(factory=dict)
     """The newest report of each other member, and when it came. A follower gets only those of full disks."""
     _led_since: float = 0.0
-    _last_report: tuple[int, bool, bool] = (0, False, False)
-    """A follower's last report: to which leader, whether it was over a limit, and whether it was clear of it."""
+    _last_report: tuple[int, bool, bool, int] = (0, False, False, 0)
+    """A follower's last report: to which leader, whether it was over a limit, whether it was clear of it, and its
+    size if that is near the quota, where the leader may compact by it."""
     _report_at: float = 0.0
     _changed_manually_at: float = -math.inf
     _has_refused: bool = False
@@ -200,9 +201,9 @@ class QuotaMonitor:
         All members get a report when the disk becomes full, and when it has space again.
         """
         now = self.clock()
-        state = (report.to, _is_over(report, True), _is_clear(report, True))
-        # Near the quota, the leader may compact by these sizes.
-        if state == self._last_report and now < self._report_at and not self.is_nearly_full():
+        near_bytes = report.in_use_bytes if self.is_nearly_full() else 0
+        state = (report.to, _is_over(report, True), _is_clear(report, True), near_bytes)
+        if state == self._last_report and now < self._report_at:
             return
         self._last_report, self._report_at = state, now + SPACE_REPORT_INTERVAL_S
         to = self.machine.members.keys() if report.is_full or has_changed else {report.to}
