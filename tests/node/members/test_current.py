@@ -48,6 +48,21 @@ def test_a_follower_with_a_bad_disk_sends_its_clients_away_and_counts_for_nothin
     play(scenario)
 
 
+def test_a_member_without_room_for_a_snapshot_names_that_as_the_cause() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        leader, (name, _) = await stable_roles(cluster)
+        await cluster.kill(name)
+        for _ in range(30):
+            await client(cluster, leader).put(b"k", b"v")
+            await trio.sleep(0.1)
+        cluster.fill_disk(name, free_bytes=2**20)
+        await cluster.start(name)
+        await trio.sleep(5)
+        assert "could not take a snapshot: the disk has" in str(cluster.node(name).health()["linearizable_read"])
+
+    play(scenario, catch_up_entries=2, catch_up_entries_max=4)
+
+
 @pytest.mark.parametrize("what", ["log", "store"])
 def test_a_write_is_logged_while_it_hangs(what: str) -> None:
     async def scenario(cluster: Cluster) -> None:

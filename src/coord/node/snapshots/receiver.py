@@ -97,6 +97,7 @@ class SnapshotReceiver:
     """True from when the file is complete until it has become the state, or is found to be of no use."""
     _fetching: trio.CancelScope | None = None
     _count: int = 0
+    _refused: tuple[int, str] = (0, "")
 
     async def receive(self, link: Link, sender: int) -> None:
         """Receive a snapshot from a link whose hello is done, and answer with the result."""
@@ -115,7 +116,13 @@ class SnapshotReceiver:
             self.log("snapshot.receipt.refused", member=sender, index=head.index, term=head.term, reason=refusal)
         else:
             refusal = await self._fetch_and_install(link, head)
+        self._refused = (head.index, f"it could not take a snapshot: {refusal}") if refusal else (0, "")
         link.send(encode_snapshot_frame(SnapshotResult(refusal)))
+
+    def problem(self) -> str:
+        """Return why the last snapshot was not taken, if this member still lacks its entries."""
+        index, why = self._refused
+        return why if index > self.node.applied_index else ""
 
     @disk_wait()
     def _check_head(self, head: SnapshotHead) -> None:
@@ -140,6 +147,7 @@ class SnapshotReceiver:
             self._fetching.cancel()
         scope = self._fetching = trio.CancelScope()
         self._count += 1
+        self._refused = 0, ""
         # The name is unique, because the file of an earlier transfer may be removed at any time.
         part = _PartFile(self.disk, self.directory / f"received-{self._count}{PART_SUFFIX}")
         began = self.clock()

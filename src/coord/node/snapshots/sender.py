@@ -141,6 +141,10 @@ class Snapshotter:
         """See `SnapshotLinkHandler`."""
         await self._receiver.receive(link, sender)
 
+    def why_not_received(self) -> str:
+        """See `SnapshotReceiver.problem`."""
+        return self._receiver.problem()
+
     async def run(self) -> None:
         """Serve until cancelled. Files that an earlier process left are removed first."""
         await run_on_worker(self.worker, partial(clean_snapshots, self.disk, self.directory, keep=0))
