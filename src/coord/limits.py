@@ -24,6 +24,8 @@ MAX_TXN_OPS_DEFAULT: Final = 128
 LEASE_TTL_S_MAX: Final = 9_000_000_000
 REQUEST_TIMEOUT_MS_DEFAULT: Final = 5_000
 REQUEST_TIMEOUT_MS_MAX: Final = 600_000
+REPLACED_CONNECTIONS_MAX: Final = 2
+"""How many connections a client keeps for their late answers, beside the active one and the standby."""
 
 # Frames on a client link. As with gRPC in etcd, a frame may be a little larger than a request.
 FRAME_BYTES_MAX: Final = MAX_REQUEST_BYTES_DEFAULT + 512 * KIB

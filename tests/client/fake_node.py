@@ -249,7 +249,9 @@ class Session:
         return [request, *record[number][1:]]
 
     def serve(self, number: int, how: Callable[[int, list[Any]], Any], code: int, arguments: list[Any]) -> Any:
-        if code == Method.CANCEL or code == Method.WATCH_CANCEL:
+        if code == Method.WATCH_CANCEL:
+            return [number, self.node.revision, self.request(code, arguments)]
+        if code == Method.CANCEL:
             return self.request(code, arguments)
         try:
             if self.node.refusals:

@@ -234,6 +234,7 @@ def test_single_calls_do_not_pile_up_on_a_full_link() -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client:
+            network.down.add(ONE)  # or a new connection would serve
             await client.put("k", b"before")
             network.wires[0][1].hold()
             for _ in range(5):
@@ -322,7 +323,7 @@ def test_a_timeout_error_says_whether_a_write_may_be_applied() -> None:
                 await client.get("k", timeout=1.0)
             await run_until_idle()
             # The client told the node to forget the read, and the late answers are ignored.
-            assert len(node.sessions[0].withheld) == 2
+            assert sum(len(session.withheld) for session in node.sessions) == 2
             node.is_silent = False
             node.sessions[0].release()
             assert await client.get("k") is not None

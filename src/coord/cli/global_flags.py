@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -37,7 +38,13 @@ GLOBAL_FLAGS: Final = (
         duration_value,
         "DURATION",
     ),
-    Flag("dial-timeout", "How long connecting may take.", 2.0, duration_value, "DURATION"),
+    Flag(
+        "dial-timeout",
+        "How long connecting may take. By default a command ends after 2s if every endpoint refuses.",
+        5.0,
+        duration_value,
+        "DURATION",
+    ),
     Flag(
         "write-out",
         "Output format: simple, table, fields, json (as etcdctl prints it), or jsonl (one object a line, with "
@@ -72,6 +79,8 @@ GLOBAL_FLAGS: Final = (
     Flag("debug", "Print the values of all global flags to stderr."),
 )
 ENVIRONMENT_PREFIX: Final = "COORD_"
+_REFUSED_TIMEOUT_S: Final = 2.0
+"""Enough for a node that is starting. A slow network needs longer, but a wrong address should be reported soon."""
 _SECRETS: Final = ("user", "password")
 
 _PRINTERS: Final[Mapping[str, tuple[str, str]]] = {
@@ -96,6 +105,8 @@ class Settings:
     user: str = ""
     password: str | None = field(default=None, repr=False)
     """None if it was not given."""
+    refused_timeout_s: float = math.inf
+    """How long connecting may take if every endpoint refuses."""
     _asked: dict[str, str] = field(factory=dict, repr=False, eq=False, alias="asked")
     """Copies of the settings share this, so that a command asks for a password once."""
 
@@ -156,6 +167,7 @@ class Settings:
                 user=user,
                 password=password,
             )
+            client._driver.refused_timeout = self.refused_timeout_s
             with client:
                 yield client
 
@@ -201,9 +213,10 @@ def _formats_with(method: str) -> list[str]:
 def settings_of(line: Parsed, environ: Mapping[str, str] | None = None) -> Settings:
     """Return the settings from the command line and then the environment. Raises `CommandError` for a bad variable."""
     values: dict[str, Any] = {}
+    environ = os.environ if environ is None else environ
     for flag in GLOBAL_FLAGS:
         variable = _variable(flag)
-        text = (os.environ if environ is None else environ).get(variable, "")
+        text = environ.get(variable, "")
         # A space can be part of a password.
         text = text if flag.name in _SECRETS else text.strip()
         if flag.name in line.given or not text:
@@ -222,6 +235,7 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None) -> Setti
     user, colon, password = values["user"].partition(":")
     if "user" not in line.given:
         user = user.removeprefix("\ufeff").strip()
+    has_dial_timeout = "dial-timeout" in line.given or environ.get("COORD_DIAL_TIMEOUT")
     return Settings(
         values["endpoints"] or GLOBAL_FLAGS[0].default,
         values["command-timeout"],
@@ -231,6 +245,7 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None) -> Setti
         _tls_of(values["cacert"], values["cert"], values["key"], values["insecure-skip-tls-verify"]),
         user,
         clean_password(password) if colon else clean_password(values["password"]) or None,
+        math.inf if has_dial_timeout else _REFUSED_TIMEOUT_S,
     )
 
 

@@ -20,6 +20,7 @@ TEXT_BYTES_MAX: Final = 2 * VALUE_BYTES_MAX
 LINE_BYTES_MAX: Final = 64 * KIB
 """Of a password, or of an answer to a question."""
 END_WAIT_S: Final = 2.0
+"""A pipe that stays open must not hold the command up. No network is involved."""
 _CHUNK_BYTES: Final = 64 * KIB
 
 

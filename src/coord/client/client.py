@@ -93,8 +93,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         connected = self._driver.loop.event()
         try:
             nursery.start_soon(self._serve, connected)
-            with self._driver.loop.within(self._timeout):
-                await connected.wait()
+            await self._driver.wait_until(connected.is_set, connected.wait, self._timeout)
             if not connected.is_set():
                 raise unreachable(self._timeout, self._core.rotation)
             if self._core.refusal is not None:

@@ -17,8 +17,11 @@ PORT_DEFAULT: Final = 7379
 ENDPOINTS_DEFAULT: Final = f"127.0.0.1:{PORT_DEFAULT}"
 VARIABLE: Final = "COORD_ENDPOINTS"
 BACKOFF_FIRST_S: Final = 0.025
+"""A fraction of the fastest failover."""
 BACKOFF_MAX_S: Final = 2.0
+"""A cluster that returns is found well within the default TTL."""
 REFUSAL_PAUSE_MAX_S: Final = 0.2
+"""About as long as the fastest failover."""
 STAGGER_S: Final = 0.25
 """If an endpoint has not said hello by then, the next one is tried as well. The first to say hello is used."""
 ANOTHER_TRY_S: Final = 0.5

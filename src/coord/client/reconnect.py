@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 from attrs import define, field
 
 from coord.client.core.calls import Connection
-from coord.client.core.retry import error_of, is_clear_refusal, knows, other_cluster
+from coord.client.core.retry import ATTEMPT_TIMEOUT_S_MAX, error_of, is_clear_refusal, knows, other_cluster
 from coord.client.driver import Driver
-from coord.client.endpoints import STAGGER_S, Endpoint
+from coord.client.endpoints import STAGGER_S, Endpoint, backoff_s
 from coord.client.name import client_name
 from coord.errors import ApiError, ConnectionFailed, CoordError, ProtocolViolation, Unauthenticated, Unimplemented
 from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_TTL_S_DEFAULT
@@ -30,9 +30,10 @@ if TYPE_CHECKING:
 Dial = Callable[[Endpoint, float], Awaitable[Link]]
 """Opens a link to an endpoint within this many seconds. Raises `LinkFailed`."""
 
-STANDBY_DIAL_TIMEOUT_S: Final = 1.0
-"""Short, because there are other endpoints: one that loses packets must not delay them."""
 STANDBY_RETRY_S: Final = 2.0
+"""Nobody waits for a standby, so a member that is down is dialed seldom."""
+REDIAL_PAUSE_S: Final = 0.5
+"""Between two connections that replace open ones. Without a leader, each new one would be replaced at once."""
 _FORBIDDEN: Final = 403
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 
@@ -93,60 +94,80 @@ class Reconnector:
             self.nursery.start_soon(self._keep_standby)
 
     async def _keep_active(self) -> None:
-        core = self.driver.core
+        driver = self.driver
         try:
             while True:
-                active = core.active
-                if active is not None and not active.is_leaving:
-                    await self.driver.changed.park()
+                if not driver.needs_connection:
+                    await driver.changed.park()
                     continue
-                await self._connect_to_fastest(active)
+                if len(driver.core.rotation.targets) == 1:
+                    # Refusals mostly end with an election, which is not worth a new connection from every client.
+                    await driver.wait_until(lambda: not self._is_refused(), driver.changed.park, ATTEMPT_TIMEOUT_S_MAX)
+                is_redial = driver.is_connected and driver.needs_connection
+                await self._connect_to_fastest()
+                if is_redial:
+                    await self._pause_while_connected(REDIAL_PAUSE_S * driver.core.rotation.random.uniform(0.5, 1.5))
         except self.driver.loop.cancelled:
             # `asyncio.run` cancels all tasks at its end. Then no task sends calls or ends them at their deadlines, and
             # the release of a lock would wait forever.
             self.driver.close()
             raise
 
-    async def _connect_to_fastest(self, leaving: Connection | None) -> None:
-        """Open a connection to the endpoint that says hello first, so that a silent one delays nobody."""
-        core, rotation = self.driver.core, self.driver.core.rotation
+    def _is_refused(self) -> bool:
+        active = self.driver.core.active
+        return active is not None and active.is_responsive and active.has_failed
+
+    async def _pause_while_connected(self, seconds: float) -> None:
+        await self.driver.wait_until(lambda: not self.driver.is_connected, self.driver.changed.park, seconds)
+
+    async def _connect_to_fastest(self) -> None:
+        """Open a connection to the endpoint that says hello first, so that a silent one delays nobody.
+
+        That may be the endpoint of a connection that does not serve: a balancer may have dropped the flow, or may
+        choose another member. Each step has the time that a node allows for a handshake.
+        """
+        driver, rotation = self.driver, self.driver.core.rotation
         dialing: set[Endpoint] = set()
-        attempt_ended = self.driver.loop.event()
-        async with self.driver.loop.nursery() as nursery:
+        attempt_ended = driver.loop.event()
+        async with driver.loop.nursery() as nursery:
 
             async def attempt(endpoint: Endpoint) -> None:
-                target = await self._target_of(endpoint, HANDSHAKE_TIMEOUT_S, is_standby=False)
+                target = await self._target_of(endpoint, HANDSHAKE_TIMEOUT_S, is_standby=driver.is_connected)
                 dialing.discard(endpoint)
                 if target is not None and target not in dialing:
                     dialing.add(target)
-                    if await self._open(target, HANDSHAKE_TIMEOUT_S, is_standby=False):
+                    if await self._open(target, HANDSHAKE_TIMEOUT_S, is_standby=driver.is_connected):
                         nursery.cancel_scope.cancel()
                     dialing.discard(target)
                 attempt_ended.set()
 
-            # The standby's task may be the first to find a connection that can take over.
-            while core.active is leaving:
-                await self.driver.loop.sleep(rotation.pause_s())
-                avoid = dialing if leaving is None else {*dialing, leaving.endpoint}
-                endpoint = rotation.next_endpoint(avoid)
-                if endpoint not in dialing:
+            tries = 0
+            # The need may pass meanwhile. A dial that has begun goes on, or a slow one would never end (S45).
+            while driver.needs_connection or dialing:
+                if driver.is_connected:
+                    await self._pause_while_connected(backoff_s(tries, rotation.random) if tries else 0.0)
+                else:
+                    await driver.loop.sleep(rotation.pause_s())
+                used = {one.endpoint for one in driver.core.connections if one.is_leaving or not tries}
+                endpoint = rotation.next_endpoint(dialing | used if set(rotation.targets) - dialing - used else dialing)
+                if endpoint not in dialing and driver.needs_connection:
+                    tries += 1
                     dialing.add(endpoint)
                     nursery.start_soon(attempt, endpoint)
-                attempt_ended = self.driver.loop.event()
-                with self.driver.loop.within(STAGGER_S):
+                attempt_ended = driver.loop.event()
+                with driver.loop.within(STAGGER_S):
                     await attempt_ended.wait()
-            nursery.cancel_scope.cancel()
 
     async def _keep_standby(self) -> None:
         driver = self.driver
         core = driver.core
         while True:
-            if core.active is None:
+            if core.active is None or driver.needs_connection:
                 await driver.changed.park()
                 continue
             standby = driver.standby
             leading = core.rotation.leader_candidate() if driver.seeks_leader else None
-            if standby is not None and not standby.is_degraded and leading is None:
+            if standby is not None and not standby.has_failed and leading is None:
                 await driver.changed.park()
                 continue
             used = {core.active.endpoint} if standby is None else {core.active.endpoint, standby.endpoint}
@@ -154,8 +175,8 @@ class Reconnector:
             endpoint = leading or core.rotation.next_endpoint(used)
             target = None
             if endpoint not in used:
-                target = await self._target_of(endpoint, STANDBY_DIAL_TIMEOUT_S, is_standby=True)
-            is_used = target is not None and await self._open(target, STANDBY_DIAL_TIMEOUT_S, is_standby=True)
+                target = await self._target_of(endpoint, HANDSHAKE_TIMEOUT_S, is_standby=True)
+            is_used = target is not None and await self._open(target, HANDSHAKE_TIMEOUT_S, is_standby=True)
             if not is_used or (standby is not None and driver.seeks_leader):
                 await self.driver.loop.sleep(STANDBY_RETRY_S * core.rotation.random.uniform(0.5, 1.5))
 
@@ -196,6 +217,7 @@ class Reconnector:
         rotation.dialing(endpoint)
         if isinstance(core.refusal, ConnectionFailed):
             core.refusal = None  # the files may be new, so later calls wait for this try
+        began = self.driver.now()
         try:
             link = await self.dial(endpoint, timeout)
         except LinkFailed as error:
@@ -206,7 +228,7 @@ class Reconnector:
             return False
         is_kept = False
         try:
-            is_kept = await self._handshake(Connection(endpoint), link, timeout)
+            is_kept = await self._handshake(Connection(endpoint), link, timeout, began)
         except (LinkClosed, ProtocolViolation) as error:
             rotation.failed(endpoint, str(error), is_standby=is_standby)
             if isinstance(error, LinkClosed) and error.code == CLOSE_TRY_LATER:
@@ -235,7 +257,7 @@ class Reconnector:
         self.driver.changed.unpark_all()
         self.connected.set()
 
-    async def _handshake(self, connection: Connection, link: Link, timeout: float) -> bool:
+    async def _handshake(self, connection: Connection, link: Link, timeout: float, began: float) -> bool:
         """Exchange hellos; return whether the connection is used. Raises `LinkClosed`, `ProtocolViolation`."""
         core = self.driver.core
         link.send(protocol.hello(client_name(self.name), core.cluster_id))
@@ -258,14 +280,21 @@ class Reconnector:
         core.cluster_id = hello.cluster_id  # 0 while the node has no cluster yet
         connection.member_id, connection.hello = hello.member_id, hello
         core.has_pages = knows(hello, Method.RANGE_PAGE)
+        if not self.connected.is_set():
+            # TCP and the WebSocket take a round trip each.
+            core.note_round_trip((self.driver.now() - began) / 2)
+            self.driver.note_handshake(self.driver.now() - began)
         if core.credentials.user:
             messages = await self._log_in(link, hello, timeout)
+            if not self.connected.is_set():
+                self.driver.note_handshake(self.driver.now() - began)
         core.rotation.reached(connection.endpoint, hello.member_id)
         channel = self.driver.opened(connection, link)
         self.nursery.start_soon(self.driver.read, channel, messages[1:])
         if not self._is_redundant(connection) and self.driver.assign_role(connection):
             self.connected.set()
         else:
+            connection.is_leaving = connection.is_standby = True
             link.close()
         return True
 

@@ -149,6 +149,10 @@ class Link(ABC):
     def buffered_bytes(self) -> int:
         """How many sent bytes the other side has not taken yet."""
 
+    def is_receiving(self) -> bool:
+        """Return whether a message has arrived in part."""
+        return False
+
     def count_waiting(self, size_bytes: int) -> None:  # noqa: B027  # only links over sockets are counted
         """Report to the budget that the protocol above the link holds back `size_bytes` of output."""
 

@@ -72,6 +72,10 @@ class MemoryLink(Link):
         """Bytes that the socket has not taken yet."""
         return self._outbox_bytes
 
+    def is_receiving(self) -> bool:
+        """Return whether a message is on its way here."""
+        return self.other.buffered_bytes > 0 and not self.other.is_held
+
     def send(self, message: bytes) -> None:
         """Send one message without waiting."""
         if self.closed is None:

@@ -320,6 +320,7 @@ def test_a_write_before_the_registration_says_why_it_had_to_wait() -> None:
 
         async with a_client(network, timeout=2.0) as client:
             session = state.sessions[0]
+            network.down.add("n1:1")  # or a new connection would serve
             session.write = lambda request, *_: [request, 0, None, no_leader("n2 is missing").to_wire()]  # type: ignore[method-assign]
             with pytest.raises(Unavailable, match="n2 is missing"):
                 await client.put("k", b"v")

@@ -19,7 +19,9 @@ from coord.protocol.passwords import RESET_FILE, SALT_BYTES, hash_password
 from coord.tools.errors import CommandError, bad_arguments
 
 _RESET_TIMEOUT_S: Final = 30.0
+"""Enough for an election and a write on a slow network. The file must not stay for a later start."""
 _POLL_S: Final = 0.1
+"""A person does not notice this delay. The poll sends no request."""
 _NO_ROOT_ROLE = "root user does not have root role"
 
 

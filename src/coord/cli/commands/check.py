@@ -23,9 +23,12 @@ _LOADS: Final = {"s": (150, 50), "m": (1000, 200), "l": (8000, 500), "xl": (15_0
 _ALIASES: Final = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
 _CALLERS_PER_CONNECTION: Final = 10
 _SLOWEST_S: Final = 0.5
+"""The pass mark of etcdctl's check. It ends no request."""
 _DEVIATION_S: Final = 0.1
+"""Also a pass mark of etcdctl's check."""
 _RATE_SHARE: Final = 0.9
 _CLEANING_TIMEOUT_S: Final = 30.0
+"""Enough to delete some million keys. --command-timeout can allow more."""
 
 
 def _perf(line: Parsed, settings: Settings) -> None:
@@ -43,11 +46,12 @@ def _perf(line: Parsed, settings: Settings) -> None:
                 hint="the check deletes all keys below its prefix when it is done",
             )
         report = _run_load(settings, rate, callers, prefix, line.seconds("duration"))
-        deleted = client.delete_response(prefix, prefix=True, timeout=_CLEANING_TIMEOUT_S)
+        timeout_s = max(_CLEANING_TIMEOUT_S, settings.command_timeout_s)
+        deleted = client.delete_response(prefix, prefix=True, timeout=timeout_s)
         if line.on("auto-compact"):
             revision = deleted.header.revision
             show(b"Compacting with revision %d\n" % revision)
-            client.compact(revision, physical=True, timeout=_CLEANING_TIMEOUT_S)
+            client.compact(revision, physical=True, timeout=timeout_s)
             show(b"Compacted with revision %d\n" % revision)
     text, is_good = verdict(report, rate)
     show(text.encode())

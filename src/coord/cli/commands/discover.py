@@ -17,6 +17,7 @@ from coord.client.recipes.discovery.sync import BlockingDiscovery
 from coord.tools.errors import bad_arguments
 
 _POLL_S: Final = 0.2
+"""A person does not notice this delay. The poll sends no request."""
 _UNREACHABLE: Final = "the cluster cannot be reached: these are the last known instances"
 _REACHABLE: Final = "the cluster can be reached again"
 

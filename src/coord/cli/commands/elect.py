@@ -11,6 +11,7 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import exit_when_reader_closes, show
+from coord.cli.waiting import holding
 from coord.client import responses as r
 from coord.client.recipes.cache.sync import BlockingRangeCache
 from coord.client.recipes.observer.state import owner_among
@@ -42,7 +43,7 @@ def _campaign(name: bytes, proposal: bytes, ttl_s: int, settings: Settings) -> N
     with interruptible(), settings.client(exactly_once=True) as client:
         is_elected = False
         try:
-            with client.session(ttl_s) as session, session.lead(name, proposal) as leadership:
+            with holding(client, ttl_s, lambda session, _: session.lead(name, proposal)) as (_, leadership):
                 is_elected = True
                 response = client.range_response(leadership.key)
                 if not response.kvs:

@@ -28,7 +28,6 @@ from coord.transport.resolver import address_of, look_up, numeric
 T = TypeVar("T")
 _NO_LOGIN: Final = "user name is empty"
 _NO_MEMBERS: Final = "failed to fetch endpoints from cluster member list: {}"
-_QUORUM_WAIT_S: Final = 1.0
 
 
 def _endpoints(line: Parsed, settings: Settings) -> tuple[Sequence[str], CommandError | None]:
@@ -38,7 +37,9 @@ def _endpoints(line: Parsed, settings: Settings) -> tuple[Sequence[str], Command
         return [one for endpoint in settings.endpoints for one in _by_address(endpoint, settings)], None
     try:
         with settings.client() as client, cluster_errors(template=_NO_MEMBERS):
-            return [url for member in _members(client) for url in member.client_urls], None
+            return [
+                url for member in _members(client, settings.command_timeout_s / 2) for url in member.client_urls
+            ], None
     except CommandError as failure:
         if _NO_LOGIN not in failure.text:
             raise
@@ -75,11 +76,11 @@ def _addresses(endpoint: str, timeout_s: float) -> list[str]:
     return sorted({address for address in found if ":" not in address} or found)
 
 
-def _members(client: BlockingClient) -> Sequence[Member]:
+def _members(client: BlockingClient, timeout_s: float) -> Sequence[Member]:
     """Return the members as a quorum knows them, or else as the node that answers does."""
     known = client.member_list(linearizable=False).members
     try:
-        return client.member_list(timeout=_QUORUM_WAIT_S).members
+        return client.member_list(timeout=timeout_s).members
     except (ApiError, ClientError):
         show_message("Warning: no quorum confirms the list of members: it is that of one node")
         return known

@@ -29,6 +29,7 @@ from coord.tools.logs.text import report
 
 _FORMATS: Final = ("simple", "json", "jsonl")
 _PIPE_WAIT_S: Final = 2.0
+"""A script may leave standard input open, and never write to it."""
 
 
 def _explain(line: Parsed, settings: Settings) -> None:

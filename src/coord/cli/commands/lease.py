@@ -20,6 +20,7 @@ from coord.types import LeaseId
 
 _RENEWALS_PER_TTL: Final = 3
 _PAUSE_S: Final = 0.2
+"""After a renewal has failed. Several more tries fit in the shortest TTL."""
 
 
 def _lease_of(line: Parsed, usage: str) -> LeaseId:
@@ -105,7 +106,7 @@ def _renew_until_gone(client: BlockingClient, lease: LeaseId, printer: Printer) 
             continue
         lives_until_s, ttl_s = sent_s + response.ttl_s, response.ttl_s
         show(printer.keep_alive(response))
-        time.sleep(response.ttl_s / _RENEWALS_PER_TTL)
+        time.sleep(max(sent_s + ttl_s / _RENEWALS_PER_TTL - time.monotonic(), 0.0))
 
 
 lease = Group(

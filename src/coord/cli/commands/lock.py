@@ -12,6 +12,7 @@ from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show
+from coord.cli.waiting import holding
 from coord.client.recipes.lock.sync import BlockingLock
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
@@ -26,7 +27,7 @@ def _lock(line: Parsed, settings: Settings) -> None:
     if not line.words:
         raise bad_arguments(_BAD_NUMBER, "coord lock <name> [-- command [arguments]]")
     name, *command = line.words
-    ttl_s = ttl_of(line)
+    key, ttl_s = os.fsencode(name), ttl_of(line)
     wait_s = line.seconds("wait") if "wait" in line.given else None
     printer = settings.printer("get")
     if command:
@@ -34,7 +35,7 @@ def _lock(line: Parsed, settings: Settings) -> None:
     with interruptible(), settings.client(exactly_once=True) as client:
         is_held = False
         try:
-            with client.session(ttl_s) as session, session.lock(os.fsencode(name), wait=wait_s) as lock:
+            with holding(client, ttl_s, lambda one, left_s: one.lock(key, wait=left_s), wait_s) as (session, lock):
                 is_held = True
                 if command:
                     _run(command, session, lock)
@@ -92,7 +93,7 @@ lock = Command(
         TTL,
         Flag(
             "wait",
-            "How long to wait for the lock. 0 tries once; without this flag there is no limit.",
+            "How long to wait for the cluster and the lock. 0 tries once; without this flag there is no limit.",
             "",
             duration_value,
             "DURATION",

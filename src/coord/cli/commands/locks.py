@@ -23,6 +23,7 @@ from coord.printable import printable
 from coord.tools.errors import CommandError, bad_arguments
 
 _POLL_S: Final = 0.5
+"""Between two lists: often enough for a person, and little work for the node."""
 _KEYS_SHOWN: Final = 20
 _FOR_PROGRAMS: Final = ("json", "jsonl")
 

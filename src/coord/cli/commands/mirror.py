@@ -98,7 +98,12 @@ def settings_with(prefix: str, line: Parsed, settings: Settings) -> Settings:
     """Return the settings of the other side, whose flags are the global ones with a prefix. Timeouts are shared."""
     given = {name.removeprefix(prefix): value for name, value in line.given.items() if name.startswith(prefix)}
     other = settings_of(evolve(line, given=given), {})
-    return evolve(other, command_timeout_s=settings.command_timeout_s, dial_timeout_s=settings.dial_timeout_s)
+    return evolve(
+        other,
+        command_timeout_s=settings.command_timeout_s,
+        dial_timeout_s=settings.dial_timeout_s,
+        refused_timeout_s=settings.refused_timeout_s,
+    )
 
 
 def cluster_of(role: str, endpoints: str, settings: Settings, flag_prefix: str = "") -> Cluster:

@@ -13,11 +13,14 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import RegistrationUpdate
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show
+from coord.cli.waiting import holding
 from coord.client.recipes.registration.sync import BlockingRegistration
+from coord.client.recipes.session.sync import BlockingSession
 from coord.tools.errors import bad_arguments
 from coord.tools.quoting import quote
 
 _POLL_S: Final = 0.2
+"""A person does not notice this delay. The poll sends no request."""
 
 
 def _register(line: Parsed, settings: Settings) -> None:
@@ -28,17 +31,17 @@ def _register(line: Parsed, settings: Settings) -> None:
     metadata = _metadata_of(line.texts("metadata"))
     ttl_s = ttl_of(line)
     printer = settings.printer("registration")
+    name, interval_s = os.fsencode(service), line.seconds("check-interval")
+
+    def registering(session: BlockingSession, _: float | None) -> BlockingRegistration:
+        return session.register(name, address, metadata=metadata, check=check, check_interval=interval_s)
+
     with interruptible(), settings.client(exactly_once=True) as client:
         has_begun = False
         try:
-            with client.session(ttl_s) as session:
-                interval_s = line.seconds("check-interval")
-                registering = session.register(
-                    os.fsencode(service), address, metadata=metadata, check=check, check_interval=interval_s
-                )
-                with registering as registration:
-                    has_begun = True
-                    _show_registration(service, registration, lambda update: show(printer.registration(update)))
+            with holding(client, ttl_s, registering) as (_, registration):
+                has_begun = True
+                _show_registration(service, registration, lambda update: show(printer.registration(update)))
         except Interrupted:
             if not has_begun:
                 raise interrupted_waiting() from None
@@ -82,7 +85,8 @@ register = Command(
     Register an instance of a service until Ctrl-C. Users find it with 'coord discover' or a client.
 
     With a check, the instance is registered only while the check passes. After Ctrl-C it is removed at once, after a
-    crash when the TTL has passed. If the cluster fails, the command goes on and registers again as soon as it can.
+    crash when the TTL has passed. If the cluster is down or full, also at the start, the command says so, goes on, and
+    registers as soon as it can.
     """,
     examples="""
     coord register api 10.0.0.5:80

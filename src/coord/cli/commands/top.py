@@ -25,10 +25,11 @@ from coord.errors import ApiError, ClientError, DeadlineExceeded
 from coord.tools.errors import CommandError, describe_error
 
 _INTERVAL_S: Final = 1.0
+"""Nodes sample their load once a second."""
 _INCIDENTS_INTERVAL_S: Final = 5.0
 """For incidents, the node reads the events of all members."""
-_TIMEOUT_S: Final = 2.0
-"""After this time, the screen says that a part is missing, and the client leaves a node that hangs."""
+_TIMEOUT_S_MIN: Final = 2.0
+"""After this time, or three round trips, the screen says that a part is missing, and the client leaves its node."""
 _INCIDENTS_MAX: Final = 5
 _PIPE_COLUMNS: Final = 160
 _ENTER: Final = b"\x1b[?1049h\x1b[?25l\x1b[?7l"
@@ -66,14 +67,17 @@ async def _run(settings: Settings, credentials: tuple[str, str], view: View, is_
         password=credentials[1],
     ) as client:
         # A wrong address or password ends the command. Later failures are only shown.
+        began = trio.current_time()
         view.overview.answer = await client.overview(timeout=settings.command_timeout_s)
+        timeout_s = max(_TIMEOUT_S_MIN, min(round(3 * (trio.current_time() - began)), settings.command_timeout_s))
         lists: list[_Question] = [
             (view.clients, partial(client.connections, sort="requests", limit=ROWS_MAX), _INTERVAL_S),
             (view.locks, client.locks, _INTERVAL_S),
             (view.incidents, partial(client.incidents, limit=_INCIDENTS_MAX), _INCIDENTS_INTERVAL_S),
         ]
         if is_live:
-            while await _follow(view, [(view.overview, client.overview, _INTERVAL_S), *lists]) == signal.SIGTSTP:
+            questions = [(view.overview, client.overview, _INTERVAL_S), *lists]
+            while await _follow(view, questions, timeout_s) == signal.SIGTSTP:
                 os.kill(os.getpid(), signal.SIGSTOP)
         else:
             async with trio.open_nursery() as nursery:
@@ -89,14 +93,14 @@ async def _ask(part: Part[Any], call: Callable[..., Awaitable[Any]], timeout_s: 
         part.answer, part.problem = None, text.removeprefix("etcdserver: ").removeprefix("coord: ")
 
 
-async def _follow(view: View, questions: list[_Question]) -> int:
+async def _follow(view: View, questions: list[_Question], timeout_s: float) -> int:
     """Keep the screen current. Return the signal that ended this, or 0 for the key q."""
 
     async def poll(part: Part[Any], call: Callable[..., Awaitable[Any]], interval_s: float) -> None:
         # Each part has its own task. Locks wait for a quorum, and must not hold up the news that there is none.
         while True:
             began = trio.current_time()
-            await _ask(part, call, _TIMEOUT_S)
+            await _ask(part, call, timeout_s)
             _draw(view)
             await trio.sleep_until(began + interval_s)
 

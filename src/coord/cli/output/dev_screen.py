@@ -17,7 +17,9 @@ from coord.observe.output import DescriptorOutput
 _CLEAR_LINE: Final = "\r\x1b[K"
 _KEYS_AT_ONCE: Final = 64
 _POLL_S: Final = 0.25
+"""A person does not notice this delay. It only paces the screen."""
 _FLUSH_TIMEOUT_S: Final = 1.0
+"""A terminal that takes no output must not keep the command from ending."""
 COLUMNS_DEFAULT: Final = 80
 """Of a terminal that does not know how wide it is."""
 

@@ -64,6 +64,8 @@ class Call:
     """For a call that waits for a lock on the node: the `put-wait` of a put without its position, or else empty."""
     on_error: Callable[[Exception], object] | None = None
     """For a call without a waiter: called if it fails."""
+    late_attempt: tuple[Connection, int] | None = None
+    """The connection and the id of an earlier attempt whose answer would still serve (S45)."""
 
     @property
     def is_in_doubt(self) -> bool:
@@ -142,6 +144,8 @@ class Connection:
     pending: dict[int, Call] = field(factory=dict)
     queued: dict[int, Call] = field(factory=dict)
     """Contenders that wait for a lock at this node. Like watches, they have no deadline, and are not `pending`."""
+    late: dict[int, Call] = field(factory=dict)
+    """Calls that were sent again elsewhere, by the ids under which this node may still answer them."""
     control_requests: list[protocol.Request] = field(factory=list)
     """Requests to send without waiting for their replies."""
     subscriptions: dict[int, Subscription] = field(factory=dict)
@@ -152,9 +156,28 @@ class Connection:
     is_standby: bool = False
     """It stands by for the active connection. Its loss does not delay the next try."""
     is_leaving: bool = False
-    """The node is shutting down. It may still answer pending calls, but gets no new ones."""
+    """The node is shutting down, or the connection was replaced. It may still answer, but gets no new calls."""
     is_silent: bool = False
     """A call was not answered here, and nothing has arrived since."""
+    is_receiving: Callable[[], bool] = lambda: False
+    """Returns whether a message has arrived in part."""
+    heard_at: float = 0.0
+    probe_deadline: float = NEVER
+    """If no message has arrived by then, its watches and lock waits go elsewhere."""
+
+    @property
+    def is_idle(self) -> bool:
+        """True if nobody waits for anything from it."""
+        return not (self.pending or self.subscriptions or self.queued or self.late)
+
+    @property
+    def has_failed(self) -> bool:
+        """True if it is known not to serve. A silent one may only be slow."""
+        return self.is_leaving or self.refusals >= REFUSALS_BEFORE_MOVING
+
+    def mark_failed(self) -> None:
+        """Have new calls prefer any other connection."""
+        self.refusals = max(self.refusals, REFUSALS_BEFORE_MOVING)
 
     @property
     def has_lock_wait(self) -> bool:
@@ -169,4 +192,4 @@ class Connection:
     @property
     def is_degraded(self) -> bool:
         """True if a new connection might serve better."""
-        return self.is_leaving or self.is_silent or self.refusals >= REFUSALS_BEFORE_MOVING
+        return self.is_silent or self.has_failed

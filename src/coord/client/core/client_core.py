@@ -24,6 +24,7 @@ from coord.client.core.retry import (
     error_of,
     expired_in_doubt,
     has_no_leader,
+    is_clear_refusal,
     lost_after_sending,
     needs_login,
     other_cluster,
@@ -33,16 +34,19 @@ from coord.client.core.retry import (
 )
 from coord.client.core.sequence import SequenceNumbers
 from coord.client.core.subscriptions import Subscriptions
-from coord.client.endpoints import ANOTHER_TRY_S, REFUSALS_BEFORE_MOVING, Rotation, refusal_pause_s
+from coord.client.endpoints import ANOTHER_TRY_S, Rotation, refusal_pause_s
 from coord.client.log import LOG, SENT_AGAIN
+from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL
 from coord.errors import OutcomeUnknown, ProtocolViolation
-from coord.limits import REQUEST_TIMEOUT_MS_DEFAULT, REQUESTS_OPEN_PER_CONNECTION
+from coord.limits import PING_IDLE_S, PING_TIMEOUT_S, REQUEST_TIMEOUT_MS_DEFAULT, REQUESTS_OPEN_PER_CONNECTION
 from coord.protocol import client_protocol as protocol
 from coord.protocol.locks import LockState
 from coord.protocol.ops import UNNUMBERED, Method, Op, ServerMessage
 
 _WATCH_CREATE: Final = int(Method.WATCH_CREATE)
 _WATCH_PROGRESS: Final = int(Method.WATCH_PROGRESS)
+_WATCH_CANCEL: Final = int(Method.WATCH_CANCEL)
+_KEEP_ALIVE: Final = int(Method.LEASE_KEEP_ALIVE)
 _CANCEL: Final = int(Method.CANCEL)
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 _LOGIN_TRIES: Final = 5
@@ -82,6 +86,9 @@ class ClientCore:
     next_id: Callable[[], int] = field(factory=lambda: count(1).__next__)
     has_pages: bool = field(init=False, default=True)
     """False if the last node that said hello is too old for `range-page`."""
+    round_trip_s: float = field(init=False, default=0.0)
+    """How long the cluster takes to answer: the shorter of the last two samples, so that one stall does not count."""
+    _last_sample_s: float = NEVER
     _backing_off: list[tuple[float, int, Call]] = field(factory=list)
 
     def __attrs_post_init__(self) -> None:
@@ -187,7 +194,7 @@ class ClientCore:
         if connection is not self.active or connection.is_leaving:
             return frames
         # Requests for progress must use the connection of their watch, and may exceed its limit of open calls.
-        capacity = max(REQUESTS_OPEN_PER_CONNECTION - len(connection.pending), 0)
+        capacity = max(REQUESTS_OPEN_PER_CONNECTION - len(connection.pending) - len(connection.late), 0)
         calls, self.outbox = self.outbox, []
         if len(calls) > capacity:
             calls, self.outbox = calls[:capacity], calls[capacity:]
@@ -258,6 +265,7 @@ class ClientCore:
         call.close_number()
         call.deadline = call.attempt_deadline = NEVER
         connection.queued[call.id] = call
+        self.next_due = min(self.next_due, connection.heard_at + PING_IDLE_S)
 
     def _end_wait(self, call: Call) -> None:
         if not call.is_done:
@@ -273,10 +281,31 @@ class ClientCore:
 
     # -- time
 
+    def note_round_trip(self, sample_s: float) -> None:
+        """Note how long an answer took."""
+        self.round_trip_s, self._last_sample_s = min(sample_s, self._last_sample_s), sample_s
+
+    def prolong(self, seconds: float) -> None:
+        """Give all open calls more time."""
+        for call in self._open_calls():
+            call.deadline += seconds
+            call.attempt_deadline += seconds
+
+    def expect_watch(self, subscription: Subscription, attempt_s: float, now: float) -> None:
+        """Have the node of a new watch probed if it does not confirm the watch within `attempt_s`."""
+        if (call := subscription.call) is not None:
+            call.attempt_timeout_s, call.attempt_deadline = attempt_s, now + attempt_s
+            self._note_due(call)
+
     def expire(self, now: float) -> None:
         """End calls past their deadline, send refused and unanswered ones again, and set `next_due`."""
         self.next_due = NEVER
+        for connection in self.connections:
+            self._check_life(connection, now)
         for call in list(self._open_calls()):
+            if call.subscription is not None and call.attempt_deadline == NEVER:
+                # A watch that resumes has no deadline, and may have gone to a node that answers nothing.
+                call.attempt_deadline = now + call.attempt_timeout_s
             if call.deadline <= now:
                 self._time_out(call)
                 continue
@@ -293,6 +322,9 @@ class ClientCore:
                 self.outbox.append(call)
         self.outbox = [call for call in self.outbox if not call.is_done]
         self.sequencer.prune()
+        for connection in self.connections:
+            for call in [call for call in connection.late.values() if call.is_done]:
+                self._drop_late_attempt(call)
         if self._backing_off:
             self.next_due = min(self.next_due, self._backing_off[0][0])
 
@@ -305,23 +337,101 @@ class ClientCore:
         )
         return (call for call in chain(waiting, sent) if not call.is_done)
 
+    # -- nodes that are slow or silent
+
     def _try_other_node(self, call: Call, now: float) -> None:
-        """Ask another node if this one is silent, there is another one, and the call may be repeated."""
+        """Ask on another connection too if a call is late, and may be repeated."""
+        is_renewal = not call.is_write and call.code == _KEEP_ALIVE
+        # On a slow network nothing is late before two round trips. But another attempt must still fit in.
+        least_s = min(2 * self.round_trip_s, call.timeout / (KEEP_ALIVE_ATTEMPTS_PER_TTL if is_renewal else 2))
+        if call.attempt_timeout_s < least_s:
+            call.attempt_timeout_s, call.attempt_deadline = least_s, now + least_s - call.attempt_timeout_s
+            return
+        silent = call.connection
+        if call.subscription is not None:
+            # A watch is at one node at a time. So it moves only if its node is silent, not if the cluster is slow.
+            call.attempt_deadline = now + PING_IDLE_S
+            if silent is not None:
+                self._probe(silent, now + 2 * call.attempt_timeout_s)
+            return
         call.attempt_timeout_s *= 2
         call.attempt_deadline = now + call.attempt_timeout_s
-        silent = call.connection
-        if (
-            silent is None
-            or not call.may_repeat
-            or not any(other is not silent and other.is_responsive for other in self.connections)
-        ):
+        if is_renewal and not call.sends and self.active is not None:
+            self.active.is_silent = True  # it is full, and the renewal cannot even be sent
+        if silent is None or not call.may_repeat:
             return
-        silent.is_silent = True
-        self._end_waits(silent)
-        self._withdraw(call)
+        has_other = any(other is not silent and other.is_responsive for other in self.connections)
+        # The client then dials. At its only endpoint, that is worth it only if a session is at stake.
+        silent.is_silent |= has_other or is_renewal or len(self.rotation.targets) > 1
+        if not has_other:
+            return
+        if call.late_attempt is None:
+            silent.late[call.id] = silent.pending.pop(call.id)
+            call.late_attempt = silent, call.id
+        else:
+            self._withdraw(call)
         self._send_again(call, now, f"no answer from {silent.endpoint}")
         # The old id may still be open at the silent node.
         call.id = self.next_id()
+
+    def retry_unanswered(self, now: float) -> None:
+        """Have the calls of silent connections sent again at once, because there is a new one."""
+        for call in self._open_calls():
+            if call.connection is not None and call.connection.is_silent and call.attempt_deadline != NEVER:
+                call.attempt_deadline = self.next_due = now
+
+    def _take_late_reply(self, connection: Connection, reply: Any) -> Call | None:
+        """Return the call that a reply to its earlier attempt ends, if there is one (S45)."""
+        call = connection.late.pop(reply[0], None)
+        if call is None:
+            return None
+        call.late_attempt = None
+        # S19: an error says nothing of the later attempt. A contender that has to wait does so where it is now.
+        if call.is_done or (len(reply) > 3 and reply[3] is not None) or _is_queued(call, reply):
+            return None
+        self._withdraw(call)
+        call.id, call.connection = reply[0], connection
+        return call
+
+    def _drop_late_attempt(self, call: Call) -> Connection:
+        """Stop waiting for the earlier attempt of a call, and return its connection."""
+        assert call.late_attempt is not None
+        (connection, number), call.late_attempt = call.late_attempt, None
+        del connection.late[number]
+        if not call.is_write:
+            connection.control_requests.append((self.next_id(), _CANCEL, 0, (number,)))
+        return connection
+
+    def _check_life(self, connection: Connection, now: float) -> None:
+        """S30: watches and lock waits have no deadline, and a pong does not show that their node serves."""
+        if connection.probe_deadline <= now:
+            connection.heard_at, connection.probe_deadline = now, NEVER
+            self._leave(connection)
+        if connection.probe_deadline != NEVER:
+            self.next_due = min(self.next_due, connection.probe_deadline)
+        elif connection.subscriptions or connection.queued:
+            # The probe takes the place of the link's ping.
+            if connection.heard_at + PING_IDLE_S <= now:
+                self._probe(connection, now + PING_TIMEOUT_S - PING_IDLE_S)
+            else:
+                self.next_due = min(self.next_due, connection.heard_at + PING_IDLE_S)
+
+    def _probe(self, connection: Connection, deadline: float) -> None:
+        if connection.probe_deadline == NEVER:
+            # Every release answers at once, and to every user, that it has no such watch.
+            number = self.next_id()
+            connection.control_requests.append((number, _WATCH_CANCEL, 0, (number,)))
+            connection.probe_deadline = deadline
+            self.next_due = min(self.next_due, deadline)
+
+    def _leave(self, connection: Connection) -> None:
+        """Move the watches and lock waits of a connection that does not answer."""
+        # S45: the answer may wait behind a large event, which would start from nothing at each move.
+        if not connection.is_receiving():
+            connection.is_silent = True
+            connection.mark_failed()
+            self._end_waits(connection)
+            self.watches.move_from(connection)
 
     def _send_again(self, call: Call, now: float, why: str) -> None:
         self.counters.retries += 1
@@ -338,7 +448,7 @@ class ClientCore:
         refusal = call.refusal
         if call.connection is not None:
             # A healthy node answers shortly before the client's deadline. So leave this one, even if its link is up.
-            call.connection.refusals = max(call.connection.refusals, REFUSALS_BEFORE_MOVING)
+            call.connection.mark_failed()
         elif call.is_write and not call.sends:
             refusal = refusal or self.sequencer.refusal()
         is_in_doubt = call.is_in_doubt or (call.is_change and is_sent)
@@ -365,6 +475,8 @@ class ClientCore:
             self.counters.connections_lost += not self.rotation.is_closed
         self.rotation.failed(connection.endpoint, why, is_standby=connection.is_standby)
         pending, connection.pending = connection.pending, {}
+        for call in tuple(connection.late.values()):
+            self._drop_late_attempt(call)
         self.watches.lost(connection)
         self._end_waits(connection)
         for call in pending.values():
@@ -398,7 +510,7 @@ class ClientCore:
     def receive(self, connection: Connection, data: bytes, now: float) -> None:
         """Handle one message. After a `ProtocolViolation`, the connection cannot be used any more."""
         message = protocol.decode_message(data)
-        connection.is_silent = False
+        connection.is_silent, connection.heard_at, connection.probe_deadline = False, now, NEVER
         try:
             if type(message) is protocol.Frame:
                 connection.raft_term = message.raft_term
@@ -434,19 +546,21 @@ class ClientCore:
         call: Any = None
         try:
             for reply in frame.items:
-                call = pending.pop(reply[0], None)
+                call = pending.pop(reply[0], None) or self._take_late_reply(connection, reply)
                 if call is None:
                     highest = max(highest, self._handle_other_reply(connection, frame, reply))
                     continue
                 if len(reply) > 3 and reply[3] is not None:
                     self._handle_error(connection, call, reply, now)
                     continue
+                if call.late_attempt is not None and (overtaken := self._drop_late_attempt(call)).is_silent:
+                    self._leave(overtaken)
                 if reply[1] > highest:
                     highest = reply[1]
                 connection.refusals = 0
                 if call.subscription is not None and not self._handle_watch_reply(connection, call, reply[2], now):
                     continue
-                if call.lock_wait is not None and reply[2] is not None and reply[2][0] == _QUEUED:
+                if call.lock_wait is not None and _is_queued(call, reply):
                     self._queue(connection, call, frame, reply)
                     continue
                 call.reply = reply
@@ -478,6 +592,8 @@ class ClientCore:
             return 0
         if not is_error:
             call.reply, call.frame = reply, frame
+        elif is_clear_refusal(error_of(reply, connection.hello)):
+            connection.mark_failed()
         del connection.queued[call.id]
         self._end_wait(call)
         return int(call.reply[1])
@@ -486,6 +602,7 @@ class ClientCore:
         assert call.subscription is not None
         if call.code == _WATCH_CREATE:
             self.watches.created(connection, call.subscription, result[1])
+            self.next_due = min(self.next_due, now + PING_IDLE_S)
         elif call.subscription.connection is connection and result + 1 >= call.subscription.state.start_revision:
             self.watches.progressed(call.subscription, result)
         else:
@@ -515,7 +632,7 @@ class ClientCore:
         else:
             connection.refusals += 1
             if has_no_leader(error):
-                connection.refusals = max(connection.refusals, REFUSALS_BEFORE_MOVING)
+                connection.mark_failed()
             if isinstance(error, OutcomeUnknown):
                 call.doubt = error.text
             call.refusal = error
@@ -526,6 +643,10 @@ class ClientCore:
             self._finish(call, expired_in_doubt())
         else:
             self.sequencer.resubmit_expired(call)
+
+
+def _is_queued(call: Call, reply: Any) -> bool:
+    return call.lock_wait is not None and reply[2] is not None and reply[2][0] == _QUEUED
 
 
 def _shorten(call: Call, now: float) -> None:

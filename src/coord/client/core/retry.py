@@ -28,8 +28,11 @@ from coord.protocol.release import numbers_of
 from coord.protocol.requests import SHAPES
 
 TIMEOUT_DEFAULT_S: Final = 5.0
+"""The default of `timeout`, as in etcdctl. It outlasts an election."""
 ATTEMPT_TIMEOUT_S_MIN: Final = 0.25
+"""A slow sync should not make clients send everything twice."""
 ATTEMPT_TIMEOUT_S_MAX: Final = 1.0
+"""The default election timeout: by then another node may serve. The first may still answer (S45)."""
 _ATTEMPT_SHARE: Final = 0.25
 _RELEASE_WITH_ALL_ARGUMENTS: Final = "0.2"
 """No later release has added an argument to an older call."""

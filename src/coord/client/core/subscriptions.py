@@ -10,11 +10,12 @@ from attrs import define
 from coord.client import responses as r
 from coord.client.core.calls import NEVER, Call, Connection, Subscription
 from coord.client.core.counters import Counters
+from coord.client.core.retry import ATTEMPT_TIMEOUT_S_MAX
 from coord.client.core.watch_state import RESUME_REASONS
 from coord.client.endpoints import REFUSALS_BEFORE_MOVING
 from coord.client.responses import Batch
 from coord.errors import ApiError, Code, PermissionDenied, compacted
-from coord.limits import MIB, REQUEST_TIMEOUT_MS_DEFAULT
+from coord.limits import MIB, PING_IDLE_S, REQUEST_TIMEOUT_MS_DEFAULT
 from coord.protocol.ops import Method, Notification
 
 BUFFER_BYTES_MAX: Final = 16 * MIB
@@ -85,6 +86,20 @@ class Subscriptions:
             self.subscribe(subscription)
             self._wake(subscription)
         connection.subscriptions.clear()
+
+    def move_from(self, connection: Connection) -> None:
+        """Create the watches of a connection anew, also those that it has not confirmed yet."""
+        unconfirmed = [call.subscription for call in connection.pending.values() if call.code == _CREATE]
+        for subscription in filter(None, (*connection.subscriptions.values(), *unconfirmed)):
+            before = subscription.call
+            self.unsubscribe(subscription)
+            call = self._create(subscription)
+            if before is not None:
+                # S45: all nodes may be slow, so each has longer than the last one.
+                call.attempt_timeout_s = min(2 * before.attempt_timeout_s, PING_IDLE_S)
+            self.core.submit(call)
+            self.core.counters.watches_resumed += subscription.is_created
+            self._wake(subscription)
 
     def fail(self, subscription: Subscription, error: Exception) -> None:
         """End a watch with an error. Its consumer gets the error after the batches."""
@@ -168,6 +183,7 @@ class Subscriptions:
         subscription.call = Call(
             self.core.next_id(), False, _CREATE, arguments, REQUEST_TIMEOUT_MS_DEFAULT, NEVER, None, subscription
         )
+        subscription.call.attempt_timeout_s = ATTEMPT_TIMEOUT_S_MAX
         return subscription.call
 
     @staticmethod

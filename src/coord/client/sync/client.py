@@ -188,13 +188,12 @@ class BlockingClient(BlockingMethods):
     def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
         """Check one endpoint: make a linearizable read there, and look for alarms."""
         started = time.monotonic()
-        deadline = started + self._driver.seconds(timeout)
         error = ""
         try:
             with self._probe(endpoint, timeout) as probe:
                 with suppress(PermissionDenied):  # the node checks permissions after the read
                     probe.get("health")
-                error = r.describe_alarms(probe.alarms(timeout=deadline - time.monotonic()).alarms)
+                error = r.describe_alarms(probe.alarms().alarms)
         except CoordError as failure:
             error = str(failure)
         return r.Health(endpoint, not error, time.monotonic() - started, error)
@@ -263,6 +262,8 @@ class BlockingClient(BlockingMethods):
     def _probe(self, endpoint: str, timeout: float | None) -> BlockingClient:
         driver, parsed = self._driver, parse_endpoints(endpoint)
         limits = driver.seconds(timeout), driver.connect_timeout
-        return BlockingClient(
+        probe = BlockingClient(
             parsed, *limits, driver.name, True, Random(), driver.clock, driver.tls, driver.credentials
         )
+        probe._driver.refused_timeout = driver.refused_timeout
+        return probe

@@ -20,7 +20,7 @@ from coord.client.core.client_core import ClientCore
 from coord.client.core.counters import Counters
 from coord.client.core.credentials import Credentials
 from coord.client.core.retry import unreachable
-from coord.client.driver import Driver
+from coord.client.driver import CLEANUP_TIMEOUT_S_MIN, Driver
 from coord.client.endpoints import Rotation
 from coord.client.fence import Fence, guard_of
 from coord.client.reconnect import dial_websocket
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
 Outcome = TypeVar("Outcome")
 LONGEST_S: Final = 1e6
+"""Stands for no limit, which the locks of threads do not accept."""
 
 
 @define(eq=False)
@@ -55,6 +56,8 @@ class BlockingDriver(forks.Unpicklable):
     tls: Tls | None = None
     credentials: Credentials = field(factory=Credentials)
     counters: Counters = field(factory=Counters, init=False)
+    refused_timeout: float = field(default=NEVER, init=False)
+    """Takes the place of a longer `connect_timeout` if every endpoint has failed by then."""
     is_closed: bool = field(default=False, init=False)
     core: ClientCore = field(init=False)
     _portal: Portal | None = field(default=None, init=False)
@@ -114,6 +117,11 @@ class BlockingDriver(forks.Unpicklable):
             return min(self.timeout if timeout is None else timeout, LONGEST_S)
         except TypeError:
             raise bad_timeout(self.timeout if timeout is None else timeout) from None
+
+    @property
+    def cleanup_timeout_s(self) -> float:
+        """The same as `Driver.cleanup_timeout_s`."""
+        return CLEANUP_TIMEOUT_S_MIN if self._portal is None else self._portal.driver.cleanup_timeout_s
 
     def _usable_portal(self) -> Portal | None:
         """Return the portal that this thread may wait for. Raises `Failed` if the client is closed.
@@ -189,7 +197,7 @@ class BlockingDriver(forks.Unpicklable):
             with self._threadless_portal() as threadless:
                 return threadless.call(is_write, code, arguments, seconds, guard, attempt_s, check)
         if self.connect_timeout is not None and portal.core.active is None:
-            portal.run(_await_connection, portal.driver, min(self.connect_timeout, seconds))
+            portal.run(_await_connection, portal.driver, min(self.connect_timeout, seconds), self.refused_timeout)
         return portal.call(is_write, code, arguments, seconds, guard, attempt_s, check)
 
     def start(self, function: Callable[..., Coroutine[Any, Any, object]], *arguments: Any) -> Callable[[], object]:
@@ -210,12 +218,15 @@ class BlockingDriver(forks.Unpicklable):
             self._portal.close()
 
 
-async def _await_connection(driver: Driver, seconds: float) -> None:
+async def _await_connection(driver: Driver, seconds: float, refused_s: float) -> None:
     """Wait for a connection, unless a node was reached that does not accept clients yet. Raises an error in time."""
     core = driver.core
-    with driver.loop.within(seconds):
-        while core.active is None and core.refusal is None:
-            await driver.changed.park()
+    wait = partial(driver.wait_until, lambda: core.active or core.refusal, driver.changed.park)
+    await wait(min(seconds, refused_s))
+    if all(map(core.rotation.has_failed, core.rotation.targets)):
+        seconds = min(seconds, refused_s)
+    elif seconds > refused_s:
+        await wait(seconds - refused_s)
     if core.active is None and core.refusal is not None:
         raise core.refusal
     if core.active is None and not core.rotation.why_not_ready:

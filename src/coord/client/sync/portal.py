@@ -32,6 +32,7 @@ Outcome = TypeVar("Outcome")
 POLL_S: Final = 1.0
 """A signal that comes right before a wait does not end it. So a waiting thread wakes this often, and handles it."""
 CLOSE_S: Final = 1.0
+"""How long `close` waits for the client's thread, which needs no answer from a node."""
 _CLOSED: Final = "the client is closed"
 _PARENTS: Final[list[Portal]] = []
 """What this process has inherited by `fork`."""

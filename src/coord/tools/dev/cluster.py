@@ -35,7 +35,9 @@ PORT_STEP: Final = 10_000
 STOP_TIMEOUT_S: Final = 12.0
 """A graceful shutdown takes at most 10 s."""
 _STATUS_INTERVAL_S: Final = 0.25
+"""The screen shows a new leader about as fast as it is elected."""
 _STATUS_TIMEOUT_S: Final = 1.0
+"""The nodes run on this machine, and a paused one should show soon."""
 _LINE_BYTES_MAX: Final = 1024 * 1024
 _BOLD: Final = "1"
 _SILENT: Final = LinkFault(is_silent=True)

@@ -12,6 +12,7 @@ from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
 
 INTERVAL_S: Final = 1.0
+"""Often enough for a person who has pressed a key."""
 FOLLOWED_S: Final = 30.0
 """How long the rules run after a key. Some faults show only when a link times out."""
 _NUMBER: Final = re.compile(r"[\d.]+ m?s")

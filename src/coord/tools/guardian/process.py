@@ -24,6 +24,7 @@ _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _POLL_S = 0.25
 """`select` does not count that time, so the clock is checked this often."""
 _POLL_MIN_S = 0.01
+"""Far below the margin of a lease, but no busy loop."""
 _IGNORED_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTOU)
 """What a terminal, or whoever ends all processes of a user's session, sends to the guardian too."""
 

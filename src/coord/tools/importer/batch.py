@@ -35,6 +35,7 @@ _SENT_AT_ONCE: Final = 2
 _TTL_S: Final = 10
 """The cluster drops the parts of a killed command after this time."""
 _POLL_S: Final = 0.1
+"""A person does not notice this delay. It limits no work."""
 
 
 class ImportUnfinished(CommandError):

@@ -11,6 +11,7 @@ from coord.tools.mirror.key_filter import KeyMapping, is_skipped, overlap, shown
 
 _PROBES = CHECKPOINTS + b"\0"
 _PROBE_TTL_S = 60
+"""Far longer than the probe's few calls. It matters only if the command is killed."""
 
 
 def starting_checkpoint(

@@ -215,6 +215,10 @@ class WebSocketLink(SocketStream):
         elif self._partial_since is None:
             self._partial_since = self._timer.tick
 
+    def is_receiving(self) -> bool:
+        """Return whether a message has arrived in part."""
+        return self._partial_since is not None
+
     def _incomplete_bytes(self) -> int:
         return len(self._rest) if self._fragments is None else len(self._rest) + sum(map(len, self._fragments))
 

@@ -8,8 +8,9 @@ import pytest
 import trio
 
 from coord.client.client import Client
+from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.registration.aio import Registration
-from coord.client.recipes.registration.steps import RETRY_S, Registrar
+from coord.client.recipes.registration.steps import Registrar
 from coord.errors import ClientClosed, FailedPrecondition, SessionLost, Unavailable
 from coord.protocol.ops import Op
 from tests.client.recipes.async_rig import ONE, run_scenario
@@ -161,7 +162,7 @@ def test_a_permanent_error_is_raised_at_once() -> None:
                     await session.register("api", ADDRESS).__aenter__()
             node.refusals = [Unavailable("later")]
             async with session.register("api", ADDRESS):
-                await trio.sleep(RETRY_S + 1)
+                await trio.sleep(PAUSE_S + 1)
                 assert len(registered(node)) == 1
                 with pytest.raises(ValueError, match="use a session for each task"):
                     await session.register("api", "10.0.0.6:80").__aenter__()

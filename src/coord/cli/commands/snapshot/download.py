@@ -23,10 +23,12 @@ from coord.store.snapshot.file import Read
 from coord.tools.errors import CommandError
 
 CHUNK_TIMEOUT_S: Final = 30.0
-"""A chunk may take this long. The whole backup has no time limit."""
+"""A chunk may take this long, which suits 64 kbit/s, or --command-timeout. The whole backup has no time limit."""
 _SYNC_BYTES: Final = 512 * KIB
 _POLL_S: Final = 0.1
+"""The pause while the node has no further chunk. A longer one would slow small backups."""
 _SHOW_S: Final = 0.2
+"""Nobody reads a number that changes faster."""
 
 
 def fetch(settings: Settings, *, serializable: bool) -> Iterator[bytes]:
@@ -57,7 +59,7 @@ def _fetch(settings: Settings, serializable: bool) -> Iterator[bytes]:
         size = offset = 0
         progress = _Progress()
         while not size or offset < size:
-            answer = client.snapshot(backup, offset, timeout=CHUNK_TIMEOUT_S)
+            answer = client.snapshot(backup, offset, timeout=max(CHUNK_TIMEOUT_S, settings.command_timeout_s))
             size = answer.size
             if not answer.piece:
                 time.sleep(_POLL_S)

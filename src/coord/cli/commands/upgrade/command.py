@@ -23,11 +23,13 @@ from coord.protocol.release import known_by
 from coord.tools.errors import CommandError, bad_arguments, describe_error
 
 FIRST_TIMEOUT_S: Final = 60.0
+"""It doubles with each try, up to `CHANGE_TIMEOUT_S`."""
 CHANGE_TIMEOUT_S: Final = 1800.0
 """Before the cluster version rises the members compare all that they hold, beside their other work."""
 PROPAGATION_TIMEOUT_S: Final = 60.0
 """Each member records the cluster version in its data directory soon after."""
 _POLL_S: Final = 0.2
+"""A person does not notice this delay. A status is little work for a node."""
 _MORE: Final = "'coord upgrade status' shows what each member waits for"
 
 

@@ -21,6 +21,7 @@ from coord.tools.errors import describe_error
 LAG_S: Final = 2.0
 """A member lags if it has not applied the leader's commit index within this time."""
 _POLL_S: Final = 0.1
+"""A member that is well catches up within about a heartbeat."""
 _HASH_TRIES: Final = 5
 _HASH_TIMEOUT_S: Final = 120.0
 """A member hashes some 200 000 keys in a second, beside its other work."""
@@ -122,10 +123,11 @@ def _status(client: BlockingClient, endpoint: str) -> StatusResponse | str:
 def lags(client: BlockingClient, view: ClusterView) -> dict[int, int]:
     """Return by member how many entries it lacks, for those that do not catch up within `LAG_S`."""
     committed = view.leader.raft_index if view.leader else 0
-    deadline = time.monotonic() + LAG_S
     missing = {}
     for found, status in view.answers:
         now: StatusResponse | str = status
+        # Each member has its own time, because on a slow network one question takes all of it.
+        deadline = time.monotonic() + LAG_S
         while isinstance(now, str) or now.raft_applied_index < committed:
             if time.monotonic() > deadline:
                 missing[found.member.id] = committed - status.raft_applied_index

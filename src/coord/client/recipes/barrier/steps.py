@@ -17,11 +17,11 @@ from attrs import define, field
 
 from coord.client import op, requests
 from coord.client.recipes.lease.claims import remove_key
-from coord.client.recipes.lease.deadline import LeaseDeadline, call_with_lease
+from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost
 from coord.client.recipes.lock.steps import is_contender
 from coord.client.recipes.runner.steps import AwaitChange, Steps, call, read_with_retry
 from coord.client.txn import Key, create_revision, integer, key_bytes, mod_revision
-from coord.errors import NotFound, SessionLost
+from coord.errors import CoordError, NotFound, SessionLost
 from coord.protocol.locks import contender_key
 from coord.types import KeyValue, Revision, prefix_end
 
@@ -62,6 +62,7 @@ class Party:
     parties: int
     """How many parties make a round."""
     create_revision: int = field(default=0, init=False)
+    outage: CoordError | None = field(default=None, init=False)
     _gathered: dict[bytes, int] = field(factory=dict, init=False)
     """The keys of all parties of its round, with their create revisions."""
     advice: ClassVar[str] = "a session is one party, so use a session for each task"
@@ -79,7 +80,7 @@ class Party:
         """Return once it is part of a full round. Raises `SessionLost`. In any case, `leave` removes the key."""
         put = op.put(self.key, b"", lease=self.lease_deadline.lease)
         try:
-            yield from call_with_lease(self.lease_deadline, requests.txn([create_revision(self.key) == 0], [put], []))
+            yield from call_until_lost(self, requests.txn([create_revision(self.key) == 0], [put], []))
         except NotFound:
             self.lease_deadline.lose("the cluster has ended its lease")
             self.lease_deadline.check()
@@ -130,7 +131,7 @@ class Party:
         text = json.dumps({party[start:].decode(): created for party, created in chosen.items()})
         before = 0 if last_round is None else last_round.mod_revision
         put = op.put(key, text.encode())
-        yield from call_with_lease(self.lease_deadline, requests.txn([mod_revision(key) == before], [put], []))
+        yield from call_until_lost(self, requests.txn([mod_revision(key) == before], [put], []))
 
     def _read(
         self, check: Callable[[], None] = lambda: None

@@ -11,7 +11,7 @@ from coord.client.responses import Batch, RangeResponse
 from coord.types import FIRST_REVISION, EventType, KeyValue, Revision
 
 RELIST_PAUSE_S: Final = 0.5
-"""The pause before a read that failed is repeated."""
+"""The pause before a read that failed is repeated. All views read whole ranges after an outage, so it is not short."""
 
 
 @define(eq=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable
@@ -64,12 +65,15 @@ class BlockingRangeCache:
         """True while a node reports changes as they happen."""
         return self._watch is not None and self._watch.is_live
 
-    def next(self, timeout: float) -> None:
-        """Wait until the pairs or `is_live` may have changed, for at most `timeout` seconds. Raises `ClientClosed`."""
+    def next(self, timeout: float, until: float = math.inf) -> None:
+        """Wait until the pairs or `is_live` may have changed, for at most `timeout` seconds. Raises `ClientClosed`.
+
+        A new read may take the client's timeout, but ends at `until`. Within `timeout` it might never succeed (S45).
+        """
         watch = self._watch
         try:
             if watch is None:
-                self._list(timeout)
+                self._list(max(min(self._driver.timeout, until - time.monotonic()), 0.0))
             elif (batch := watch.next_or_none(timeout)) is not None:
                 self._state.apply([batch])
                 self.header = watch.header(self._state.revision)
@@ -86,9 +90,8 @@ class BlockingRangeCache:
             raise
 
     def _list(self, timeout: float | None) -> None:
-        """Read, and start a watch after that, within `timeout` seconds in all. Raises `Failed`."""
+        """Read, and start a watch after that, each within `timeout` seconds. Raises `Failed`."""
         seconds = self._driver.seconds(timeout)
-        deadline = time.monotonic() + seconds
         options: RangeOptions = {"range_end": self._end}
         response = self._driver.send_wrapped(requests.range_(self._start, options, self._driver.core.revision), seconds)
         self._state.replace(response)
@@ -96,7 +99,7 @@ class BlockingRangeCache:
         # The watch starts right after the revision of the read, so nothing is missed.
         state = WatchState(0, self._start, self._end, self._state.revision + 1)
         watch = BlockingWatch(self._driver, state)
-        watch.begin(max(deadline - time.monotonic(), 0.0))
+        watch.begin(seconds)
         self._watch = watch
 
     def _close_watch(self) -> None:

@@ -10,17 +10,15 @@ from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 from coord.client.log import LOG
 from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT
+from coord.client.recipes.outages import PAUSE_S, is_outage, report_wait
 from coord.client.txn import Key
-from coord.errors import ConnectionFailed, DeadlineExceeded, OwnershipLost, SessionLost, Unavailable
+from coord.errors import OwnershipLost, SessionLost
 
 Client = TypeVar("Client")
 Leadership = TypeVar("Leadership")
 Rest = ParamSpec("Rest")
 Result = TypeVar("Result")
 
-RETRY_S: Final = 0.5
-_TRANSIENT: Final = (SessionLost, OwnershipLost, Unavailable, DeadlineExceeded, ConnectionFailed)
-"""Losses and outages. After one of these, the process becomes a candidate again."""
 _RESTART_TEXT: Final = "%s begins again once this process is elected: %s"
 
 
@@ -41,7 +39,7 @@ def elected(
     the function ends, the call returns its result, and the next process runs the function.
 
     After a loss of the leadership or an outage of the cluster, the function ends, and begins again in the process
-    that is elected then. Other errors of the function propagate.
+    that is elected then. A full store counts as an outage. Other errors of the function propagate.
 
     `value` is what others see through `Client.observe`. `ttl` is that of the session.
 
@@ -56,16 +54,36 @@ def elected(
     return decorate
 
 
+def _is_transient(error: BaseException) -> bool:
+    return isinstance(error, SessionLost | OwnershipLost) or is_outage(error)
+
+
+def _raise_unless_transient(name: str, error: BaseException, before: BaseException | None) -> BaseException:
+    """Log and return a loss or an outage, after which the process is a candidate again. Raise any other error."""
+    while isinstance(error, BaseExceptionGroup):
+        if (rest := error.split(_is_transient)[1]) is not None:
+            raise rest from rest.__cause__
+        error = error.exceptions[0]
+    if not _is_transient(error):
+        raise error
+    LOG.info(_RESTART_TEXT, name, error)
+    if is_outage(error):
+        report_wait(name, error, before)
+    return error
+
+
 def _wrap_async(function: Callable[..., Any], name: Key, value: bytes, ttl: int) -> Callable[..., Any]:
     @wraps(function)
     async def run(client: Any, /, *rest: Any, **options: Any) -> Any:
+        outage = None
         while True:
             try:
                 async with client.session(ttl) as session, session.lead(name, value) as leadership:
+                    outage = None
                     return await function(client, leadership, *rest, **options)
-            except* _TRANSIENT as errors:
-                LOG.info(_RESTART_TEXT, run.__qualname__, errors.exceptions[0])
-            await client._driver.loop.sleep(RETRY_S)
+            except (Exception, BaseExceptionGroup) as error:
+                outage = _raise_unless_transient(run.__qualname__, error, outage)
+            await client._driver.loop.sleep(PAUSE_S)
 
     return run
 
@@ -73,12 +91,14 @@ def _wrap_async(function: Callable[..., Any], name: Key, value: bytes, ttl: int)
 def _wrap_blocking(function: Callable[..., Any], name: Key, value: bytes, ttl: int) -> Callable[..., Any]:
     @wraps(function)
     def run(client: Any, /, *rest: Any, **options: Any) -> Any:
+        outage = None
         while True:
             try:
                 with client.session(ttl) as session, session.lead(name, value) as leadership:
+                    outage = None
                     return function(client, leadership, *rest, **options)
-            except* _TRANSIENT as errors:
-                LOG.info(_RESTART_TEXT, run.__qualname__, errors.exceptions[0])
-            time.sleep(RETRY_S)
+            except (Exception, BaseExceptionGroup) as error:
+                outage = _raise_unless_transient(run.__qualname__, error, outage)
+            time.sleep(PAUSE_S)
 
     return run

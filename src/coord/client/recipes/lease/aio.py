@@ -11,10 +11,10 @@ from coord.client import requests
 from coord.client.clock import Clock
 from coord.client.driver import Driver
 from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, claim_timeout_text
-from coord.client.recipes.lease.keepalive import KeepAlive
+from coord.client.recipes.lease.keepalive import KeepAlive, is_renewal_due
 from coord.client.recipes.lease.state import LeaseState
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S, StepsTimeout, call
+from coord.client.recipes.runner.steps import RETRY_S, StepsTimeout, call
 from coord.errors import CoordError, LockTimeout, OutcomeUnknown
 from coord.runtime.loop import Nursery
 from coord.types import LeaseId
@@ -45,6 +45,10 @@ class LeaseHolder(LeaseState):
         grant = requests.lease_grant(self._requested_ttl_s, lease)
         try:
             reply = await run(self.driver, call(grant))
+            if is_renewal_due(sent_at, reply.answer.ttl_s, now := self._clock()):
+                with suppress(CoordError):
+                    await run(self.driver, call(requests.lease_keep_alive(lease, reply.answer.ttl_s)))
+                    sent_at = now
             lease_deadline.acknowledged(sent_at, reply.answer.ttl_s)
             self.lease_deadline = lease_deadline
             self._keepalive.add(self)
@@ -62,7 +66,7 @@ class LeaseHolder(LeaseState):
     async def close(self) -> None:
         """Revoke the lease: its locks are released, and its registrations are removed.
 
-        This takes a second at most. If the cluster does not answer in that time, the lease expires by itself.
+        This takes at most a second, or three round trips. Without an answer by then, the lease expires by itself.
 
         It also works in a task that was cancelled.
         """
@@ -76,7 +80,7 @@ class LeaseHolder(LeaseState):
         await self._revoke(self.lease_deadline.lease)
 
     async def _revoke(self, lease: LeaseId) -> None:
-        with self._loop.within(CLEANUP_TIMEOUT_S, shield=True), suppress(CoordError):
+        with self._loop.within(self.driver.cleanup_timeout_s, shield=True), suppress(CoordError):
             await run(self.driver, call(requests.lease_revoke(lease)))
 
     async def wait_lost(self) -> None:
@@ -133,7 +137,7 @@ class LeaseHolder(LeaseState):
             raise
 
     async def leave(self, claimant: Claimant, when_sent: Callable[[], object] | None = None) -> bool:
-        """Remove a claimant's key, and return whether the cluster has done it within a second (S26).
+        """Remove a claimant's key, and return whether the cluster has done it in time (S26).
 
         `when_sent` is called once the request was sent, if one is needed.
         """
@@ -155,7 +159,7 @@ class LeaseHolder(LeaseState):
 
     async def _remove(self, claimant: Claimant, when_sent: Callable[[], object] | None) -> bool:
         try:
-            await run(self.driver, claimant.leave(), CLEANUP_TIMEOUT_S, when_sent)
+            await run(self.driver, claimant.leave(), self.driver.cleanup_timeout_s, when_sent)
         except (CoordError, StepsTimeout):
             return False
         return True

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
-from typing import Final
+from typing import Final, Protocol
 
 from attrs import define, field
 
 from coord.client import forks
 from coord.client.clock import Clock
-from coord.client.recipes.runner.steps import Answer, CallCluster, Reply, Steps
+from coord.client.recipes.outages import PAUSE_S, is_outage, report_wait
+from coord.client.recipes.runner.steps import Answer, CallCluster, Pause, Reply, Steps
 from coord.client.requests import Request
 from coord.errors import CoordError, SessionLost
 from coord.types import LeaseId
@@ -61,6 +62,11 @@ class LeaseDeadline:
         self.expires_at = max(self.expires_at, deadline) if self.ttl_s else deadline
         self.ttl_s = ttl_s
 
+    @property
+    def renewed_at(self) -> float:
+        """When the last acknowledged grant or renewal was first sent."""
+        return self.expires_at - self.ttl_s + margin_s(self.ttl_s)
+
     def lose(self, why: str) -> None:
         """Mark it as lost, unless it is lost already."""
         self.why_lost = self.why_lost or why
@@ -95,7 +101,7 @@ class LeaseDeadline:
 def call_with_lease(
     lease_deadline: LeaseDeadline, request: Request[Answer], *, waits_out_outage: bool = True
 ) -> Steps[Reply[Answer]]:
-    """Call the cluster for a session. With `waits_out_outage`, only the end of the lease limits the call.
+    """Call the cluster for a session. With `waits_out_outage`, the call has the time that the lease has left.
 
     Raises `SessionLost` once the session is lost, whatever the result of the call.
     """
@@ -112,3 +118,28 @@ def call_with_lease(
         raise
     lease_deadline.check()
     return reply
+
+
+class Waiter(Protocol):
+    """Something that waits under a session, such as a contender."""
+
+    lease_deadline: LeaseDeadline
+    name: str
+    outage: CoordError | None
+    """Why its last call has failed, while it tries again."""
+
+
+def call_until_lost(waiter: Waiter, request: Request[Answer]) -> Steps[Reply[Answer]]:
+    """Repeat a call through any outage, while the session lives (S45). It must do no harm if it is applied twice."""
+    while True:
+        try:
+            reply = yield from call_with_lease(waiter.lease_deadline, request)
+        except CoordError as error:
+            if not is_outage(error):
+                raise
+            report_wait(waiter.name, error, waiter.outage)
+            waiter.outage = error
+        else:
+            waiter.outage = None
+            return reply
+        yield Pause(PAUSE_S)

@@ -18,16 +18,23 @@ from coord.client.recipes.runner.steps import call
 from coord.runtime.loop import Nursery
 
 TTL_S_DEFAULT: Final = 10
+"""A session outlasts a failover, and others take over soon after a crash."""
 RENEWALS: Final = 3
 """How often a lease is renewed per TTL."""
 BATCH_DIVISOR: Final = 12
 """A request also renews the leases that are due within their TTL divided by this."""
 LEASES_PER_REQUEST: Final = 1_000
 RETRY_S_MIN: Final = 0.05
+"""A renewal that fails at once must not cause a busy loop."""
 POLL_S: Final = 1.0
 """The deadlines are checked at least this often (S24). While the machine is suspended, a program's timers may
 stop, but the clock for leases goes on.
 """
+
+
+def is_renewal_due(sent_at: float, ttl_s: int, now: float) -> bool:
+    """Return whether a grant took so long that its session must begin with a renewal, or it could begin as lost."""
+    return now >= sent_at + ttl_s / RENEWALS
 
 
 @define(eq=False)
@@ -43,7 +50,7 @@ class Renewals:
 
     def add(self, session: LeaseState) -> None:
         """Start to renew a lease that was just granted."""
-        self._due[session] = self.clock() + session.lease_deadline.ttl_s / RENEWALS
+        self._due[session] = session.lease_deadline.renewed_at + session.lease_deadline.ttl_s / RENEWALS
 
     def discard(self, session: LeaseState) -> None:
         """Stop renewing a lease."""

@@ -12,9 +12,9 @@ from attrs import define, field
 
 from coord.client import forks, requests
 from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, claim_timeout_text
-from coord.client.recipes.lease.keepalive import KeepAlive
+from coord.client.recipes.lease.keepalive import KeepAlive, is_renewal_due
 from coord.client.recipes.lease.state import LeaseState
-from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S, StepsTimeout
+from coord.client.recipes.runner.steps import RETRY_S, StepsTimeout
 from coord.client.recipes.runner.sync import POLL_S, Runner
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
@@ -66,6 +66,10 @@ class BlockingLeaseHolder(LeaseState):
         sent_at = self._clock()
         try:
             answer = self.driver.send_wrapped(requests.lease_grant(self._requested_ttl_s, lease), None)
+            if is_renewal_due(sent_at, answer.ttl_s, now := self._clock()):
+                with suppress(Failed):
+                    self.driver.send_wrapped(requests.lease_keep_alive(lease, answer.ttl_s), None)
+                    sent_at = now
             lease_deadline.acknowledged(sent_at, answer.ttl_s)
             self.lease_deadline = lease_deadline
             self.driver.portal.post(lambda: keepalive_of(self.driver).add(self))
@@ -92,7 +96,7 @@ class BlockingLeaseHolder(LeaseState):
     def close(self) -> None:
         """Revoke the lease: its locks are released, and its registrations are removed.
 
-        This takes a second at most. If the cluster does not answer in that time, the lease expires by itself.
+        This takes at most a second, or three round trips. Without an answer by then, the lease expires by itself.
         """
         if self._was_entered and not self._is_closed:
             self._finish()
@@ -112,7 +116,7 @@ class BlockingLeaseHolder(LeaseState):
 
     def _revoke(self, lease: LeaseId) -> None:
         with suppress(Failed):
-            self.driver.send_wrapped(requests.lease_revoke(lease), CLEANUP_TIMEOUT_S)
+            self.driver.send_wrapped(requests.lease_revoke(lease), self.driver.cleanup_timeout_s)
 
     @property
     def lost(self) -> threading.Event:
@@ -191,7 +195,7 @@ class BlockingClaims:
             raise
 
     def leave(self, claimant: Claimant) -> bool:
-        """Remove a key, and return whether the cluster has done it within a second (S26)."""
+        """Remove a key, and return whether the cluster has done it in time (S26)."""
         self._reset_if_forked()
         if not self._claims.has_key(claimant):
             return True
@@ -200,7 +204,8 @@ class BlockingClaims:
             is_removed = self._session.is_lost  # the key is deleted with the lease
             if not is_removed:
                 with suppress(CoordError, StepsTimeout):
-                    Runner(self._session.driver).run(claimant.leave(), time.monotonic() + CLEANUP_TIMEOUT_S)
+                    driver = self._session.driver
+                    Runner(driver).run(claimant.leave(), time.monotonic() + driver.cleanup_timeout_s)
                     is_removed = True
         finally:
             self.finish_leaving(claimant, is_removed)

@@ -16,7 +16,7 @@ from coord.client.recipes.lock.release import send_release
 from coord.client.recipes.lock.state import Held, Reusable, timeout_text
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S, Steps
+from coord.client.recipes.runner.steps import RETRY_S, Steps
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
 from coord.runtime.loop import Event, Loop, Nursery, Scope
 
@@ -222,7 +222,7 @@ def _has_only_coord_errors(error: Exception) -> bool:
 async def _explain_timeout(session: LeaseHolder, contender: Contender, wait: float | None, is_answering: bool) -> str:
     owner = ""
     if is_answering:
-        with session.driver.loop.within(CLEANUP_TIMEOUT_S), suppress(CoordError):
+        with session.driver.loop.within(session.driver.cleanup_timeout_s), suppress(CoordError):
             owner = await run(session.driver, contender.describe_owner())
     return timeout_text(contender, wait, owner)
 

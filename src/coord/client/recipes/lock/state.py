@@ -93,6 +93,7 @@ class Reusable:
 
 
 def timeout_text(contender: Contender, wait: float | None, owner: str) -> str:
-    """Return the message of `LockTimeout`. It names the owner, if that is known."""
+    """Return the message of `LockTimeout`. It names the outage or the owner, if that is known."""
     text = f"{contender.name} was not acquired within {wait:g} s"
-    return f"{text}: {owner}" if owner else text
+    cause = contender.outage or owner
+    return f"{text}: {cause}" if cause else text

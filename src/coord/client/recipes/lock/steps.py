@@ -21,7 +21,7 @@ from attrs import define, field
 from coord.client import op, requests
 from coord.client.fence import KeyFence
 from coord.client.recipes.lease.claims import remove_key
-from coord.client.recipes.lease.deadline import LeaseDeadline, call_with_lease
+from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
 from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps
 from coord.client.requests import Answer, RangeOptions, Request, Standing
 from coord.client.responses import PutResponse, RangeResponse, TxnResponse
@@ -30,6 +30,7 @@ from coord.errors import (
     AnswerGone,
     ApiError,
     ClientError,
+    CoordError,
     FenceLost,
     LeadershipLost,
     LockLost,
@@ -70,6 +71,7 @@ class Contender:
     create_revision: int = field(default=0, init=False)
     """The create revision of its key, once known: the fence of an owner (S27)."""
     key: bytes = field(init=False)
+    outage: CoordError | None = field(default=None, init=False)
     advice: ClassVar[str] = "let both enter one shared object, or use a session for each task"
 
     def __attrs_post_init__(self) -> None:
@@ -101,7 +103,7 @@ class Contender:
             # This shows those who watch behind it that they have moved up; see `_change_to_await`.
             touch = requests.put(self.key, b"", 0, False, True, True, KeyFence(self.key, self.create_revision))
             try:
-                yield from self._call(touch)
+                yield from self._call(touch, tries_once)
             except FenceLost:
                 raise self._key_deleted() from None
         return revision > 0
@@ -123,7 +125,7 @@ class Contender:
         since = self.create_revision + 1
         while True:
             yield AwaitChange(self.key, since, only_deletes=True)
-            reply = yield from self._call(requests.range_(self.key, {"keys_only": True}, 0))
+            reply = yield from call_with_lease(self.lease_deadline, requests.range_(self.key, {"keys_only": True}, 0))
             if not self._is_own(reply.answer):
                 return
             since = reply.answer.header.revision + 1
@@ -132,7 +134,7 @@ class Contender:
         """Change the value of an owner's key. Raises `FenceLost` if it is no longer the owner's."""
         # Without the guard, the put could create a deleted key again, and so queue behind the next owner.
         put = requests.put(self.key, value, 0, False, False, True, KeyFence(self.key, self.create_revision))
-        reply = yield from self._call(put)
+        reply = yield from call_with_lease(self.lease_deadline, put)
         self.value = value
         return reply.answer.header.revision
 
@@ -322,14 +324,16 @@ class Contender:
 
     def _put(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
         try:
-            return (yield from call_with_lease(self.lease_deadline, request, waits_out_outage=not tries_once))
+            return (yield from self._call(request, tries_once))
         except NotFound:
             self.lease_deadline.lose("the cluster has ended its lease")
             self.lease_deadline.check()
             raise
 
-    def _call(self, request: Request[Answer], tries_once: bool = False) -> Steps[Reply[Answer]]:
-        return call_with_lease(self.lease_deadline, request, waits_out_outage=not tries_once)
+    def _call(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
+        if tries_once:
+            return call_with_lease(self.lease_deadline, request, waits_out_outage=False)
+        return call_until_lost(self, request)
 
 
 def _by_creation(kv: KeyValue) -> int:

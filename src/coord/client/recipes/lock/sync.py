@@ -19,7 +19,7 @@ from coord.client.recipes.lock.release import send_release
 from coord.client.recipes.lock.state import Held, Reusable, timeout_text
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, RETRY_S, StepsTimeout
+from coord.client.recipes.runner.steps import RETRY_S, StepsTimeout
 from coord.client.recipes.runner.sync import Runner
 from coord.client.sync import threads
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
@@ -230,5 +230,7 @@ def _explain_timeout(session: BlockingLeaseHolder, contender: Contender, wait: f
     owner = ""
     if is_answering:
         with suppress(CoordError, StepsTimeout):
-            owner = Runner(session.driver).run(contender.describe_owner(), time.monotonic() + CLEANUP_TIMEOUT_S)
+            owner = Runner(session.driver).run(
+                contender.describe_owner(), time.monotonic() + session.driver.cleanup_timeout_s
+            )
     return timeout_text(contender, wait, owner)

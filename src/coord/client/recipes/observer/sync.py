@@ -77,4 +77,4 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
             left_s = until - time.monotonic()
             if left_s <= 0:
                 raise TimeoutError(f"no other owner within {timeout:g} s")
-            self._cache.next(min(left_s, POLL_S))
+            self._cache.next(min(left_s, POLL_S), until)

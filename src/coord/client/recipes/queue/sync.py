@@ -9,7 +9,7 @@ from contextlib import suppress
 from coord.client import forks
 from coord.client.clock import ends_at
 from coord.client.recipes.queue import steps
-from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S, StepsTimeout
+from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import Runner
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, key_bytes, value_bytes
@@ -76,7 +76,7 @@ class BlockingQueue:
         while True:
             for item in runner.run(steps.first_items(self._prefix), until):
                 # Leave time for the answer even at the deadline. Without the answer, the item could be taken and lost.
-                left_s = max(until - time.monotonic(), CLEANUP_TIMEOUT_S)
+                left_s = max(until - time.monotonic(), self._driver.cleanup_timeout_s)
                 is_taken = runner.run(steps.take(item, min(left_s, self._driver.timeout)))
                 if is_taken:
                     return item.value

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
 from coord.client.driver import Driver
 from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.lease.deadline import LeaseDeadline
+from coord.client.recipes.outages import PAUSE_S, is_outage
 from coord.client.recipes.registration.checks import CheckSchedule, Health, watch_health
-from coord.client.recipes.registration.steps import RETRY_S, InstanceClaim, Registrar, RegistrationState, instance_claim
+from coord.client.recipes.registration.steps import InstanceClaim, Registrar, RegistrationState, instance_claim
 from coord.client.recipes.runner.aio import run
-from coord.errors import ClientClosed, ConnectionFailed, DeadlineExceeded, NotFound, Unavailable
+from coord.errors import ClientClosed, CoordError, NotFound
 from coord.runtime.loop import Nursery
 
 
@@ -80,8 +81,11 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             if self._schedule is None:
                 # Permanent errors are raised at once. An outage must not keep a service from starting, nor must a lease
                 # that the cluster has just ended (S28).
-                with suppress(Unavailable, DeadlineExceeded, ConnectionFailed, NotFound):
+                try:
                     await run(session.driver, registrar.reconcile())
+                except CoordError as error:
+                    if not (is_outage(error) or isinstance(error, NotFound)):
+                        raise
             session.nursery.start_soon(self._run)
         except BaseException:
             await session.leave(claim)
@@ -175,7 +179,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
                     await self._keep_under(session)
             except Exception as error:
                 self._last_error = str(error) or repr(error)
-            await self._loop.sleep(RETRY_S)
+            await self._loop.sleep(PAUSE_S)
 
     async def _keep_under(self, session: SessionPort) -> None:
         """Keep the instance registered under a session's lease, until that is lost."""
@@ -202,7 +206,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
                 # Any error may be transient, so try again later.
                 self._last_error = str(error) or repr(error)
                 self._notify()
-                await self._loop.sleep(RETRY_S)
+                await self._loop.sleep(PAUSE_S)
 
     def _request_reconcile(self) -> None:
         self._desired_changed.set()

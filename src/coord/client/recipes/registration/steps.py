@@ -16,8 +16,8 @@ from coord.client.recipes.runner.steps import Steps, call
 from coord.client.txn import Key, key_bytes
 from coord.types import LeaseId
 
-RETRY_S: Final = 0.5
 CHECK_INTERVAL_S: Final = 2.0
+"""The default of `check_interval`: a sick instance leaves the list sooner than a dead one."""
 FAIL_AFTER: Final = 2
 PASS_AFTER: Final = 1
 

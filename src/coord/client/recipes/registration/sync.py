@@ -19,7 +19,6 @@ from coord.client.recipes.lease.sync import BlockingLeaseHolder, keepalive_of
 from coord.client.recipes.registration.aio import Registration
 from coord.client.recipes.registration.checks import CheckSchedule, Health
 from coord.client.recipes.registration.steps import Registrar, RegistrationState, instance_claim
-from coord.client.recipes.runner.steps import CLEANUP_TIMEOUT_S
 from coord.client.sync import threads
 from coord.client.sync.portal import Failed
 from coord.errors import ClientClosed
@@ -131,7 +130,7 @@ async def _enter(_: Driver, registration: Registration) -> None:
 
 
 async def _leave(driver: Driver, registration: Registration) -> None:
-    with driver.loop.within(CLEANUP_TIMEOUT_S):
+    with driver.loop.within(driver.cleanup_timeout_s):
         await registration.__aexit__()
 
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from coord.client.core.calls import Subscription
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
-from coord.client.recipes.runner.steps import AwaitChange, CallCluster, Outcome, Reply, Steps, StepsTimeout
+from coord.client.recipes.runner.steps import AwaitChange, CallCluster, Outcome, Pause, Reply, Steps, StepsTimeout
 from coord.errors import ApiError, ConnectionFailed, CoordError
 
 
@@ -33,8 +33,8 @@ async def run(
             try:
                 result = None
                 if isinstance(step, CallCluster):
-                    request, timeout = step.request, step.timeout
-                    if is_shielded and (timeout := deadline - driver.now()) <= 0:
+                    request, timeout, began = step.request, step.timeout, driver.now()
+                    if is_shielded and (timeout := deadline - began) <= 0:
                         raise StepsTimeout
                     call = await driver.call(
                         request.is_write,
@@ -47,7 +47,11 @@ async def run(
                         when_sent=when_sent,
                         lock_wait=request.lock_wait,
                     )
-                    result, when_sent = Reply(request.parse(call.header(), call.reply[2]), call.sends == 1), None
+                    result = Reply(request.parse(call.header(), call.reply[2]), call.sends == 1)
+                    if request.lock_wait is None:
+                        driver.core.note_round_trip(driver.now() - began)
+                elif isinstance(step, Pause):
+                    await driver.loop.sleep(step.seconds)
                 else:
                     await _await_change(driver, step)
             except CoordError as error:
@@ -56,6 +60,7 @@ async def run(
                 step = steps.throw(error)
             else:
                 step = steps.send(result)
+            when_sent = None
     except StopIteration as end:
         outcome: Outcome = end.value
         return outcome

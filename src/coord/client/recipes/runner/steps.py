@@ -17,10 +17,8 @@ from coord.errors import ConnectionFailed, DeadlineExceeded, Unavailable
 
 Answer = TypeVar("Answer")
 Outcome = TypeVar("Outcome")
-CLEANUP_TIMEOUT_S: Final = 1.0
-"""How long the cleanup at the end of a block may take, even if the block is cancelled."""
 RETRY_S: Final = 0.25
-"""The pause before a background task repeats steps that failed."""
+"""The pause before a background task repeats steps that failed. It only prevents a busy loop."""
 
 
 class StepsTimeout(Exception):
@@ -49,6 +47,13 @@ class AwaitChange:
     only_deletes: bool = False
 
 
+@frozen
+class Pause:
+    """Wait before another try."""
+
+    seconds: float
+
+
 @define
 class Reply(Generic[Answer]):
     """The answer to a `CallCluster`."""
@@ -58,7 +63,7 @@ class Reply(Generic[Answer]):
     """S20: if False, the answer may be a recorded one, which describes the past."""
 
 
-Steps = Generator[CallCluster | AwaitChange, Any, Outcome]
+Steps = Generator[CallCluster | AwaitChange | Pause, Any, Outcome]
 
 
 def call(request: Request[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:

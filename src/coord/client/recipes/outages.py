@@ -1,0 +1,26 @@
+"""Which errors a wait without a limit outlasts, and how it says what it waits for (S45)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from coord import errors
+from coord.client.log import LOG
+
+WAIT_LOG: Final = LOG.getChild("waits")
+PAUSE_S: Final = 0.5
+"""Between two tries. Each may cost the cluster an entry, and the end of an outage should be noticed soon."""
+_TRANSIENT_LIMITS: Final = (errors.no_space().text, errors.too_many_requests().text)
+
+
+def is_outage(error: BaseException) -> bool:
+    """Return whether the same request may succeed later: the cluster is away, slow, busy or full."""
+    if isinstance(error, errors.ResourceExhausted):
+        return error.text.startswith(_TRANSIENT_LIMITS)
+    return isinstance(error, errors.Unavailable | errors.DeadlineExceeded | errors.ConnectionFailed)
+
+
+def report_wait(name: str, error: BaseException, before: BaseException | None) -> None:
+    """Log what `name` waits for, unless the try `before` has failed in the same way."""
+    if type(error) is not type(before):
+        WAIT_LOG.warning("%s waits for the cluster: %s", name, error)
