@@ -55,6 +55,8 @@ class Attempt:
     number: int
     outcome: Outcome = Outcome.CANCELLED
     revision: int = 0
+    settles: bool = True
+    """False if a write that was given up may still be applied after it, because an older one was open (S18)."""
 
 
 @define(eq=False)
@@ -153,11 +155,14 @@ class Program:
             some = [Attempt(key, number)]
             if randomness.random() < 0.2:
                 some = [Attempt(b"%s/%d" % (key, index), number) for index in range(3)]
+            sequence = client._core.sequencer.sequence
+            for attempt in some:
+                attempt.settles = sequence.given_up <= sequence.low
             self.call_log.attempts += some
             await self._write(client, randomness, some)
             if some[0].key != key:
                 continue
-            if some[0].outcome is Outcome.DONE:
+            if some[0].outcome is Outcome.DONE and some[0].settles:
                 lowest = number
             if randomness.random() < 0.3:
                 with suppress(*_REFUSALS):

@@ -183,11 +183,13 @@ def _check_counts(world: World, attempts: list[Attempt]) -> None:
     """Check that each write was applied at most once, and as its answer said."""
     applied: dict[tuple[bytes, int], list[int]] = defaultdict(list)
     last: Counter[bytes] = Counter()
+    settling = {(attempt.key, attempt.number) for attempt in attempts if attempt.settles}
     for revision, key, value in world.cluster.events(b"count/"):
         applied[key, int(value)].append(revision)
         if int(value) < last[key]:
             world.report_violation(f"{key!r} went back from {last[key]} to {int(value)} at revision {revision}")
-        last[key] = int(value)
+        if (key, int(value)) in settling:
+            last[key] = int(value)
     for attempt in attempts:
         revisions, outcome = applied[attempt.key, attempt.number], attempt.outcome
         if len(revisions) > 1:
