@@ -89,3 +89,14 @@ def test_no_slice_grows_much_with_the_number_of_locks(key: str, monkeypatch: pyt
         assert most_calls(found.save_times(0, revision, SliceBudget())) < 2 * count
     if "read" not in key:
         assert not list(found.save_times(0, revision, SliceBudget())), "saved locks are not read again"
+
+
+def test_the_notes_of_a_lease_are_not_copied_for_each_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(slicing, "SLICE_WORK", 1)
+    rig = with_leases(1)
+    for number in range(5):
+        write(rig, PUT, b"%d/1" % number, b"", 1)
+    found = rig.machine.locks
+    seen = [notes for _ in found.save_times(0, 99, SliceBudget()) for notes in found.leases.notes()]
+    assert len(seen) >= 5
+    assert len(set(map(id, seen))) == 1

@@ -115,7 +115,7 @@ def test_a_lease_ends_although_no_leader_lasts_for_half_its_ttl() -> None:
             await trio.sleep(2)
             leader = cluster.names[cluster.names.index(leader) - 1]
             await client(cluster, leader).request(Method.MOVE_LEADER, [cluster.node(leader).member_id])
-        assert (expired_at(cluster, lease) or 0) >= granted_at + 8
+        assert 8 <= (expired_at(cluster, lease) or 0) - granted_at < 15, "the third leader knows of the short terms"
 
     play(scenario)
 
