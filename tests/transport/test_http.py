@@ -441,3 +441,24 @@ def test_a_client_that_hangs_up_after_its_refusal_is_refused_once() -> None:
         theirs.sendall(b"GET / HTTP/1.1\r\n\r\n")
         trio.run(router.route, sock)
     assert reasons == ["this port takes only TLS: use https://"]
+
+
+def test_a_page_is_sent_for_as_long_as_it_is_read() -> None:
+    clock, page = MockClock(), bytes(2_000_000)
+
+    async def main() -> None:
+        server, client = socket_pair()
+        with client:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(Router("coord.v1", lambda _: HttpResponse(200, page), hosts=()).route, server)
+                client.send(head(headers={b"Host": b"localhost"}))
+                reply = b""
+                await wait_all_tasks_blocked()
+                while more := client.recv(100_000):
+                    reply += more
+                    clock.jump(1)
+                    await wait_all_tasks_blocked()
+                client.close()
+        assert reply.endswith(page)
+
+    run(main, clock)
