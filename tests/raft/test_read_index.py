@@ -347,3 +347,16 @@ def test_rounds_that_waited_are_confirmed_when_this_member_leads() -> None:
     rig.beat(2, 1)
 
     assert rig.reads == [(9, 1)]
+
+
+def test_the_bytes_of_a_long_message_confirm_no_round() -> None:
+    rig = Rig.make().lead(2)
+    rig.raft.read_index(1)
+    number = rounds(rig)[0]
+
+    rig.raft.receiving(2)
+    rig.beat(2, 0)
+    assert not rig.reads
+
+    rig.beat(2, number)
+    assert rig.reads

@@ -46,6 +46,7 @@ def test_a_cluster_begins_and_fails_over_at_a_round_trip_of_a_second(
         await cluster.leader(within_s=60)
         await trio.sleep(20)
         await cluster.client(first).put(b"key", b"value")
+        assert await cluster.client(first).get(b"key") == b"value"
         answers: list[Answer] = []
         cluster.nodes[first].fan_out.ask(ANONYMOUS, Method.EVENTS, [0, 0], answers.extend)
         await until(lambda: bool(answers))
