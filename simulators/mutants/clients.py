@@ -162,14 +162,14 @@ MUTANTS: Final = (
     _mutant(
         "keep a waiter at a member without a leader",
         "S30",
-        ("coord.node.node", "        if self.locks.load:\n", "        if False:\n"),
+        ("coord.node.effects", "    if node.locks.load:\n", "    if False:\n"),
         setting="a_waiter_keeps_its_place_after_isolate",
         seeds_max=5,
     ),
     _mutant(
         "keep the queues of locks over a snapshot",
         "S6",
-        ("coord.node.node", "        self.locks.restart()\n", ""),
+        ("coord.node.effects", "    node.locks.restart()\n", ""),
         setting="a_release_comes_in_a_snapshot",
         seeds_max=5,
     ),
@@ -191,10 +191,10 @@ MUTANTS: Final = (
         "adopt a released key",
         "S26",
         (
-            "coord.node.node",
-            "        self.locks.add(sink, request_id, wait)\n",
+            "coord.node.clients.service",
+            "        self.node.locks.add(sink, request_id, wait)\n",
             "        found = self.machine.index.state(wait.key)[2]\n"
-            "        self.locks.add(sink, request_id, wait._replace(create_revision=found))\n",
+            "        self.node.locks.add(sink, request_id, wait._replace(create_revision=found))\n",
         ),
         setting="a_late_release_frees_no_holder",
         seeds_max=5,
@@ -216,7 +216,7 @@ MUTANTS: Final = (
     _mutant(
         "keep waiters at a member whose disk hangs",
         "S30",
-        ("coord.node.node", "        if self.locks.load:\n", "        if False:\n"),
+        ("coord.node.effects", "    if node.locks.load:\n", "    if False:\n"),
         setting="the_disk_of_a_waiters_member_hangs",
         seeds_max=5,
     ),

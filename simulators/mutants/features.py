@@ -55,10 +55,10 @@ MUTANTS: Final = (
             Patch("coord.client.reconnect", "            core.on_restored()\n", ""),
             # A lock adopts no key that it finds (S26). That alone keeps an old fence from coming back.
             Patch(
-                "coord.node.node",
-                "        self.locks.add(sink, request_id, wait)\n",
+                "coord.node.clients.service",
+                "        self.node.locks.add(sink, request_id, wait)\n",
                 "        found = self.machine.index.state(wait.key)[2]\n"
-                "        self.locks.add(sink, request_id, wait._replace(create_revision=found))\n",
+                "        self.node.locks.add(sink, request_id, wait._replace(create_revision=found))\n",
             ),
         ),
         SEEDS_MAX,
@@ -103,7 +103,7 @@ MUTANTS: Final = (
         "S30",
         (
             Patch(
-                "coord.node.watches.broadcaster",
+                "coord.node.watches.watch_broadcaster",
                 "                    self._remove(watch)\n"
                 "                    self.delivery.send_canceled(sink, [watch], 0, reason)\n",
                 "                    self.delivery.send_canceled(sink, [watch], 0, reason)\n"
@@ -122,7 +122,7 @@ MUTANTS: Final = (
     Mutant(
         "let a watch outlive its permission",
         "S30",
-        (Patch("coord.node.watches.broadcaster", "if watch.is_open and (reason :=", "if False and (reason :="),),
+        (Patch("coord.node.watches.watch_broadcaster", "if watch.is_open and (reason :=", "if False and (reason :="),),
         SEEDS_MAX,
         finds="without permission",
         setting="users",

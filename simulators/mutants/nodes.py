@@ -375,7 +375,7 @@ MUTANTS: Final = (
         "lose the event that finds a slow client",
         "S30",
         (
-            "coord.node.watches.broadcaster",
+            "coord.node.watches.watch_broadcaster",
             "self._make_unsynced(lagging, revision)",
             "self._make_unsynced(lagging, revision + 1)",
         ),
@@ -384,7 +384,7 @@ MUTANTS: Final = (
         "skip what a snapshot brought",
         "S30",
         (
-            "coord.node.watches.broadcaster",
+            "coord.node.watches.watch_broadcaster",
             "                watch.next_revision = max(watch.next_revision, sent_revision + 1)\n",
             "                watch.next_revision = max(watch.next_revision, revision + 1)\n",
         ),
@@ -400,7 +400,7 @@ MUTANTS: Final = (
             "                self.send(receivers, revision, 1, self.encode(changes[:1], prev_kv))\n",
         ),
         (
-            "coord.node.watches.broadcaster",
+            "coord.node.watches.watch_broadcaster",
             "self._make_unsynced(lagging, revision)",
             "self._make_unsynced(lagging, revision + 1)",
         ),

@@ -145,7 +145,7 @@ MUTANTS: Final = (
         (
             Patch(
                 "coord.node.identity.rejoin",
-                "await_peers(round(options.peer_timeouts.listen_s / options.tick_s))",
+                "await_peers(round(self.options.peer_timeouts.listen_s / self.options.tick_s))",
                 "await_peers()",
             ),
         ),

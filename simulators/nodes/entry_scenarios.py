@@ -12,6 +12,7 @@ import trio
 from coord.errors import ApiError
 from coord.limits import ANSWER_BYTES_KEPT
 from coord.mvcc.apply_result import ApplyResult
+from coord.node import effects
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.cluster import Cluster
@@ -79,7 +80,7 @@ async def a_transaction_reads_too_much(cluster: Cluster) -> None:
     def on_applied(applied: ApplyResult) -> None:
         most = max((len(payload) for _, _, payload in applied.answers), default=0)
         assert most <= ANSWER_BYTES_KEPT, f"a member made a result of {most} bytes for nobody"
-        node.on_applied(applied)
+        effects.on_applied(node, applied)
 
     node.applier.on_applied = on_applied
     half, whole = [int(Op.RANGE), [b"k", b"k20"]], [int(Op.RANGE), _PREFIX]

@@ -156,7 +156,7 @@ async def _request(cluster: Cluster, method: Method, *arguments: object) -> None
 
 async def _write(cluster: Cluster) -> None:
     """Wait until all members count, and have the cluster acknowledge some writes."""
-    while any(error is not None for name in cluster.names for error in cluster.node(name).health().values()):
+    while any(error is not None for name in cluster.names for error in cluster.node(name).service.health().values()):
         await cluster.advance(_POLL_S)
     for number in range(_WRITES):
         await cluster.connection(await cluster.leader()).put(b"acknowledged/%d" % number, b"yes")

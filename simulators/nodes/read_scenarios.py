@@ -71,7 +71,7 @@ async def a_revoke_is_committed_but_not_applied(cluster: Cluster) -> None:
         for name in cluster.names * 4:
             assert await _renewed_for_s(cluster, name, _LIVING) == 4, "a renewal waits for apply"
             assert not await _renewed_for_s(cluster, name, _ENDING), "a lease is renewed after its revoke is committed"
-            assert cluster.node(name).health()["linearizable_read"] is None, "readiness waits for apply"
+            assert cluster.node(name).service.health()["linearizable_read"] is None, "readiness waits for apply"
         for node in nodes:
             node.applier.is_held = False
             node.loop.wake()
@@ -88,18 +88,18 @@ async def a_member_receives_but_cannot_send(cluster: Cluster) -> None:
     await cluster.connection(name).watch(watch, int)
     for _ in range(50):
         await cluster.advance(0.1)
-        assert node.health()["linearizable_read"] is None, "an idle member is not ready"
+        assert node.service.health()["linearizable_read"] is None, "an idle member is not ready"
     assert not any(isinstance(item, WatchEnd) for item in watch.received)
     handlers = node.consensus.handlers
     send, handlers.send = handlers.send, lambda messages: None
     await cluster.advance(2.1)
-    assert node.health()["linearizable_read"] is not None, "a member that cannot call out is ready"
+    assert node.service.health()["linearizable_read"] is not None, "a member that cannot call out is ready"
     await cluster.advance(1.1)
     assert node.leader_id
     assert watch.has_ended, "a watch stays on a member that cannot call out"
     handlers.send = send
     await cluster.advance(1.0)
-    assert node.health()["linearizable_read"] is None, "a member that can call out again is not ready"
+    assert node.service.health()["linearizable_read"] is None, "a member that can call out again is not ready"
 
 
 READ_SCENARIOS: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {

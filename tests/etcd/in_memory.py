@@ -105,7 +105,9 @@ class GrpcClient(Client):
         super().__init__(reads=False)
         self.metrics = Metrics()
         add_grpc_methods(self.metrics)
-        self.connection = Http2Connection(self.socket, node, self.server, ProtobufEncoding(node), self.metrics)
+        self.connection = Http2Connection(
+            self.socket, node.service, self.server, ProtobufEncoding(node.service), self.metrics
+        )
         self.machine.increment_flow_control_window(2**30)
         trio.lowlevel.spawn_system_task(self.connection.serve)
 
@@ -162,7 +164,9 @@ class JsonClient:
         self.socket: Any = Socket()
         self.body = bytearray()
         self._http = h11.Connection(h11.CLIENT)
-        connection = JsonConnection(self.socket, node, JsonServer(MIB, lambda _: None), JsonEncoding(node), Metrics())
+        connection = JsonConnection(
+            self.socket, node.service, JsonServer(MIB, lambda _: None), JsonEncoding(node.service), Metrics()
+        )
         trio.lowlevel.spawn_system_task(connection.serve)
 
     async def post(self, path: str, *messages: Any, end: bool = False) -> None:

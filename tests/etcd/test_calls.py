@@ -60,7 +60,7 @@ def test_a_caller_that_needs_a_leader_is_told_that_there_is_none() -> None:
         assert await status(client, "Maintenance/MoveLeader", node.member_id) == ("9", "etcdserver: not leader")
         await cluster.kill(await cluster.leader())
         await cluster.kill(other)
-        await until(lambda: not node.has_leader)
+        await until(lambda: not node.service.has_leader)
 
         began = trio.current_time()
         for method, *fields in (("KV/Put", b"k"), ("Maintenance/Status",), ("Watch/Watch", [b"k"])):
@@ -68,7 +68,7 @@ def test_a_caller_that_needs_a_leader_is_told_that_there_is_none() -> None:
         assert trio.current_time() - began < 0.2
         assert (await ask(client, "Maintenance/Status"))[7] == [NO_LEADER[1]]
 
-        await until(lambda: node.is_leaderless)
+        await until(lambda: node.service.is_leaderless)
         client.socket.each_tick()
         await client.run(0.1)
         assert client.answers[renewals].status == client.answers[idle].status == NO_LEADER
@@ -287,7 +287,7 @@ def test_the_leader_hears_of_freed_space_before_an_operator_disarms_the_alarm() 
         await ask(client, "KV/Compact", leader.revision)
         await ask(GrpcClient(follower), "Maintenance/Defragment")
         await ask(client, "Maintenance/Alarm", 2, follower.member_id, 1)
-        leader.quota.check()
+        leader.quota.decide()
         await client.run(0.1)
         assert await status(client, "KV/Put", b"k") == OK
 
@@ -316,7 +316,7 @@ def test_peer_urls_are_listed_as_they_were_given_and_dialed_in_their_plain_form(
         await cluster.client(await cluster.leader()).request(Method.MEMBER_REMOVE, [[member]])
         await ask(client, "Cluster/MemberUpdate", node.member_id, [f"https://{node.name}:7380"])
         await cluster.client(await cluster.leader()).request(Method.CLUSTER_VERSION, [2])
-        await until(lambda: node.cluster_version == 2)
+        await until(lambda: node.service.cluster_version == 2)
         assert not node.machine.members[node.member_id].given_urls
         await ask(client, "Cluster/MemberAdd", ["https://late:1"], True)
         await cluster.agree()

@@ -44,7 +44,7 @@ def test_a_disconnect_frees_the_slots_of_its_backups_at_once() -> None:
             await begin_backup(gone)
         with pytest.raises(ResourceExhausted):
             await begin_backup(other)
-        node.forget(gone)
+        node.service.forget(gone)
         for _ in range(BACKUPS_MAX):
             await begin_backup(other)
         with pytest.raises(ResourceExhausted):
@@ -57,7 +57,7 @@ def test_a_backup_is_kept_only_for_a_client_that_reconnects() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         gone, again = SimClient(node), SimClient(node)
         resumed, left = await begin_backup(gone), await begin_backup(gone)
-        node.forget(gone)
+        node.service.forget(gone)
         await trio.sleep(1)
         await again.request(Method.SNAPSHOT, [resumed])
         await trio.sleep(BACKUP_DISCONNECTED_S + 1)

@@ -19,6 +19,7 @@ from coord.store.store import Store
 from simulators.model.store import Model
 from simulators.stores import operations as ops
 from simulators.stores.media import LmdbMedium, SimMedium
+from tests.node.fake_context import fake_context
 
 from .rig import COMPACT, DELETE, GRANT, PUT, TXN, Rig, run
 from .test_against_model import check_history
@@ -37,14 +38,14 @@ class Member(Rig):
         self.term, self.entries = 1, []
         self.flushing: list[Callable[[], None]] = []
         self.compactor = Compactor(
-            machine=self.machine,
-            store=store,
-            clock=lambda: 0.0,
-            log=lambda name, **fields: None,
-            wake=lambda: None,
+            fake_context(
+                machine=self.machine, store=store, clock=lambda: 0.0, log=lambda name, **fields: None, wake=lambda: None
+            ),
             flush=self.flushing.append,
             work_done=lambda: 0,
             is_caught_up=lambda: True,
+            is_needed=lambda revision: False,
+            is_nearly_full=lambda: False,
         )
         if not self.machine.applied_index:
             self.bootstrap(10_000)

@@ -5,11 +5,13 @@ from typing import Any
 
 from coord.codec import decode, encode
 from coord.mvcc.machine import StateMachine
+from coord.node.leases.lease_reaper import LeaseReaper
 from coord.node.leases.lessor import Lessor
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, decode_entry, encode_writes
 from coord.protocol.ops import EntryKind, Op, Resolved
 from simulators.stores.memory_backend import MemoryBackend
+from tests.node.fake_context import fake_context
 
 
 class LessorRig:
@@ -28,14 +30,18 @@ class LessorRig:
     def start(self, interval_s: float) -> None:
         """Make the lessor of a new process."""
         self.lessor = Lessor(
-            machine=self.machine,
-            clock=lambda: self.now,
-            log=RecordingLog(),
+            fake_context(
+                raft=self, heartbeat_s=interval_s, machine=self.machine, clock=lambda: self.now, log=RecordingLog()
+            ),
             propose=self.propose,
-            start_read_index=self.rounds.append,
             term=lambda: self.term,
             interval_s=interval_s,
+            wall_clock=lambda: self.now,
         )
+
+    def promote(self) -> None:
+        self.lessor.promote()
+        self.reaper = LeaseReaper(self.lessor.context, self.lessor, lambda resume, deadline: self.rounds.append(resume))
 
     def propose(self, entry: bytes) -> bool:
         if self.has_capacity:
@@ -74,4 +80,4 @@ class LessorRig:
     def wait(self, seconds: float) -> None:
         for _ in range(round(seconds * 10)):
             self.now += 0.1
-            self.lessor.tick()
+            self.reaper.tick()

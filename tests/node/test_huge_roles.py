@@ -69,6 +69,7 @@ def test_a_change_of_a_role_during_the_merge_takes_effect(monkeypatch: pytest.Mo
         root, ann = await with_huge_roles(node)
         monkeypatch.setattr("coord.mvcc.slicing.SLICE_WORK", 10)
         for op, arguments in ((Op.ROLE_GRANT, ["a", 2, b"new"]), (Op.ROLE_REVOKE, ["a", b"p0"])):
+            node.machine.auth.merged.pop("ann", None)  # a change finishes the merge that it interrupts
             assert not any(node.machine.auth.merge_slice("ann") for _ in range(10))
             await root.write(op, arguments)
         await ann.put(b"new", b"")

@@ -33,20 +33,20 @@ def test_a_put_runs_only_the_actors_that_it_gives_work() -> None:
             await client.put(b"%d" % number, b"")
         assert counts["Applier.turn"] >= 50
         # Each heartbeat runs all turns.
-        for idle in ("Broadcaster", "MembershipManager", "Compactor", "Leadership", "LeaderProxy", "Flusher"):
+        for idle in ("WatchBroadcaster", "MembershipManager", "Compactor", "Election", "LeaderProxy", "Flusher"):
             assert 0 < counts[f"{idle}.turn"] < 20, idle
 
     play_on_cluster(scenario, worker_delay_s_max=0.0005)
 
 
-def test_idle_members_wake_for_heartbeats_and_raft_loses_no_tick(monkeypatch: pytest.MonkeyPatch) -> None:
-    woken, tick = Counter(), Node._tick
-    monkeypatch.setattr(Node, "_tick", lambda node, *flags: (woken.update([node.name]), tick(node, *flags)))
+def test_idle_members_wake_for_heartbeats_and_raft_loses_no_tick() -> None:
+    woken = Counter()
 
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
         await trio.sleep(1)
-        woken.clear()
+        for name, node in cluster.nodes.items():
+            node.schedule.tick.add(lambda name=name: woken.update([name]))
         before = {name: (node.loop.passes, node.raft._state.ticks) for name, node in cluster.nodes.items()}
         await trio.sleep(4)
         for name, node in cluster.nodes.items():
@@ -93,7 +93,7 @@ def test_a_sleeping_follower_notices_in_time_that_it_is_cut_off() -> None:
         await trio.sleep(1.5)
         follower = cluster.followers()[0]
         cluster.network.cut(follower, leader)
-        await until(lambda: cluster.nodes[follower].is_leaderless, 2.7)
+        await until(lambda: cluster.nodes[follower].service.is_leaderless, 2.7)
 
     play_on_cluster(scenario, options={"election_s": 0.5})
 

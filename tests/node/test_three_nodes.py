@@ -357,7 +357,7 @@ def test_rolling_restart_under_load_fails_no_write_elsewhere() -> None:
 
         async def load(name: str) -> None:
             nonlocal written
-            while name in cluster.nodes and not cluster.nodes[name].leadership.is_stopping:
+            while name in cluster.nodes and not cluster.nodes[name].election.is_stopping:
                 written += 1
                 try:
                     await cluster.client(name).put(b"%d" % written, b"v")
@@ -514,7 +514,7 @@ def test_a_leader_answers_what_is_committed_before_it_writes_what_is_new(monkeyp
             received(self, message)
             if self is node.consensus and isinstance(message, AppendReply) and numbers:
                 number = numbers.pop()
-                node.writes(client, 0, 0, IdRun(range(number, number + 1), 0), body, decode(body))
+                node.service.writes(client, 0, 0, IdRun(range(number, number + 1), 0), body, decode(body))
 
         monkeypatch.setattr(Consensus, "received", receive)
         await client.put(b"first", b"v")

@@ -143,10 +143,10 @@ def test_a_new_password_ends_the_logins_of_its_user_alone() -> None:
         await secure(root)
         ann = await user(node, "ann")
         token = await ann.request(Method.AUTHENTICATE, ["ann", "secret"])
-        assert node.verify_token(token, "").name == "ann"
+        assert node.service.verify_token(token, "").name == "ann"
         await root.write(Op.USER_PASSWORD, ["ann", hash_password("new", bytes(SALT_BYTES))])
         with pytest.raises(Unauthenticated):
-            node.verify_token(token, "")
+            node.service.verify_token(token, "")
         with pytest.raises(Unauthenticated, match="invalid auth token"):
             await ann.put(b"app/ann", b"x")
         assert "authentication failed" in await refused(ann, Method.AUTHENTICATE, "ann", "secret")
@@ -165,7 +165,7 @@ def test_clients_switch_to_a_new_password_one_by_one() -> None:
         token = await early.request(Method.AUTHENTICATE, ["ann", "secret"])
         new = hash_password("new", bytes(SALT_BYTES))
         await root.write(Op.USER_PASSWORD, ["ann", new, int(OldPassword.STAYS)])
-        assert node.verify_token(token, "").name == "ann"
+        assert node.service.verify_token(token, "").name == "ann"
         late = await user(node, "ann")
         changed = await user(node, "ann", "new")
         assert "authentication failed" in await refused(SimClient(node), Method.AUTHENTICATE, "ann", "wrong")
@@ -201,14 +201,14 @@ def test_a_token_survives_a_restart_but_not_a_key_change_or_its_expiry() -> None
 
     async def after(machine: SimHost, node: Node) -> None:
         (token,) = tokens
-        assert node.verify_token(token, "").name == "ann"
+        assert node.service.verify_token(token, "").name == "ann"
         for wrong in ("", "x", token[:-4] + "AAA=", token.partition(".")[0]):
             with pytest.raises(Unauthenticated):
-                node.verify_token(wrong, "")
+                node.service.verify_token(wrong, "")
         node.logins.wall_clock = lambda: trio.current_time() + 2 * 3600
         node.logins.clock = lambda: trio.current_time() + 3601  # its use above has prolonged it
         with pytest.raises(Unauthenticated):
-            node.verify_token(token, "")
+            node.service.verify_token(token, "")
 
     machine = play(before, host())
     play(after, machine)
@@ -235,7 +235,7 @@ async def log_in_at_once(node: Node, address: str, logins: list[tuple[str, str]]
     client, replies = SimClient(node, login=Login(address=address)), list[list[Any]]()
     client.answered = replies.append
     for number, login in enumerate(logins, start=1):
-        node.request(client, number, int(Method.AUTHENTICATE), 0, list(login))
+        node.service.request(client, number, int(Method.AUTHENTICATE), 0, list(login))
     await until(lambda: len(replies) == len(logins))
     return [reply[3][1] if len(reply) > 3 else "" for reply in sorted(replies)]
 
@@ -274,9 +274,9 @@ def test_a_known_password_needs_no_read_index() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))
         await user(node, "ann")
-        before = node.new_number()
+        before = node.context.new_number()
         await user(node, "ann")
-        assert node.new_number() == before + 1, "each round takes a number"
+        assert node.context.new_number() == before + 1, "each round takes a number"
 
     play(scenario, host())
 
@@ -432,7 +432,7 @@ def test_a_revocation_takes_effect_at_all_members_within_a_second() -> None:
 
         def is_known(name: str) -> bool:
             try:
-                return cluster.nodes[name].verify_token(tokens[name], "").name == "bob"
+                return cluster.nodes[name].service.verify_token(tokens[name], "").name == "bob"
             except Unauthenticated:
                 return False
 
@@ -614,7 +614,7 @@ def test_the_audit_says_how_each_order_has_ended() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(root.request, Method.MEMBER_REMOVE, [[78]])
             await until(lambda: node.leader_proxy.open_count > 0, each_s=0.0001)
-            node.forget(root)
+            node.service.forget(root)
             nursery.cancel_scope.cancel()
         log = cluster.hosts[near].log
         await until(lambda: len(log.of("client.order.ended")) == len(log.of("client.order.given")), within_s=200)
@@ -683,7 +683,7 @@ def test_a_client_cannot_escape_the_audit_by_disconnecting() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ann.put, b"app/ann", b"x")
             await until(lambda: node.waiters.frames > 0, each_s=0.0001)
-            node.forget(ann)
+            node.service.forget(ann)
             node.waiters.expire(trio.current_time(), is_leader=False)
             assert not node.waiters.frames, "the member remembers nobody who waits"
             await until(lambda: node.machine.get(b"app/ann") is not None)

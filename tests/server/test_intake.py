@@ -21,7 +21,7 @@ from coord.limits import (
     SHORT_MESSAGE_BYTES,
 )
 from coord.mvcc.auth.store import Login, user_empty
-from coord.node.peers.dialer import _frames
+from coord.node.peers.replicator import _frames
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method
 from coord.protocol.peer.frames import check_call, decode_frame, encode_frame
 from coord.protocol.peer.messages import Call, PeerMessage

@@ -35,7 +35,8 @@ def test_the_watchdog_is_fed_unless_one_write_takes_seconds(writing_s: float, is
 def test_the_ticks_report_a_pause_of_the_process_once(is_inside_a_tick: bool) -> None:
     clock, log = MockClock(autojump_threshold=0), RecordingLog()
     node: Any = SimpleNamespace(
-        env=SimpleNamespace(clock=lambda: 100.0), why_stalled=lambda stall_s: {**UNKNOWN, "ms": stall_s * 1000}
+        env=SimpleNamespace(clock=lambda: 100.0, explain_stall=lambda *_: UNKNOWN),
+        slow=SimpleNamespace(blocked_s=float),
     )
     watchdog = Watchdog(node, SimpleNamespace(watchdog_interval_s=None), log)
     pauses = [2.0] * is_inside_a_tick

@@ -40,7 +40,7 @@ from coord.node.reads.sorted_lists import sorted_list
 from coord.node.reads.views import SlicedSink, View
 from coord.node.slow_requests import LATE_S
 from coord.node.snapshots.backups import Backups
-from coord.node.watches.broadcaster import Broadcaster
+from coord.node.watches.watch_broadcaster import WatchBroadcaster
 from coord.node.watches.watcher import Watch, WatchFilter, WatchSet
 from coord.node.writes.audit import Audit
 from coord.protocol.locks import LockWait, check_lock
@@ -68,7 +68,7 @@ class Dispatcher:
     machine: StateMachine
     reader: Reader
     leases: Lessor
-    watches: Broadcaster
+    watches: WatchBroadcaster
     outbox: Outbox
     clock: Callable[[], float]
     request_timeout_s: float

@@ -19,6 +19,8 @@ import trio
 
 from coord.runtime.poller import Poller, existing_poller
 
+_POLL_S = 0.005
+"""Only a shutdown polls, and this keeps it short."""
 STALL_S = 0.05
 """Ten times a turn's budget. A longer one is only reported."""
 
@@ -90,6 +92,11 @@ class Loop:
             self.run_pass()
             if self._is_dirty:
                 await trio.lowlevel.checkpoint()
+
+    async def poll(self) -> None:
+        """Run all turns, and let a moment pass."""
+        self.wake()
+        await trio.sleep(_POLL_S)
 
     def run_pass(self) -> None:
         """Run each turn once that may have work."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from pathlib import Path
-from time import time
 
 from attrs import Factory, field, frozen
 
@@ -25,7 +24,6 @@ from coord.node.members.listing import Listing
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Directory, Network, Worker
 from coord.observe.log import Log
-from coord.observe.stalls import UNKNOWN
 from coord.protocol.entries import Member
 from coord.protocol.release import OWN, Release
 from coord.raft.types import Configuration
@@ -121,6 +119,11 @@ class Options:
         return PeerTimeouts(self.heartbeat_s, self.election_s)
 
     @property
+    def lease_ttl_s_min(self) -> int:
+        """The lower bound of etcd: a lease must outlive one election, or every change of leaders would end it."""
+        return -int(-1.5 * self.election_s // 1)
+
+    @property
     def tick_s(self) -> float:
         """The length of Raft's tick."""
         return self.heartbeat_s / TICKS_PER_HEARTBEAT
@@ -145,19 +148,21 @@ class Environment:
     """The directory for snapshot files."""
     randomness: random.Random
     """For timeouts and backoff. What must not be guessed comes from `new_id`."""
-    observe_sync: Callable[[float], None] = lambda took_s: None
-    observe_commit: Callable[[float], None] = lambda took_s: None
-    login_worker: Worker = field(default=Factory(lambda env: env.snapshot_worker, takes_self=True))
+    count_requests: Callable[[], int]
+    count_plain_links: Callable[[], int]
+    observe_sync: Callable[[float], None]
+    observe_commit: Callable[[float], None]
+    login_worker: Worker
     """Hashes passwords."""
-    archive_worker: Worker = field(default=Factory(lambda env: env.snapshot_worker, takes_self=True))
+    archive_worker: Worker
     """Writes the archive. Its disk may hang, so it should do nothing else."""
-    write_for_etcd: Translate | None = None
+    write_for_etcd: Translate | None
     """Makes backups that etcd can restore."""
-    backup_worker: Worker = field(default=Factory(lambda env: env.snapshot_worker, takes_self=True))
+    backup_worker: Worker
     """Writes backups by schedule, perhaps to a slow or dead network disk."""
-    is_log_stuck: Callable[[], bool] = lambda: False
-    explain_stall: Callable[[float, float], dict[str, object]] = lambda stall_s, sync_s: UNKNOWN
+    is_log_stuck: Callable[[], bool]
+    explain_stall: Callable[[float, float], dict[str, object]]
     """See `StallCauses.explain`."""
-    wall_clock: Callable[[], float] = time
-    due_pause_s: Callable[[], float] = lambda: 0.0
+    wall_clock: Callable[[], float]
+    due_pause_s: Callable[[], float]
     """How long to pause after a slice of long work on the loop: see `Throttle`."""

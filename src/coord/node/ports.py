@@ -294,7 +294,7 @@ class PeerHandler(Protocol):
         """Note that a member was dialed, and did not answer."""
 
 
-class DialerOwner(Protocol):
+class ReplicatorOwner(Protocol):
     """What a dialer needs from `Peers`."""
 
     handler: PeerHandler

@@ -143,6 +143,8 @@ _warn("cluster.member.emptied",
       "id (`--auto-rejoin`).",
       member=ID, name=TEXT)
 _warn("cluster.member.refused", "The cluster refused to change its members.", change=TEXT, reason=TEXT)
+_info("node.tasks.listed", "After SIGUSR1: `count` tasks have this name and parent, and wait at this place.",
+      name=TEXT, parent=TEXT, waits=TEXT, count=INT)
 _warn("node.service.suspended",
       "This member has a leader, but is not current. It ends its watches and lock waits, so that their clients go to "
       "other members.",

@@ -38,7 +38,7 @@ class InlineSyncs:
         has_ended = threading.Event()
 
         def monitor() -> None:
-            seen = None
+            seen: tuple[str, float] | None = None
             while not has_ended.wait(self._stuck_s):
                 with self._reporting:
                     # Seen twice, because a process that was paused in a sync would else blame its disk.

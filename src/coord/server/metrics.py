@@ -35,7 +35,7 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.etcd_release = ETCD_RELEASE
     metrics.server_auth_enabled = int(machine.auth.is_enabled)
     metrics.log_lines_lost_total = log.lost_lines
-    metrics.server_alarms = dict.fromkeys(node.alarm_names, 1)
+    metrics.server_alarms = dict.fromkeys(node.service.alarm_names, 1)
     wal = node.log_writer.wal.statistics()
     metrics.disk_wal_size_bytes = wal.bytes
     metrics.disk_wal_batches_total = wal.batches
@@ -77,11 +77,11 @@ def _collect_backups(metrics: Metrics, schedule: BackupSchedule) -> None:
 
 
 def _collect_peers(metrics: Metrics, node: Node) -> None:
-    others = [member for member in node.members() if member != node.member_id]
+    others = [member for member in node.members.by_id() if member != node.member_id]
     metrics.network_active_peers = {f"{member:x}": int(node.peers.is_linked(member)) for member in others}
     traffic = node.peers.traffic()
     metrics.network_peer_sent_bytes_total = {f"{member:x}": sent for member, (sent, _) in traffic.items()}
     metrics.network_peer_received_bytes_total = {f"{member:x}": received for member, (_, received) in traffic.items()}
-    dialers = {f"{member:x}": dialer for member, dialer in node.peers.dialers.items()}
+    dialers = {f"{member:x}": dialer for member, dialer in node.peers.replicators.items()}
     metrics.network_peer_sent_failures_total = {member: one.dropped_messages for member, one in dialers.items()}
     metrics.network_peer_round_trip_time_seconds = {member: one.round_trips for member, one in dialers.items()}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from attrs import define, field
 
+from coord.node.inspect.status import why_stalled
 from coord.node.node import Node
 from coord.observe.log import Log
 from coord.observe.sdnotify import Notifier
@@ -43,7 +44,7 @@ class Watchdog:
     def on_tick(self, now: float, late_s: float) -> None:
         """Do what is due. A timer of its own would be a fifth of an idle node's cost."""
         if late_s > _PAUSE_S:
-            self.log("loop.wake.delayed", **self.node.why_stalled(late_s))
+            self.log("loop.wake.delayed", **why_stalled(self.node, late_s))
         if now < self._next_sample:
             return
         self._next_sample = now + _SAMPLE_INTERVAL_S

@@ -51,7 +51,7 @@ def test_several_refusals_at_once_make_one_new_incarnation() -> None:
         about = rejoin.incarnation
         for _ in range(2):
             rejoin.on_own_rollback("told by each of the others", about)
-        assert rejoin.directory.history.former == (about,)
+        assert rejoin.env.directory.history.former == (about,)
 
     play_on_cluster(scenario)
 
@@ -211,7 +211,7 @@ def test_a_node_dials_a_bounded_number_of_members_that_its_log_does_not_know() -
         node = cluster.nodes["n1"]
         unknown = range(1, PEER_LINKS_MAX + 11)
         for member in unknown:
-            node.discover(Member(member, f"x{member}", (f"http://x{member}:7380",), ()))
-        assert node.peers.traffic().keys() == {*unknown[10:], *node.members()} - {node.member_id}
+            node.members.discover(Member(member, f"x{member}", (f"http://x{member}:7380",), ()))
+        assert node.peers.traffic().keys() == {*unknown[10:], *node.members.by_id()} - {node.member_id}
 
     play_on_cluster(scenario)

@@ -131,13 +131,13 @@ def test_counts_run_one_at_a_time_hold_compaction_and_end_with_their_client(monk
         views = node.reader.views
         sinks = [Asker(), Asker(), Asker()]
         for sink in sinks:
-            node.request(sink, 1, Method.DISK_USAGE, 0, [b"", 1, 0, True])
+            node.service.request(sink, 1, Method.DISK_USAGE, 0, [b"", 1, 0, True])
         for _ in range(4):
             node.reader.turn()
         assert len(views.open_views) == 1
         assert views.need(2)
         for sink in sinks[:2]:
-            node.forget(sink)
+            node.service.forget(sink)
         await trio.sleep(1)
         assert [len(sink.replies) for sink in sinks] == [0, 0, 1]
         assert sinks[2].replies[0][2][0][2::2] == [300, 300]

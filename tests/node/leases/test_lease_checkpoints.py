@@ -20,7 +20,7 @@ def leading(ttl_s: int = 20, count: int = 1) -> LessorRig:
     """Return the lessor of a new leader with leases 8, 9 …, and lease 7, which stays fresh throughout a test."""
     rig = LessorRig(ttl_s=10_000)
     rig.grant(8, ttl_s, count)
-    rig.lessor.promote()
+    rig.promote()
     return rig
 
 
@@ -29,7 +29,7 @@ def next_leader(rig: LessorRig) -> None:
     rig.proposed.clear()
     rig.lessor.demote()
     rig.term += 1
-    rig.lessor.promote()
+    rig.promote()
 
 
 def left_ms(rig: LessorRig, lease: int) -> list[int]:
@@ -80,7 +80,7 @@ def lifetime_s(ttl_s: int, terms_s: list[float], tick_s: float = 0.1, *, restart
         next_leader(rig)
         for _ in range(round(term_s / tick_s)):
             rig.now += tick_s
-            rig.lessor.tick()
+            rig.reaper.tick()
             while rig.rounds:
                 rig.rounds.pop()()
             rig.commit()

@@ -155,7 +155,7 @@ def test_a_dead_holders_lease_lasts_less_than_half_its_ttl_longer_for_each_leade
                 await trio.sleep(0.01)
             allowed_s += TTL_S / 2 + trio.current_time() - killed_at
             await cluster.start(leader)
-            await cluster.node(leader).caught_up.wait()
+            await cluster.node(leader).replay.caught_up.wait()
             leader = await cluster.leader()
         assert TTL_S <= (expired_at(cluster, lease) or 0.0) - granted_at < allowed_s
         states = [state_of(cluster, name) for name in cluster.names]

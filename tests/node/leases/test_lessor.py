@@ -7,15 +7,11 @@ from typing import Any
 import trio
 
 from coord.codec import encode
-from coord.mvcc.machine import StateMachine
-from coord.node.leases.lessor import Lessor
 from coord.node.node import Node
-from coord.observe.log import RecordingLog
 from coord.protocol.entries import decode_entry, encode_entry
 from coord.protocol.ops import AlarmAction, EntryKind, Method, Op
 from coord.testing.sim.node import SimClient, SimHost
 from coord.types import AlarmType
-from simulators.stores.memory_backend import MemoryBackend
 from tests.node.conftest import play
 from tests.node.lease_rig import LessorRig
 
@@ -135,7 +131,7 @@ def test_a_stall_of_the_node_does_not_count_against_leases() -> None:
         def stalled() -> float:
             return clock() + shift
 
-        node.leases.clock = stalled
+        node.leases.clock = node.election._term.duties.reaper.clock = stalled
         await trio.sleep(1)
         shift = 60.0
         await trio.sleep(0.5)
@@ -214,23 +210,17 @@ def test_a_lease_granted_again_expires_once_and_at_its_new_deadline() -> None:
 
 
 def test_a_large_clock_value_at_start_is_not_logged_as_a_stall() -> None:
-    lessor = Lessor(
-        machine=StateMachine(MemoryBackend()),
-        clock=lambda: 5_000_000.0,
-        log=(log := RecordingLog()),
-        propose=lambda entry: True,
-        start_read_index=lambda resume: None,
-        term=lambda: 1,
-        interval_s=0.1,
-    )
-    lessor.tick()
-    assert not log.of("lease.clock.delayed")
+    rig = LessorRig()
+    rig.now = 5_000_000.0
+    rig.promote()
+    rig.wait(0.1)
+    assert not rig.lessor.log.of("lease.clock.delayed")
 
 
 def test_a_lessor_that_no_longer_leads_proposes_and_counts_nothing() -> None:
     """S9, S22: a ReadIndex of its former term that is confirmed late has no effect either."""
     rig = LessorRig()
-    rig.lessor.promote()
+    rig.promote()
     assert rig.lessor.is_leading
     rig.wait(5.2)
     (late,) = rig.rounds
@@ -242,7 +232,7 @@ def test_a_lessor_that_no_longer_leads_proposes_and_counts_nothing() -> None:
     assert len(rig.rounds) == 1
 
     rig.term = 4
-    rig.lessor.promote()
+    rig.promote()
     late()
     assert rig.expired() == []
     rig.wait(4.8)
@@ -260,7 +250,7 @@ def test_a_lessor_that_no_longer_leads_proposes_and_counts_nothing() -> None:
 def test_a_lease_that_falls_due_during_a_read_index_waits_for_the_next() -> None:
     """S22: only a round that begins after the deadline shows that no keep-alive came in time."""
     rig = LessorRig()
-    rig.lessor.promote()
+    rig.promote()
     rig.wait(1)
     rig.grant(8, 5)
     rig.wait(4.1)
@@ -300,7 +290,7 @@ def test_a_keep_alive_is_retried_if_its_leader_is_deposed_before_serving_it() ->
 def test_an_expiry_blocked_by_an_alarm_happens_after_the_alarm() -> None:
     """Its expiry was proposed before the CORRUPT alarm was raised, and applied after it."""
     rig = LessorRig()
-    rig.lessor.promote()
+    rig.promote()
     rig.wait(6)
     rig.rounds.pop()()
     assert rig.expired() == [[7]]

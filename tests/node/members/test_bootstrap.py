@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
 
 import pytest
 import trio
@@ -12,12 +11,13 @@ from coord.errors import DataDirError
 from coord.node.identity.publication import Publication
 from coord.node.members.bootstrap import found_or_join
 from coord.protocol.ops import Method
-from coord.protocol.peer.hello import Refusal, Welcome
+from coord.protocol.peer.hello import Welcome
 from coord.store.data_directory import JoinMode
 from coord.testing.sim.node import SimHost, peer_url
 from coord.transport.memory import MemoryLink
 from coord.types import Role
 from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster, until
+from tests.node.fake_context import fake_context
 from tests.node.peer_rig import TIMEOUTS, member_row
 from tests.raft.rig import Rig as RaftRig
 from tests.raft.rig import voters
@@ -111,7 +111,7 @@ def test_blank_member_learns_of_its_publication_though_the_leader_died_first() -
 
         def keep_back(link: MemoryLink, message: bytes) -> None:
             # The leader's link may be up before the link of the third member. Nothing may arrive on it.
-            if link is peers._dialers[late].link:
+            if link is peers._replicators[late].link:
                 link.is_held = True
 
         cluster.network.on_send = keep_back
@@ -140,17 +140,12 @@ def test_another_incarnation_than_the_published_one_stays_blank() -> None:
     """S1: otherwise it would vote, although another directory of the same member may have voted too."""
     raft = RaftRig.make(voters(1, 2, 3, blank=[1])).raft
     notified: list[bool] = []
-    publication = Publication(raft, 77, _NoPeers(), list, lambda: notified.append(True), 1.0)
+    publication = Publication(fake_context(raft=raft), 77, None, lambda: notified.append(True))
     for incarnation, is_taken in ((0, False), (78, False), (77, True), (77, True)):
         rows = (member_row(1, incarnation), member_row(2, 77))
         publication.on_welcome(Welcome(1, 2, 1, rows, 5, 1, 1, 0))
         assert publication.is_known is bool(notified) is is_taken
     assert len(notified) == 1
-
-
-class _NoPeers:
-    async def probe(self, urls: Sequence[str], timeout_s: float) -> list[Welcome | Refusal]:
-        return []
 
 
 def test_blank_member_counts_in_no_quorum() -> None:

@@ -11,7 +11,8 @@ import trio
 from attrs import evolve
 
 from coord.errors import ApiError, DataDirError, OutcomeUnknown
-from coord.node.node import REMOVED_LINK_GRACE_S, Node
+from coord.node.node import Node
+from coord.node.peers.known_members import REMOVED_LINK_GRACE_S
 from coord.protocol.ops import Method
 from coord.protocol.peer.messages import PeerMessage
 from coord.testing.sim.node import SimClient, peer_url
@@ -154,7 +155,7 @@ def test_a_removed_member_stops_even_if_its_answer_never_comes() -> None:
 
     async def scenario(cluster: ClusterRig) -> None:
         async with removed_by_itself(cluster) as (leading, gone, answers, _):
-            leading._disconnect_at = float("inf")
+            leading.members._disconnect_at = float("inf")
             with trio.fail_after(4 * gone.options.election_s):
                 await gone.stop()
         assert type(answers[0]) is OutcomeUnknown
@@ -180,17 +181,17 @@ def test_a_member_that_is_not_published_yet_is_not_ready() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
         for node in cluster.nodes.values():
-            await until(lambda node=node: node.health()["joined"] is None)
-            assert not node.status()["errors"]
+            await until(lambda node=node: node.service.health()["joined"] is None)
+            assert not node.service.status()["errors"]
         node = cluster.nodes[cluster.followers()[0]]
         let_in = node.raft.configuration
         node.raft.apply_configuration(evolve(let_in, blank=frozenset((node.member_id,))))
-        error = node.health()["joined"]
+        error = node.service.health()["joined"]
         assert error is not None
         assert error.text == "etcdserver: this member's vote does not count yet: the cluster has not accepted it"
-        assert node.status()["errors"] == [error.text]
+        assert node.service.status()["errors"] == [error.text]
         node.raft.apply_configuration(evolve(let_in, blank=frozenset((cluster.nodes[leader].member_id,))))
-        assert node.health()["joined"] is None, "it is another one's vote"
+        assert node.service.health()["joined"] is None, "it is another one's vote"
 
     play_on_cluster(scenario)
 
@@ -200,7 +201,7 @@ def test_a_member_without_a_cluster_is_not_ready() -> None:
         await cluster.leader()
         node = cluster.nodes["n1"]
         node.machine._cluster.cluster_id = 0
-        assert node.health()["joined"] is not None
+        assert node.service.health()["joined"] is not None
 
     play_on_cluster(scenario)
 
@@ -214,7 +215,7 @@ def test_a_learner_says_that_it_is_not_ready() -> None:
         new, _ = await client.request(ADD, [[peer_url("n4")], True], timeout_ms=20_000)
         cluster.add_host("n4", (*NAMES, "n4"), is_existing=True)
         await cluster.start("n4")
-        health = cluster.nodes["n4"].health
+        health = cluster.nodes["n4"].service.health
         await until(lambda: health()["linearizable_read"] is None)
         error = health()["non_learner"]
         assert error is not None
@@ -223,7 +224,7 @@ def test_a_learner_says_that_it_is_not_ready() -> None:
         await until(lambda: leading.raft.match_of(new[0]) == leading.raft.log.last_index)
         await client.request(PROMOTE, [new[0]], timeout_ms=20_000)
         await until(lambda: health()["non_learner"] is None)
-        assert cluster.nodes["n1"].health()["non_learner"] is None
+        assert cluster.nodes["n1"].service.health()["non_learner"] is None
 
     play_on_cluster(scenario)
 

@@ -37,7 +37,7 @@ async def stable_roles(cluster: Cluster) -> tuple[str, list[str]]:
     leader = await cluster.leader()
     for name in cluster.names:
         if cluster.members[name].node is not None:
-            await cluster.node(name).caught_up.wait()
+            await cluster.node(name).replay.caught_up.wait()
     return leader, [name for name in cluster.names if name != leader]
 
 
@@ -210,10 +210,10 @@ def test_a_member_alone_refuses_reads_with_the_reason_and_serves_serializable_on
         assert trio.current_time() - began < 5
         records, _, _ = await alone.request(Method.RANGE, [b"k", b"", 0, 0, 0, 0, True])
         assert records[0][5] == b"v"
-        health = cluster.node(followers[0]).health()["linearizable_read"]
+        health = cluster.node(followers[0]).service.health()["linearizable_read"]
         assert health is not None
         assert health.text == caught.value.text
-        assert caught.value.text in cluster.node(followers[0]).status()["errors"]
+        assert caught.value.text in cluster.node(followers[0]).service.status()["errors"]
         with pytest.raises(Unavailable, match="waits for"):
             await alone.request(Method.LEASE_KEEP_ALIVE, [[1]], timeout_ms=1500)
         with pytest.raises(Unavailable, match="waits for"):
@@ -234,15 +234,15 @@ def test_a_member_is_not_ready_before_it_has_caught_up_once() -> None:
         cluster.partition([one], [leader, other])
         await cluster.start(one)
         await trio.sleep(2)
-        assert cluster.node(one).health()["linearizable_read"] is not None
+        assert cluster.node(one).service.health()["linearizable_read"] is not None
         seen = cluster.node(leader).revision
         arguments = [b"k", b"", 0, 0, 0, 0, True, False, False, 0, 0, 0, 0, seen]
         with pytest.raises(Unavailable, match="has seen"):
             await client(cluster, one).request(Method.RANGE, arguments)
         cluster.heal()
-        await cluster.node(one).caught_up.wait()
+        await cluster.node(one).replay.caught_up.wait()
         await trio.sleep(0.1)
-        assert cluster.node(one).health()["linearizable_read"] is None
+        assert cluster.node(one).service.health()["linearizable_read"] is None
         assert await client(cluster, one).get(b"k") == b"2"
 
     play(scenario)
@@ -255,7 +255,7 @@ def test_the_members_are_listed_by_a_follower_as_by_the_leader() -> None:
         lists = [await client(cluster, name).request(Method.MEMBER_LIST, [True]) for name in (leader, one)]
         assert lists[0] == lists[1]
         assert sorted(member[1] for member in lists[0]) == cluster.names
-        status = cluster.node(one).status()
+        status = cluster.node(one).service.status()
         assert status["leader"] == cluster.node(leader).member_id
         assert status["errors"] == []
         assert status["isLearner"] is False
@@ -311,7 +311,7 @@ def test_a_member_without_a_leader_ends_its_watches_and_they_go_on_elsewhere() -
         with pytest.raises(Unavailable, match="no leader"):
             await watch(watcher, b"k")
         cluster.heal()
-        await cluster.node(one).caught_up.wait()
+        await cluster.node(one).replay.caught_up.wait()
         again = await watch(watcher, b"k", b"", 3)
         await trio.sleep(0.1)
         assert revisions(watcher, again) == [3]

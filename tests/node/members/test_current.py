@@ -29,11 +29,11 @@ def test_a_follower_with_a_bad_disk_sends_its_clients_away_and_counts_for_nothin
             await client(cluster, leader).put(b"k", bytes(2000))
             await trio.sleep(0.025)
         await trio.sleep(3.2)
-        assert cause in str(node.health()["linearizable_read"])
-        assert cause in node.status()["errors"][0]
+        assert cause in str(node.service.health()["linearizable_read"])
+        assert cause in node.service.status()["errors"][0]
         assert cause in node.log.of("node.service.suspended")[-1]["reason"]
         assert there.notifications[-1][0] == Notification.CANCELED
-        assert not node.has_leader
+        assert not node.service.has_leader
         for request in (there.get(b"k"), watch(there, b"k", start=1)):
             with trio.fail_after(2.5), pytest.raises(Unavailable, match=cause):
                 await request
@@ -42,7 +42,7 @@ def test_a_follower_with_a_bad_disk_sends_its_clients_away_and_counts_for_nothin
         assert overview.may_fail == 0
         assert cause in next(one.detail for one in overview.members if one.name == name)
         cluster.repair_disk(name)
-        await until(lambda: node.health()["linearizable_read"] is None, 30)
+        await until(lambda: node.service.health()["linearizable_read"] is None, 30)
         assert await there.get(b"k")
 
     play(scenario)
@@ -58,7 +58,9 @@ def test_a_member_without_room_for_a_snapshot_names_that_as_the_cause() -> None:
         cluster.fill_disk(name, free_bytes=2**20)
         await cluster.start(name)
         await trio.sleep(5)
-        assert "could not take a snapshot: the disk has" in str(cluster.node(name).health()["linearizable_read"])
+        assert "could not take a snapshot: the disk has" in str(
+            cluster.node(name).service.health()["linearizable_read"]
+        )
 
     play(scenario, catch_up_entries=2, catch_up_entries_max=4)
 
@@ -93,7 +95,7 @@ def test_a_leader_whose_store_holds_up_apply_hands_over(monkeypatch: pytest.Monk
 async def refuses_all_data(cluster: Cluster, name: str) -> None:
     node = cluster.node(name)
     assert node.machine.get(b"k") is not None
-    assert not node.is_auth_on
+    assert not node.service.is_auth_on
     requests = {
         Method.RANGE: SERIALIZABLE,
         Method.WATCH_CREATE: [b"k", b"", 1],
@@ -106,7 +108,7 @@ async def refuses_all_data(cluster: Cluster, name: str) -> None:
         with pytest.raises(Unavailable):
             await client(cluster, name).request(method, arguments, timeout_ms=300)
     with pytest.raises(Unavailable):
-        node.verify_token("token", "address")
+        node.service.verify_token("token", "address")
     assert await client(cluster, name).request(Method.STATUS, [])
 
 
@@ -131,7 +133,7 @@ def test_the_time_before_authentication_is_never_served_and_not_after_a_restart(
         def stay_in_the_past(_, node) -> None:
             observe(name, node)
             commit = node.consensus.handlers.to_applier
-            node._replay_to = 0
+            node.election.replay_to = 0
             node.consensus.handlers.to_applier = lambda entries: commit([one for one in entries if one[0] <= past])
 
         host.settings.on_node = stay_in_the_past

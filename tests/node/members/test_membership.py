@@ -19,6 +19,7 @@ from coord.protocol.ops import EntryKind, Method
 from coord.raft.types import Configuration
 from coord.types import Role
 from simulators.stores.memory_backend import MemoryBackend
+from tests.node.fake_context import fake_context
 
 ADD, REMOVE, UPDATE, PROMOTE = Method.MEMBER_ADD, Method.MEMBER_REMOVE, Method.MEMBER_UPDATE, Method.MEMBER_PROMOTE
 MOVE = Method.MOVE_LEADER
@@ -87,9 +88,18 @@ class Rig:
         self.apply(encode_cluster(99, 10, members or [member(N1), member(N2), member(N3)]))
         own = self.machine.members[N1]
         self.membership = MembershipManager(
-            N1, (101, own.name, own.client_urls), self.machine, self.raft, lambda: self.now, self.log, lambda: None,
-            lambda: next(self.ids), 1.0,
-        )  # fmt: skip
+            fake_context(
+                member_id=N1,
+                machine=self.machine,
+                raft=self.raft,
+                clock=lambda: self.now,
+                log=self.log,
+                wake=lambda: None,
+            ),
+            own=(101, own.name, own.client_urls),
+            new_id=lambda: next(self.ids),
+            election_s=1.0,
+        )
 
     def log(self, event: str, /, **fields: Any) -> None:
         check_event(event, fields)

@@ -10,6 +10,7 @@ from attrs import define, field
 from coord.node.members.apply_lag import Progress
 from coord.node.members.readiness import Readiness
 from coord.observe.log import RecordingLog
+from tests.node.fake_context import fake_context
 
 
 @define
@@ -27,16 +28,19 @@ class Rig:
 
     def __attrs_post_init__(self) -> None:
         self.readiness = Readiness(
+            fake_context(clock=lambda: self.now, log=self.log),
             name="n1",
             leader_id=lambda: self.leader,
             others=lambda: self.others,
             is_linked=lambda member: member in self.linked,
-            clock=lambda: self.now,
-            log=self.log,
             election_s=1.0,
             progress=lambda: self.progress,
             disk=SimpleNamespace(is_log_full=False, is_log_hung=False, problem=str),
             on_leaderless=lambda: self.reported.append(self.readiness.refusal().text),
+            rolled_back=frozenset,
+            start_read_index=lambda: None,
+            why_unheard=str,
+            is_outdated=lambda: False,
         )
         self.readiness.start()
 

@@ -44,12 +44,12 @@ def test_large_reads_are_refused_while_too_many_wait(method: int, arguments: lis
             replies.clear()
             node.reader.pause()
             for number in range(10):
-                node.request(flooder, number, method, 0, arguments)
+                node.service.request(flooder, number, method, 0, arguments)
                 await trio.sleep(0.03)
             assert [reply[0] for reply in replies] == list(range(4, 10))
             assert {ApiError.from_wire(reply[3]).text for reply in replies} == {"etcdserver: too many requests"}
-            node.request(flooder, 10, Method.RANGE, 0, [b"small"])
-            node.request(flooder, 11, Method.LEASE_KEEP_ALIVE, 0, [[lease] * 100])
+            node.service.request(flooder, 10, Method.RANGE, 0, [b"small"])
+            node.service.request(flooder, 11, Method.LEASE_KEEP_ALIVE, 0, [[lease] * 100])
             node.reader.resume()
             await trio.sleep(0.1)
             assert sorted(reply[0] for reply in replies if len(reply) == 3) == [0, 1, 2, 3, 10, 11]

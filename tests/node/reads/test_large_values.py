@@ -28,7 +28,7 @@ def test_gets_of_a_large_value_are_answered_as_their_client_reads_and_small_ones
 
         client.answered = answered
         for number in range(100, 110):
-            node.request(client, number, Method.RANGE, 0, [b"large"])
+            node.service.request(client, number, Method.RANGE, 0, [b"large"])
         for count in range(1, 11):
             await trio.sleep(0.1)
             assert replies == [LARGE] * count
@@ -55,12 +55,12 @@ def test_a_slow_etcd_client_gets_a_view_for_a_range_and_no_deadline_for_a_get() 
         assert (await client.request(Method.RANGE, [b"k", b"l"]))[2] == 1
         client.slow = True
         assert (await client.request(Method.RANGE, [b"a", b"b"]))[2] == 0
-        node.request(client, 100, Method.RANGE, 0, [b"k", b"l"])
+        node.service.request(client, 100, Method.RANGE, 0, [b"k", b"l"])
         await trio.sleep(0.1)
         assert [view.revision for view in views] == [node.revision]
         replies: list[list[Any]] = []
         client.answered = replies.append
-        node.request(client, 101, Method.RANGE, 0, [b"k"])
+        node.service.request(client, 101, Method.RANGE, 0, [b"k"])
         await trio.sleep(2 * node.options.request_timeout_s)
         assert not replies
         client.slow = False

@@ -104,7 +104,7 @@ def test_a_serializable_read_is_served_in_the_nodes_turn() -> None:
         client = SimClient(node)
         await client.put(b"a", b"1")
         served = node.reader.ranges_served
-        node.request(client, 1000, Method.RANGE, 0, [b"a", b"", 0, 0, 0, 0, True])
+        node.service.request(client, 1000, Method.RANGE, 0, [b"a", b"", 0, 0, 0, 0, True])
         assert node.reader.ranges_served == served
         await trio.testing.wait_all_tasks_blocked()
         assert node.reader.ranges_served == served + 1
@@ -121,12 +121,12 @@ def test_a_watch_with_a_start_revision_needs_no_read_index_while_there_is_a_lead
         release = hold_rounds(node)
         assert await client.request(Method.WATCH_CREATE, [b"a", b"", 1, 7]) == [7, 1]
         assert await client.request(Method.WATCH_CREATE, [b"a", b"", 9, 8]) == [8, 9]
-        node.request(client, 101, Method.WATCH_CREATE, 0, [b"a", b"", 0, 9])
+        node.service.request(client, 101, Method.WATCH_CREATE, 0, [b"a", b"", 0, 9])
         await trio.testing.wait_all_tasks_blocked()
         assert node.watches.watch_count == 2
         for silent in (lambda: False, lambda: True):
             node.reader.has_leader, node.reader.is_stopping = silent, silent()
-            node.request(client, 102 + silent(), Method.WATCH_CREATE, 0, [b"a", b"", 1, 10 + silent()])
+            node.service.request(client, 102 + silent(), Method.WATCH_CREATE, 0, [b"a", b"", 1, 10 + silent()])
             await trio.testing.wait_all_tasks_blocked()
             assert node.watches.watch_count == 2
         node.reader.is_stopping = False
@@ -148,10 +148,10 @@ def test_canceled_reads_are_answered_and_those_of_a_lost_connection_are_not() ->
                 nursery.start_soon(canceled, stays)
             await trio.testing.wait_all_tasks_blocked()
             for request_id in (1, 2):
-                node.request(goes, request_id, Method.WATCH_CREATE, 0, [b"a"])
-            node.forget(goes)
+                node.service.request(goes, request_id, Method.WATCH_CREATE, 0, [b"a"])
+            node.service.forget(goes)
             for request_id in (1, 2, 3):
-                node.request(stays, 99, Method.CANCEL, 0, [request_id])
+                node.service.request(stays, 99, Method.CANCEL, 0, [request_id])
         release()
         await trio.testing.wait_all_tasks_blocked()
         assert answers == []
@@ -170,7 +170,7 @@ def test_a_cancel_that_comes_too_late_does_not_affect_the_next_request_of_that_i
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         assert await client.get(b"a") is None
-        node.request(client, 99, Method.CANCEL, 0, [2])
+        node.service.request(client, 99, Method.CANCEL, 0, [2])
         assert await client.get(b"a") is None
 
     play(scenario)
@@ -182,13 +182,13 @@ def test_disconnects_and_timeouts_cost_time_linear_in_the_reads(monkeypatch: pyt
         hold_rounds(node)
         for client in clients:
             for request_id in range(1, 101):
-                node.request(client, request_id, Method.RANGE, 1000, [b"a"])
+                node.service.request(client, request_id, Method.RANGE, 1000, [b"a"])
         began = time.process_time()
         for client in clients[:100]:
-            node.forget(client)
+            node.service.forget(client)
         for client in clients[100:150]:
             for request_id in range(1, 101):
-                node.request(client, 999, Method.CANCEL, 0, [request_id])
+                node.service.request(client, 999, Method.CANCEL, 0, [request_id])
         await trio.sleep(1.5)
         assert node.reader.waiting == []
         # An algorithm with quadratic cost takes more than 10 s.
@@ -245,9 +245,9 @@ def test_internal_reads_are_admitted_when_clients_fill_the_queue(monkeypatch: py
         client = SimClient(node)
         release = hold_rounds(node)
         for request_id in range(1, 9):
-            node.request(client, request_id, Method.RANGE, 0, [b"a"])
+            node.service.request(client, request_id, Method.RANGE, 0, [b"a"])
         served: list[int] = []
-        node.after_read_index(lambda: served.append(1))
+        node.reader.after_read_index(lambda: served.append(1), float("inf"))
         release()
         await trio.testing.wait_all_tasks_blocked()
         assert served == [1]
@@ -287,10 +287,10 @@ def test_a_renewal_that_waits_for_an_expiry_times_out_and_leaves_with_its_connec
         node.log_writer.worker = Stuck()
         await trio.sleep(4)
         assert node.leases.is_expiring([lease])
-        node.request(gone, 1, Method.LEASE_KEEP_ALIVE, 0, [[lease]])
+        node.service.request(gone, 1, Method.LEASE_KEEP_ALIVE, 0, [[lease]])
         with pytest.raises(ApiError, match="timed out"):
             await client.request(Method.LEASE_KEEP_ALIVE, [[lease]], timeout_ms=1000)
-        node.forget(gone)
+        node.service.forget(gone)
         await trio.testing.wait_all_tasks_blocked()
         assert node.reader.open_count == 0
 

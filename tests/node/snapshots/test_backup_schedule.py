@@ -129,7 +129,7 @@ def test_a_member_keeps_its_last_backups_and_all_other_files() -> None:
         found = contents(cluster, "n1", files[-1]["file"])
         assert (found.keys, found.meta.revision) == (4, files[-1]["revision"])
         assert found.meta.revision == node.revision
-        assert 0 <= node.status()["backupAgeSeconds"] < INTERVAL_S
+        assert 0 <= node.service.status()["backupAgeSeconds"] < INTERVAL_S
         assert not node.warnings
 
     play(scenario)
@@ -180,11 +180,11 @@ def test_a_backup_that_fails_is_reported_and_made_later(
             harm(disk, patch)
             await until(lambda: schedule.is_missed, INTERVAL_S + 60)
             assert remedy in log.of("backup.file.failed")[-1]["error"]
-            assert remedy in cluster.nodes["n1"].status()["errors"][0]
+            assert remedy in cluster.nodes["n1"].service.status()["errors"][0]
             await cluster.client("n1").put(b"clients", b"go on")
             assert disk.list(DIRECTORY) == []
         await until(lambda: not schedule.is_missed, INTERVAL_S + 60)
-        assert cluster.nodes["n1"].status()["errors"] == []
+        assert cluster.nodes["n1"].service.status()["errors"] == []
         assert len(disk.list(DIRECTORY)) == 1
 
     play(scenario)
@@ -215,10 +215,10 @@ def test_a_missing_directory_is_not_made_because_its_disk_may_be_missing() -> No
     async def scenario(cluster: ClusterRig) -> None:
         node = cluster.nodes["n3"]
         await until(lambda: node.backup_schedule.is_missed, 60)
-        assert node.status()["errors"] == [
+        assert node.service.status()["errors"] == [
             f"there is no backup: {DIRECTORY} does not exist: mount or create it, and let this node's user write there"
         ]
-        assert node.status()["backupAgeSeconds"] == -1
+        assert node.service.status()["backupAgeSeconds"] == -1
         node.env.disk.make_directory(DIRECTORY)
         await until(lambda: not node.backup_schedule.is_missed and node.backup_schedule.age_s >= 0, 2 * INTERVAL_S)
 
@@ -232,7 +232,7 @@ def test_a_stalled_backup_disk_is_reported_and_blocks_no_other_member() -> None:
         hanging.backup_schedule.worker = SimWorker(random.Random(1))  # nobody runs its jobs
         await trio.sleep(1.9 * INTERVAL_S)
         assert hanging.backup_schedule.is_missed
-        assert "a disk that does not answer" in hanging.status()["errors"][0]
+        assert "a disk that does not answer" in hanging.service.status()["errors"][0]
         assert cluster.hosts["n1"].log.of("backup.schedule.late")
         assert not any(cluster.nodes[name].backup_schedule.is_missed for name in ("n2", "n3"))
 

@@ -19,6 +19,7 @@ from coord.store.engine import View
 from coord.store.lmdb.engine import LmdbEngine
 from coord.store.snapshot.file import no_pause, scan_snapshot
 from coord.store.store import Store, open_store
+from tests.node.fake_context import fake_context
 
 
 class Worker:
@@ -76,18 +77,21 @@ class BackupRig:
     def __attrs_post_init__(self) -> None:
         ids = iter(range(1, 100))
         self.backups = Backups(
-            store=self.store,
+            fake_context(
+                store=self.store,
+                clock=lambda: self.now,
+                wake=lambda: None,
+                log=lambda event, **fields: None,
+                outbox=Outbox(),
+            ),
             disk=self.store.disk,
             directory=self.store.directory / "backups",
             copier=Worker(),
             reader=Worker(),
-            clock=lambda: self.now,
-            wake=lambda: None,
             new_id=lambda: next(ids),
-            log=lambda event, **fields: None,
-            outbox=Outbox(),
             revision=lambda: 7,
             flush=self.flushes.append,
+            on_end=lambda backup, failure: None,
         )
 
     def put(self, index: int, size: int) -> None:

@@ -12,6 +12,7 @@ from coord.limits import TURN_BUDGET_S
 from coord.node.snapshots.installation import Installation
 from coord.protocol.peer.messages import SnapshotReceived
 from coord.raft.types import Configuration
+from tests.node.fake_context import fake_context
 
 SLICES = 20
 
@@ -28,15 +29,17 @@ class Loading:
         log = SimpleNamespace(applied=0)
         self.machine = SimpleNamespace(applied_index=0, revision=0, reload=self._reload)
         self.installation = Installation(
-            raft=SimpleNamespace(install=ignore, state_to_save=ignore, installed=ignore, log=log),  # type: ignore[arg-type]
-            machine=self.machine,  # type: ignore[arg-type]
-            store=SimpleNamespace(switch=ignore),
-            log_writer=SimpleNamespace(mark=lambda mark, state, done: done()),  # type: ignore[arg-type]
-            flusher=SimpleNamespace(is_idle=True, is_held=False, switched=ignore),  # type: ignore[arg-type]
-            applier=SimpleNamespace(drop=ignore, is_held=False, waiters=SimpleNamespace(skipped_to=ignore)),  # type: ignore[arg-type]
-            clock=lambda: self.now,
-            log=ignore,
-            wake=ignore,
+            fake_context(
+                raft=SimpleNamespace(install=ignore, state_to_save=ignore, installed=ignore, log=log),
+                machine=self.machine,
+                store=SimpleNamespace(switch=ignore),
+                clock=lambda: self.now,
+                log=ignore,
+                wake=ignore,
+            ),
+            log_writer=SimpleNamespace(mark=lambda mark, state, done: done()),
+            flusher=SimpleNamespace(is_idle=True, is_held=False, switched=ignore),
+            applier=SimpleNamespace(drop=ignore, is_held=False, waiters=SimpleNamespace(skipped_to=ignore)),
             wake_after=lambda seconds: self.woken_at.append(self.now + seconds),
             due_pause_s=lambda: due_pause_s,
             configuration=lambda: Configuration(frozenset({1})),

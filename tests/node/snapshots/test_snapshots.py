@@ -31,6 +31,7 @@ from coord.testing.sim.backend import SimBackend
 from coord.testing.sim.disk import SimDisk, SimFile
 from coord.testing.sim.worker import SimWorker
 from coord.transport.link import Link, LinkClosed
+from tests.node.fake_context import fake_context
 from tests.node.peer_rig import PeerCluster, Rig, dial_as, play
 from tests.store.hashes import state_hash
 from tests.transport.helpers import cancelled_at
@@ -72,6 +73,14 @@ class SnapshotMember:
     failed: list[int] = field(factory=list)
     received: list[SnapshotReceived] = field(factory=list)
     worker: SimWorker = field(init=False)
+    term: trio.Nursery = field(init=False)
+
+    async def lead(self) -> None:
+        await sleep(0.001)  # until the snapshotter runs
+        while True:
+            async with trio.open_nursery() as self.term:
+                with self.snapshotter.sending_in(self.term):
+                    await trio.sleep_forever()
 
     @classmethod
     async def start(cls, cluster: PeerCluster, number: int, *, entries: int = 0, size: int = 1_000) -> SnapshotMember:
@@ -85,10 +94,16 @@ class SnapshotMember:
         member.worker = SimWorker(random.Random(number))
         store_worker = SimWorker(random.Random(number + 100))
         member.snapshotter = Snapshotter(
-            member, rig.peers, store, disk, DIRECTORY, member.worker, store_worker, trio.current_time, rig.log
+            fake_context(store=store, clock=trio.current_time, log=rig.log),
+            node=member,
+            links=rig.peers,
+            disk=disk,
+            directory=DIRECTORY,
+            worker=member.worker,
+            store_worker=store_worker,
         )
         rig.peers.snapshots = member.snapshotter
-        for run in (member.worker.run, store_worker.run, member.snapshotter.run):
+        for run in (member.worker.run, store_worker.run, member.snapshotter.run, member.lead):
             cluster.nursery.start_soon(run)
         return member
 
@@ -473,8 +488,7 @@ def test_leader_that_steps_down_cancels_its_transfers() -> None:
         leader, follower = await pair(cluster, entries=400)
         leader.snapshotter.send_to(2)
         await until(lambda: follower.files)
-        leader.snapshotter.stop_sending()
-        await until(lambda: leader.failed, 1.0)
+        leader.term.cancel_scope.cancel()
         await sleep(0.1)
         assert leader.files == follower.files == []
 
@@ -629,7 +643,7 @@ def test_receiving_cancelled_at_any_step_leaves_nothing() -> None:
             finished = len(leader.failed) + len(leader.sent)
             leader.snapshotter.send_to(2)
             await until(lambda finished=finished: len(leader.failed) + len(leader.sent) > finished)  # type: ignore[misc]
-            leader.snapshotter.stop_sending()
+            leader.term.cancel_scope.cancel()
             await sleep(0.1)
             assert not follower.files + leader.files, f"step {cut.step}"
         assert cut.step > 20

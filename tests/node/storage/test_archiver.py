@@ -181,7 +181,7 @@ def segments_of(node: Node) -> int:
 
 
 def errors_of(node: Node) -> list[str]:
-    errors: list[str] = node.status()["errors"]
+    errors: list[str] = node.service.status()["errors"]
     return errors
 
 

@@ -15,6 +15,7 @@ from coord.protocol.ops import Op
 from coord.store.store import Store
 from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
+from tests.node.fake_context import fake_context
 
 MINUTE_S = 60
 HOUR_S = 3600
@@ -50,7 +51,7 @@ def test_a_physical_compaction_does_not_delay_other_writes_of_its_entry() -> Non
         for number, writes in enumerate(([put], [put, compact], [put])):
             client = SimClient(node)
             client.answered = lambda reply, number=number: answers.append((number, reply[0]))  # type: ignore[misc]
-            node.writes(client, 0, 0, [(place, 0) for place in range(len(writes))], encode(writes), writes)
+            node.service.writes(client, 0, 0, [(place, 0) for place in range(len(writes))], encode(writes), writes)
         last_index = node.raft.log.last_index
         await trio.sleep(5)
         assert node.raft.log.last_index == last_index + 1
@@ -140,14 +141,14 @@ class CompactorRig:
         self.compact_revision = 1
         self.flushing: list[Callable[[], None]] = []
         self.compactor = Compactor(
-            machine=self,  # type: ignore[arg-type]
-            store=self,  # type: ignore[arg-type]
-            clock=lambda: self.now,
-            log=lambda name, **fields: None,
-            wake=lambda: None,
+            fake_context(
+                machine=self, store=self, clock=lambda: self.now, log=lambda name, **fields: None, wake=lambda: None
+            ),
             flush=self.flushing.append,
             work_done=lambda: self.work,
             is_caught_up=lambda: self.is_caught_up,
+            is_needed=lambda revision: False,
+            is_nearly_full=lambda: False,
         )
         self._slices, self._removed = slices, [(1, 0)] * removed_a_slice
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -111,8 +112,8 @@ def test_a_member_that_differs_is_named_until_it_is_replaced_and_the_alarm_disar
         await until(lambda: all(alarms(cluster, each) == {(wrong, AlarmType.CORRUPT)} for each in cluster.nodes))
         remedy = f"{name} differs from the others: replace it, then run 'coord alarm disarm'"
         for node in cluster.nodes.values():
-            assert remedy in str(node.health()["data_corruption"])
-            assert remedy in node.status()["errors"][-1]
+            assert remedy in str(node.service.health()["data_corruption"])
+            assert remedy in node.service.status()["errors"][-1]
         client = cluster.client(leader)
         with pytest.raises(ApiError, match=r"^etcdserver: corrupt cluster$"):
             await client.put(b"a", b"1")
@@ -142,7 +143,7 @@ def test_two_members_that_differ_are_both_named_while_the_third_is_down() -> Non
         assert comparison.differ == {cluster.nodes[leader].member_id, cluster.nodes[name].member_id}
         assert comparison.silent == {away_id}
         await until(lambda: len(alarms(cluster, name)) == 2)
-        assert "find out which is right" in str(cluster.nodes[name].health()["data_corruption"])
+        assert "find out which is right" in str(cluster.nodes[name].service.health()["data_corruption"])
 
     play_on_cluster(scenario)
 
@@ -237,7 +238,7 @@ def test_a_hash_report_goes_only_to_the_process_that_requested_it() -> None:
         assert not peers.is_linked_to(asked._replace(boot=asked.boot - 1))
         assert not peers.is_linked_to(asked._replace(incarnation=1))
         sent: list[object] = []
-        cluster.nodes[follower].hash_check.send = sent.extend
+        cluster.nodes[follower].hash_check.peers = SimpleNamespace(send=sent.extend, is_linked_to=peers.is_linked_to)
         cluster.nodes[follower].hash_check.on_request(asked._replace(boot=asked.boot - 1))
         await trio.sleep(1.0)
         assert not sent

@@ -98,7 +98,7 @@ def test_one_member_with_a_full_disk_is_named_and_does_not_block_writes(is_leade
             await cluster.client(others[number % 2]).put(b"b%d" % number, bytes(10_000))
         for other in others:
             assert await listed_alarms(cluster, other) == named
-            assert f"memberID:{full.member_id:x} alarm:NOSPACE " in cluster.nodes[other].status()["errors"]
+            assert f"memberID:{full.member_id:x} alarm:NOSPACE " in cluster.nodes[other].service.status()["errors"]
         assert not any(alarms(cluster, other) for other in cluster.nodes), "it restricts the others"
         disk.capacity_bytes = None
         await until(lambda: not any(node.quota.alarms() for node in cluster.nodes.values()), 2 * SILENT_S)

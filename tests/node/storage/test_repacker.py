@@ -73,7 +73,7 @@ def test_defragment_shrinks_a_file_whose_pages_are_free(tmp_path: Path) -> None:
         before = await fill(node, b"a", 900)
         await remove_a(node)
         await ask(GrpcClient(node), "Maintenance/Defragment")
-        assert (tmp_path / "data.mdb").stat().st_size <= node.status()["dbSize"] < before / 5
+        assert (tmp_path / "data.mdb").stat().st_size <= node.service.status()["dbSize"] < before / 5
 
     play(scenario)
 

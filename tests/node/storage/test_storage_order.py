@@ -9,6 +9,7 @@ from attrs import define, field
 
 from coord.codec import encode
 from coord.mvcc.machine import StateMachine
+from coord.node.slow_requests import SlowRequests
 from coord.node.storage.flusher import Flusher
 from coord.node.storage.log_writer import LogWriter
 from coord.observe.log import RecordingLog
@@ -22,6 +23,7 @@ from coord.testing.sim.backend import SimBackend
 from coord.testing.sim.disk import SimDisk
 from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import Recovery, recover
+from tests.node.fake_context import fake_context
 from tests.node.held_worker import HeldWorker
 
 DIRECTORY = Path("/data")
@@ -41,15 +43,16 @@ class WriterRig:
         self.disk.make_directory(DIRECTORY)
         wal, _ = recover(self.disk, DIRECTORY / "wal", 1, salt=lambda: 7, segment_bytes=64 * 1024)
         self.writer = LogWriter(
-            wal,
-            self.worker,
-            HeldWorker(),
-            lambda: 0.0,
-            RecordingLog(),
-            lambda: None,
-            lambda *completion: self.persisted.append(completion),
-            self.sent.extend,
-            lambda took_s: None,
+            fake_context(clock=lambda: 0.0, log=RecordingLog(), wake=lambda: None),
+            wal=wal,
+            worker=self.worker,
+            preparer=HeldWorker(),
+            persisted=lambda *completion: self.persisted.append(completion),
+            send=self.sent.extend,
+            observe_sync=lambda took_s: None,
+            is_answer_due=lambda: False,
+            wake_for_requests=lambda: None,
+            slow=SlowRequests(RecordingLog(), float, lambda: None),
         )
 
     def turn(self) -> None:
@@ -191,13 +194,11 @@ class FlusherRig:
         self.store = self.medium.open()
         self.machine = StateMachine(self.store)
         self.flusher = Flusher(
-            store=self.store,
-            machine=self.machine,
+            fake_context(
+                store=self.store, machine=self.machine, clock=lambda: 0.0, log=RecordingLog(), wake=lambda: None
+            ),
             raft_log=self.raft_log,
             worker=self.worker,
-            clock=lambda: 0.0,
-            log=RecordingLog(),
-            wake=lambda: None,
             release_wal=lambda index: None,
             observe_commit=lambda took_s: None,
             is_log_full=lambda: False,
@@ -207,6 +208,7 @@ class FlusherRig:
             sync_every_entries=1_000_000,
             catch_up_entries=self.catch_up_entries,
             catch_up_entries_max=10 * self.catch_up_entries,
+            is_member_away=lambda: True,
         )
 
     def apply(self, last: int, *, durable: int) -> None:

@@ -34,9 +34,9 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         "unsynced.WATCH_SLICE_RECORDS": 8,
         "revision_scan._STEP": 16,
         "revision_scan._HITS_MAX": 4,
-        "broadcaster.WATCH_TURN_WORK": 10,
-        "broadcaster.WATCH_INBOX_REVISIONS_MAX": 4,
-        "broadcaster._UNSYNCED_PER_STEP": 2,
+        "watch_broadcaster.WATCH_TURN_WORK": 10,
+        "watch_broadcaster.WATCH_INBOX_REVISIONS_MAX": 4,
+        "watch_broadcaster._UNSYNCED_PER_STEP": 2,
     }.items():
         monkeypatch.setattr(f"coord.node.watches.{name}", value)
 
@@ -132,7 +132,7 @@ def test_a_client_that_does_not_read_holds_up_no_other() -> None:
         await writer.put(b"x", b"v")
         await trio.sleep(1)
         assert (len(received(other, same)), len(received(other, apart))) == (300, 1)
-        node.forget(stuck)
+        node.service.forget(stuck)
         assert node.watches.unsynced_count == 0
         assert not node.watches.unsynced.transfers._queues
 

@@ -107,8 +107,8 @@ def test_a_connection_with_many_watches_leaves_in_slices() -> None:
         node.watches.clock = clock
         passes = node.loop.passes
         goes.slow = True
-        node.forget(goes)
-        node.forget(late)
+        node.service.forget(goes)
+        node.service.forget(late)
         assert node.watches.watch_count == 1
         assert node.watches.unsynced_count == 0
         await stays.put(b"k1999", b"v")
@@ -147,7 +147,7 @@ def test_a_progress_request_is_answered_when_the_node_stops() -> None:
         client.slow = True
         await watch(client, b"k", b"", 2)
         client.answered = answers.append
-        node.request(client, 77, Method.WATCH_PROGRESS, 0, [])
+        node.service.request(client, 77, Method.WATCH_PROGRESS, 0, [])
         await node.stop()
         assert [answer[0] for answer in answers] == [77]
 

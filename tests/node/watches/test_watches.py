@@ -10,7 +10,7 @@ import trio
 
 from coord.errors import ApiError, Compacted
 from coord.node.node import Node
-from coord.node.watches.broadcaster import Broadcaster
+from coord.node.watches.watch_broadcaster import WatchBroadcaster
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from tests.node.conftest import play
@@ -51,13 +51,13 @@ def test_events_of_a_key_a_prefix_and_a_range() -> None:
 
 def test_unwatched_events_cost_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     looked = []
-    honest = Broadcaster._broadcast
+    honest = WatchBroadcaster._broadcast
 
-    def broadcast(self: Broadcaster, revision: int, changes: Any) -> None:
+    def broadcast(self: WatchBroadcaster, revision: int, changes: Any) -> None:
         looked.append(revision)
         honest(self, revision, changes)
 
-    monkeypatch.setattr(Broadcaster, "_broadcast", broadcast)
+    monkeypatch.setattr(WatchBroadcaster, "_broadcast", broadcast)
 
     async def scenario(host: SimHost, node: Node) -> None:
         client, other = SimClient(node), SimClient(node)
@@ -370,7 +370,7 @@ def test_a_disconnect_cancels_the_connections_watches() -> None:
         await watch(gone, b"k")
         await watch(gone, b"k", b"", 1)
         one, _ = await watch(stays, b"k")
-        node.forget(gone)
+        node.service.forget(gone)
         await client_put(stays)
         assert node.watches.watch_count == 1
         assert len(events(stays, one)) == 1
@@ -444,7 +444,7 @@ def test_random_watches_match_the_applied_events(seed: int) -> None:
 def test_a_disconnect_after_a_refused_watch_loses_no_events_of_other_clients() -> None:
     class Leaving(SimClient):
         def notify(self, notification: bytes) -> None:
-            self.node.forget(self)  # as a stream of etcd's API does
+            self.node.service.forget(self)  # as a stream of etcd's API does
 
     async def scenario(host: SimHost, node: Node) -> None:
         leaving, staying = Leaving(node), SimClient(node)

@@ -28,7 +28,7 @@ def test_the_applier_yields_the_cpu_between_entries_without_local_waiters(
         node.applier.is_held = True
         for number in range(5):
             writes = [[0, int(Op.PUT), None, [b"k%d" % number, b""]]]
-            node.writes(SimClient(node), 0, 0, [(0, 0)], encode(writes), writes)
+            node.service.writes(SimClient(node), 0, 0, [(0, 0)], encode(writes), writes)
             await trio.sleep(0.1)
         assert node.applier.lag == 5
         if not is_awaited:

@@ -10,6 +10,7 @@ import trio
 from coord.errors import ApiError, ResourceExhausted
 from coord.limits import MAX_TXN_OPS_DEFAULT
 from coord.mvcc.apply_result import ApplyResult
+from coord.node import effects
 from coord.node.node import Node
 from coord.protocol.ops import Op
 from coord.testing.sim.node import SimClient, SimHost
@@ -27,7 +28,7 @@ def changes_by_entry(node: Node) -> list[int]:
 
     def on_applied(applied: ApplyResult) -> None:
         counts.append(len(applied.changes))
-        node.on_applied(applied)
+        effects.on_applied(node, applied)
 
     node.applier.on_applied = on_applied
     return counts

@@ -17,6 +17,7 @@ from coord.protocol.entries import NOTHING, Frame, decode_entry
 from coord.protocol.ops import Op
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed
 from coord.types import Role
+from tests.node.fake_context import fake_context
 
 OWN, LEADER, OTHER = 1, 2, 3
 PUT, REGISTER = int(Op.PUT), int(Op.REGISTER)
@@ -58,9 +59,8 @@ class ForwarderRig:
     def __attrs_post_init__(self) -> None:
         self.waiters = Waiters(Outbox())
         self.forwarder = Forwarder(
-            raft=self.raft,  # type: ignore[arg-type]
+            fake_context(raft=self.raft, clock=lambda: self.now),
             waiters=self.waiters,
-            clock=lambda: self.now,
             send=self.sent.extend,
             is_linked=self.linked.__contains__,
             no_leader=lambda: errors.no_leader("n1 waits for n2"),
@@ -69,6 +69,7 @@ class ForwarderRig:
             max_txn_ops=128,
             is_leaving=self.leaving.__contains__,
             wall_clock=lambda: 7.0,
+            has_capacity=lambda: True,
         )
 
     def submit(

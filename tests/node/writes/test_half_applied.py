@@ -12,6 +12,7 @@ from coord.errors import AnswerGone, OutcomeUnknown
 from coord.mvcc import slicing
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
+from coord.node import effects
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.store.store import Store
@@ -182,7 +183,7 @@ def test_only_the_member_that_answers_makes_a_large_result() -> None:
 
             def on_applied(applied: ApplyResult, other: str = other, node: Node = node) -> None:
                 sizes[other] = max(sizes.get(other, 0), *(len(answer[2]) for answer in applied.answers), 0)
-                node.on_applied(applied)
+                effects.on_applied(node, applied)
 
             node.applier.on_applied = on_applied
         client = cluster.client(name)

@@ -23,7 +23,7 @@ def test_a_request_id_of_zero_is_answered_like_any_other() -> None:
         answers: list[list[object]] = []
         client.answered = answers.append
         writes = [[0, int(Op.PUT), None, [b"a", b"1"]]]
-        node.writes(client, 0, 0, [(0, 0)], encode(writes), writes)
+        node.service.writes(client, 0, 0, [(0, 0)], encode(writes), writes)
         await trio.sleep(1)
         assert answers == [[0, 2, None]]
 
@@ -43,10 +43,10 @@ def test_frames_of_one_turn_share_an_entry_and_each_gets_its_own_answers() -> No
             writes = [[0, int(Op.PUT), None, [b"k%d" % number, b"1"]] for _ in range(number + 1)]
             writes[0][3] = [b"", b"1"] if number == 2 else writes[0][3]
             ids = [(position, 0) for position in range(number + 1)]
-            node.writes(client, 0, 0, ids, encode(writes), writes)
+            node.service.writes(client, 0, 0, ids, encode(writes), writes)
             clients.append(client)
         await trio.testing.wait_all_tasks_blocked()
-        node.forget(clients[1])
+        node.service.forget(clients[1])
         held.release()
         await trio.sleep(1)
         assert node.raft.log.last_index == last_index + 1
@@ -66,7 +66,7 @@ def test_a_frame_that_timed_out_is_not_answered_again() -> None:
         answers: list[list[object]] = []
         client.answered = answers.append
         writes = [[0, int(Op.PUT), None, [b"a", b"1"]], [0, int(Op.PUT), None, [b"b", b"1"]]]
-        node.writes(client, 0, 0, [(0, 1), (7, 0)], encode(writes), writes)
+        node.service.writes(client, 0, 0, [(0, 1), (7, 0)], encode(writes), writes)
         await trio.testing.wait_all_tasks_blocked()
         node.consensus.expire(node.consensus.clock() + 1)
         await trio.sleep(1)
@@ -81,12 +81,12 @@ def test_a_run_of_ids_is_answered_at_once_where_all_are_put() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = RawClient(node)
         run, puts = IdRun(range(5, 8), 0), [0, b"a", b"1", b"b", b"1", b"a", b"2"]
-        node.writes(client, 0, 0, run, encode(puts), puts)
+        node.service.writes(client, 0, 0, run, encode(puts), puts)
         await trio.sleep(1)
         assert client.replies == [[5, 2, None, None, 3]]
         client.replies.clear()
         delete = [0, int(Op.DELETE_RANGE), None, [b"a"]]
-        node.writes(client, 0, 0, run, encode([delete] * 3), [delete] * 3)
+        node.service.writes(client, 0, 0, run, encode([delete] * 3), [delete] * 3)
         await trio.sleep(1)
         assert client.replies == [[5, 5, [1, []]], [6, 5, [0, []]], [7, 5, [0, []]]]
         assert node.consensus.is_idle
@@ -100,7 +100,7 @@ def test_runs_that_share_an_entry_have_their_own_revisions() -> None:
         for number, client in enumerate(clients):
             puts: list[Any] = [0, b"a", b"1", b"b", b"1"]
             ids = [(8, 0), (9, 0)] if number == 1 else IdRun(range(8, 10), 0)
-            node.writes(client, 0, 0, ids, encode(puts), puts)
+            node.service.writes(client, 0, 0, ids, encode(puts), puts)
         await trio.sleep(1)
         assert clients[0].replies == [[8, 2, None, None, 2]]
         assert clients[1].replies == [[8, 4, None], [9, 5, None]]
@@ -113,8 +113,8 @@ def test_a_run_that_timed_out_is_not_answered_again() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         early, late = RawClient(node), RawClient(node)
         puts = [0, b"a", b"1", b"b", b"1"]
-        node.writes(early, 0, 0, IdRun(range(5, 7), 1), encode(puts), puts)
-        node.writes(late, 0, 0, IdRun(range(5, 7), 0), encode(puts), puts)
+        node.service.writes(early, 0, 0, IdRun(range(5, 7), 1), encode(puts), puts)
+        node.service.writes(late, 0, 0, IdRun(range(5, 7), 0), encode(puts), puts)
         await trio.testing.wait_all_tasks_blocked()
         node.consensus.expire(node.consensus.clock() + 1)
         await trio.sleep(1)
@@ -127,16 +127,16 @@ def test_a_run_that_timed_out_is_not_answered_again() -> None:
 def test_a_node_whose_disk_stalls_is_not_ready() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
-        assert node.health()["linearizable_read"] is None
+        assert node.service.health()["linearizable_read"] is None
         held = Held()
         node.log_writer.worker = held
         writes = [[0, int(Op.PUT), None, [b"a", b"1"]]]
-        node.writes(client, 0, 0, [(99, 0)], encode(writes), writes)
+        node.service.writes(client, 0, 0, [(99, 0)], encode(writes), writes)
         await trio.sleep(6)
-        assert "its disk has not finished a write to the log for 6 s" in str(node.health()["linearizable_read"])
+        assert "its disk has not finished a write to the log for 6 s" in str(node.service.health()["linearizable_read"])
         held.release()
         assert await client.get(b"a") == b"1"
-        assert node.health()["linearizable_read"] is None
+        assert node.service.health()["linearizable_read"] is None
 
     play(scenario)
 
@@ -187,7 +187,7 @@ def test_a_write_that_is_too_large_is_refused_also_beside_others() -> None:
         for writes, form in itertools.product(([large], [small, large, small]), (encode, encode_body)):
             ids = [(90 + position, 0) for position in range(len(writes))]
             body = form(writes)
-            node.writes(client, 0, 0, ids, body, decode(body))
+            node.service.writes(client, 0, 0, ids, body, decode(body))
             await trio.sleep(1)
             assert [answer[3][1] if len(answer) > 3 else None for answer in answers] == [  # type: ignore[index]
                 "etcdserver: request is too large" if write is large else None for write in writes

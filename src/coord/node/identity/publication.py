@@ -7,28 +7,23 @@ sender, and therefore committed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import trio
 from attrs import define
 
-from coord.node.ports import Prober
+from coord.node.context import Part
+from coord.node.peers.known_members import KnownMembers
 from coord.protocol.peer.hello import Welcome
-from coord.raft.core import Raft
 
 
 @define(eq=False)
-class Publication:
+class Publication(Part):
     """Asks the others whether this member is published, and calls `on_published` once it is."""
 
-    raft: Raft
     incarnation: int
-    peers: Prober
-    urls: Callable[[], Sequence[str]]
-    """The peer URLs of the other members."""
+    members: KnownMembers
     on_published: Callable[[], None]
-    timeout_s: float
-    """How long to wait for a leader, for the answers, and between two tries."""
     is_known: bool = False
     """True once another member has said that it applied the entry."""
 
@@ -58,6 +53,8 @@ class Publication:
     async def run(self) -> None:
         """Ask the others as often as needed, until cancelled."""
         while True:
-            await trio.sleep(self.timeout_s)
+            await trio.sleep(self.options.election_s)
             if self.is_blank and not self.raft.leader_id:
-                await self.peers.probe(self.urls(), self.timeout_s)
+                others = [member for member in self.members.by_id().values() if member.id != self.member_id]
+                urls = [url for member in others for url in member.peer_urls]
+                await self.members.peers.probe(urls, self.options.election_s)

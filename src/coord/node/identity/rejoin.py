@@ -20,12 +20,9 @@ from typing import Final
 from attrs import define, evolve, field
 
 from coord.errors import DiskFullError
-from coord.mvcc.machine import StateMachine
-from coord.node.options import Options
-from coord.node.ports import Directory, Log
+from coord.node.context import Part
 from coord.protocol.entries import Member
 from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
-from coord.raft.core import Raft
 from coord.store.peer_history import PeerHistory
 
 _LEADERLESS_TIMEOUTS: Final = 2
@@ -33,16 +30,10 @@ _LEADERLESS_TIMEOUTS: Final = 2
 
 
 @define(eq=False)
-class Rejoin:
+class Rejoin(Part):
     """Knows who is rejoining. Called in the node's turns, like Raft. `incarnation` is this member's own."""
 
-    member_id: int
     incarnation: int
-    raft: Raft
-    machine: StateMachine
-    directory: Directory
-    log: Log
-    new_id: Callable[[], int]
     on_new_incarnation: Callable[[], None]
     """Called when this member's disk was rolled back. It then counts in no quorum, and must reconnect."""
     on_blank_changed: Callable[[], None]
@@ -57,7 +48,6 @@ class Rejoin:
     _is_unwritten: bool = False
     """This member was refused for a rollback, but its disk was too full to record that."""
     _readmit: Callable[[int, int, int], None] = field(init=False)
-    _election_s: float = field(init=False)
     _stuck_since: float | None = None
     """Since when nobody leads, although every voter answers."""
     _members: Mapping[int, Member] = field(factory=dict)
@@ -65,24 +55,25 @@ class Rejoin:
 
     def __attrs_post_init__(self) -> None:
         self._members = self.machine.members
-        self.raft.on_knowledge(0, Knowledge(self.directory.history.committed))
+        self.raft.on_knowledge(0, Knowledge(self.env.directory.history.committed))
         if self.is_rejoining:
             self.why = "its disk was rolled back to an older copy before this start"
+        self.schedule.second.add(lambda: self.check(self.clock()))
 
     @property
     def is_rejoining(self) -> bool:
         """True from when this member learns of its rollback until the cluster has published its new incarnation."""
         has_rolled_back = (
-            bool(self.directory.history.former) and self._incarnation_of(self.member_id) != self.incarnation
+            bool(self.env.directory.history.former) and self._incarnation_of(self.member_id) != self.incarnation
         )
         return self._is_unwritten or (has_rolled_back and not self.is_published())
 
-    def start(self, options: Options, readmit: Callable[[int, int, int], None]) -> None:
+    def start(self, readmit: Callable[[int, int, int], None]) -> None:
         """Begin. `readmit(member, former, incarnation)` has a new incarnation published when this member leads."""
-        self._readmit, self._election_s = readmit, options.election_s
+        self._readmit = readmit
         # S33, S34: after a restart, hear the others first. The first start of a data directory has nothing to forget.
-        if options.boot > 1:
-            self.raft.await_peers(round(options.peer_timeouts.listen_s / options.tick_s))
+        if self.options.boot > 1:
+            self.raft.await_peers(round(self.options.peer_timeouts.listen_s / self.options.tick_s))
 
     # What hellos carry.
 
@@ -111,7 +102,7 @@ class Rejoin:
     def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
         """Record what another member reported in a hello. It is None if that member's release reports nothing."""
         knowledge = knowledge or Knowledge()
-        history = self.directory.history
+        history = self.env.directory.history
         for about, incarnation, entry in knowledge.acknowledged:
             if about != self.member_id and self._incarnation_of(about) == incarnation:
                 history = history.with_acknowledged(about, incarnation, entry)
@@ -131,7 +122,7 @@ class Rejoin:
     def on_link_broken(self, member: int) -> None:
         """Note that a link with a member broke. It may have died, and may return with a rolled-back disk."""
         history = self._history()
-        if history.acknowledged.get(member) != self.directory.history.acknowledged.get(member):
+        if history.acknowledged.get(member) != self.env.directory.history.acknowledged.get(member):
             self._remember(history)
             self.broadcast_hello()
 
@@ -144,8 +135,8 @@ class Rejoin:
             return
         former, self.why = self.incarnation, why
         try:
-            incarnation = self.new_id()
-            self.directory.set_new_incarnation(incarnation)
+            incarnation = self.env.new_id()
+            self.env.directory.set_new_incarnation(incarnation)
         except DiskFullError:
             # Until the disk has space, this member counts in no quorum. It is refused again at its next hello.
             self._is_unwritten = True
@@ -156,8 +147,8 @@ class Rejoin:
 
     def on_peer_rollback(self, member: int, incarnation: int) -> None:
         """Note that the disk of another member was rolled back. The member was known by this incarnation."""
-        history = self.directory.history.with_rolled_back(member, incarnation)
-        if history is not self.directory.history:
+        history = self.env.directory.history.with_rolled_back(member, incarnation)
+        if history is not self.env.directory.history:
             self._remember(history)
             self.on_blank_changed()
 
@@ -188,7 +179,7 @@ class Rejoin:
             self._stuck_since = None
         elif self._stuck_since is None:
             self._stuck_since = now
-        elif now - self._stuck_since >= _LEADERLESS_TIMEOUTS * self._election_s:
+        elif now - self._stuck_since >= _LEADERLESS_TIMEOUTS * self.options.election_s:
             self._count_all(True)
         if self.counts_rolled_back and self.is_rejoining:
             # This member may have the longest log, and then has to publish itself.
@@ -197,7 +188,7 @@ class Rejoin:
     def on_members_changed(self) -> None:
         """Forget what was known of data directories that no longer belong to the members."""
         before, self._members = self._members, self.machine.members
-        history = self.directory.history
+        history = self.env.directory.history
         for member, row in self._members.items():
             if member in before and before[member].incarnation not in (0, row.incarnation):
                 self.raft.forget(member)
@@ -215,7 +206,7 @@ class Rejoin:
         """Return the members whose disks were rolled back, and whose new incarnations are not published yet."""
         gone = {
             member
-            for member, incarnations in self.directory.history.rolled_back.items()
+            for member, incarnations in self.env.directory.history.rolled_back.items()
             if self._incarnation_of(member) in incarnations
         }
         return frozenset(gone | {self.member_id} if self.is_rejoining else gone)
@@ -229,7 +220,7 @@ class Rejoin:
 
     def _history(self) -> PeerHistory:
         """Return what the disk remembers, and what this member has learned since as a leader."""
-        history = self.directory.history
+        history = self.env.directory.history
         for member, entry in self.raft.acknowledged().items():
             if incarnation := self._incarnation_of(member):
                 history = history.with_acknowledged(member, incarnation, entry)
@@ -241,7 +232,7 @@ class Rejoin:
 
     def _remember(self, history: PeerHistory) -> None:
         try:
-            self.directory.remember_history(history)
+            self.env.directory.remember_history(history)
         except DiskFullError as error:
             # S16: a full disk does not end the node. This is written with the next thing that is learned.
             self.log("node.past.unwritten", error=error)

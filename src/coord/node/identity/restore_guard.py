@@ -28,9 +28,9 @@ async def wait_for_free_addresses(node: Node, on_wait: Callable[[], None]) -> No
     `on_wait` is called before each new try.
     """
     raft_log = node.raft.log
-    others = {member.id: member for member in node.members().values() if member.id != node.member_id}
+    others = {member.id: member for member in node.members.by_id().values() if member.id != node.member_id}
     # The first start of a restored node writes the first entry of its log.
-    is_restored = node.cluster_id and node.leadership.is_single_voter and raft_log.last_index == raft_log.base_index
+    is_restored = node.cluster_id and node.election.is_single_voter and raft_log.last_index == raft_log.base_index
     if not is_restored or any(member.incarnation for member in others.values()):
         return
     logged = ""

@@ -22,7 +22,7 @@ from coord.node.inspect.fan_out import Answer, FanOut
 from coord.node.ports import Sink
 from coord.node.reads.read import Read
 from coord.node.reads.reader import Reader
-from coord.node.watches.broadcaster import Broadcaster
+from coord.node.watches.watch_broadcaster import WatchBroadcaster
 from coord.protocol.connections import ORDERS, Connection, sort_connections
 from coord.protocol.ops import Method
 
@@ -37,7 +37,7 @@ class Connections:
     name: str
     machine: StateMachine
     connected: ConnectedClients
-    watches: Broadcaster
+    watches: WatchBroadcaster
     reader: Reader
     fan_out: FanOut
 

@@ -50,7 +50,7 @@ class Overview:
         oldest = min([node.machine.applied_index, *(one.match for one in self._followers() if one.is_heard)])
         return Reading(
             now,
-            node.count_requests(),
+            node.env.count_requests(),
             writer.syncs,
             writer.synced_s,
             writer.writing_for_s(now),
@@ -73,7 +73,7 @@ class Overview:
 
     def _report(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
         node, raft, sees_load = self.node, self.node.raft, self._sees_load(sink)
-        why_not_ready = node.health()["linearizable_read"]
+        why_not_ready = node.service.health()["linearizable_read"]
         report = Report(
             _ROLES[raft.role],
             raft.term,
@@ -137,7 +137,7 @@ class Overview:
         return [*report.warnings, f"{skew}, so the times of revisions may be wrong"]
 
     def _row(self, one: Heard, health: MemberHealth, sees_load: bool) -> list[Any]:
-        listed, report = self.node.members().get(one.member), one.report
+        listed, report = self.node.members.by_id().get(one.member), one.report
         detail = one.silence if report is None else report.problem
         row = [one.member, one.name, list(listed.client_urls) if listed else [], health.role, one.is_reachable]
         row += [health.problem, detail, health.lag]

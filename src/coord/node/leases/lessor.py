@@ -17,9 +17,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 from itertools import islice
-from time import time
 
 from attrs import define, field
 
@@ -31,17 +29,14 @@ from coord.limits import (
     LEASES_PER_TICK,
 )
 from coord.mvcc.apply_result import ApplyResult
-from coord.mvcc.machine import StateMachine
+from coord.node.context import Part
 from coord.node.leases.expiries import ExpiryLog, Silence
 from coord.node.leases.stalls import Stalls
 from coord.node.leases.terms import Term, Terms
 from coord.node.leases.timer_wheel import TimerWheel
-from coord.node.ports import Log
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import EntryKind
 
-_STALL_S = 0.05
-"""If a tick is later than this, the process has stalled, and its clients could not renew."""
 _CHECKPOINT_AGAIN_S = 1.0
 """A lease gets another checkpoint after this time, or after an eighth of its TTL if that is longer (S23)."""
 _CHECKPOINT_S_MAX = 3_600.0
@@ -50,8 +45,6 @@ _RENEWED_WITHIN = 0.35
 """The share of its TTL in which a living session renews: a third, and some delay."""
 _TERM_ERROR_TICKS = 3
 """How well a member knows the length of a term. An idle follower looks at every second heartbeat."""
-_CONFIRM_S = 5.0
-"""A ReadIndex that is not confirmed after this time is requested again."""
 
 
 def _silence_s_max(ttl_s: int) -> float:
@@ -63,29 +56,24 @@ def _checkpoint_interval_s(ttl_s: int) -> float:
     return min(max(ttl_s / 8, _CHECKPOINT_AGAIN_S), _CHECKPOINT_S_MAX)
 
 
-@define
-class Lessor:
+@define(eq=False)
+class Lessor(Part):
     """The deadline of each lease, in seconds of `clock`. Only the leader has them, in memory.
 
     Each lease waits in one of three places: in `_timers` for its next check, in `_overdue` for a ReadIndex that begins
     after its deadline, or in `_expiring` for the entry that ends it.
     """
 
-    machine: StateMachine
-    clock: Callable[[], float]
-    log: Log
     propose: Callable[[bytes], bool]
-    start_read_index: Callable[[Callable[[], None]], None]
-    """Calls back after a ReadIndex that starts from now on is confirmed."""
     term: Callable[[], int]
     interval_s: float
-    wall_clock: Callable[[], float] = time
+    wall_clock: Callable[[], float]
     expired: int = 0
     renewed: int = 0
     checkpointed: int = 0
     _deadlines: dict[int, float] = field(factory=dict)
     """Without what a lease gains by stalls."""
-    _stalls: Stalls = field(factory=Stalls)
+    stalls: Stalls = field(factory=Stalls)
     _stalls_before: dict[int, float] = field(factory=dict)
     """The total of stalls when each deadline was set."""
     _timers: TimerWheel = field(init=False)
@@ -101,10 +89,8 @@ class Lessor:
     _suspects: set[int] = field(factory=set)
     """Leases that may have been silent under the last leader, and that this one has not renewed."""
     _terms: Terms = field(init=False)
-    _confirming_until: float = 0.0
     _promoted_at: float = 0.0
     _expiries: ExpiryLog = field(init=False)
-    _last_tick: float | None = None
     is_leading: bool = False
     """True if this member leads and has applied everything of earlier leaders. Then it counts."""
     led_term: int = 0
@@ -134,7 +120,6 @@ class Lessor:
         if self.is_leading or self.led_term != self.term():
             self.elected()
         self.is_leading = True
-        self._last_tick = self.clock()
         now = self._promoted_at = self.clock()
         self._timers.reset(now)
         self._expiries.forget()
@@ -166,7 +151,6 @@ class Lessor:
         self._timers.reset(0.0)
         for leases in (self._overdue, self._expiring, self._with_checkpoint, self._clearing, self.to_clear):
             leases.clear()
-        self._confirming_until = 0.0
 
     def on_applied(self, applied: ApplyResult) -> None:
         """Follow grants, revokes and checkpoints. What earlier leaders logged is left to `promote`."""
@@ -195,28 +179,6 @@ class Lessor:
             # An earlier entry may be for an earlier lease with this id.
             if not remaining_ms and term == self.led_term and self._clearing.get(lease, math.inf) <= seen_index:
                 self._with_checkpoint.discard(lease)
-
-    def tick(self) -> None:
-        """Check the leases that are due, and start a ReadIndex if some are overdue. Call it every `interval_s`.
-
-        Also call it after each stall. Several stalls between two calls would count as one.
-        """
-        now = self.clock()
-        late_s = now - self._last_tick - self.interval_s if self._last_tick is not None else 0.0
-        self._last_tick = now
-        if late_s > _STALL_S:
-            # S22: clients could not renew while this process stalled, so that time does not count against them.
-            self._stalls.add(late_s)
-            self.log("lease.clock.delayed", ms=round(late_s * 1000, 1))
-        if not self.is_leading:
-            return
-        self.leader_heard()
-        self._check_due()
-        if self._overdue and now >= self._confirming_until and not self.machine.is_corrupt:
-            # S22: the ReadIndex begins after the deadlines. Every keep-alive that arrives before it is confirmed is
-            # handled first, because both share the reader's queue. Leases that end meanwhile wait for the next.
-            self._confirming_until = now + _CONFIRM_S
-            self.start_read_index(partial(self._expire, self.led_term, now))
 
     def turn(self) -> bool:
         """Clear the checkpoints that renewals of this pass wait for, in as few entries as possible."""
@@ -285,12 +247,12 @@ class Lessor:
         return lambda lease: (deadlines.get(lease, 0.0), lease)
 
     def _deadline(self, lease: int) -> float:
-        credit_s = self._stalls.credit_s(self._stalls_before[lease], self.machine.lease_ttl(lease))
+        credit_s = self.stalls.credit_s(self._stalls_before[lease], self.machine.lease_ttl(lease))
         return self._deadlines[lease] + credit_s
 
     def _set(self, lease: int, deadline: float) -> None:
         self._deadlines[lease] = deadline
-        self._stalls_before[lease] = self._stalls.total_s
+        self._stalls_before[lease] = self.stalls.total_s
 
     def _count(self, lease: int, deadline: float) -> None:
         """Begin to count a lease that has all of its time."""
@@ -315,8 +277,8 @@ class Lessor:
         self._expiring.discard(lease)
         self._with_checkpoint.discard(lease)
 
-    def _check_due(self) -> None:
-        """Check the leases that are due: past their deadline, silent for too long, or with an old checkpoint."""
+    def check_due(self) -> bool:
+        """Write checkpoints of the leases that are silent for too long. Return True if some are past their deadline."""
         now = self.clock()
         missed: list[int] = []
         for lease in self._timers.pop_due(now, LEASES_PER_TICK):
@@ -334,6 +296,7 @@ class Lessor:
                 missed.append(lease)
         for first in range(0, len(missed), LEASES_CHECKPOINTED_PER_ENTRY):
             self._checkpoint(missed[first : first + LEASES_CHECKPOINTED_PER_ENTRY], now)
+        return bool(self._overdue)
 
     def _checkpoint(self, leases: list[int], now: float) -> None:
         """Propose checkpoints of leases that missed a renewal."""
@@ -364,11 +327,8 @@ class Lessor:
         body = encode([self.led_term, self.machine.applied_index, list(items)])
         return self.propose(encode_entry(kind, [int(self.wall_clock() * 1000)], body))
 
-    def _expire(self, term: int, now: float) -> None:
-        """Propose the expiry of leases that had ended at `now`, when the ReadIndex was requested in `term`."""
-        if not self.is_leading or term != self.led_term or term != self.term():
-            return
-        self._confirming_until = 0.0
+    def expire(self, now: float) -> None:
+        """Propose the expiry of leases that had ended at `now`, when the reaper asked for a ReadIndex."""
         ended = (lease for lease, found_at in self._overdue.items() if found_at <= now)
         due = list(islice(ended, LEASES_EXPIRED_PER_ENTRY))
         # If the queue is full, they stay for the next ReadIndex.
@@ -384,4 +344,4 @@ class Lessor:
         deadline, ttl_s = self._deadlines[lease], self.machine.lease_ttl(lease)
         inherited = self._promoted_at + ttl_s
         counted_from = "renewal" if deadline > inherited else "election" if deadline == inherited else "checkpoint"
-        return Silence(self.clock() - deadline + ttl_s, counted_from, self._stalls.total_s - self._stalls_before[lease])
+        return Silence(self.clock() - deadline + ttl_s, counted_from, self.stalls.total_s - self._stalls_before[lease])

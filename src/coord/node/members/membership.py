@@ -16,14 +16,13 @@ from coord.errors import ApiError, InvalidArgument, OutcomeUnknown, ResourceExha
 from coord.limits import MEMBER_CHANGES_PENDING_MAX
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
+from coord.node.context import Part
 from coord.node.members import conf_change
 from coord.node.members.conf_change import Introduced, View
 from coord.node.members.listing import Listing
-from coord.node.ports import Log
 from coord.protocol.entries import Member, Membership, encode_members, initial_member_id
 from coord.protocol.ops import Method
 from coord.protocol.requests import check_request
-from coord.raft.core import Raft
 from coord.raft.types import Configuration
 from coord.types import Role
 
@@ -100,16 +99,10 @@ class _Transfer:
 
 
 @define(eq=False)
-class MembershipManager:
+class MembershipManager(Part):
     """Owned by the node's loop. `own` is what this member says of itself. `new_id` draws from 1 … 2⁶³−1."""
 
-    member_id: int
     own: Introduced
-    machine: StateMachine
-    raft: Raft
-    clock: Callable[[], float]
-    log: Log
-    wake: Callable[[], None]
     new_id: Callable[[], int]
     election_s: float
     auto_rejoin: bool = False

@@ -12,8 +12,8 @@ from attrs import define, field
 
 from coord import errors
 from coord.errors import ApiError, Unavailable
+from coord.node.context import Part
 from coord.node.members.apply_lag import ApplyLag, Progress
-from coord.node.ports import Log
 from coord.node.storage.disk_health import DiskHealth
 
 _REPEAT_S = 1.0
@@ -22,9 +22,9 @@ _ROUND_INTERVAL_S_MIN = 1.0
 """With a short election timeout, a busy machine would otherwise not be ready now and then."""
 
 
-@define
-class Readiness:
-    """Checks at every tick who leads. `clock` is in seconds.
+@define(eq=False)
+class Readiness(Part):
+    """Checks at every tick who leads.
 
     `others` are the names of the other voters by id. Before there is a cluster, they come from the flags.
     """
@@ -33,20 +33,18 @@ class Readiness:
     leader_id: Callable[[], int]
     others: Callable[[], Mapping[int, str]]
     is_linked: Callable[[int], bool]
-    clock: Callable[[], float]
-    log: Log
     election_s: float
     progress: Callable[[], Progress]
     disk: DiskHealth
     on_leaderless: Callable[[], None]
     """Called at every tick while this member is suspended, or has had no leader for an election timeout (S30)."""
-    rolled_back: Callable[[], Collection[int]] = frozenset
+    rolled_back: Callable[[], Collection[int]]
     """Returns the members that count in no quorum, because their disks were rolled back (S1)."""
-    is_outdated: Callable[[], bool] = lambda: False
+    is_outdated: Callable[[], bool]
     """Returns whether this member's log lacks an entry that others know to be committed."""
-    why_unheard: Callable[[], str] = str
+    why_unheard: Callable[[], str]
     """Returns why no other member dials this one, though they may answer it. Empty if one does."""
-    start_read_index: Callable[[], None] = lambda: None
+    start_read_index: Callable[[], None]
     """Starts a ReadIndex round unless one is under way. `confirmed` reports its success."""
     has_caught_up: bool = False
     """A leader has confirmed, since this start, that everything applied here was current (S29)."""
@@ -61,6 +59,8 @@ class Readiness:
 
     def __attrs_post_init__(self) -> None:
         self._lag = ApplyLag(self._round_interval_s, self._round_interval_s + self.election_s)
+        self.schedule.start.add(self.start)
+        self.schedule.tick.add(lambda: None if self.raft.is_awaiting_peers else self.tick())  # S33: no leader is missed
 
     def start(self) -> None:
         """Start to count the time."""

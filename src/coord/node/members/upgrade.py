@@ -12,10 +12,9 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.errors import ApiError, DiskFullError, FailedPrecondition, Unavailable
-from coord.mvcc.machine import StateMachine
+from coord.node.context import Part
 from coord.node.members.conf_change import NotLeader
 from coord.node.members.membership import Done
-from coord.node.ports import Directory, Log
 from coord.node.storage.hash_check import Comparison
 from coord.protocol.entries import encode_version
 from coord.protocol.features import AUTH_RESET, IMPORTS, RELEASES, USERS, Feature
@@ -29,15 +28,10 @@ _WRITES_PER_ENTRY_MAX: Final = 1 << 20
 
 
 @define(eq=False)
-class Upgrade:
+class Upgrade(Part):
     """Owned by the node's loop, which calls `check` each second. `release` is this member's own."""
 
-    member_id: int
     release: Release
-    machine: StateMachine
-    directory: Directory
-    clock: Callable[[], float]
-    log: Log
     propose: Callable[[bytes], bool]
     compare: Callable[[Callable[[Comparison], None]], None]
     """Runs a hash check, and calls back with the result."""
@@ -45,8 +39,6 @@ class Upgrade:
     is_linked: Callable[[int], bool]
     truncate_log: Callable[[int], bool]
     """Truncates the log up to an index, and returns whether that is done."""
-    delay_s: float
-    """How long all members must have run before the version rises by itself. With 0 it does not."""
     needs: int
     """The cluster version that the data directory needs."""
     is_new: bool = False
@@ -67,6 +59,8 @@ class Upgrade:
         self._version = self.machine.version
         if self._version < self.needs:
             self.lowered_index = self.machine.applied_index
+        self.schedule.start.add(self.start)
+        self.schedule.second.add(self.check)
 
     def start(self) -> None:
         """Start to count the time."""
@@ -141,11 +135,11 @@ class Upgrade:
 
     def rises_in_s(self) -> int:
         """Return in how many seconds this leader raises the version by itself, or `NOT_BY_ITSELF`."""
-        if not self.is_leading() or not self.delay_s or self._next() == self.machine.version:
+        if not self.is_leading() or not self.options.finish_upgrade_after_s or self._next() == self.machine.version:
             return NOT_BY_ITSELF
         members = self.machine.members.keys() - {self.member_id}
         last_change = max([self._started_at, self._changed_at, *(self._others[member][1] for member in members)])
-        return max(0, round(last_change + self.delay_s - self.clock()))
+        return max(0, round(last_change + self.options.finish_upgrade_after_s - self.clock()))
 
     def _next(self) -> int:
         """Return the newest version that all members know, or the current one."""
@@ -203,11 +197,14 @@ class Upgrade:
         return False
 
     def check(self) -> None:
-        """Record which version the data need. A leader also raises the version in time. Call it about once a second."""
+        """Record which version the data need. Call it about once a second."""
         # S36: before this, the older release would find entries or a store that it cannot read.
         is_truncated = self.truncate_log(max(self.lowered_index, self.machine.lowered_index))
         if self._version > self.needs or (self._version < self.needs and is_truncated):
             self._record_needed(self._version)
+
+    def raise_if_due(self) -> None:
+        """Raise the version in time. A leader calls it about once a second."""
         self.begin()
         if self.rises_in_s() == 0 and not self._is_raising:
             self._is_raising = True
@@ -228,7 +225,7 @@ class Upgrade:
 
     def _record_needed(self, version: int) -> None:
         try:
-            self.directory.need(version)
+            self.env.directory.need(version)
         except DiskFullError as error:
             self.log("node.directory.full", error=str(error))
             return  # try again at the next check

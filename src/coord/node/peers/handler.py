@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from attrs import define
 
+from coord.node.effects import end_membership
 from coord.node.identity.hello_check import ROLLBACK_CODES, Introduction, LocalView
 from coord.node.node import Node
 from coord.protocol.entries import Member
@@ -42,7 +43,7 @@ class NodePeerHandler:
             incarnation=options.incarnation,
             boot=options.boot,
             nonce=options.nonce,
-            members=node.members(),
+            members=node.members.by_id(),
             outgoing=machine.outgoing,
             removed=machine.removed,
             peers=node.env.directory.peers,
@@ -61,7 +62,7 @@ class NodePeerHandler:
     def hello(self, to: int, purpose: Purpose) -> Hello:
         node = self.node
         options = node.options
-        own = node.members().get(options.member_id)
+        own = node.members.by_id().get(options.member_id)
         return Hello(
             bootstrap_id=options.bootstrap_id,
             cluster_id=node.machine.cluster_id,
@@ -105,7 +106,7 @@ class NodePeerHandler:
         node = self.node
         if peer.knowledge is not None and peer.knowledge.is_rejoining:
             node.consensus.enqueue(node.rejoin.on_peer_rejoining, peer.member, peer.incarnation)
-        node.discover(Member(peer.member, peer.name, peer.peer_urls, peer.client_urls))
+        node.members.discover(Member(peer.member, peer.name, peer.peer_urls, peer.client_urls))
         node.hash_check.on_hello(peer.member, peer.incarnation, peer.boot)
         node.membership.introduced(peer.member, peer.incarnation, peer.name, peer.client_urls)
         node.upgrade.introduced(peer.member, peer.release)
@@ -157,12 +158,12 @@ class NodePeerHandler:
     def on_welcome(self, welcome: Welcome) -> None:
         node = self.node
         for member in welcome.members:
-            node.discover(member)
+            node.members.discover(member)
         node.consensus.enqueue(node.publication.on_welcome, welcome)
 
     def refused(self, member: int, refusal: Refusal) -> None:
         if refusal.code is RefusalCode.REMOVED:
-            self.node.end_membership()
+            end_membership(self.node)
         elif refusal.code in ROLLBACK_DETECTED:
             rejoin = self.node.rejoin
             self.node.consensus.enqueue(rejoin.on_own_rollback, refusal.text, rejoin.incarnation)

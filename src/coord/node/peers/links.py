@@ -31,7 +31,7 @@ from coord.node.identity.hello_check import (
     refreshed,
 )
 from coord.node.peers.certificates import check_certificate_names
-from coord.node.peers.dialer import Dialer, HelloRefused
+from coord.node.peers.replicator import HelloRefused, Replicator
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log, Network, PeerHandler, SnapshotLinkHandler
 from coord.protocol.entries import HashRequest
@@ -85,9 +85,9 @@ class Peers:
     timeouts: PeerTimeouts
     snapshots: SnapshotLinkHandler | None = None
     is_stopping: bool = False
-    _dialers: dict[int, Dialer] = field(factory=dict)
+    _replicators: dict[int, Replicator] = field(factory=dict)
     _inbound: dict[int, _Inbound] = field(factory=dict)
-    touched: dict[Dialer, None] = field(factory=dict)
+    touched: dict[Replicator, None] = field(factory=dict)
     _nursery: trio.Nursery | None = None
     _received_bytes: Counter[int] = field(factory=Counter)
     _unknown: set[int] = field(factory=set)
@@ -108,27 +108,27 @@ class Peers:
         names = names or {}
         for member, incarnation in (incarnations or {}).items():
             self._drop_other_incarnations(member, incarnation)
-        for gone in self._dialers.keys() - members.keys():
-            self._dialers.pop(gone).scope.cancel()
+        for gone in self._replicators.keys() - members.keys():
+            self._replicators.pop(gone).scope.cancel()
             self._close_inbound(gone, "no longer a member")
             del self._received_bytes[gone]
         for member, urls in members.items():
-            dialer = self._dialers.get(member)
-            if dialer is None:
-                dialer = self._dialers[member] = Dialer(member, tuple(urls), names.get(member, ""), self)
+            replicator = self._replicators.get(member)
+            if replicator is None:
+                replicator = self._replicators[member] = Replicator(member, tuple(urls), names.get(member, ""), self)
                 if self._nursery is not None:
-                    self._nursery.start_soon(dialer.run)
-            elif dialer.urls != tuple(urls):
-                dialer.urls = tuple(urls)
-                dialer.redial()
-            dialer.name = names.get(member) or dialer.name
+                    self._nursery.start_soon(replicator.run, name="replicator")
+            elif replicator.urls != tuple(urls):
+                replicator.urls = tuple(urls)
+                replicator.redial()
+            replicator.name = names.get(member) or replicator.name
 
     def _drop_other_incarnations(self, member: int, incarnation: int) -> None:
         # S1: a link was checked only when it began. Two data directories of a member that never joined may each have
         # been accepted. Once one is published, only that one counts, and acknowledgements of the other are void.
-        dialer, inbound = self._dialers.get(member), self._inbound.get(member)
-        if dialer is not None and dialer.link is not None and dialer.incarnation != incarnation:
-            dialer.drop()
+        replicator, inbound = self._replicators.get(member), self._inbound.get(member)
+        if replicator is not None and replicator.link is not None and replicator.incarnation != incarnation:
+            replicator.drop()
         if inbound is not None and inbound.boot_id[0] != incarnation:
             self._close_inbound(member, "the member is known with another data directory")
 
@@ -142,79 +142,82 @@ class Peers:
         """End all links and dial again, because this member has a new incarnation."""
         for member in tuple(self._inbound):
             self._close_inbound(member, "this member has taken a new incarnation")
-        for dialer in self._dialers.values():
-            dialer.drop()
-            dialer.redial()
+        for replicator in self._replicators.values():
+            replicator.drop()
+            replicator.redial()
 
     def broadcast_hello(self) -> None:
         """Say hello to all others, to pass on what it contains."""
         if self._nursery is not None:
-            urls = [url for dialer in self._dialers.values() for url in dialer.urls]
-            self._nursery.start_soon(self.probe, urls, self.timeouts.dial_s)
+            urls = [url for replicator in self._replicators.values() for url in replicator.urls]
+            self._nursery.start_soon(self.probe, urls, self.timeouts.dial_s, name="probe")
 
     def send(self, messages: Sequence[PeerMessage]) -> None:
         """Send each message to its `to` in the next `turn`. Without a link it is dropped."""
         for message in messages:
-            dialer = self._dialers.get(message.to)
-            if dialer is not None:
-                dialer.post(message)
-                self.touched[dialer] = None
+            replicator = self._replicators.get(message.to)
+            if replicator is not None:
+                replicator.post(message)
+                self.touched[replicator] = None
 
     def turn(self) -> bool:
         """Send what was given since the last turn, as one frame for each member."""
         if self.touched:
             touched = [*self.touched]
             self.touched.clear()
-            for dialer in touched:
-                dialer.flush()
+            for replicator in touched:
+                replicator.flush()
         return False
 
     def is_linked(self, member: int) -> bool:
         """Return whether this node's link to `member` is up."""
-        dialer = self._dialers.get(member)
-        return dialer is not None and dialer.link is not None
+        replicator = self._replicators.get(member)
+        return replicator is not None and replicator.link is not None
 
     def buffered_bytes(self, member: int) -> int:
         """Return how much waits to be sent on this node's link to `member`."""
-        dialer = self._dialers.get(member)
-        return 0 if dialer is None or dialer.link is None else dialer.link.buffered_bytes
+        replicator = self._replicators.get(member)
+        return 0 if replicator is None or replicator.link is None else replicator.link.buffered_bytes
 
     def is_linked_to(self, request: HashRequest) -> bool:
         """Return whether this node's link goes to exactly the process that a hash request names."""
-        dialer = self._dialers.get(request.member)
-        if dialer is None or dialer.link is None:
+        replicator = self._replicators.get(request.member)
+        if replicator is None or replicator.link is None:
             return False
-        return (dialer.incarnation, dialer.boot) == (request.incarnation, request.boot)
+        return (replicator.incarnation, replicator.boot) == (request.incarnation, request.boot)
 
     def is_reachable(self, member: int) -> bool:
         """Return whether `member` answers, even if it refuses a link because of a disk rollback."""
-        dialer = self._dialers.get(member)
-        return dialer is not None and (dialer.link is not None or dialer.refused_with in ROLLBACK_CODES)
+        replicator = self._replicators.get(member)
+        return replicator is not None and (replicator.link is not None or replicator.refused_with in ROLLBACK_CODES)
 
     @property
     def is_unheard(self) -> bool:
         """True if other members answer this one, but none of them dials it."""
-        return not self._inbound and any(dialer.link is not None for dialer in self._dialers.values())
+        return not self._inbound and any(replicator.link is not None for replicator in self._replicators.values())
 
     def missing(self) -> list[int]:
         """Return the members to which there is no link."""
-        return [member for member, dialer in self._dialers.items() if dialer.link is None]
+        return [member for member, replicator in self._replicators.items() if replicator.link is None]
 
     @property
-    def dialers(self) -> Mapping[int, Dialer]:
+    def replicators(self) -> Mapping[int, Replicator]:
         """By member. They count what happens on their links."""
-        return self._dialers
+        return self._replicators
 
     def traffic(self) -> dict[int, tuple[int, int]]:
         """Return how many bytes of messages were sent to each other member, and received."""
-        return {member: (dialer.sent_bytes, self._received_bytes[member]) for member, dialer in self._dialers.items()}
+        return {
+            member: (replicator.sent_bytes, self._received_bytes[member])
+            for member, replicator in self._replicators.items()
+        }
 
     async def run(self) -> None:
         """Keep a link to every member up, until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            for dialer in self._dialers.values():
-                nursery.start_soon(dialer.run)
+            for replicator in self._replicators.values():
+                nursery.start_soon(replicator.run, name="replicator")
             await trio.sleep_forever()
 
     # Outbound links.
@@ -254,10 +257,10 @@ class Peers:
 
     async def open_snapshot_link(self, member: int) -> Link:
         """Return a separate link for a snapshot to `member`. Raises `LinkFailed`."""
-        dialer = self._dialers.get(member)
-        if dialer is None:
+        replicator = self._replicators.get(member)
+        if replicator is None:
             raise LinkFailed(f"{member:x} is not a member that this node dials")
-        link, _, _ = await self.open(member, dialer.urls, Purpose.SNAPSHOT)
+        link, _, _ = await self.open(member, replicator.urls, Purpose.SNAPSHOT)
         return link
 
     async def open(self, member: int, urls: Sequence[str], purpose: Purpose) -> tuple[Link, Welcome, str]:
@@ -386,8 +389,8 @@ class Peers:
             self._refuse(link, hello, answer)
             if responder is not None and responder.boot_id == boot_id_of(hello):
                 self.handler.on_hello_refused(hello, answer)
-                if dialer := self._dialers.get(hello.member):
-                    dialer.redial()
+                if replicator := self._replicators.get(hello.member):
+                    replicator.redial()
             return None
         link.send(encode_answer(answer))
         if hello.member:
@@ -453,9 +456,9 @@ class Peers:
             reason=end.reason,
         )
         self.handler.link_broken(member, False)
-        dialer = self._dialers.get(member)
-        if dialer is not None and end.end in (LinkEnd.BROKEN, LinkEnd.PEER):
-            dialer.redial(has_broken=True)
+        replicator = self._replicators.get(member)
+        if replicator is not None and end.end in (LinkEnd.BROKEN, LinkEnd.PEER):
+            replicator.redial(has_broken=True)
 
     def _replace(self, member: int, inbound: _Inbound) -> None:
         """S2: replace the member's older link. A link of a newer boot also ends this node's link to the older boot."""
@@ -463,12 +466,12 @@ class Peers:
         self._inbound[member] = inbound
         if older is not None:
             older.link.close(CLOSE_GOING_AWAY, "a newer link took its place")
-        dialer = self._dialers.get(member)
-        if dialer is None:
+        replicator = self._replicators.get(member)
+        if replicator is None:
             return
-        if dialer.link is not None and dialer.boot < inbound.boot_id[1]:
-            dialer.drop()
-        dialer.redial()
+        if replicator.link is not None and replicator.boot < inbound.boot_id[1]:
+            replicator.drop()
+        replicator.redial()
 
     async def _read(self, inbound: _Inbound, member: int) -> LinkClosed:
         link, reported_at = inbound.link, self.clock()

@@ -16,11 +16,10 @@ from attrs import define, field
 
 from coord.disk import Disk
 from coord.errors import DiskFullError, NodeError
-from coord.mvcc.machine import StateMachine
-from coord.node.ports import Log, Worker
+from coord.node.context import Part
+from coord.node.ports import Worker
 from coord.protocol.features import BACKUP_TURNS
 from coord.protocol.peer.messages import BackupClaim
-from coord.store.port import StorePort
 from coord.store.snapshot.backup_files import Backup, BackupJob, Series, find_last
 
 RETRY_S_MAX: Final = 600.0
@@ -71,24 +70,16 @@ class BackupTurns:
 
 
 @define(eq=False)
-class BackupSchedule:
-    """Runs on the node's loop. Without a `directory`, it does nothing.
+class BackupSchedule(Part):
+    """Runs on the node's loop. Without a directory, it does nothing.
 
     `flush` calls back when everything that is applied by now is in the store.
     """
 
-    directory: Path | None
     interval_s: float
     keep: int
-    member: int
-    name: str
-    machine: StateMachine
-    store: StorePort
     disk: Disk
     worker: Worker
-    clock: Callable[[], float]
-    wall_clock: Callable[[], float]
-    log: Log
     warnings: dict[str, str]
     send: Callable[[Sequence[BackupClaim]], None]
     flush: Callable[[Callable[[], None]], None]
@@ -114,7 +105,8 @@ class BackupSchedule:
     _cleanup_error: str = ""
 
     def __attrs_post_init__(self) -> None:
-        self._turns = BackupTurns(self.member)
+        self._turns = BackupTurns(self.member_id)
+        self.schedule.second.add(self.check)
 
     @property
     def age_s(self) -> int:
@@ -142,7 +134,7 @@ class BackupSchedule:
     def check(self) -> None:
         """Begin a backup if it is due, and warn if it is late. Call it every second."""
         now = self.clock()
-        if self.directory is None or not self.machine.cluster_id or self._is_stopped:
+        if self.options.backup_directory is None or not self.machine.cluster_id or self._is_stopped:
             return
         if self._is_busy:
             if now - self._progress_at < min(self.interval_s / 4, _SILENT_S_MAX):
@@ -163,12 +155,12 @@ class BackupSchedule:
 
     def _send_claims(self, *, is_under_way: bool) -> None:
         if BACKUP_TURNS.is_on(self.machine.version):
-            others = sorted(self.machine.members.keys() - {self.member})
-            self.send([BackupClaim(self.member, member, is_under_way) for member in others])
+            others = sorted(self.machine.members.keys() - {self.member_id})
+            self.send([BackupClaim(self.member_id, member, is_under_way) for member in others])
 
     def _series(self) -> Series:
-        assert self.directory is not None
-        return Series(self.directory, self.member, self.name, self.machine.cluster_id)
+        assert self.options.backup_directory is not None
+        return Series(self.options.backup_directory, self.member_id, self.options.name, self.machine.cluster_id)
 
     def _find_last(self, now: float) -> None:
         """Find out when the last backup was made, by an earlier process of this member."""
@@ -182,7 +174,7 @@ class BackupSchedule:
             self._is_known, self._failure = True, ""
             if (last := found[0]) is not None:
                 # A time in the future comes from a clock that was wrong. The backup then counts as new.
-                self._last_at = now - max(0.0, self.wall_clock() - last.made_at)
+                self._last_at = now - max(0.0, self.env.wall_clock() - last.made_at)
                 self._schedule(self._last_at + self.interval_s)
 
         self._is_busy, self._progress_at = True, now
@@ -194,7 +186,7 @@ class BackupSchedule:
         self.flush(partial(self._copy, now))
 
     def _copy(self, began: float) -> None:
-        job = self.store.backup_job(self._series(), int(self.wall_clock()), self.keep, self._on_progress)
+        job = self.store.backup_job(self._series(), int(self.env.wall_clock()), self.keep, self._on_progress)
 
         def done(error: BaseException | None) -> None:
             self._is_busy = False
@@ -204,7 +196,7 @@ class BackupSchedule:
             else:
                 self._succeeded(job, began)
 
-        self.log("backup.file.started", directory=str(self.directory))
+        self.log("backup.file.started", directory=str(self.options.backup_directory))
         self.worker.submit(job.run, done)
 
     def _on_progress(self) -> None:
@@ -225,7 +217,9 @@ class BackupSchedule:
         )
         if self._cleanup_error and job.kept_too_many is None:
             self.log("backup.file.pruned")
-        self._cleanup_error = _with_remedy(job.kept_too_many, self.directory) if job.kept_too_many is not None else ""
+        self._cleanup_error = (
+            _with_remedy(job.kept_too_many, self.options.backup_directory) if job.kept_too_many is not None else ""
+        )
         if self._cleanup_error:
             self.log("backup.file.kept", error=self._cleanup_error)
         self._warn(self.clock())
@@ -234,7 +228,7 @@ class BackupSchedule:
         if self._is_stopped:
             return
         self.failures += 1
-        self._failure = _with_remedy(error, self.directory)
+        self._failure = _with_remedy(error, self.options.backup_directory)
         self._due_at = self.clock() + min(self.interval_s, RETRY_S_MAX)
         self.log("backup.file.failed", error=self._failure)
         self._warn(self.clock())

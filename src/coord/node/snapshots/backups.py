@@ -21,13 +21,12 @@ from coord.codec import encode
 from coord.disk import Disk, File
 from coord.errors import FailedPrecondition, InvalidArgument, NodeError, ResourceExhausted
 from coord.limits import BACKUP_DISCONNECTED_S, BACKUP_FRAGMENT_BYTES, BACKUP_IDLE_S, BACKUPS_MAX
-from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
-from coord.node.ports import Log, Sink, Worker
+from coord.node.context import Part
+from coord.node.ports import Sink, Worker
 from coord.node.storage.worker import ignore
 from coord.store.engine import View
 from coord.store.large_files import free_gradually
-from coord.store.port import StorePort
 from coord.store.snapshot.backup_stream import BackupStream
 from coord.store.snapshot.file import Pause
 from coord.store.snapshot.jobs import Translate, clean_snapshots
@@ -62,26 +61,24 @@ class _Backup:
 
 
 @define(eq=False)
-class Backups:
+class Backups(Part):
     """Owns the backups of this node. `copier` reads the store, which takes long, and `reader` reads from files."""
 
-    store: StorePort
     disk: Disk
     directory: Path
     copier: Worker
     reader: Worker
-    clock: Callable[[], float]
-    wake: Callable[[], None]
     new_id: Callable[[], int]
-    log: Log
-    outbox: Outbox
     revision: Callable[[], int]
     flush: Callable[[Callable[[], None]], None]
     """Calls back when everything that is applied by now is in the store."""
-    write_for_etcd: Translate | None = None
-    on_end: Callable[[int, str], None] = lambda backup, failure: None
+    on_end: Callable[[int, str], None]
     """Gets the id of a backup, and why it has failed, which is empty if its client has all of it."""
+    write_for_etcd: Translate | None = None
     _backups: dict[int, _Backup] = field(factory=dict)
+
+    def __attrs_post_init__(self) -> None:
+        self.schedule.second.add(self.check)
 
     def begin(self, sink: Sink | None = None, *, is_for_etcd: bool = False) -> bytes:
         """Begin a backup of everything that is applied here by now. Return the encoded result, with its id.

@@ -13,31 +13,22 @@ from collections.abc import Callable, Generator
 from attrs import define
 
 from coord.limits import TURN_BUDGET_S
-from coord.mvcc.machine import StateMachine
-from coord.node.ports import Log
+from coord.node.context import Part
 from coord.node.storage.flusher import Flusher
 from coord.node.storage.log_writer import LogWriter
 from coord.node.writes.applier import Applier
 from coord.protocol.peer.messages import SnapshotReceived
-from coord.raft.core import Raft
 from coord.raft.types import Configuration
-from coord.store.port import StorePort
 from coord.wal.batch import SnapshotMark
 
 
-@define
-class Installation:
+@define(eq=False)
+class Installation(Part):
     """Owns the switch to another state. `hold` and `resume` pause and resume everything that reads the state."""
 
-    raft: Raft
-    machine: StateMachine
-    store: StorePort
     log_writer: LogWriter
     flusher: Flusher
     applier: Applier
-    clock: Callable[[], float]
-    log: Log
-    wake: Callable[[], None]
     wake_after: Callable[[float], None]
     due_pause_s: Callable[[], float]
     configuration: Callable[[], Configuration]

@@ -6,7 +6,6 @@ has given up the first. A snapshot that is being installed is not disturbed.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -24,7 +23,8 @@ from coord.errors import (
     ProtocolViolation,
 )
 from coord.limits import PEER_PING_IDLE_S, SPACE_RESERVE_BYTES
-from coord.node.ports import Log, ReceivingNode, Worker
+from coord.node.context import Part
+from coord.node.ports import ReceivingNode, Worker
 from coord.node.storage.worker import ignore, run_on_worker
 from coord.observe.stalls import disk_wait
 from coord.protocol.peer.messages import SnapshotReceived
@@ -35,7 +35,6 @@ from coord.protocol.peer.snapshot import (
     decode_snapshot_frame,
     encode_snapshot_frame,
 )
-from coord.store.port import StorePort
 from coord.store.snapshot.file import PART_SUFFIX
 from coord.transport.link import CLOSE_INVALID_DATA, Link, LinkClosed
 
@@ -82,17 +81,14 @@ class _PartFile:
 
 
 @define(eq=False)
-class SnapshotReceiver:
+class SnapshotReceiver(Part):
     """Serves links that bring a snapshot. `worker` writes the file. `store_worker`, the store's own, stages it."""
 
     node: ReceivingNode
-    store: StorePort
     disk: Disk
     directory: Path
     worker: Worker
     store_worker: Worker
-    clock: Callable[[], float]
-    log: Log
     is_installing: bool = False
     """True from when the file is complete until it has become the state, or is found to be of no use."""
     _fetching: trio.CancelScope | None = None

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -13,7 +14,8 @@ from attrs import define, field
 from coord.disk import Disk, File, remove_if_there
 from coord.errors import CoordError, DamageError, DiskFullError, ProtocolViolation
 from coord.limits import SNAPSHOT_BYTES_PER_S, SNAPSHOT_CHUNK_BYTES
-from coord.node.ports import Log, SnapshotLinks, SnapshotNode, Worker
+from coord.node.context import Part
+from coord.node.ports import SnapshotLinks, SnapshotNode, Worker
 from coord.node.snapshots.receiver import APPLIED_ALREADY, SnapshotReceiver, SnapshotRejectedError
 from coord.node.storage.worker import ignore, run_on_worker
 from coord.protocol.peer.snapshot import (
@@ -23,7 +25,6 @@ from coord.protocol.peer.snapshot import (
     decode_snapshot_frame,
     encode_snapshot_frame,
 )
-from coord.store.port import StorePort
 from coord.store.snapshot.jobs import clean_snapshots
 from coord.transport.link import Link, LinkClosed, LinkFailed
 
@@ -57,7 +58,6 @@ class _SnapshotFile:
 class _Transfer:
     """All tries to send one member a snapshot."""
 
-    scope: trio.CancelScope = field(factory=trio.CancelScope)
     is_wanted: trio.Event = field(factory=trio.Event)
     """Set while Raft waits for the outcome of a try."""
     file: _SnapshotFile | None = None
@@ -83,7 +83,7 @@ class _FileReader:
 
 
 @define(eq=False)
-class Snapshotter:
+class Snapshotter(Part):
     """Makes, sends and receives snapshots. `run` is its task.
 
     `worker` serves nothing else, because writing a large store takes seconds. `store_worker` is the store's, so that
@@ -92,44 +92,42 @@ class Snapshotter:
 
     node: SnapshotNode
     links: SnapshotLinks
-    store: StorePort
     disk: Disk
     directory: Path
     worker: Worker
     store_worker: Worker
-    clock: Callable[[], float]
-    log: Log
     _receiver: SnapshotReceiver = field(init=False)
     _transfers: dict[int, _Transfer] = field(factory=dict)
     _file: _SnapshotFile | None = None
     _free_at: float = 0.0
     """When the next chunk may leave, by the rate."""
     _nursery: trio.Nursery | None = None
+    """For making files. That cannot be cancelled, so it may outlast the term."""
+    _leader: trio.Nursery | None = None
 
     def __attrs_post_init__(self) -> None:
         self._receiver = SnapshotReceiver(
-            self.node,
-            self.store,
-            self.disk,
-            self.directory,
-            self.worker,
-            self.store_worker,
-            self.clock,
-            self.log,
+            self.context, self.node, self.disk, self.directory, self.worker, self.store_worker
         )
 
     def send_to(self, member: int) -> None:
         """Send `member` a snapshot, unless that is under way. It ends with `snapshot_sent` or `snapshot_failed`."""
         if member not in self._transfers:
             self._transfers[member] = _Transfer()
-            if self._nursery is not None:
-                self._nursery.start_soon(self._transfer, member, self._transfers[member])
+            if self._leader is not None:
+                self._leader.start_soon(self._transfer, member, name="snapshot sender")
         self._transfers[member].is_wanted.set()
 
-    def stop_sending(self) -> None:
-        """Cancel all transfers, because this member no longer leads."""
-        for transfer in self._transfers.values():
-            transfer.scope.cancel()
+    @contextmanager
+    def sending_in(self, nursery: trio.Nursery) -> Iterator[None]:
+        """Run transfers in the nursery of a term."""
+        self._leader = nursery
+        for member in self._transfers:
+            nursery.start_soon(self._transfer, member, name="snapshot sender")
+        try:
+            yield
+        finally:
+            self._leader = None
 
     @property
     def held_index(self) -> int | None:
@@ -147,27 +145,21 @@ class Snapshotter:
 
     async def run(self) -> None:
         """Serve until cancelled. Files that an earlier process left are removed first."""
-        await run_on_worker(self.worker, partial(clean_snapshots, self.disk, self.directory, keep=0))
-        async with trio.open_nursery() as nursery:
-            self._nursery = nursery
-            for member, transfer in self._transfers.items():
-                nursery.start_soon(self._transfer, member, transfer)
+        async with trio.open_nursery() as self._nursery:
+            await run_on_worker(self.worker, partial(clean_snapshots, self.disk, self.directory, keep=0))
             await trio.sleep_forever()
 
     # ---- one transfer
 
-    async def _transfer(self, member: int, transfer: _Transfer) -> None:
-        index: int | None = None
+    async def _transfer(self, member: int) -> None:
+        transfer = self._transfers[member]
         try:
-            with transfer.scope:
-                index = await self._try_while_wanted(member, transfer)
+            index = await self._try_while_wanted(member, transfer)
         finally:
             del self._transfers[member]
             self._release(transfer)
         if index is not None:
             self.node.snapshot_sent(member, index)
-        elif transfer.is_wanted.is_set():
-            self.node.snapshot_failed(member)
 
     async def _try_while_wanted(self, member: int, transfer: _Transfer) -> int | None:
         """Return the index of the snapshot that `member` has installed, or None if Raft asks no more.
@@ -260,7 +252,7 @@ class Snapshotter:
         if file is None or (file.is_made.is_set() and self._is_outdated(file)):
             file = self._file = _SnapshotFile(self.store.applied_index)
             assert self._nursery is not None
-            self._nursery.start_soon(self._make, file, life_s)
+            self._nursery.start_soon(self._make, file, life_s, name="snapshot file")
         file.users += 1
         return file
 

@@ -14,8 +14,8 @@ from attrs import define, evolve, field, frozen
 
 from coord.errors import NodeError
 from coord.limits import ARCHIVE_CHUNK_BYTES, ARCHIVE_INTERVAL_S, ARCHIVE_PENDING_BYTES_MAX
-from coord.mvcc.machine import StateMachine
-from coord.node.ports import Log, Worker
+from coord.node.context import Part
+from coord.node.ports import Worker
 from coord.raft.types import Entry
 from coord.wal.archive.file import EntryChunk, Fingerprint, Origin, fingerprint
 from coord.wal.archive.writer import ArchiveWriter, find_end
@@ -50,18 +50,12 @@ class _Collected:
 
 
 @define(eq=False)
-class Archiver:
+class Archiver(Part):
     """Owns the archive of this member. `release_wal(index)` lets the log writer drop segments."""
 
     writer: ArchiveWriter
     worker: Worker
-    machine: StateMachine
-    term_at: Callable[[int], int]
-    """Returns the term of an entry that was just applied, or of a snapshot that was installed."""
-    member_id: int
-    clock: Callable[[], float]
     wall_clock: Callable[[], float]
-    log: Log
     warnings: dict[str, str]
     """The warnings in `endpoint status`."""
     release_wal: Callable[[int], None]
@@ -133,7 +127,7 @@ class Archiver:
         self._end_chunk()
         if self._next_index > 1:
             self._report_gap(self._next_index, index - 1, "it got a snapshot instead of them")
-        self._next_index, self._before = index, (self.term_at(index - 1), 0)
+        self._next_index, self._before = index, (self.raft.log.term_at(index - 1), 0)
 
     def release(self, index: int) -> None:
         """Let the log drop what the store has synced up to `index`, as far as it is archived too (S4)."""

@@ -21,11 +21,9 @@ from coord.limits import (
 )
 from coord.mvcc.auth.store import SYSTEM
 from coord.mvcc.backend import Position
-from coord.mvcc.machine import StateMachine
-from coord.node.ports import Log
+from coord.node.context import Part
 from coord.protocol.entries import NOTHING, Frame
 from coord.protocol.ops import Op
-from coord.store.port import StorePort
 
 REVISION_INTERVAL_S = 300.0
 """How often `revision` mode compacts, as etcd does."""
@@ -36,8 +34,8 @@ _BUSY_S = 0.1
 """For this long after some work, a member counts as busy."""
 
 
-@define
-class Compactor:
+@define(eq=False)
+class Compactor(Part):
     """Physical compaction. `flush` asks the flusher to commit, and calls back when that is done.
 
     All members compact at once, and nobody waits for it. While there is other work, the compactor takes a small share
@@ -45,20 +43,15 @@ class Compactor:
     waits, or the store is nearly full. Without other work, it takes all of the time.
     """
 
-    machine: StateMachine
-    store: StorePort
-    clock: Callable[[], float]
-    log: Log
-    wake: Callable[[], None]
     flush: Callable[[Callable[[], None]], None]
     work_done: Callable[[], int]
     """Returns a number that grows with the work for clients and members."""
     is_caught_up: Callable[[], bool]
     """Returns whether this member has caught up with its leader. If not, a snapshot may replace what it compacts, and
     other members may need the same CPUs."""
-    is_needed: Callable[[int], bool] = lambda revision: False
+    is_needed: Callable[[int], bool]
     """Returns whether something that was compacted at a revision is still being sent to a client (S7)."""
-    is_nearly_full: Callable[[], bool] = lambda: False
+    is_nearly_full: Callable[[], bool]
     removed: int = 0
     """Records removed by all compactions since the start."""
     _steps: Generator[Sequence[Position], None, None] | None = None

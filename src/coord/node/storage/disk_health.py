@@ -1,12 +1,13 @@
-"""Says what is wrong with this member's disk, and logs a write while it hangs."""
+"""Says what is wrong with this member's disk, and logs a write while it hangs (S43)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from attrs import define, frozen
+from attrs import define
 
 from coord.limits import DISK_STUCK_S
+from coord.node.context import Part
 from coord.node.ports import Done, Job, Log, Worker
 from coord.node.storage.flusher import Flusher
 from coord.node.storage.log_writer import LogWriter
@@ -50,8 +51,8 @@ class TimedWorker:
         return self.worker.close()
 
 
-@frozen
-class DiskHealth:
+@define(eq=False)
+class DiskHealth(Part):
     """Only reads from the parts that write."""
 
     log_writer: Callable[[], LogWriter]
@@ -60,10 +61,11 @@ class DiskHealth:
     prepare_worker: TimedWorker
     why_no_snapshot: Callable[[], str]
     """Returns why this member could not take the snapshot that it needs, or an empty string."""
-    clock: Callable[[], float]
-    log: Log
     timeout_s: float
     """A write to the log that takes longer has kept every client waiting beyond its timeout."""
+
+    def __attrs_post_init__(self) -> None:
+        self.schedule.second.add(self.check)
 
     @property
     def is_log_full(self) -> bool:

@@ -19,10 +19,10 @@ from coord.limits import (
     LOG_BYTES_IN_MEMORY_MAX,
     WAL_BYTES_BEFORE_SYNC,
 )
-from coord.mvcc.machine import StateMachine
-from coord.node.ports import Job, Log, Worker
+from coord.node.context import Part
+from coord.node.ports import Job, Worker
 from coord.raft.log import RaftLog
-from coord.store.port import FlushJobPort, StorePort
+from coord.store.port import FlushJobPort
 
 _RETRY_FULL_S = 1.0
 """Nothing reports that space is free again, so the flush is repeated."""
@@ -30,17 +30,12 @@ _SLOW_S = 0.5
 """A longer flush is only logged."""
 
 
-@define
-class Flusher:
+@define(eq=False)
+class Flusher(Part):
     """Owns flushes and syncs. `release_wal(index)` lets the log writer drop segments."""
 
-    store: StorePort
-    machine: StateMachine
     raft_log: RaftLog
     worker: Worker
-    clock: Callable[[], float]
-    log: Log
-    wake: Callable[[], None]
     release_wal: Callable[[int], None]
     observe_commit: Callable[[float], None]
     is_log_full: Callable[[], bool]
@@ -54,7 +49,7 @@ class Flusher:
     sync_every_entries: int
     catch_up_entries: int
     catch_up_entries_max: int
-    is_member_away: Callable[[], bool] = lambda: True
+    is_member_away: Callable[[], bool]
     flushes: int = 0
     is_disk_full: bool = False
     is_held: bool = False

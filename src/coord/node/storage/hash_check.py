@@ -14,10 +14,16 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from coord.codec import encode
-from coord.limits import HASH_CHECK_INTERVAL_S_DEFAULT, STATE_HASH_SHARE, STATE_HASH_SLICE_RECORDS
+from coord.limits import (
+    HASH_CHECK_INTERVAL_S_DEFAULT,
+    LEARNER_LAG_ENTRIES_MAX,
+    STATE_HASH_SHARE,
+    STATE_HASH_SLICE_RECORDS,
+)
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.state_hash import PARTS, StateCopy, digest_steps, hash_users
-from coord.node.ports import Log
+from coord.node.context import Part
+from coord.node.peers.links import Peers
 from coord.protocol.entries import HashRequest, encode_entry, encode_hash_request
 from coord.protocol.features import USERS
 from coord.protocol.ops import AlarmAction, EntryKind
@@ -134,26 +140,15 @@ class StateHasher:
         self._notify(hashes)
 
 
-@define
-class HashCheck:
+@define(eq=False)
+class HashCheck(Part):
     """Starts checks on the leader, regularly and when a member has restarted. Every member hashes with `hasher`."""
 
-    machine: StateMachine
-    clock: Callable[[], float]
-    wake: Callable[[], None]
-    log: Log
+    peers: Peers
     propose: Callable[[bytes], bool]
     own_request: Callable[[], HashRequest]
     """Returns a request that names this process."""
     is_leading: Callable[[], bool]
-    is_current: Callable[[], bool]
-    """Returns whether the last applied entry is of the current term. If not, nobody waits for hashes of that state."""
-    reaches: Callable[[HashRequest], bool]
-    """Returns whether there is a link to exactly the process that a request names."""
-    send: Callable[[Sequence[HashReport]], None]
-    is_linked: Callable[[int], bool]
-    has_caught_up: Callable[[int], bool]
-    """On a leader, returns whether another member has almost everything that is committed."""
     interval_s: float = HASH_CHECK_INTERVAL_S_DEFAULT
     """The time between regular checks. With 0 there are none."""
     hasher: StateHasher = field(init=False)
@@ -177,6 +172,9 @@ class HashCheck:
 
     def __attrs_post_init__(self) -> None:
         self.hasher = StateHasher(self.machine, self.clock, self.wake, self._report)
+        self.schedule.start.add(self.start)
+        self.schedule.tick.add(self.hasher.tick)
+        self.schedule.second.add(self.note_alarm)
 
     def start(self) -> None:
         """Start to count the time."""
@@ -190,9 +188,12 @@ class HashCheck:
         self._requested.append(done)
         self.check()
 
-    def check(self) -> None:
-        """Start what is due, and end what has timed out. Call it about once a second."""
+    def note_alarm(self) -> None:
+        """Remember a CORRUPT alarm, in case that this member leads when it is disarmed."""
         self._was_corrupt |= self.machine.is_corrupt
+
+    def check(self) -> None:
+        """Start what is due, and end what has timed out. A leader calls it about once a second."""
         if not self.is_leading():
             self.on_stepping_down()
         elif self._is_under_way:
@@ -212,7 +213,7 @@ class HashCheck:
         self._last_at = now = self.clock()
         if request == self.own_request():
             self.hasher.begin(request)
-        elif self.is_current():
+        elif self.machine.applied_term == self.raft.term:  # nobody waits for the hashes of an older term
             self._restarted = {member: at for member, at in self._restarted.items() if now - at < RESTART_DELAY_S}
             self._was_corrupt = False
             self.hasher.begin(request)
@@ -243,7 +244,10 @@ class HashCheck:
 
     def _is_due_after_restart(self, member: int, now: float) -> bool:
         since = self._restarted.get(member, now)
-        return now - since >= RESTART_DELAY_S and self.has_caught_up(member)
+        return (
+            now - since >= RESTART_DELAY_S
+            and self.raft.log.committed - self.raft.match_of(member) <= LEARNER_LAG_ENTRIES_MAX
+        )
 
     def _begin(self) -> None:
         """Propose a hash request. If the queue is full, the next `check` tries again."""
@@ -268,8 +272,8 @@ class HashCheck:
             now = self.clock()
             self._ends_at = now + REPORT_TIMEOUT_S + 2 * (now - self._began_at)
             self.on_report(report)
-        elif self.reaches(request):
-            self.send([report])
+        elif self.peers.is_linked_to(request):
+            self.peers.send([report])
 
     def _finish_if_ready(self) -> None:
         """End the check if all members that can report have done so, or if their deadline has passed."""
@@ -279,7 +283,7 @@ class HashCheck:
         members = self.machine.members
         hashes = {member: report.hashes for member, report in self._reports.items() if report.index == own.index}
         is_over = self.clock() >= self._ends_at
-        if not is_over and any(member not in hashes and self.is_linked(member) for member in members):
+        if not is_over and any(member not in hashes and self.peers.is_linked(member) for member in members):
             return
         if not all(hashes.values()) and self._tries < TRIES:
             self._tries += 1

@@ -12,7 +12,8 @@ from collections.abc import Callable, Sequence
 from attrs import Factory, define, field
 
 from coord.errors import DiskFullError
-from coord.node.ports import Log, Worker
+from coord.node.context import Part
+from coord.node.ports import Worker
 from coord.node.slow_requests import NOTED_S, SlowRequests
 from coord.protocol.peer.messages import RaftMessage
 from coord.raft.types import Entry, HardState
@@ -45,8 +46,8 @@ class _Write:
         queued.extend(entries)
 
 
-@define
-class LogWriter:
+@define(eq=False)
+class LogWriter(Part):
     """Owns the WAL.
 
     `persisted(term, index, state)` is called when `state` and the entries up to `index` are durable. `send` gets the
@@ -56,16 +57,13 @@ class LogWriter:
     wal: Wal
     worker: Worker
     preparer: Worker
-    clock: Callable[[], float]
-    log: Log
-    wake: Callable[[], None]
     persisted: Callable[[int, int, HardState], None]
     send: Callable[[Sequence[RaftMessage]], None]
     observe_sync: Callable[[float], None]
-    is_answer_due: Callable[[], bool] = lambda: False
+    is_answer_due: Callable[[], bool]
     """Returns whether committed entries wait to be applied, and somebody waits for them."""
-    wake_for_requests: Callable[[], None] = field(default=Factory(lambda writer: writer.wake, takes_self=True))
-    slow: SlowRequests = field(factory=SlowRequests)
+    wake_for_requests: Callable[[], None]
+    slow: SlowRequests
     syncs: int = 0
     synced_s: float = 0.0
     written_bytes: int = 0

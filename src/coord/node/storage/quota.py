@@ -15,12 +15,11 @@ from attrs import define, evolve, field
 
 from coord.codec import encode
 from coord.limits import QUOTA_CLEAR_RATIO, QUOTA_NEAR_RATIO, SPACE_REPORT_INTERVAL_S
-from coord.mvcc.machine import StateMachine
-from coord.node.ports import Log
+from coord.node.context import Part
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import AlarmAction, EntryKind
 from coord.protocol.peer.messages import SpaceReport
-from coord.store.port import Space, StorePort
+from coord.store.port import Space
 from coord.types import AlarmType
 
 MANUAL_ALARM_S = 5.0
@@ -29,30 +28,20 @@ SILENT_S = 3 * SPACE_REPORT_INTERVAL_S
 """A member that has reported nothing for this long is down, and its last report no longer counts."""
 
 
-@define
-class QuotaMonitor:
+@define(eq=False)
+class QuotaMonitor(Part):
     """Compares the store's size with the quota. If `quota_bytes` is not positive, only the size of the map is a bound.
 
-    `clock` is in seconds. `send` takes messages for other members, which may be lost.
+    `send` takes messages for other members, which may be lost.
     """
 
-    machine: StateMachine
-    store: StorePort
     quota_bytes: int
-    member_id: int
-    log: Log
-    clock: Callable[[], float]
     propose: Callable[[bytes], bool]
     is_leader: Callable[[], bool]
-    leader_id: Callable[[], int]
     send: Callable[[Sequence[SpaceReport]], None]
     is_disk_full: Callable[[], bool]
-    is_quorum: Callable[[Set[int]], bool]
-    """Returns whether these members can commit without the others."""
     hand_over: Callable[[], bool]
     """Starts a leadership transfer. Returns False if that is not possible now."""
-    on_nearly_full: Callable[[], None]
-    """Called for each write while the store is near its quota."""
     size_bytes: int = 0
     in_use_bytes: int = 0
     _pending: set[tuple[AlarmAction, int]] = field(factory=set)
@@ -73,6 +62,9 @@ class QuotaMonitor:
     _lacks_quorum: bool = False
     """True if the members with free space on their disks are no quorum."""
 
+    def __attrs_post_init__(self) -> None:
+        self.schedule.second.add(self.check)
+
     def has_space(self, growth_bytes: int) -> bool:
         """Return whether a write may grow the store by `growth_bytes`: disk and quota allow it, and no alarm is on."""
         # S16: refuse at once, so that what is applied until the alarm is on fits into the reserve.
@@ -84,8 +76,8 @@ class QuotaMonitor:
         if self.quota_bytes <= 0:
             return True
         used_bytes = self.in_use_bytes + self.store.overlay_bytes + growth_bytes
-        if used_bytes >= self.quota_bytes * QUOTA_NEAR_RATIO:
-            self.on_nearly_full()
+        if used_bytes >= self.quota_bytes * QUOTA_NEAR_RATIO and self.options.compacts_before_quota:
+            self.wake()
         return used_bytes <= self.quota_bytes
 
     def is_nearly_full(self) -> bool:
@@ -110,22 +102,26 @@ class QuotaMonitor:
         return False
 
     def check(self) -> None:
-        """Read the sizes. A leader raises and clears alarms, and others report to it. Call it about once a second."""
+        """Read the sizes, and report them to the leader. Call it about once a second."""
         report = self._own_report(self.measure())
-        self._has_refused = False
         self._send_reports(report, has_changed=report.is_full != self._is_full)
         self._is_full = report.is_full
         self._update_full_members()
         if not self.is_leader():
+            self._has_refused = False
             self._pending.clear()
-            return
+
+    def decide(self) -> None:
+        """Raise and clear alarms. A leader calls it about once a second."""
+        report = self._own_report(self.measure())
+        self._has_refused = False
         self._update_alarms(report)
         # Clients of this leader would wait for a log that takes no more. Under another leader they do not.
         if report.is_full and self._is_dispensable() and self.hand_over():
             self.log("raft.leader.full")
 
     def on_report(self, report: SpaceReport) -> None:
-        """Store another member's report. A leader acts on it at its next `check`."""
+        """Store another member's report. A leader acts on it at its next `decide`."""
         self._reports[report.sender] = (self.clock(), report)
         self._update_full_members()
 
@@ -179,11 +175,11 @@ class QuotaMonitor:
         for member in sorted(full ^ self._known_full):
             self.log("alarm.disk.full" if member in full else "alarm.disk.cleared", member=member)
         self._known_full = full
-        self._lacks_quorum = bool(full) and not self.is_quorum(self.machine.members.keys() - full)
+        self._lacks_quorum = bool(full) and not self.raft.configuration.has_quorum(self.machine.members.keys() - full)
 
     def _is_dispensable(self) -> bool:
         """Return whether the others can commit without this member and all members with full disks."""
-        return self.is_quorum(self.machine.members.keys() - self._full() - {self.member_id})
+        return self.raft.configuration.has_quorum(self.machine.members.keys() - self._full() - {self.member_id})
 
     def _raised(self) -> list[int]:
         return sorted(member for member, kind in self.machine.alarms if kind == AlarmType.NOSPACE)
@@ -193,7 +189,7 @@ class QuotaMonitor:
         quota_bytes = self.quota_bytes if self.quota_bytes > 0 else space.limit_bytes
         # The write that was refused would have passed the quota.
         in_use_bytes = max(space.in_use_bytes, quota_bytes) if self._has_refused else space.in_use_bytes
-        return SpaceReport(self.member_id, self.leader_id(), in_use_bytes, quota_bytes, is_full)
+        return SpaceReport(self.member_id, self.raft.leader_id, in_use_bytes, quota_bytes, is_full)
 
     def _send_reports(self, report: SpaceReport, *, has_changed: bool) -> None:
         """Report at once if it may change the leader's decision, else now and then, because messages may be lost.
@@ -223,7 +219,7 @@ class QuotaMonitor:
         has_waited = now - self._led_since >= SILENT_S
         silent = members.keys() - reports.keys() if has_waited else set()
         full = {member for member, report in reports.items() if report.is_full}
-        lacks_quorum = not self.is_quorum(members.keys() - full - silent)
+        lacks_quorum = not self.raft.configuration.has_quorum(members.keys() - full - silent)
         for member, report in reports.items():
             if member not in raised and _is_over(report, lacks_quorum):
                 self._propose_alarm(AlarmAction.ACTIVATE, report)

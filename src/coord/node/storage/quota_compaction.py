@@ -11,7 +11,7 @@ from collections.abc import Callable
 from attrs import define
 
 from coord.limits import QUOTA_CLEAR_RATIO, QUOTA_NEAR_RATIO
-from coord.mvcc.machine import StateMachine
+from coord.node.context import Part
 from coord.node.storage.compactor import Compactor
 from coord.node.storage.quota import QuotaMonitor
 from coord.node.storage.repacker import Repacker
@@ -20,16 +20,13 @@ _RETRY_S = 1.0
 """The pause after a proposal that may be lost, and after all history is gone."""
 
 
-@define
-class QuotaCompaction:
+@define(eq=False)
+class QuotaCompaction(Part):
     """Decides when to compact, and at which revision. `propose` takes that revision."""
 
-    machine: StateMachine
     quota: QuotaMonitor
     compactor: Compactor
     repacker: Repacker
-    clock: Callable[[], float]
-    is_leading: Callable[[], bool]
     propose: Callable[[int], None]
     _mark: float = QUOTA_NEAR_RATIO
     """The share of the quota at which the rounds begin."""
@@ -43,9 +40,7 @@ class QuotaCompaction:
 
     def turn(self) -> bool:
         """Begin the next round, if one is due."""
-        if not self.is_leading():
-            self._last_revision = 0
-        elif self.machine.compact_revision > self._compacted:
+        if self.machine.compact_revision > self._compacted:
             self._compacted = self.machine.compact_revision
             self._removing += 1
             self.compactor.after_removal(self._on_removed)

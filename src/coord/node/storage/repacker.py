@@ -18,26 +18,24 @@ from coord.limits import (
     REPACK_RETRY_S,
     REPACK_SHARE,
 )
-from coord.node.ports import Defragmentation, Log
+from coord.node.context import Part
+from coord.node.ports import Defragmentation
 from coord.node.storage.compactor import Compactor
 from coord.node.storage.flusher import Flusher
 from coord.node.storage.quota import QuotaMonitor
-from coord.store.port import RepackJobPort, StorePort
+from coord.store.port import RepackJobPort
 
 _RETRY_FACTOR = 20
 """A try that failed is repeated after this many times its duration, if that is longer than `REPACK_RETRY_S`."""
 
 
-@define
-class Repacker:
+@define(eq=False)
+class Repacker(Part):
     """Decides when the store is repacked, and how fast."""
 
-    store: StorePort
     flusher: Flusher
     compactor: Compactor
     quota: QuotaMonitor
-    clock: Callable[[], float]
-    log: Log
     wake_after: Callable[[float], None]
     _job: RepackJobPort | None = None
     _asked: Defragmentation | None = None

@@ -13,50 +13,47 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
+import trio
 from attrs import define, field
 
 from coord.codec import NULL
 from coord.limits import OVERLAY_BYTES_MAX, TURN_BUDGET_S
 from coord.mvcc.apply_result import Answer, ApplyResult, PutRun
-from coord.mvcc.machine import StateMachine, read_entry
+from coord.mvcc.machine import read_entry
 from coord.mvcc.slicing import Steps
-from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_answer
+from coord.node.context import Part
 from coord.node.locks.waits import LockWaits
 from coord.node.ports import Sink
 from coord.node.slow_requests import LATE_S
+from coord.node.storage.archiver import Archiver
+from coord.node.storage.compactor import Compactor
+from coord.node.storage.flusher import Flusher
 from coord.node.writes.audit import Audit
 from coord.node.writes.waiters import ANSWERED, Waiter, Waiters
 from coord.protocol.id_run import IdRun, reply_run
 from coord.protocol.ops import EntryKind
-from coord.raft.core import Raft
 from coord.raft.types import Entry
-from coord.store.port import StorePort
 
 
-@define
-class Applier:
+@define(eq=False)
+class Applier(Part):
     """Applies committed entries. `on_applied` notifies leases, watches and compaction."""
 
-    machine: StateMachine
-    store: StorePort
-    raft: Raft
-    member_id: int
     waiters: Waiters
-    clock: Callable[[], float]
     on_applied: Callable[[ApplyResult], None]
     on_members: Callable[[], None]
     """Called when an entry changed the members, before Raft learns that the entry is applied (S12)."""
-    hold_physical: Callable[[Callable[[], None]], None]
-    """Delays the reply to a physical compaction until the rows are gone."""
+    flusher: Flusher
+    compactor: Compactor
+    archiver: Archiver | None
     hold_compaction: Callable[[Callable[[], None]], None]
     """Delays the reply to any other compaction until the other members know of it."""
-    outbox: Outbox
     audit: Audit
     locks: LockWaits
-    archive: Callable[[Entry], None] | None = None
+    archive: Callable[[Entry], None] | None
     """Receives each entry after it was applied."""
-    must_wait: Callable[[], bool] = lambda: False
+    must_wait: Callable[[], bool]
     """Returns whether too many events wait to be sent. Their sender wakes the loop when that is over."""
     applied_entries: int = 0
     slices: int = 0
@@ -67,6 +64,37 @@ class Applier:
     _steps: Steps[None] | None = None
     """The rest of the first entry, if that is half applied."""
     _was_awaited: bool = False
+    _nursery: trio.Nursery = field(init=False)
+    _is_stopping: trio.Event = field(factory=trio.Event)
+    _has_stopped: trio.Event = field(factory=trio.Event)
+
+    async def run(self, task_status: trio.TaskStatus[None]) -> None:
+        """Keep the store behind the applied entries. At a shutdown, sync it, so that a restart replays nothing."""
+        async with trio.open_nursery() as self._nursery:
+            task_status.started()
+            with self.schedule.tick.calling(self.flusher.tick, self.compactor.tick):
+                await self._is_stopping.wait()
+                synced = trio.Event()
+                self.flusher.sync(synced.set)
+                await synced.wait()
+            if self.archiver is not None:
+                self.archiver.finish()
+            self._has_stopped.set()
+            await trio.sleep_forever()  # turns go on until the node ends, and may still pause
+
+    async def stop(self) -> None:
+        """Return when all that is applied is durable in the store."""
+        self._is_stopping.set()
+        await self._has_stopped.wait()
+
+    def wake_after(self, seconds: float) -> None:
+        """Run the loop after a pause in long work on the store."""
+
+        async def wake() -> None:
+            await trio.sleep(seconds)
+            self.wake()
+
+        self._nursery.start_soon(wake, name="pause")
 
     def commit(self, entries: Sequence[Entry]) -> None:
         """Queue committed entries."""
@@ -203,5 +231,5 @@ class Applier:
             if request_id == ANSWERED:
                 continue
             answer = answers[position]
-            hold = self.hold_physical if position in physical and answer[1] else self.hold_compaction
+            hold = self.compactor.after_removal if position in physical and answer[1] else self.hold_compaction
             hold(partial(self.outbox.reply, sink, reply_answer(request_id, answer)))

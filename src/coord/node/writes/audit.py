@@ -15,9 +15,9 @@ from coord.mvcc.apply_result import Answer, ApplyResult, Changes, RawEvent
 from coord.mvcc.auth.store import Login, is_auth_error
 from coord.mvcc.exactly_once import GONE_TEXT
 from coord.mvcc.slicing import SliceBudget, Steps
-from coord.node.clients.outbox import Outbox
-from coord.node.ports import Log, Sink
-from coord.node.writes.orders import DONE, Orders
+from coord.node.context import Part
+from coord.node.ports import Sink
+from coord.node.writes.admin_audit import DONE, Orders
 from coord.node.writes.waiters import Waiter
 from coord.protocol.entries import Frame, decode_entry, read_writes
 from coord.protocol.id_run import Ids
@@ -38,23 +38,19 @@ _PASSWORD_CHANGES: Final[dict[int, str]] = {
 }
 
 
-@define
-class Audit:
+@define(eq=False)
+class Audit(Part):
     """Logs applied entries and refused requests.
 
     With `is_full`, it logs each change that this member's clients have made or were refused. Otherwise it logs only
     denied permissions and broken locks.
     """
 
-    log: Log
     is_full: bool
-    member_id: int
     replay_to: int
     """Entries up to this index were applied before the node started, and logged then."""
     is_leader: Callable[[], bool]
-    outbox: Outbox
-    wake: Callable[[], None]
-    is_stuck: Callable[[], bool] | None = None
+    is_stuck: Callable[[], bool] | None
     """Returns whether the log loses lines. With None, writes are accepted even then."""
     orders: Orders = field(init=False, default=Factory(lambda self: Orders(self.log, self.outbox), takes_self=True))
 

@@ -28,21 +28,20 @@ from coord.limits import (
 )
 from coord.mvcc import revert
 from coord.mvcc.txn import has_put
-from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
 from coord.node.clients.sink import ClientSink
-from coord.node.ports import Log, Sink
+from coord.node.context import Part
+from coord.node.ports import Sink
 from coord.node.writes.copy_limiter import Copied, CopyLimiter, split_frame
 from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting
 from coord.protocol.check import check_write
 from coord.protocol.entries import NOTHING, Frame, Resolutions
-from coord.protocol.features import IMPORTS, LARGE_WRITES, LEASE_HOLDERS, OLDEST, REVERTS, USERS, Feature
+from coord.protocol.features import IMPORTS, LARGE_WRITES, LEASE_HOLDERS, REVERTS, USERS, Feature
 from coord.protocol.id_run import IdRun, Ids
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op, Resolved
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed, RaftMessage
 from coord.protocol.write_batches import is_run, writes_of
-from coord.raft.core import Raft
 from coord.raft.ready import Ready
 from coord.raft.types import Entry, HardState
 from coord.types import Role
@@ -63,18 +62,6 @@ def _grows(write: list[Any]) -> bool:
 
 
 @define
-class WriteSettings:
-    """What the node needs to check its clients' writes and resolve them (S15)."""
-
-    first_number: int
-    """Frame numbers start above this. None is used twice, not even after a restart (S14)."""
-    max_request_bytes: int
-    max_txn_ops: int
-    lease_ttl_s_min: int
-    request_timeout_s: float
-
-
-@define
 class ReadyHandlers:
     """Where the parts of Raft's `Ready` go."""
 
@@ -88,32 +75,21 @@ class ReadyHandlers:
     to_snapshotter: Callable[[int], None]
 
 
-@define
-class Consensus:
-    """The consensus actor. `clock` is monotonic, in seconds. `new_lease_id` draws from 1 … 2⁶³−1."""
+@define(eq=False)
+class Consensus(Part):
+    """The consensus actor."""
 
-    raft: Raft
-    settings: WriteSettings
-    clock: Callable[[], float]
-    new_lease_id: Callable[[], int]
-    log: Log
-    wake: Callable[[], None]
-    wake_for_requests: Callable[[], None]
     handlers: ReadyHandlers
     start_read_index: Callable[[], int]
     """Returns the id of a new ReadIndex round if reads wait for one, else 0."""
     has_space: Callable[[int], bool]
     """Returns whether the store may grow by so many bytes. Called only for frames that do that."""
-    outbox: Outbox
     waiters: Waiters
     forwarder: Forwarder
-    resolve_auth_change: Callable[[int, list[Any]], tuple[Any, ...] | None] = lambda op, arguments: None
+    resolve_auth_change: Callable[[int, list[Any]], tuple[Any, ...] | None]
     """Returns what is resolved for a change of users, if anything."""
-    check_feature: Callable[[Feature, str], ApiError | None] = lambda feature, name: None
+    check_feature: Callable[[Feature, str], ApiError | None]
     """Returns the refusal for writes that need a feature which is not enabled yet."""
-    value_bytes: Callable[[bytes], int] = lambda key: 0
-    """Returns about the size of a key's value."""
-    cluster_version: Callable[[], int] = lambda: OLDEST
     refused: int = 0
     leader_changes: int = 0
     is_stopping: bool = False
@@ -131,10 +107,12 @@ class Consensus:
     """Steps to run, each with its arguments, in order."""
 
     def __attrs_post_init__(self) -> None:
-        self._last_number = self.settings.first_number
+        self._last_number = self.options.first_number
         self._copies = CopyLimiter(
-            self.value_bytes, self.has_space, self.forwarder.pending, self.settings.max_request_bytes
+            self.machine.value_bytes, self.has_space, self.forwarder.pending, self.options.max_request_bytes
         )
+        self.schedule.tick.add(self.tick)
+        self.schedule.heartbeat.add(lambda: self.expire(self.clock()))
 
     @property
     def pending_count(self) -> int:
@@ -149,11 +127,11 @@ class Consensus:
     def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
         """Queue a frame of a client's writes."""
         self._inbox.append((sink, client, low, ids, body, decoded))
-        self.wake_for_requests()
+        self.loop.wake_for_requests()
 
     def note_lock(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> None:
         """Note what kind of lock a queued put is for, because its key does not show it."""
-        if self._inbox and LEASE_HOLDERS.is_on(self.cluster_version()):
+        if self._inbox and LEASE_HOLDERS.is_on(self.machine.version):
             self._permits[sink, request_id] = permits, is_election
 
     def propose_internal(self, entry: bytes) -> bool:
@@ -178,7 +156,7 @@ class Consensus:
         else:
             self.has_heard = True
             self._from_peers.append((self.raft.step, (message,)))
-        self.wake_for_requests()
+        self.loop.wake_for_requests()
 
     def enqueue(self, step: Callable[..., object], *arguments: Any) -> None:
         """Queue `step(*arguments)` after everything that other members have sent."""
@@ -189,12 +167,12 @@ class Consensus:
         """Count a tick: at once if nothing waits, else in the next turn that has handled all of the peers' messages."""
         if self._from_peers or self.completions or self._is_tick_due:
             self._is_tick_due = True
-            self.wake_for_requests()
+            self.loop.wake_for_requests()
             return
         # Most ticks change nothing. A pass over all actors for each tick would be half the cost of an idle node.
         self.raft.tick()
         if self.dispatch_ready():
-            self.wake_for_requests()
+            self.loop.wake_for_requests()
 
     def turn(self) -> bool:
         """Handle what waits, then dispatch one `Ready`. Return True if messages are left."""
@@ -296,7 +274,7 @@ class Consensus:
 
     def _submit_writes(self) -> None:
         now = self.clock()
-        default = now + self.settings.request_timeout_s
+        default = now + self.options.request_timeout_s
         latest = now + REQUEST_TIMEOUT_MS_MAX / 1000
 
         def deadline(timeout_ms: float) -> float:
@@ -343,13 +321,18 @@ class Consensus:
             sink.activity.note_leases(one[1] for one in resolved.values() if one[0] == Resolved.LEASE)
         return resolved, copied
 
+    def _new_lease_id(self) -> int:
+        while self.machine.lease_ttl(lease := self.env.new_id()):
+            pass
+        return lease
+
     def _resolve_permits(self, sink: Sink, ids: Ids) -> Resolutions:
         found = [self._permits.pop((sink, request_id), None) for request_id, _ in ids]
         return {position: (Resolved.PERMITS, *note) for position, note in enumerate(found) if note}
 
     def _asker(self, sink: Sink) -> list[list[str]]:
         """Return the optional last item of a lease's resolution: the client's name and address."""
-        if not isinstance(sink, ClientSink) or not LEASE_HOLDERS.is_on(self.cluster_version()):
+        if not isinstance(sink, ClientSink) or not LEASE_HOLDERS.is_on(self.machine.version):
             return []
         return [[sink.program, sink.peer]]
 
@@ -362,7 +345,7 @@ class Consensus:
         return None
 
     def _check_size(self, size_bytes: int) -> ApiError | None:
-        limit = self.settings.max_request_bytes
+        limit = self.options.max_request_bytes
         if size_bytes > limit:
             return errors.request_too_large()
         # A limit that release 0.2 allowed stays in force, or an upgrade would refuse what a program has always written.
@@ -378,9 +361,9 @@ class Consensus:
         S16: without space, only writes that grow the store are refused. Deletes in the same frame are not.
         """
         has_space: bool | None = None
-        max_txn_ops = self.settings.max_txn_ops
+        max_txn_ops = self.options.max_txn_ops
         # Only a frame above the limit can hold a write above it, so smaller frames are not measured.
-        is_measured = size > self.settings.max_request_bytes or size > WRITE_BYTES_SAFE_FOR_0_2
+        is_measured = size > self.options.max_request_bytes or size > WRITE_BYTES_SAFE_FOR_0_2
         if is_run(decoded) and not is_measured:
             # Most frames are runs of plain puts. These pass the check, and need nothing but space.
             has_space = self.has_space(size + 256 * count)
@@ -402,8 +385,8 @@ class Consensus:
             elif write[1] == Op.LEASE_GRANT:
                 arguments = write[3]
                 lease = arguments[1] if len(arguments) > 1 else 0
-                ttl_s = max(arguments[0], self.settings.lease_ttl_s_min)
-                resolved[position] = (Resolved.LEASE, lease or self.new_lease_id(), ttl_s, *self._asker(sink))
+                ttl_s = max(arguments[0], self.options.lease_ttl_s_min)
+                resolved[position] = (Resolved.LEASE, lease or self._new_lease_id(), ttl_s, *self._asker(sink))
             elif write[1] in AUTH_CHANGES and (resolution := self.resolve_auth_change(write[1], write[3])) is not None:
                 resolved[position] = resolution
         return resolved, self._copies.check(decoded, resolved) if has_space and not is_run(decoded) else None

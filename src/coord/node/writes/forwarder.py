@@ -16,7 +16,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from time import time
 from typing import Final
 
 from attrs import define, field
@@ -30,11 +29,11 @@ from coord.limits import (
     FORWARD_BYTES_MAX,
     MIB,
 )
+from coord.node.context import Part
 from coord.node.ports import Sink
 from coord.node.writes.waiters import Proposal, Waiter, Waiters
 from coord.protocol.entries import WritesHeader, encode_writes
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed
-from coord.raft.core import Raft
 from coord.types import Role
 
 _BROKEN = OutcomeUnknown("etcdserver: leader changed: the link to the leader broke, and the write may still be applied")
@@ -44,13 +43,11 @@ DECODED_BYTES_MAX: Final = MIB
 """Frames that wait behind more bytes than this are decoded again when they are applied."""
 
 
-@define
-class Forwarder:
+@define(eq=False)
+class Forwarder(Part):
     """Owns the frames that are not in a log yet. `no_leader` makes the error for those that found no leader."""
 
-    raft: Raft
     waiters: Waiters
-    clock: Callable[[], float]
     send: Callable[[Sequence[PeerMessage]], None]
     is_linked: Callable[[int], bool]
     no_leader: Callable[[], ApiError]
@@ -59,11 +56,11 @@ class Forwarder:
     retry_s: float
     max_txn_ops: int
     """Part of every entry, so that all members apply the same limit (S15)."""
-    has_capacity: Callable[[], bool] = lambda: True
+    has_capacity: Callable[[], bool]
     """Returns whether the log can take entries that other members forward. Until it can, they wait here."""
-    is_leaving: Callable[[int], bool] = lambda member: False
+    is_leaving: Callable[[int], bool]
     """Returns whether a member's removal may be in the log. The member would not learn of later outcomes."""
-    wall_clock: Callable[[], float] = time
+    wall_clock: Callable[[], float]
     proposed_count: int = 0
     """Entries that were proposed here or sent to the leader."""
     _queue: deque[Waiter] = field(factory=deque)

@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import define
 
-from coord.mvcc.machine import StateMachine
+from coord.node.context import Part
 from coord.protocol.entries import encode_import_step
 
 _RETRY_S: Final = 1.0
@@ -15,24 +15,20 @@ _RETRY_S: Final = 1.0
 
 
 @define(eq=False)
-class Importer:
+class Importer(Part):
     """One part is in flight at a time, so that the writes of clients come in between."""
 
-    machine: StateMachine
-    is_leading: Callable[[], bool]
     propose: Callable[[bytes], bool]
-    clock: Callable[[], float]
-    wall_clock: Callable[[], float]
     _proposed: tuple[int, int] | None = None
     _proposed_at: float = 0.0
 
     def turn(self) -> bool:
         """Propose the next part, when the last one is applied."""
-        if not self.machine.imports.committed or self.machine.alarms or not self.is_leading():
+        if not self.machine.imports.committed or self.machine.alarms:
             return False
         due, now = min(self.machine.imports.due()), self.clock()
         # An alarm or another leader may have made the entry void. A second one for the same part does nothing.
         is_in_flight = due == self._proposed and now - self._proposed_at < _RETRY_S
-        if not is_in_flight and self.propose(encode_import_step(*due, int(self.wall_clock() * 1000))):
+        if not is_in_flight and self.propose(encode_import_step(*due, int(self.env.wall_clock() * 1000))):
             self._proposed, self._proposed_at = due, now
         return False

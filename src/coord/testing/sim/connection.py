@@ -16,6 +16,7 @@ from attrs import define, field
 from coord.codec import decode
 from coord.errors import ApiError, CoordError
 from coord.mvcc.auth.store import ANONYMOUS, Login
+from coord.node.node import Node
 from coord.node.ports import NodePort
 from coord.protocol.ops import Method, Notification, Op
 from coord.protocol.write_batches import encode_body
@@ -37,7 +38,7 @@ class Process(Protocol):
     unsilenced: trio.Event
 
     @property
-    def node(self) -> NodePort | None:
+    def node(self) -> Node | None:
         """The node while it serves."""
 
 
@@ -136,7 +137,7 @@ class Connection:
             node = self.process.node
             self.lose()
             if node is not None:
-                node.forget(self)
+                node.service.forget(self)
 
     def lose(self) -> None:
         """End the connection, because the process is dead. Waiting calls fail."""
@@ -209,7 +210,7 @@ class Connection:
         if on_answer is not None:
             self._on_answer[request_id] = on_answer
         try:
-            send(node, request_id)
+            send(node.service, request_id)
             await event.wait()
             await trio.sleep(self.randomness.uniform(0, DELAY_S_MAX))
         finally:

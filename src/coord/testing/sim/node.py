@@ -35,6 +35,7 @@ from coord.node.options import Environment
 from coord.node.ports import Network
 from coord.observe.log import LogContext, RecordingLog
 from coord.observe.metrics import Metrics
+from coord.observe.stalls import UNKNOWN
 from coord.protocol.id_run import IdRun, each_reply
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method, Op
 from coord.protocol.release import OWN, Release
@@ -131,6 +132,7 @@ class SimHost:
     listener: ClientListener = field(init=False)
     release: Release = OWN
     """The release of its next process. An old one does not start on a directory that needs a newer one."""
+    _metrics: Metrics = field(init=False)
     _workers: tuple[SimWorker, ...] = ()
 
     def __attrs_post_init__(self) -> None:
@@ -189,6 +191,7 @@ class SimHost:
         forget_old_cluster(self.directory, machine, recovery)
         members = founders(_IDENTITY, settings.flags, identity, machine, recovery)
         options = options_of(settings.flags, identity, members, **{**changed, **settings.options})
+        metrics = self._metrics = Metrics()
         env = Environment(
             trio.current_time,
             self._new_id,
@@ -199,6 +202,17 @@ class SimHost:
             disk=self.disk,
             snapshots=_SNAPSHOTS,
             randomness=fork(self.randomness),
+            count_requests=lambda: sum(metrics.client_requests_total.values()),
+            count_plain_links=int,
+            observe_sync=metrics.disk_wal_fsync_duration_seconds.observe,
+            observe_commit=metrics.disk_backend_commit_duration_seconds.observe,
+            login_worker=workers[-1],
+            archive_worker=workers[-1],
+            backup_worker=workers[-1],
+            write_for_etcd=None,
+            is_log_stuck=bool,
+            explain_stall=lambda stall_s, sync_s: UNKNOWN,
+            due_pause_s=float,
             wall_clock=trio.current_time,
         )
         node = build_node(options, env, self.store, machine, self.wal, recovery)
@@ -250,18 +264,16 @@ class SimHost:
         async with trio.open_nursery() as nursery:
             for worker in workers:
                 nursery.start_soon(worker.run)
-            metrics = Metrics()
-            node.count_requests = lambda: sum(metrics.client_requests_total.values())
-            self.listener = ClientListener(node, self.log, metrics, connected=node.logins.connected)
+            self.listener = ClientListener(node.service, self.log, self._metrics, connected=node.logins.connected)
             name, at = settings.location, settings.network
             if at is not None:
                 nursery.start_soon(self._accept, node.peers.accept, at.listen(name, peer_url(name)))
                 # Clients wait in the backlog meanwhile.
                 clients = at.listen(name, client_url(name))
                 # A node that has decided nothing yet cannot be a clone.
-                is_single_voter = node.leadership.is_single_voter and node.raft.log.last_index > 0
+                is_single_voter = node.election.is_single_voter and node.raft.log.last_index > 0
                 await check_not_a_clone(node.peers, node.peers.handler.local_view(), is_single_voter=is_single_voter)
-            nursery.start_soon(node.run)
+            nursery.start_soon(node.run, name="node")
             await node.ready.wait()
             if at is not None:
                 nursery.start_soon(self._accept, self.listener.serve_link, clients)
@@ -357,7 +369,7 @@ class SimClient:
         ids = [self._next_id() for _ in writes]
         body = encode_body(writes)
         run = IdRun(range(ids[0], ids[0] + len(ids)), timeout_ms)
-        self.node.writes(self, self.client, self.low, run, body, decode(body))
+        self.node.service.writes(self, self.client, self.low, run, body, decode(body))
         replies = [await self._reply(one) for one in ids]
         results = [self._result(reply) for reply in replies]
         self.acknowledged += [reply[1] for reply in replies]
@@ -375,7 +387,7 @@ class SimClient:
     async def request(self, method: Method, arguments: list[Any], *, timeout_ms: int = 0) -> Any:
         """Send any other request and return its result. Raises `ApiError`."""
         request_id = self._next_id()
-        self.node.request(self, request_id, int(method), timeout_ms, arguments)
+        self.node.service.request(self, request_id, int(method), timeout_ms, arguments)
         return self._result(await self._reply(request_id))
 
     def reply(self, reply: bytes) -> None:

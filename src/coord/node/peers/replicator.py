@@ -1,4 +1,6 @@
-"""Keeps one link to one member up: dials, says hello, sends, and dials again when the link ends.
+"""A replicator carries entries and all other messages to one member. It dials again whenever its link ends.
+
+`raft/replication.py` decides which entries the member gets.
 
 A member sends on the link that it dialed, and receives on the other's (S2). So this link is read only to notice its
 end. That is how a dead process is found (S10): its link breaks, and its port refuses the next one.
@@ -22,7 +24,7 @@ from coord.limits import (
     PEER_SEND_BUFFER_HIGH_BYTES,
 )
 from coord.node.identity.hello_check import ROLLBACK_CODES
-from coord.node.ports import DialerOwner
+from coord.node.ports import ReplicatorOwner
 from coord.observe.metrics import ROUND_TRIP_BUCKETS_S, Histogram
 from coord.protocol.peer.frames import encode_frame
 from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode
@@ -69,13 +71,13 @@ class Failures:
 
 
 @define(eq=False)
-class Dialer:
+class Replicator:
     """The link to one member, and the messages for it."""
 
     member: int
     urls: tuple[str, ...]
     name: str
-    _owner: DialerOwner
+    _owner: ReplicatorOwner
     link: Link | None = None
     incarnation: int = 0
     boot: int = 0

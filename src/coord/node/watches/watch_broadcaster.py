@@ -30,10 +30,9 @@ from coord.limits import (
     WATCHES_PER_CONNECTION,
 )
 from coord.mvcc.apply_result import RawEvent
-from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import SliceBudget
-from coord.node.clients.outbox import Outbox
-from coord.node.ports import Log, Sink
+from coord.node.context import Part
+from coord.node.ports import Sink
 from coord.node.slow_requests import client_of
 from coord.node.watches.delivery import Delivery
 from coord.node.watches.progress import Progress, ProgressRequest
@@ -47,16 +46,10 @@ _UNSYNCED_PER_STEP = 4096
 _DENIAL_WORK = 10
 
 
-@define
-class Broadcaster:
-    """Owns all watches. `progress_interval_s` is etcd's `--watch-progress-notify-interval`."""
+@define(eq=False)
+class WatchBroadcaster(Part):
+    """Owns all watches."""
 
-    machine: StateMachine
-    outbox: Outbox
-    clock: Callable[[], float]
-    log: Log
-    wake: Callable[[], None]
-    progress_interval_s: float
     watch_count: int = 0
     slow_watches: int = 0
     is_paused: bool = False
@@ -87,7 +80,9 @@ class Broadcaster:
         self.unsynced = UnsyncedWatchers(
             self.machine, self.delivery, self.clock, self.wake, self._make_synced, self._end
         )
-        self.progress = Progress(self._watch_sets, self.unsynced, self.delivery, self.clock, self.progress_interval_s)
+        self.progress = Progress(
+            self._watch_sets, self.unsynced, self.delivery, self.clock, self.options.progress_interval_s
+        )
 
     @property
     def unsynced_count(self) -> int:
@@ -229,11 +224,14 @@ class Broadcaster:
         self._is_behind = bool(self.inbox or self._unsent)
         return goes_on or was_full or self._is_behind or bool(self._leaving or self.progress.due)
 
-    def notify_idle(self) -> None:
-        """Send the progress to idle watches with `progress_notify`. Call it about once a second."""
-        if not self.is_paused and self._is_between_revisions:
-            self.progress.notify_idle(self._sent_revision)
-            self.wake()
+    async def run(self) -> None:
+        """Resume the watchers of slow clients, and send idle watches their progress, until cancelled."""
+        with self.schedule.tick.calling(self._tick):
+            while True:
+                await self.schedule.second.wait()
+                if self.watch_count and not self.is_paused and self._is_between_revisions:
+                    self.progress.notify_idle(self._sent_revision)
+                    self.wake()
 
     def cancel_all(self, reason: str) -> None:
         """End every watch with a reason. Its client resumes elsewhere (S30)."""
@@ -273,7 +271,7 @@ class Broadcaster:
                     self._remove(watch)
                     self.delivery.send_canceled(sink, [watch], 0, reason)
 
-    def tick(self) -> None:
+    def _tick(self) -> None:
         """Check whether slow clients have read. Nothing else reports that."""
         if not self.unsynced.is_empty:
             self.wake()

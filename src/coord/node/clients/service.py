@@ -1,0 +1,112 @@
+"""Passes what clients ask to the parts of a node."""
+# ruff: noqa: D102  # `NodePort` documents the methods.
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from coord.errors import ApiError
+from coord.mvcc.auth.store import Login
+from coord.node.inspect.status import health, status
+from coord.node.node import Node
+from coord.node.ports import Defragmentation, Sink
+from coord.protocol.id_run import Ids
+from coord.protocol.locks import LockWait
+from coord.protocol.ops import Method
+from coord.types import AlarmType
+
+_FREQUENT = frozenset(map(int, (Method.RANGE, Method.TXN, Method.LOCK_WAIT)))
+"""Only the reader and the waits for locks have work with these requests."""
+
+
+class Service:
+    """Implements `NodePort`."""
+
+    def __init__(self, node: Node) -> None:
+        self.node, self.machine, self.logins, self.log = node, node.machine, node.logins, node.log
+        self.member_id, self.name = node.member_id, node.name
+        self.max_request_bytes, self.max_txn_ops = node.options.max_request_bytes, node.options.max_txn_ops
+
+    @property
+    def cluster_id(self) -> int:
+        return self.machine.cluster_id
+
+    @property
+    def cluster_version(self) -> int:
+        return self.machine.version
+
+    @property
+    def is_auth_on(self) -> bool:
+        return self.machine.auth.is_enabled
+
+    @property
+    def has_leader(self) -> bool:
+        return bool(self.node.raft.leader_id) and not self.node.readiness.is_suspended
+
+    @property
+    def is_leaderless(self) -> bool:
+        return self.node.readiness.is_leaderless
+
+    @property
+    def context(self) -> tuple[int, int, int]:
+        raft = self.node.raft
+        return self.machine.cluster_id, raft.term, raft.leader_id
+
+    @property
+    def revision(self) -> int:
+        return self.machine.revision
+
+    @property
+    def alarm_names(self) -> set[str]:
+        return {AlarmType(kind).name for _, kind in self.machine.alarms}
+
+    def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
+        if (not self.machine.auth.is_enabled or self.logins.admits(sink, ids)) and self.node.audit.allows_writes(
+            sink, ids
+        ):
+            self.node.consensus.writes(sink, client, low, ids, body, decoded)
+
+    def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
+        if self.node.replay.is_active:
+            self.node.replay.hold(sink, request_id, method, timeout_ms, arguments)
+        else:
+            self.node.dispatcher.dispatch(sink, request_id, method, timeout_ms, arguments)
+        if method in _FREQUENT:
+            self.node.loop.wake_for_requests()
+        else:
+            self.node.loop.wake()
+
+    def note_lock(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> None:
+        self.node.consensus.note_lock(sink, request_id, permits, is_election)
+
+    def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:
+        self.node.locks.add(sink, request_id, wait)
+
+    def verify_token(self, token: str, address: str) -> Login:
+        return self.logins.verify_token(token, address)
+
+    def after_compaction(self, resume: Callable[[], None]) -> None:
+        self.node.compactor.after_removal(resume)
+
+    def defragment(self) -> Defragmentation:
+        return self.node.repacker.defragment()
+
+    def forget(self, sink: Sink) -> None:
+        parts = (
+            self.node.watches,
+            self.node.reader,
+            self.node.leader_proxy,
+            self.node.changes,
+            self.node.consensus,
+            self.node.backups,
+            self.logins,
+        )
+        for part in (*parts, self.node.audit.orders, self.node.locks):
+            part.forget(sink)
+
+    def status(self) -> dict[str, Any]:
+        return status(self.node)
+
+    def health(self) -> dict[str, ApiError | None]:
+        return health(self.node)

@@ -1,0 +1,57 @@
+"""What nearly all parts of a node need, so that each names only its own collaborators."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from operator import attrgetter
+from typing import Any
+
+from attrs import Factory, define, field, frozen
+
+from coord.mvcc.machine import StateMachine
+from coord.node.clients.outbox import Outbox
+from coord.node.loop import Loop
+from coord.node.options import Environment, Options
+from coord.node.ports import Log
+from coord.node.schedule import Schedule
+from coord.raft.core import Raft
+from coord.store.port import StorePort
+
+
+@frozen(eq=False, repr=False)
+class Context:
+    """Exists before any part. `options` are those of the start."""
+
+    options: Options
+    env: Environment
+    machine: StateMachine
+    store: StorePort
+    raft: Raft
+    loop: Loop
+    schedule: Schedule
+    outbox: Outbox
+    new_number: Callable[[], int]
+    """Makes the id of a ReadIndex round or a call. It is never used again, not even after a restart."""
+
+
+def _copied(path: str) -> Any:
+    return Factory(attrgetter(f"context.{path}"), takes_self=True)
+
+
+@define(eq=False, repr=False)
+class Part:
+    """A part of a node. It copies the context into attributes, which saves each request some lookups."""
+
+    context: Context = field(repr=False)
+    options: Options = field(init=False, default=_copied("options"))
+    member_id: int = field(init=False, default=_copied("options.member_id"))
+    env: Environment = field(init=False, default=_copied("env"))
+    clock: Callable[[], float] = field(init=False, default=_copied("env.clock"))
+    log: Log = field(init=False, default=_copied("env.log"))
+    machine: StateMachine = field(init=False, default=_copied("machine"))
+    store: StorePort = field(init=False, default=_copied("store"))
+    raft: Raft = field(init=False, default=_copied("raft"))
+    loop: Loop = field(init=False, default=_copied("loop"))
+    wake: Callable[[], None] = field(init=False, default=_copied("loop.wake"))
+    schedule: Schedule = field(init=False, default=_copied("schedule"))
+    outbox: Outbox = field(init=False, default=_copied("outbox"))

@@ -1,0 +1,203 @@
+"""The election actor follows Raft's role. For each term in which this member leads, it runs the task `leader`.
+
+S9: a cancellation arrives late. So the turn that sees the end of a term gives up the leader's authority itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import trio
+from attrs import define, field, frozen
+
+from coord.node.context import Part
+from coord.node.leases.lease_reaper import LeaseReaper
+from coord.node.leases.lessor import Lessor
+from coord.node.loop import Turn
+from coord.node.snapshots.sender import Snapshotter
+from coord.protocol.entries import Member, decode_entry, encode_cluster
+from coord.protocol.ops import EntryKind
+from coord.types import Role
+
+_SCREENED_PER_TURN: Final = 1_000
+
+
+@frozen
+class Duties:
+    """What only a leader does, made anew for each term."""
+
+    reaper: LeaseReaper
+    turns: Sequence[Turn]
+    each_second: Sequence[Callable[[], None]]
+    end: Callable[[], None]
+
+
+@define(eq=False)
+class _Term:
+    """A term in which Raft says that this member leads."""
+
+    number: int
+    has_committed: bool = False
+    scope: trio.CancelScope = field(factory=trio.CancelScope)
+    has_duties: trio.Event = field(factory=trio.Event)
+    duties: Duties = field(init=False)
+
+
+@define(eq=False)
+class Election(Part):
+    """Owns this member's leadership, and hands it over. `founders` returns the first members of a new cluster."""
+
+    leases: Lessor
+    snapshotter: Snapshotter
+    propose: Callable[[bytes], bool]
+    founders: Callable[[], list[Member]]
+    begin_duties: Callable[[], Duties]
+    writing_for_s: Callable[[], float]
+    """How long the current write to this member's disk has taken so far."""
+    is_leading: bool = False
+    """This member leads, has committed an entry of its own term, and has applied everything before that entry."""
+    is_stopping: bool = False
+    _term: _Term | None = None
+    _is_elected: trio.Event = field(factory=trio.Event)
+    _bootstrapped_term: int = 0
+    _transferred_at_s: float = 0.0
+    """How long the write had taken when this leader last tried to transfer leadership."""
+    replay_to: int = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.replay_to = self.raft.log.committed
+
+    @property
+    def is_single_voter(self) -> bool:
+        """True if this member is the only voter."""
+        configuration = self.raft.configuration
+        return configuration.all_voters == {self.raft.member_id} and self.raft.member_id not in configuration.blank
+
+    async def run(self) -> None:
+        """Run one leader after the other, until cancelled."""
+        while True:
+            await self._is_elected.wait()
+            self._is_elected = trio.Event()
+            if (term := self._term) is not None:
+                with term.scope:
+                    async with trio.open_nursery() as nursery:
+                        nursery.start_soon(self._lead, term, name="leader")
+
+    async def _lead(self, term: _Term) -> None:
+        async with trio.open_nursery() as nursery:
+            # Its first commit may have to wait until a member has a snapshot.
+            with self.snapshotter.sending_in(nursery):
+                await term.has_duties.wait()
+                nursery.start_soon(term.duties.reaper.run, name="lease reaper")
+                while True:
+                    await self.schedule.second.wait()
+                    for duty in term.duties.each_second if term is self._term else ():
+                        duty()
+
+    async def stop(self) -> None:
+        """S12: let another voter lead, which saves clients an election. After a stall, one must be heard first."""
+        self.is_stopping = True
+        self.raft.stop_campaigning()
+        with trio.move_on_after(self.options.election_s):
+            while self.raft.role is Role.LEADER and not self.is_single_voter:
+                if not self.raft.transferee and not self.hand_over():
+                    await trio.sleep(self.options.heartbeat_s)
+                await self.loop.poll()
+            # Wait until the new leader is known here, so that waiting writes can be forwarded to it.
+            while not self.raft.leader_id:
+                await self.loop.poll()
+
+    def hand_over(self) -> bool:
+        """Start a leadership transfer. Return False if one is under way, or no voter can take over."""
+        return not self.raft.transferee and self.raft.transfer() != 0
+
+    def turn(self) -> bool:
+        """Follow Raft's role."""
+        raft = self.raft
+        if raft.role is Role.FOLLOWER and not self.is_stopping and self.is_single_voter:
+            self._campaign()
+        if self.machine.is_applying:
+            self._screen_unapplied()
+        if self._term is not None and (raft.role is not Role.LEADER or raft.term != self._term.number):
+            self._step_down(self._term)
+        if raft.role is not Role.LEADER:
+            return False
+        if self._term is None:
+            self._term = _Term(raft.term)
+            self._is_elected.set()
+        if not self._term.has_committed and raft.log.term_at(raft.log.committed) == raft.term:
+            self._term.has_committed = True
+            self.leases.elected()
+            self.wake()
+        # An entry of this term is applied, and so is everything that former leaders committed.
+        if not self.is_leading and self.machine.applied_term == raft.term:
+            self._begin(self._term)
+        if self.is_leading:
+            if not self.is_single_voter:
+                self._check_disk()
+            for turn in self._term.duties.turns:
+                turn()
+        return False
+
+    def _step_down(self, term: _Term) -> None:
+        self.is_leading, self._term = False, None
+        self.leases.demote()
+        if term.has_duties.is_set():
+            term.duties.end()
+        term.scope.cancel()
+
+    def _screen_unapplied(self) -> None:
+        """Let Raft campaign during a large entry. All members apply it at once, so nobody would replace a dead leader.
+
+        S12: not with an unapplied change of members, and not before the log is replayed after a restart.
+        """
+        log = self.raft.log
+        if log.applied < max(self.replay_to, log.base_index):
+            return
+        first = max(log.applied, log.screened_index) + 1
+        for index, _, data in log.slice(first, min(log.committed, first + _SCREENED_PER_TURN)):
+            if decode_entry(data)[0] in (EntryKind.MEMBERS, EntryKind.CLUSTER):
+                return
+            log.screened_index = index
+
+    def _check_disk(self) -> None:
+        """Transfer leadership when this member's disk hangs.
+
+        The others can commit, but this member's clients would wait forever. Heartbeats need no disk, so nobody else
+        would campaign.
+        """
+        took_s = self.writing_for_s()
+        if took_s < self.options.election_s:
+            self._transferred_at_s = 0.0
+        elif took_s >= self._transferred_at_s + self.options.election_s:
+            self._transferred_at_s = took_s
+            self.log("raft.leader.stuck", ms=round(took_s * 1000, 1))
+            self.raft.transfer()
+            self.wake()
+
+    def _campaign(self) -> None:
+        # S12: a single voter waits for nobody, but first applies what it had committed.
+        if self.machine.applied_index == self.raft.log.committed:
+            self.raft.campaign("the only voter needs nobody else's vote")
+            if self.raft.role is not Role.FOLLOWER:
+                self.wake()
+
+    def _begin(self, term: _Term) -> None:
+        if not self.machine.cluster_id:
+            self._bootstrap()
+            return
+        self.is_leading = True
+        self.leases.promote()
+        term.duties = self.begin_duties()
+        term.has_duties.set()
+
+    def _bootstrap(self) -> None:
+        """Propose the first entry of a new cluster: its random id and its members (S1)."""
+        if self._bootstrapped_term == self.raft.term:
+            return
+        self._bootstrapped_term = self.raft.term
+        members = self.founders()
+        # S17: with the limit in this entry, all members evict the same clients.
+        self.propose(encode_cluster(self.env.new_id(), self.options.client_records_max, members))
+        self.log("cluster.identity.created", members=[member.id for member in members])

@@ -1,0 +1,91 @@
+"""The order of the turns in a pass, and when a node may leave some out or sleep."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from coord.node.loop import Step
+from coord.node.node import Node
+from coord.types import Role
+
+
+def steps(node: Node) -> Sequence[Step]:
+    """Return the turns of a pass in order. What a client waits for is done and sent before the rest runs."""
+    ticker, consensus, log_writer, applier = node.ticker, node.consensus, node.log_writer, node.applier
+
+    def finish_late_write() -> bool:
+        """Handle a late write. If it committed something, the next pass applies that."""
+        before = applier.lag
+        consensus.finish_log_writes()
+        if applier.lag > before:
+            node.loop.wake_for_requests()
+        return False
+
+    to_peers, to_clients = (node.peers.touched, node.peers.turn), (node.outbox.touched, node.outbox.turn)
+    return (
+        (ticker.skipped, ticker.catch_up),
+        (True, consensus.turn),
+        # The appends leave before this member's own write begins, whose thread would compete for the GIL.
+        to_peers,
+        (log_writer.queue, log_writer.turn),
+        (consensus.completions, consensus.finish_log_writes),
+        # An acknowledgement leaves before committed entries are applied.
+        to_peers,
+        (applier.queue, applier.turn),
+        (True, node.reader.turn),
+        (node.locks.due, node.locks.turn),
+        (node.watches.inbox, node.watches.turn),
+        to_clients,
+        (log_writer.queue, log_writer.turn_late),
+        (consensus.completions, finish_late_write),
+        (False, node.installation.turn),
+        (False, node.election.turn),
+        (False, node.membership.turn),
+        (False, node.upgrade.turn),
+        (False, lambda: _check_ready(node)),
+        (False, node.leader_proxy.turn),
+        (False, node.fan_out.turn),
+        (node.leases.to_clear, node.leases.turn),
+        (False, node.compactor.turn),
+        (False, node.repacker.turn),
+        (False, node.hash_check.hasher.turn),
+        (False, node.flusher.turn),
+        *(() if node.archiver is None else ((False, node.archiver.turn),)),
+        to_peers,
+        to_clients,
+        (node.slow.sending, node.slow.turn),
+        (ticker.skipped, ticker.end_sleep_if_busy),
+    )
+
+
+def is_steady(node: Node) -> bool:
+    """Return True if no actor but those for puts and gets waits for Raft, for apply or for the disk."""
+    return (
+        node.replay.caught_up.is_set()
+        and node.ready.is_set()
+        and node.election.is_leading == (node.raft.role is Role.LEADER)
+        and node.installation.is_idle
+        and node.membership.is_idle
+        and node.leader_proxy.is_empty
+        and node.watches.is_idle
+        and node.compactor.is_idle
+        and node.hash_check.hasher.is_idle
+        and not (node.flusher.is_awaited or node.machine.imports.committed or node.machine.is_applying)
+    )
+
+
+def is_idle(node: Node) -> bool:
+    """Return True if nothing waits for a tick or a deadline."""
+    return node.consensus.is_idle and not node.reader.open_count and not node.applier.queue and is_steady(node)
+
+
+def _check_ready(node: Node) -> bool:
+    """Check whether clients can be served now. Raises `DataDirError` if they never will be."""
+    node.refusals.check()
+    if not node.ready.is_set():
+        is_single_voter = node.election.is_single_voter
+        if (node.election.is_leading and not (is_single_voter and node.upgrade.is_beginning)) or (
+            not is_single_voter and node.machine.applied_index >= node.election.replay_to
+        ):
+            node.ready.set()
+    return False

@@ -1,0 +1,28 @@
+"""Logs the tree of Trio's tasks."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from trio.lowlevel import Task
+
+from coord.observe.log import Log
+
+
+def log_tasks(log: Log, root: Task) -> None:
+    """Log `root` and all below it, parents first. Equal tasks share a line, because connections can be thousands."""
+    for (name, parent, waits), count in Counter(_walk(root, "")).items():
+        log("node.tasks.listed", name=name, parent=parent, waits=waits, count=count)
+
+
+def _walk(task: Task, parent: str) -> Iterator[tuple[str, str, str]]:
+    own = (
+        f"{frame.f_code.co_qualname}:{line}"
+        for frame, line in task.iter_await_frames()
+        if frame.f_globals["__name__"].startswith("coord.")
+    )
+    yield task.name, parent, " > ".join(own)
+    children = (child for nursery in task.child_nurseries for child in nursery.child_tasks)
+    for child in sorted(children, key=lambda child: child.name):
+        yield from _walk(child, task.name)

@@ -1,0 +1,20 @@
+"""The context for a test of one part."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from coord.node.context import Context
+from coord.node.options import Options
+from coord.node.schedule import Schedule
+
+
+def fake_context(*, clock=None, log=None, wake=None, member_id=1, heartbeat_s=0.1, **given) -> Context:
+    """Return a context in which all that is not given is None."""
+    return Context(
+        options=Options("n1", member_id, (), (), heartbeat_s=heartbeat_s),
+        env=SimpleNamespace(clock=clock, log=log),
+        loop=SimpleNamespace(wake=wake),
+        schedule=Schedule(clock, heartbeat_s),
+        **dict.fromkeys(("machine", "store", "raft", "outbox", "new_number")) | given,
+    )
