@@ -22,11 +22,12 @@ from coord.limits import (
 )
 from coord.node.members.listing import Listing
 from coord.node.peers.timeouts import PeerTimeouts
-from coord.node.ports import Directory, Network, Worker
+from coord.node.ports import Network, Worker
 from coord.observe.log import Log
 from coord.protocol.entries import Member
 from coord.protocol.release import OWN, Release
 from coord.raft.types import Configuration
+from coord.store.data_directory import DataDirectory
 from coord.store.snapshot.jobs import Translate
 
 TICKS_PER_HEARTBEAT = 5
@@ -142,7 +143,7 @@ class Environment:
     prepare_worker: Worker
     snapshot_worker: Worker
     network: Network
-    directory: Directory
+    directory: DataDirectory
     disk: Disk
     snapshots: Path
     """The directory for snapshot files."""

@@ -13,20 +13,18 @@ from attrs import define
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Sequence
 
     from coord.errors import ApiError
     from coord.mvcc.auth.store import Login
     from coord.node.clients.activity import Activity
-    from coord.node.identity.hello_check import BootId, Introduction, LocalView, Responder
+    from coord.node.identity.hello_check import Introduction, LocalView, Responder
     from coord.protocol.entries import Member
     from coord.protocol.id_run import Ids
     from coord.protocol.locks import LockWait
     from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
     from coord.protocol.peer.messages import PeerMessage, SnapshotReceived
     from coord.protocol.peer.rollback_evidence import Knowledge
-    from coord.store.data_directory import Identity, JoinMode
-    from coord.store.peer_history import PeerHistory
     from coord.transport.link import Link
 
 
@@ -295,7 +293,7 @@ class PeerHandler(Protocol):
 
 
 class ReplicatorOwner(Protocol):
-    """What a dialer needs from `Peers`."""
+    """What a replicator needs from `Peers`."""
 
     handler: PeerHandler
     log: Log
@@ -315,53 +313,6 @@ class Prober(Protocol):
 
     async def find_responder(self, member: int) -> Responder | None:
         """Return the process that answers as `member` at its registered peer URLs, or None."""
-
-
-class Directory(Protocol):
-    """The data directory's records of this member and its peers (S1).
-
-    Each method blocks for one small write, and can raise `DiskFullError`.
-    """
-
-    identity: Identity
-
-    @property
-    def peers(self) -> Mapping[int, BootId]:
-        """The incarnation, boot and nonce of each other member."""
-
-    def decide(self, join_mode: JoinMode) -> None:
-        """Make durable how this member entered its cluster."""
-
-    def adopt(self, member: int) -> None:
-        """Make durable which id this member was assigned."""
-
-    def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
-        """Make another member's boot id durable."""
-
-    @property
-    def history(self) -> PeerHistory:
-        """What is known of acknowledgements and disk rollbacks."""
-
-    def remember_history(self, history: PeerHistory) -> None:
-        """Make `history` durable."""
-
-    def set_new_incarnation(self, incarnation: int) -> None:
-        """Make durable that this directory continues under a new incarnation."""
-
-    def is_replaying(self) -> bool:
-        """Return True between `begin_replay` and `end_replay`, also after a restart (S44)."""
-
-    def begin_replay(self) -> None:
-        """Make durable that this member's data is not for clients. `set_new_incarnation` does that too."""
-
-    def end_replay(self) -> None:
-        """Make durable that this member has been current."""
-
-    def forget_others(self) -> None:
-        """Make durable that nothing is known of other members."""
-
-    def need(self, cluster_version: int) -> None:
-        """Make durable which releases may start here."""
 
 
 class ReceivingNode(Protocol):
@@ -399,13 +350,6 @@ class SnapshotNode(ReceivingNode, Protocol):
 
     def snapshot_failed(self, member: int) -> None:
         """Note that `member` did not get the snapshot that it needs."""
-
-
-class SnapshotLinks(Protocol):
-    """Opens links for snapshots. `Peers` does this."""
-
-    async def open_snapshot_link(self, member: int) -> Link:
-        """Return a separate link for a snapshot to `member`. Raises `LinkFailed`."""
 
 
 class SnapshotLinkHandler(Protocol):

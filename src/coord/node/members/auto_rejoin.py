@@ -24,11 +24,11 @@ from coord.node.identity.hello_check import check_flags
 from coord.node.members.bootstrap import RETRY_S, Flags, hello_of, join
 from coord.node.peers.certificates import check_certificate_names
 from coord.node.peers.timeouts import PeerTimeouts
-from coord.node.ports import Directory, Log
+from coord.node.ports import Log
 from coord.protocol.entries import Member, initial_member_id
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode, Welcome, decode_hello, encode_answer
 from coord.protocol.release import OWN, Release
-from coord.store.data_directory import JoinMode
+from coord.store.data_directory import DataDirectory, JoinMode
 from coord.transport.link import Link, LinkClosed
 
 _FIRST_VERSION: Final = 3
@@ -86,7 +86,7 @@ def is_empty(answer: Answer, member: int) -> bool:
 class EmptyMember:
     """Decides how an empty data directory enters the cluster. The caller passes links at the peer port to `accept`."""
 
-    directory: Directory
+    directory: DataDirectory
     flags: Flags
     dial: Dial
     log: Log

@@ -24,7 +24,7 @@ from coord.node.members.membership import initial_members
 from coord.node.options import Options
 from coord.node.peers.links import Peers
 from coord.node.peers.timeouts import PeerTimeouts
-from coord.node.ports import Directory, Log, Network
+from coord.node.ports import Log, Network
 from coord.protocol.entries import Member, decode_entry, initial_member_id
 from coord.protocol.ops import EntryKind
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
@@ -160,7 +160,7 @@ class _ProbeHandler:
     """The `PeerHandler` of a node without a cluster. It only probes, so no link is kept or accepted."""
 
     flags: Flags
-    directory: Directory
+    directory: DataDirectory
     release: Release
 
     def local_view(self) -> LocalView:
@@ -220,7 +220,7 @@ class _ProbeHandler:
         """Not called."""
 
 
-def try_decide_alone(directory: Directory, flags: Flags) -> bool:
+def try_decide_alone(directory: DataDirectory, flags: Flags) -> bool:
     """Found the cluster at once if the flags name no other member. Return False if the peers must be asked."""
     is_alone = not (flags.is_existing or flags.auto_rejoin or flags.other_urls)
     if directory.identity.join_mode is JoinMode.UNDECIDED and is_alone:
@@ -229,7 +229,7 @@ def try_decide_alone(directory: Directory, flags: Flags) -> bool:
 
 
 async def found_or_join(
-    directory: Directory,
+    directory: DataDirectory,
     flags: Flags,
     network: Network,
     log: Log,
@@ -270,7 +270,7 @@ async def found_or_join(
         await trio.sleep(RETRY_S)
 
 
-async def _check_not_added(directory: Directory, flags: Flags, peers: Peers, release: Release) -> None:
+async def _check_not_added(directory: DataDirectory, flags: Flags, peers: Peers, release: Release) -> None:
     """Raise `DataDirError` if the cluster waits for this node under another id than the flags give it.
 
     The refusal of that id would tell the operator to add the member, which is done already.
@@ -284,7 +284,7 @@ async def _check_not_added(directory: Directory, flags: Flags, peers: Peers, rel
             )
 
 
-def join(directory: Directory, welcome: Welcome, log: Log) -> None:
+def join(directory: DataDirectory, welcome: Welcome, log: Log) -> None:
     """Make durable that this member joins the cluster of a welcome, with the id that it was given there."""
     # The order matters: a directory with an id but without a decision asks again.
     directory.adopt(welcome.your_member)

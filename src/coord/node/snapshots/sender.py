@@ -15,7 +15,8 @@ from coord.disk import Disk, File, remove_if_there
 from coord.errors import CoordError, DamageError, DiskFullError, ProtocolViolation
 from coord.limits import SNAPSHOT_BYTES_PER_S, SNAPSHOT_CHUNK_BYTES
 from coord.node.context import Part
-from coord.node.ports import SnapshotLinks, SnapshotNode, Worker
+from coord.node.peers.links import Peers
+from coord.node.ports import SnapshotNode, Worker
 from coord.node.snapshots.receiver import APPLIED_ALREADY, SnapshotReceiver, SnapshotRejectedError
 from coord.node.storage.worker import ignore, run_on_worker
 from coord.protocol.peer.snapshot import (
@@ -91,7 +92,7 @@ class Snapshotter(Part):
     """
 
     node: SnapshotNode
-    links: SnapshotLinks
+    links: Peers
     disk: Disk
     directory: Path
     worker: Worker
