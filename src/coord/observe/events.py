@@ -304,6 +304,10 @@ _info("state.check.passed",
       "All members that reported have the same data at this index. `silent` members did not report: they were down, "
       "or run a release that cannot.",
       index=INT, members=IDS, silent=IDS, ms=FLOAT)
+_warn("state.check.interrupted",
+      "The members' data was not compared, because compactions interrupted each try. If this repeats, compact less "
+      "often.",
+      index=INT)
 _error("state.check.failed",
        "The data of these members differs from that of the majority. Without a majority all are named. The CORRUPT "
        "alarm stops writes until you replace them and run 'coord alarm disarm'.",

@@ -188,7 +188,9 @@ def test_regular_checks_keep_their_interval_across_leaders() -> None:
     play_on_cluster(scenario, options={"hash_check_interval_s": 100.0})
 
 
-def test_a_check_begins_again_when_a_compaction_comes_between(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("tries", [0, 1])
+def test_after_a_compaction_a_check_begins_again_or_says_that_it_gave_up(monkeypatch, tries: int) -> None:
+    monkeypatch.setattr(hash_check, "TRIES", tries)
     monkeypatch.setattr(hash_check, "STATE_HASH_SLICE_RECORDS", 2)
 
     async def scenario(cluster: ClusterRig) -> None:
@@ -204,8 +206,8 @@ def test_a_check_begins_again_when_a_compaction_comes_between(monkeypatch: pytes
         await client.write(Op.COMPACT, [30])
         assert not results
         await until(lambda: bool(results), 60.0)
-        assert results[0].is_equal
-        assert results[0].index > first + 2
+        assert results[0].is_equal == (results[0].index > first + 2) == bool(tries)
+        assert bool(node.log.of("state.check.interrupted")) != bool(tries)
 
     play_on_cluster(scenario)
 

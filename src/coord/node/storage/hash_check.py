@@ -313,6 +313,8 @@ class HashCheck(Part):
         elif len(found.agree) > 1:
             took_ms = round((self.clock() - self._began_at) * 1000, 1)
             self.log("state.check.passed", index=found.index, members=sorted(found.agree), silent=silent, ms=took_ms)
+        elif not all(hashes.values()):
+            self.log("state.check.interrupted", index=found.index)
         self._notify(found)
 
     def _raise_alarm(self, member: int, found: Comparison) -> None:
