@@ -258,8 +258,8 @@ MUTANTS: Final = (
         "S22",
         (
             "coord.node.dispatch",
-            "        if self.leader_proxy.is_leader:\n            self.reader.linearizable(read)",
-            "        if self.leader_proxy.is_leader:\n            self.reader.serializable(read)",
+            "self.reader.linearizable(request, partial(self._renew,",
+            "self.reader.serializable(request, partial(self._renew,",
         ),
         setting="an_isolated_leader_gets_a_renewal",
         seeds_max=5,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from attrs import define, field
@@ -15,6 +16,7 @@ from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_value
 from coord.node.leader_proxy import LeaderProxy
 from coord.node.ports import Sink
+from coord.node.request import Request
 from coord.protocol.ops import Method
 from coord.protocol.peer.messages import Call, CallReply, PeerMessage
 
@@ -51,7 +53,7 @@ class Client:
 class Rig:
     """Member 1. Tests set the state around it as attributes."""
 
-    leader: int = 2
+    leader_id: int = 2
     linked: set[int] = field(factory=lambda: {2, 3})
     now: float = 100.0
     sent: list[Any] = field(factory=list)
@@ -62,15 +64,16 @@ class Rig:
     def __attrs_post_init__(self) -> None:
         self.leader_proxy = LeaderProxy(
             member_id=1,
-            leader_id=lambda: self.leader,
-            is_linked=lambda member: member in self.linked,
-            send=self.send,
+            raft=self,
+            peers=Mock(is_linked=lambda member: member in self.linked, send=self.send),
             serve=self.serve,
             clock=lambda: self.now,
             wake=lambda: None,
             new_id=self.number,
             no_leader=lambda: no_leader("n1 waits for n2, n3"),
             outbox=Outbox(),
+            on_refused=Mock(),
+            slow=Mock(),
         )
 
     def number(self) -> int:
@@ -85,7 +88,7 @@ class Rig:
 
     def ask(self, method: int, request_id: int = 7) -> Client:
         client = Client()
-        self.leader_proxy.forward(client, request_id, self.now + 5, method, [[11]])
+        self.leader_proxy.forward(Request(client, request_id, self.now + 5, method, [[11]]))
         self.leader_proxy.turn()
         return client
 
@@ -116,18 +119,18 @@ def test_the_proxy_is_busy_only_while_a_sent_change_is_unanswered() -> None:
     rig.answer(call, result=reply_value(call.id, 1, []))
     assert rig.leader_proxy.is_idle
     assert client.replies == [[7, 1, []]]
-    rig.leader = 0
+    rig.leader_id = 0
     rig.ask(REMOVE)
     assert rig.leader_proxy.is_idle, "nobody has been asked, so it can be refused"
 
 
 def test_a_call_waits_for_a_leader_and_for_a_link_and_names_the_reason_at_its_end() -> None:
-    rig = Rig(leader=0)
+    rig = Rig(leader_id=0)
     client, other = rig.ask(KEEP_ALIVE), rig.ask(REMOVE)
-    rig.leader, rig.linked = 2, {3}
+    rig.leader_id, rig.linked = 2, {3}
     rig.leader_proxy.turn()
     assert rig.sent == []
-    rig.leader = 0
+    rig.leader_id = 0
     rig.now += 5
     rig.leader_proxy.expire()
     for one in (client, other):
@@ -141,7 +144,7 @@ def test_idempotent_calls_are_retried(how: str) -> None:
     rig = Rig()
     client = rig.ask(KEEP_ALIVE)
     first = rig.sent.pop()
-    rig.leader = 3
+    rig.leader_id = 3
     if how == "the link breaks":
         rig.leader_proxy.link_broken(2)
     rig.leader_proxy.turn()
@@ -158,7 +161,7 @@ def test_a_change_that_was_sent_is_not_sent_again_and_its_outcome_is_unknown() -
     """S14."""
     rig = Rig()
     lost = rig.ask(REMOVE)
-    rig.leader = 3
+    rig.leader_id = 3
     rig.leader_proxy.turn()
     assert len(rig.sent) == 1, "another leader changes nothing"
     rig.leader_proxy.link_broken(3)
@@ -168,7 +171,7 @@ def test_a_change_that_was_sent_is_not_sent_again_and_its_outcome_is_unknown() -
     assert len(rig.sent) == 1
 
     late = rig.ask(REMOVE)
-    rig.leader = 2
+    rig.leader_id = 2
     rig.now += 5
     rig.leader_proxy.expire()
     assert type(late.error) is OutcomeUnknown
@@ -188,7 +191,7 @@ def test_an_unhandled_call_is_retried_but_not_in_a_loop() -> None:
         rig.leader_proxy.expire()
         rig.leader_proxy.turn()
     rig.answer(rig.sent.pop(), error=no_leader().to_wire(), is_unhandled=True)
-    rig.leader = 3
+    rig.leader_id = 3
     rig.leader_proxy.turn()
     (call,) = rig.sent
     assert call.to == 3
@@ -197,16 +200,16 @@ def test_an_unhandled_call_is_retried_but_not_in_a_loop() -> None:
 
 
 def test_a_member_that_becomes_leader_serves_its_own_calls() -> None:
-    rig = Rig(leader=0)
+    rig = Rig(leader_id=0)
     client = rig.ask(KEEP_ALIVE)
-    rig.leader = 1
+    rig.leader_id = 1
     rig.leader_proxy.turn()
     assert rig.served == [(client, 7, KEEP_ALIVE, [[11]])]
     assert rig.sent == []
 
 
 def test_the_leader_serves_only_the_methods_that_may_be_proxied() -> None:
-    rig = Rig(leader=1)
+    rig = Rig(leader_id=1)
     rig.leader_proxy.receive(Call(2, 1, 31, KEEP_ALIVE, 5000, [[11]]))
     rig.leader_proxy.receive(Call(3, 1, 32, int(Method.RANGE), 5000, [b"k"]))
     rig.leader_proxy.turn()
@@ -218,13 +221,13 @@ def test_the_leader_serves_only_the_methods_that_may_be_proxied() -> None:
     caller.reply(reply_value(31, 8, [[11, 5]]))
     assert rig.sent[1] == CallReply(1, 2, 31, reply_value(31, 8, [[11, 5]]))
     # S9: it is deposed while the round is under way.
-    rig.leader_proxy.forward(caller, 31, rig.now + 1, KEEP_ALIVE, [[11]])
+    rig.leader_proxy.forward(Request(caller, 31, rig.now + 1, KEEP_ALIVE, [[11]]))
     assert rig.sent[2].is_unhandled
     assert rig.leader_proxy.open_count == 0
 
 
 def test_a_non_leader_answers_that_the_call_was_not_handled() -> None:
-    rig = Rig(leader=3)
+    rig = Rig(leader_id=3)
     rig.leader_proxy.receive(Call(2, 1, 31, REMOVE, 5000, [[11]]))
     rig.leader_proxy.turn()
     assert rig.served == []
@@ -245,7 +248,7 @@ def test_calls_of_disconnected_clients_and_canceled_calls_are_dropped() -> None:
 
 def test_calls_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.node.leader_proxy.READS_PENDING_MAX", 2)
-    rig = Rig(leader=0)
+    rig = Rig(leader_id=0)
     rig.ask(KEEP_ALIVE)
     rig.ask(KEEP_ALIVE)
     with pytest.raises(ApiError, match="too many requests"):
@@ -253,21 +256,21 @@ def test_calls_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_calls_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.node.reads.read.READS_PENDING_BYTES_MAX", 10_000)
-    rig, leases = Rig(leader=0), [list(range(1000, 2000))]
-    rig.leader_proxy.forward(Client(), 1, rig.now + 5, KEEP_ALIVE, leases)
+    monkeypatch.setattr("coord.node.request.READS_PENDING_BYTES_MAX", 10_000)
+    rig, leases = Rig(leader_id=0), [list(range(1000, 2000))]
+    rig.leader_proxy.forward(Request(Client(), 1, rig.now + 5, KEEP_ALIVE, leases))
     with pytest.raises(ApiError, match="too many requests"):
-        rig.leader_proxy.forward(Client(), 2, rig.now + 5, KEEP_ALIVE, leases)
+        rig.leader_proxy.forward(Request(Client(), 2, rig.now + 5, KEEP_ALIVE, leases))
     rig.ask(KEEP_ALIVE)
     rig.now += 6
     rig.leader_proxy.expire()
-    rig.leader_proxy.forward(Client(), 3, rig.now + 5, KEEP_ALIVE, leases)
+    rig.leader_proxy.forward(Request(Client(), 3, rig.now + 5, KEEP_ALIVE, leases))
 
 
 def test_timing_out_ten_thousand_calls_is_cheap() -> None:
-    rig = Rig(leader=0)
+    rig = Rig(leader_id=0)
     clients = [rig.ask(KEEP_ALIVE) for _ in range(10_000)]
-    rig.leader = 2
+    rig.leader_id = 2
     rig.leader_proxy.turn()
     rig.now += 6
     rig.leader_proxy.expire()

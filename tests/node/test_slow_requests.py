@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from coord.errors import CoordError, PermissionDenied
-from coord.node.reads.read import Read
+from coord.node.request import Request
 from coord.protocol.ops import Method, Op
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.sim.node import SimClient
@@ -109,7 +109,7 @@ def test_reads_that_wait_no_longer_than_under_load_are_not_timed_one_by_one(monk
             if name != leader:
                 cluster.slow(name, leader, 0.015)
         client, timed = SimClient(cluster.node(leader)), []
-        monkeypatch.setattr(Read, "charge", lambda read, stage, now: timed.append(stage) or {})
+        monkeypatch.setattr(Request, "charge", lambda read, stage, now: timed.append(stage) or {})
         began = trio.current_time()
         for _ in range(20):
             await client.get(b"a")

@@ -17,7 +17,7 @@ from coord.etcd.encoding.protobuf import write
 from coord.etcd.link import ByteLink, JsonLink
 from coord.limits import CLIENT_BUFFERS_STALL_S, KIB, MIB, PING_TIMEOUT_S
 from coord.node.reads.long_reads import Steps
-from coord.node.reads.reader import Read
+from coord.node.request import Request
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
 from coord.server.client_listener import ClientListener
@@ -275,8 +275,8 @@ def test_only_long_reads_wait_while_the_budget_is_tight() -> None:
             yield
         return NULL
 
-    rig.reader.serializable(Read(long, 1, float("inf"), partial(collect, 20)))
-    rig.reader.serializable(Read(short, 2, float("inf"), partial(collect, 2)))
+    rig.reader.serializable(Request(long, 1, float("inf")), partial(collect, 20))
+    rig.reader.serializable(Request(short, 2, float("inf")), partial(collect, 2))
     for _ in range(50):
         rig.reader.turn()
     assert (long.answered, short.answered) == (0, 1)

@@ -11,33 +11,32 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final, cast
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord import errors
 from coord.codec import array_head, encode
-from coord.errors import ApiError, InvalidArgument, Unimplemented
+from coord.errors import InvalidArgument, Unimplemented
 from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, READ_SMALL_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
 from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.ranges import encode_range, is_in_key_order
 from coord.mvcc.slicing import SliceBudget
 from coord.node.clients.logins import Logins
-from coord.node.clients.outbox import Outbox
-from coord.node.clients.replies import reply_error, reply_value
 from coord.node.clients.sink import ClientSink
 from coord.node.inspect.locks import holder_for
-from coord.node.leader_proxy import LeaderProxy, PeerCaller
+from coord.node.leader_proxy import LeaderProxy
 from coord.node.leases.lessor import Lessor
 from coord.node.leases.lookahead import Lookahead
 from coord.node.locks.waits import LockWaits
 from coord.node.members.change_requests import ChangeRequests
 from coord.node.members.listing import Listing
+from coord.node.peers.calls import PeerCaller
 from coord.node.ports import Sink
 from coord.node.reads.long_reads import SMALL_RESULT_BYTES
-from coord.node.reads.read import Read, Steps, size_of
 from coord.node.reads.reader import Reader
 from coord.node.reads.sorted_lists import sorted_list
 from coord.node.reads.views import SlicedSink, View
+from coord.node.request import Request, Serve, Steps, size_of
 from coord.node.slow_requests import LATE_S
 from coord.node.snapshots.backups import Backups
 from coord.node.watches.watch_broadcaster import WatchBroadcaster
@@ -48,14 +47,24 @@ from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.ranges import RangeRequest, parse_range
 from coord.protocol.requests import SHAPES, Privilege, check_request
 
-_Handler = Callable[[Sink, int, float, list[Any]], None]
+_Handler = Callable[..., None]
+"""Takes the `Request`, and then its checked arguments. Its defaults stand for those that the client left out."""
 _RANGE: Final = Method.RANGE
 _VIEW_KEYS: Final = 100
 _WITHOUT_LOGIN: Final = frozenset(int(method) for method in Method if SHAPES[method].privilege is Privilege.ANYBODY)
 """Methods of requests that need no user."""
 _AUTH_READS: Final = (Method.AUTH_STATUS, Method.USER_LIST, Method.USER_GET, Method.ROLE_LIST, Method.ROLE_GET)
-_CHECKED_BY_THEMSELVES: Final = frozenset((Method.RANGE, Method.RANGE_PAGE, Method.TXN, Method.CANCEL))
-"""A cancel has no reply that could say what is wrong with it."""
+_CHECKED_BY_THEMSELVES: Final = frozenset(
+    map(int, (_RANGE, Method.RANGE_PAGE, Method.TXN, Method.CANCEL, *CLUSTER_CHANGES))
+)
+"""Their handlers get only the `Request`. Ranges and transactions are checked when they are parsed, and changes where
+they are made, which may be on another member. A cancel has no reply that could say what is wrong with it."""
+_AUTHORIZED_LATER: Final = frozenset(
+    {method for method in Method if SHAPES[method].privilege in (Privilege.KEYS, Privilege.ANYBODY)}
+    | {*_AUTH_READS, Method.LEASE_LEASES, Method.HASH_KV, Method.CLIENT_LIST}
+    | {Method.STATUS, Method.MEMBER_LIST, Method.ALARM_LIST}
+)
+"""These need at most a login, or the reader checks them by the state that they see. All others are checked at once."""
 
 
 @define
@@ -69,7 +78,6 @@ class Dispatcher:
     reader: Reader
     leases: Lessor
     watches: WatchBroadcaster
-    outbox: Outbox
     clock: Callable[[], float]
     request_timeout_s: float
     max_txn_ops: int
@@ -106,66 +114,55 @@ class Dispatcher:
             Method.AUTHENTICATE: self.logins.log_in,
             Method.PASSWORD_HASH: self.logins.hash,
             Method.CLIENT_LIST: self.logins.list_clients,
-            **{method: partial(self._auth, method) for method in _AUTH_READS},
+            **dict.fromkeys(_AUTH_READS, self._auth),
+            **dict.fromkeys(CLUSTER_CHANGES, self._change),
         }
-        # Ranges are frequent, and are checked when they are parsed. So are transactions, with all that is in them.
-        for code in self._handlers.keys() - _CHECKED_BY_THEMSELVES:
-            self._handlers[code] = partial(_checked, code, self._handlers[code])
-        # Changes of the cluster are checked where they are made, which may be on another member.
-        for method in CLUSTER_CHANGES:
-            self._handlers[method] = partial(self._change, method)
 
-    def add(self, method: Method, handler: _Handler) -> None:
-        """Let `handler` serve a method. Arguments and permissions are checked first, except those on keys."""
-
-        def checked(sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-            check_request(method, arguments)
-            if self.machine.auth.is_enabled and SHAPES[method].privilege is not Privilege.KEYS:
-                self.machine.auth.check(sink.login.name, method, arguments)
-            handler(sink, request_id, deadline, arguments)
-
-        self._handlers[method] = checked
+    def add(self, method: int, handler: _Handler) -> None:
+        """Let `handler` serve a method."""
+        self._handlers[method] = handler
 
     def dispatch(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
         """Handle one request. If it is wrong, the reply says so."""
         handler = self._handlers.get(method)
         timeout_s = min(timeout_ms, REQUEST_TIMEOUT_MS_MAX) / 1000 if timeout_ms else self.request_timeout_s
+        now = self.reader.now = self.clock()
+        request = Request(sink, request_id, now + timeout_s, method, arguments)
         try:
             if handler is None:
                 raise Unimplemented(f"unknown method {method}")
             auth = self.machine.auth
             if auth.is_enabled and sink.login is not auth.last_valid_login and method not in _WITHOUT_LOGIN:
                 auth.check_login(sink.login)
-            now = self.reader.now = self.clock()
-            handler(sink, request_id, now + timeout_s, arguments)
-        except ApiError as error:
-            self.audit.log_denied(sink.login, method, error)
-            self.outbox.reply(sink, reply_error(request_id, self.machine.revision, error))
+            if method in _CHECKED_BY_THEMSELVES:
+                handler(request)
+                return
+            check_request(method, arguments)
+            if auth.is_enabled and method not in _AUTHORIZED_LATER:
+                auth.check(sink.login.name, method, arguments)
+            handler(request, *arguments)
+        except Exception as error:
+            self.reader.responder.refuse(request, error)
 
-    def _range(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        if len(arguments) == 1 and type(arguments[0]) is bytes and 0 < len(arguments[0]) <= READ_SMALL_BYTES:
-            read = Read(sink, request_id, deadline, partial(self._get, arguments[0]))
-            read.method, read.arguments, read.key = _RANGE, arguments, arguments[0]
-            self.reader.linearizable(read)
+    def _range(self, request: Request) -> None:
+        arguments = request.arguments
+        if len(arguments) == 1 and type(key := arguments[0]) is bytes and 0 < len(key) <= READ_SMALL_BYTES:
+            request.key = key
+            self.reader.linearizable(request, partial(self._get, key))
             return
-        request = parse_range(arguments)
-        serve = partial(self._serve_range, sink, request_id, request)
-        self._queue_range(Read(sink, request_id, deadline, serve), request, arguments)
+        asked = parse_range(arguments)
+        self._queue_range(request, asked, partial(self._serve_range, request.sink, request.request_id, asked))
 
-    def _range_page(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        request = parse_range(arguments)
-        if request.count_only or not is_in_key_order(request):
+    def _range_page(self, request: Request) -> None:
+        asked = parse_range(request.arguments)
+        if asked.count_only or not is_in_key_order(asked):
             raise InvalidArgument("coord: a page has keys in their order: send a range to count or to sort")
-        serve = partial(self.reader.range, request, is_page=True)
-        self._queue_range(Read(sink, request_id, deadline, serve), request, arguments)
+        request.method = _RANGE
+        self._queue_range(request, asked, partial(self.reader.range, asked, is_page=True))
 
-    def _queue_range(self, read: Read, request: RangeRequest, arguments: list[Any]) -> None:
-        read.min_revision = request.min_revision
-        read.method, read.arguments, read.size_bytes = _RANGE, arguments, len(request.key) + len(request.range_end)
-        if request.serializable:
-            self.reader.serializable(read)
-        else:
-            self.reader.linearizable(read)
+    def _queue_range(self, request: Request, asked: RangeRequest, serve: Serve) -> None:
+        request.min_revision, request.size_bytes = asked.min_revision, len(asked.key) + len(asked.range_end)
+        (self.reader.serializable if asked.serializable else self.reader.linearizable)(request, serve)
 
     def _get(self, key: bytes) -> bytes:
         self.reader.ranges_served += 1
@@ -226,26 +223,24 @@ class Dispatcher:
         view.on_close = note_if_late
         sink.reply_from(request_id, view)
 
-    def _txn(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        serve, is_serializable = self.machine.read_txn(arguments, self.max_txn_ops)
-        size_bytes = size_of(arguments)
-        read = Read(sink, request_id, deadline, serve, method=Method.TXN, arguments=arguments, size_bytes=size_bytes)
-        if isinstance(sink, SlicedSink) and sink.takes_view(request_id):
-            read.serve = lambda: self._from_view(sink, request_id, serve(), arguments, size_bytes)
+    def _txn(self, request: Request) -> None:
+        sink, request_id, arguments = request.sink, request.request_id, request.arguments
+        steps, is_serializable = self.machine.read_txn(arguments, self.max_txn_ops)
+        size_bytes = request.size_bytes = size_of(arguments)
         if is_serializable:
-            ranges = [inner for branch in arguments[1:] for _, inner in branch]
-            read.min_revision = max(inner[13] if len(inner) > 13 else 0 for inner in ranges)
-            self.reader.serializable(read)
+            _, success, failure = arguments
+            request.min_revision = max(RangeRequest(*inner).min_revision for _, inner in success + failure)
+        queue = self.reader.serializable if is_serializable else self.reader.linearizable
+        if isinstance(sink, SlicedSink) and sink.takes_view(request_id):
+            queue(request, lambda: self._from_view(sink, request_id, steps(), arguments, size_bytes))
         else:
-            self.reader.linearizable(read)
+            queue(request, steps)
 
-    def _time_to_live(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        lease, with_keys = arguments if len(arguments) > 1 else (arguments[0], False)
-
+    def _time_to_live(self, request: Request, lease: int, with_keys: bool = False) -> None:
         def serve() -> Steps:
-            auth = self.machine.auth
+            auth, sink = self.machine.auth, request.sink
             if not self.leases.is_leading:
-                self._forward(sink, request_id, deadline, Method.LEASE_TIME_TO_LIVE, arguments)
+                self.leader_proxy.forward(request)  # S9, as in `_renew`
                 return None
             granted_s = self.machine.lease_ttl(lease)
             if not granted_s:
@@ -260,11 +255,14 @@ class Dispatcher:
             bytes_max = PEER_SEND_BUFFER_HIGH_BYTES if isinstance(sink, PeerCaller) else REPLY_BYTES_MAX
             return head + (yield from sorted_list(keys, bytes_max)) + tail
 
-        # The keys are left out of the reader's check, because `serve` checks them in slices.
-        read = Read(sink, request_id, deadline, serve, method=Method.LEASE_TIME_TO_LIVE, arguments=[lease])
-        self._on_leader(read, arguments)
+        if not self.leader_proxy.is_leader:
+            self.leader_proxy.forward(request)
+        else:
+            # The keys are left out of the reader's check, because `serve` checks them in slices.
+            self.reader.linearizable(evolve(request, arguments=[lease]), serve)
 
-    def _lease_list(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def _lease_list(self, request: Request) -> None:
+        sink = request.sink
 
         def serve() -> Steps:
             auth, order = self.machine.auth, self.leases.order()
@@ -274,35 +272,27 @@ class Dispatcher:
                 yield from auth.check_reading(sink.login.name, lease, list(auth.leases.attached(lease)), budget)
             return (yield from sorted_list(leases, REPLY_BYTES_MAX, order))
 
-        self.reader.linearizable(Read(sink, request_id, deadline, serve, method=Method.LEASE_LEASES))
+        self.reader.linearizable(request, serve)
 
-    def _keep_alive(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        ids = arguments[0]
+    def _keep_alive(self, request: Request, ids: list[int]) -> None:
+        sink = request.sink
         if not ids or not all(type(lease) is int for lease in ids):
             raise InvalidArgument("lease-keep-alive needs a list of lease ids")
         if isinstance(sink, ClientSink):
             sink.activity.note_leases(filter(self.machine.lease_ttl, ids))
-        read = Read(sink, request_id, deadline, lambda: self._renew(read, arguments))
-        read.method, read.arguments, read.size_bytes = Method.LEASE_KEEP_ALIVE, arguments, size_of(ids)
-        read.is_due = self.lookahead.due_check(ids, sink.login.name)
-        self._on_leader(read, arguments)
-
-    def _on_leader(self, read: Read, arguments: list[Any]) -> None:
-        """Serve a read on the leader, because only the leader counts the time of leases."""
+        # Only the leader counts the time of leases.
         if self.leader_proxy.is_leader:
-            self.reader.linearizable(read)
+            request.size_bytes, request.is_due = size_of(ids), self.lookahead.due_check(ids, sink.login.name)
+            self.reader.linearizable(request, partial(self._renew, request, ids))
         else:
-            self.leader_proxy.forward(read.sink, read.request_id, read.deadline, read.method, arguments)
+            self.leader_proxy.forward(request)
 
-    def _forward(self, sink: Sink, request_id: int, deadline: float, method: Method, arguments: list[Any]) -> None:
-        # S9: this member led when it took the request, but no longer does. What it knows of its leases is void.
-        self.leader_proxy.forward(sink, request_id, deadline, method, arguments)
-
-    def _renew(self, read: Read, arguments: list[Any]) -> bytes | None:
+    def _renew(self, read: Request, asked: list[int]) -> bytes | None:
         if not self.leases.led_term:
-            self._forward(read.sink, read.request_id, read.deadline, Method.LEASE_KEEP_ALIVE, arguments)
+            # S9: this member led when it took the request, but no longer does. What it knows of its leases is void.
+            self.leader_proxy.forward(read)
             return None
-        ids = self.lookahead.not_ending(arguments[0])
+        ids = self.lookahead.not_ending(asked)
         if expiring := self.leases.is_expiring(ids):
             # The expiry is in the log. Its result decides the answer, and is known soon.
             self.reader.park(read, lambda: not self.leases.is_expiring(self.lookahead.not_ending([expiring])))
@@ -312,81 +302,66 @@ class Dispatcher:
             return encode(self.leases.renew(ids))
         return None
 
-    def _watch_create(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        watch = _parse_watch(sink, arguments)
+    def _watch_create(self, request: Request, *arguments: Any) -> None:
+        watch = _parse_watch(request.sink, *arguments)
 
         def serve() -> bytes:
             start = self.watches.create(watch)
             return encode([watch.id, start])
 
-        read = Read(sink, request_id, deadline, serve, method=Method.WATCH_CREATE, arguments=arguments)
-        read.size_bytes = len(watch.key) + len(watch.range_end)
-        if watch.next_revision > 0 and self.reader.can_read_index:
-            self.reader.serializable(read)
-        else:
-            self.reader.linearizable(read)
+        request.size_bytes = len(watch.key) + len(watch.range_end)
+        self.reader.queue(request, serve, is_serializable=watch.next_revision > 0 and self.reader.can_read_index)
 
-    def _watch_cancel(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        existed = self.watches.cancel(sink, arguments[0])
-        self.outbox.reply(sink, reply_value(request_id, self.machine.revision, existed))
+    def _watch_cancel(self, request: Request, watch_id: int) -> None:
+        self.reader.responder.answer(request, self.watches.cancel(request.sink, watch_id))
 
-    def _watch_progress(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-
+    def _watch_progress(self, request: Request) -> None:
         def answer(revision: int | None) -> None:
             if revision is None:
-                reply = reply_error(request_id, self.machine.revision, errors.request_timed_out())
+                self.reader.responder.refuse(request, errors.request_timed_out())
             else:
-                reply = reply_value(request_id, self.machine.revision, revision)
-            self.outbox.reply(sink, reply)
+                self.reader.responder.answer(request, revision)
 
-        self.watches.when_synced(sink, deadline, answer)
+        self.watches.when_synced(request.sink, request.deadline, answer)
 
-    def _lock_wait(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def _lock_wait(self, request: Request, *arguments: Any) -> None:
         wait = LockWait(*arguments)
         check_lock(wait.key, wait.kind, wait.permits)
-        read = Read(sink, request_id, deadline, partial(self.locks.add, sink, request_id, wait))
-        read.method, read.arguments, read.size_bytes = Method.LOCK_WAIT, arguments, len(wait.key)
+        request.size_bytes, add = len(wait.key), partial(self.locks.add, request.sink, request.request_id, wait)
         if wait.is_serializable:
-            read.min_revision = wait.create_revision
-            self.reader.serializable(read)
+            request.min_revision = wait.create_revision
+            self.reader.serializable(request, add)
         else:
             # S20: the key may be long gone, and this member may not know it yet.
-            self.reader.linearizable(read)
+            self.reader.linearizable(request, add)
 
-    def _cancel(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def _cancel(self, request: Request) -> None:
         # A cancel has no reply. A write cannot be cancelled, and is answered as usual.
-        if arguments and type(arguments[0]) is int:
-            self.reader.cancel(sink, arguments[0])
-            self.locks.cancel(sink, arguments[0])
-            self.leader_proxy.cancel(sink, arguments[0])
+        if request.arguments and type(request_id := request.arguments[0]) is int:
+            for owner in (self.reader, self.locks, self.leader_proxy):
+                owner.cancel(request.sink, request_id)
 
-    def _change(self, method: Method, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        self.audit.log_order(sink, request_id, method, arguments)
+    def _change(self, request: Request) -> None:
+        self.audit.log_order(request.sink, request.request_id, request.method, request.arguments)
         if self.leader_proxy.is_leader:
             if self.machine.auth.is_enabled:
-                self.machine.auth.check(sink.login.name, method, arguments)
-            self.changes.submit(sink, request_id, deadline, method, arguments)
+                self.machine.auth.check(request.sink.login.name, request.method, request.arguments)
+            self.changes.submit(request)
         else:
-            self.leader_proxy.forward(sink, request_id, deadline, method, arguments)
+            self.leader_proxy.forward(request)
 
-    def _status(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        self.outbox.reply(sink, reply_value(request_id, self.machine.revision, self.status()))
+    def _status(self, request: Request) -> None:
+        self.reader.responder.answer(request, self.status())
 
-    def _member_list(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        read = Read(sink, request_id, deadline, self._members, method=Method.MEMBER_LIST)
-        if arguments and arguments[0]:
-            self.reader.linearizable(read)
-        else:
-            self.reader.serializable(read)
+    def _member_list(self, request: Request, is_linearizable: bool = False) -> None:
+        self.reader.queue(request, self._members, is_serializable=not is_linearizable)
 
     def _members(self) -> bytes:
         members = sorted(self.machine.members.values(), key=lambda member: member.id)
         return encode([self.listing.to_wire(member) for member in members])
 
-    def _hash_kv(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        revision = arguments[0] if arguments else 0
-        read = Read(sink, request_id, deadline, lambda: self._hash(revision), method=Method.HASH_KV)
-        self.reader.linearizable(read)
+    def _hash_kv(self, request: Request, revision: int = 0) -> None:
+        self.reader.queue(request, partial(self._hash, revision))
 
     def _hash(self, revision: int) -> Generator[None, None, bytes]:
         at = revision if revision > 0 else self.machine.revision
@@ -395,45 +370,35 @@ class Dispatcher:
         hashed, compact_revision = yield from self.machine.hash_kv(at)
         return encode([hashed, compact_revision, at])
 
-    def _alarm_list(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        read = Read(sink, request_id, deadline, lambda: encode([list(alarm) for alarm in self.alarms()]))
-        read.method = Method.ALARM_LIST
-        self.reader.linearizable(read)
+    def _alarm_list(self, request: Request) -> None:
+        self.reader.queue(request, lambda: encode([list(alarm) for alarm in self.alarms()]))
 
-    def _auth(self, method: int, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        read = Read(sink, request_id, deadline, lambda: _read_auth(self.machine.auth, method, arguments))
-        read.method, read.arguments, read.size_bytes = method, arguments, size_of(arguments)
-        self.reader.linearizable(read)
+    def _auth(self, request: Request, name: str = "") -> None:
+        method = request.method
+        self.reader.queue(request, lambda: _read_auth(self.machine.auth, method, name))
 
-    def _snapshot(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        backup, offset, is_serializable, is_for_etcd = arguments + [0, 0, False, False][len(arguments) :]
-        if self.machine.auth.is_enabled:
-            self.machine.auth.check(sink.login.name, Method.SNAPSHOT, arguments)
+    def _snapshot(
+        self,
+        request: Request,
+        backup: int = 0,
+        offset: int = 0,
+        is_serializable: bool = False,
+        is_for_etcd: bool = False,
+    ) -> None:
         if backup:
-            self.backups.fetch(sink, request_id, backup, offset)
+            self.backups.fetch(request.sink, request.request_id, backup, offset)
             return
-        self.audit.log_order(sink, request_id, Method.SNAPSHOT, arguments)
-        begin = partial(self.backups.begin, sink, is_for_etcd=is_for_etcd)
-        read = Read(sink, request_id, deadline, begin, method=Method.SNAPSHOT)
-        if is_serializable:
-            self.reader.serializable(read)
-        else:
-            self.reader.linearizable(read)
+        self.audit.log_order(request.sink, request.request_id, request.method, request.arguments)
+        begin = partial(self.backups.begin, request.sink, is_for_etcd=is_for_etcd)
+        self.reader.queue(request, begin, is_serializable=is_serializable)
 
 
-def _checked(
-    method: int, handler: _Handler, sink: Sink, request_id: int, deadline: float, arguments: list[Any]
-) -> None:
-    check_request(method, arguments)
-    handler(sink, request_id, deadline, arguments)
-
-
-def _parse_watch(sink: Sink, arguments: list[Any]) -> Watch:
-    defaults = [b"", b"", 0, 0, False, False, False, False, False]
-    key, range_end, start, watch_id, *options = arguments + defaults[len(arguments) :]
+def _parse_watch(
+    sink: Sink, key: bytes = b"", range_end: bytes = b"", start: int = 0, watch_id: int = 0, *options: bool
+) -> Watch:
     if watch_id < 0:
         raise InvalidArgument(f"watch-create: watch-id {watch_id} is negative")
-    no_put, no_delete, prev_kv, progress_notify, fragment = options
+    no_put, no_delete, prev_kv, progress_notify, fragment, *_ = options + (False,) * 5
     return Watch(
         WatchSet(sink),
         key or b"\0",
@@ -447,7 +412,7 @@ def _parse_watch(sink: Sink, arguments: list[Any]) -> Watch:
     )
 
 
-def _read_auth(auth: AuthStore, method: int, arguments: list[Any]) -> bytes:
+def _read_auth(auth: AuthStore, method: int, name: str) -> bytes:
     """Return the result of one of `_AUTH_READS`. Raises `ApiError` if there is no such user or role."""
     if method == Method.AUTH_STATUS:
         return encode([auth.is_enabled, auth.revision])
@@ -455,5 +420,4 @@ def _read_auth(auth: AuthStore, method: int, arguments: list[Any]) -> bytes:
         return encode(sorted(auth.users))
     if method == Method.ROLE_LIST:
         return encode(sorted(auth.roles))
-    name = arguments[0]
     return encode(auth.roles_of(name) if method == Method.USER_GET else auth.permissions(name))

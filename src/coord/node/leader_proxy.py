@@ -6,8 +6,8 @@ A membership change is sent again only after an answer that nothing was done (S1
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Final
 
 from attrs import define, field
 
@@ -15,15 +15,17 @@ from coord import errors
 from coord.codec import decode, uint
 from coord.errors import ApiError, OutcomeUnknown, Unimplemented
 from coord.limits import READ_SMALL_BYTES, READS_PENDING_MAX
-from coord.mvcc.auth.store import Login
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
+from coord.node.peers.calls import Dispatch, PeerCaller, serve_call
+from coord.node.peers.links import Peers
 from coord.node.ports import Refused, Sink
-from coord.node.reads.read import ByteBudget, size_of
+from coord.node.request import ByteBudget, Request, size_of
 from coord.node.slow_requests import LATE_S, SlowRequests
 from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.peer.frames import check_call
-from coord.protocol.peer.messages import Call, CallReply, PeerMessage
+from coord.protocol.peer.messages import Call, CallReply
+from coord.raft.core import Raft
 
 IDEMPOTENT: Final = frozenset((Method.LEASE_KEEP_ALIVE, Method.LEASE_TIME_TO_LIVE, Method.LOCKS, Method.SERVICES))
 """Methods whose requests may be sent twice."""
@@ -33,49 +35,21 @@ _IS_ERROR: Final = 0x84
 _LOST = OutcomeUnknown("etcdserver: the link to the leader broke: the change may still happen")
 _TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still happen")
 
-Serve = Callable[[Sink, int, int, int, list[Any]], None]
-"""Takes a request here: sink, request id, method, timeout in ms, arguments."""
-
-
-@define(eq=False)
-class PeerCaller:
-    """A member that sent a call. To the leader's actors, it is like a client's connection."""
-
-    leader_proxy: LeaderProxy
-    member: int
-    call_id: int
-    login: Login
-    """The client's user. The member that called has checked the login."""
-
-    def reply(self, reply: bytes) -> None:
-        """Send the answer to the member that called."""
-        self.leader_proxy.send((CallReply(self.leader_proxy.member_id, self.member, self.call_id, reply),))
-
-    def notify(self, notification: bytes) -> None:
-        """Do nothing: no call leads to notifications."""
-
-    def flush(self) -> None:
-        """Do nothing: the links to members are flushed by their owner."""
-
-    def is_slow(self) -> bool:
-        """Return False, because an answer is small."""
-        return False
-
 
 @define(eq=False)
 class _Pending:
     """A client's request for the leader. `sent_to` is 0 while it waits for one."""
 
-    sink: Sink
-    request_id: int
-    deadline: float
-    method: int
-    arguments: list[Any]
-    size_bytes: int
+    request: Request
+    received_at: float
     sent_to: int = 0
     rejected_by: int = 0
     """The member that said that it does not lead. It is not asked again before the next tick."""
-    received_at: float = 0.0
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """True for a change that was sent. Only the leader knows its outcome."""
+        return self.sent_to != 0 and self.request.method not in IDEMPOTENT
 
 
 @define
@@ -83,17 +57,16 @@ class LeaderProxy:
     """Owns the calls of this member's clients. `new_id` makes ids that this member never uses twice."""
 
     member_id: int
-    leader_id: Callable[[], int]
-    is_linked: Callable[[int], bool]
-    send: Callable[[Sequence[PeerMessage]], None]
-    serve: Serve
+    raft: Raft
+    peers: Peers
+    serve: Dispatch
     clock: Callable[[], float]
     wake: Callable[[], None]
     new_id: Callable[[], int]
     no_leader: Callable[[], ApiError]
     outbox: Outbox
-    on_refused: Refused = lambda login, method, error: None
-    slow: SlowRequests = field(factory=SlowRequests)
+    on_refused: Refused
+    slow: SlowRequests
     _waiting: list[_Pending] = field(factory=list)
     _open: dict[int, _Pending] = field(factory=dict)
     _inbox: list[Call | CallReply] = field(factory=list)
@@ -101,13 +74,13 @@ class LeaderProxy:
 
     def __attrs_post_init__(self) -> None:
         self._budget = ByteBudget(
-            lambda: sum(pending.size_bytes for pending in (*self._waiting, *self._open.values())), self.clock
+            lambda: sum(pending.request.size_bytes for pending in (*self._waiting, *self._open.values())), self.clock
         )
 
     @property
     def is_leader(self) -> bool:
         """True if this member leads, and so answers these requests itself."""
-        return self.leader_id() == self.member_id
+        return self.raft.leader_id == self.member_id
 
     @property
     def open_count(self) -> int:
@@ -122,27 +95,25 @@ class LeaderProxy:
     @property
     def is_idle(self) -> bool:
         """True if no change has been sent whose outcome only the leader knows."""
-        return all(pending.method in IDEMPOTENT for pending in self._open.values())
+        return not any(pending.is_in_doubt for pending in self._open.values())
 
-    def forward(self, sink: Sink, request_id: int, deadline: float, method: int, arguments: list[Any]) -> None:
+    def forward(self, request: Request) -> None:
         """Let the leader answer a request. Raises `ApiError` if there are too many.
 
         A request that another member sent here by mistake, as to the leader, goes back to it.
         """
-        if isinstance(sink, PeerCaller):
-            self._reject(sink)
+        if isinstance(request.sink, PeerCaller):
+            self._reject(request.sink.call)
             return
-        check_call(arguments)
-        size_bytes = size_of(arguments)
+        check_call(request.arguments)
+        size_bytes = request.size_bytes = size_of(request.arguments)
         if self.open_count >= READS_PENDING_MAX or (
             size_bytes > READ_SMALL_BYTES and not self._budget.admit(size_bytes)
         ):
             raise errors.too_many_requests()
         # If this member is the leader, it has only just begun or is about to stop. So wait for the next tick.
         rejected_by = self.member_id if self.is_leader else 0
-        self._waiting.append(
-            _Pending(sink, request_id, deadline, method, arguments, size_bytes, 0, rejected_by, self.clock())
-        )
+        self._waiting.append(_Pending(request, self.clock(), rejected_by=rejected_by))
         self.wake()
 
     def receive(self, message: Call | CallReply) -> None:
@@ -155,7 +126,7 @@ class LeaderProxy:
         for call_id, pending in list(self._open.items()):
             if pending.sent_to == member:
                 del self._open[call_id]
-                if pending.method in IDEMPOTENT:
+                if pending.request.method in IDEMPOTENT:
                     self._wait_again(pending)
                 else:
                     self._fail(pending, _LOST)
@@ -168,14 +139,14 @@ class LeaderProxy:
                 self._on_call(message)
             else:
                 self._on_reply(message)
-        leader = self.leader_id()
+        leader = self.raft.leader_id
         if not leader:
             return False
         for call_id, pending in list(self._open.items()):
-            if pending.sent_to != leader and pending.method in IDEMPOTENT:
+            if pending.sent_to != leader and pending.request.method in IDEMPOTENT:
                 del self._open[call_id]
                 self._wait_again(pending)
-        if self._waiting and (leader == self.member_id or self.is_linked(leader)):
+        if self._waiting and (leader == self.member_id or self.peers.is_linked(leader)):
             self._send_waiting(leader)
         return False
 
@@ -184,43 +155,44 @@ class LeaderProxy:
         now = self.clock()
         for pending in self._waiting:
             pending.rejected_by = 0
-        for pending in self._drop(lambda pending: pending.deadline <= now):
-            if pending.sent_to and pending.method not in IDEMPOTENT:
+        for pending in self._drop(lambda pending: pending.request.deadline <= now):
+            if pending.is_in_doubt:
                 self._fail(pending, _TIMED_OUT)
             else:
-                self._fail(pending, errors.request_timed_out() if self.leader_id() else self.no_leader())
+                self._fail(pending, errors.request_timed_out() if self.raft.leader_id else self.no_leader())
 
     def cancel(self, sink: Sink, request_id: int) -> None:
         """Answer a call that still waits with Canceled. A change that was sent goes on, and may still happen."""
 
         def matches(pending: _Pending) -> bool:
-            is_free = not pending.sent_to or pending.method in IDEMPOTENT
-            return pending.sink is sink and pending.request_id == request_id and is_free
+            return pending.request.sink is sink and pending.request.request_id == request_id and not pending.is_in_doubt
 
         for pending in self._drop(matches):
             self._fail(pending, ApiError("request canceled", code=errors.Code.CANCELED))
 
     def forget(self, sink: Sink) -> None:
         """Drop the calls of a connection that has gone."""
-        self._drop(lambda pending: pending.sink is sink)
+        self._drop(lambda pending: pending.request.sink is sink)
 
     def fail_all(self, error: ApiError) -> None:
         """Answer everything that waits with `error`. Changes that were sent may still happen."""
         for pending in self._drop(lambda pending: True):
-            self._fail(pending, _LOST if pending.sent_to and pending.method not in IDEMPOTENT else error)
+            self._fail(pending, _LOST if pending.is_in_doubt else error)
 
     def _on_call(self, call: Call) -> None:
-        caller = PeerCaller(self, call.sender, call.id, Login(call.user))
         if not self.is_leader:
-            self._reject(caller)
+            self._reject(call)
         elif call.method not in IDEMPOTENT and call.method not in CLUSTER_CHANGES:
-            self.outbox.reply(caller, reply_error(call.id, 0, Unimplemented(f"no member calls method {call.method}")))
+            self._answer(call, reply_error(call.id, 0, Unimplemented(f"no member calls method {call.method}")))
         else:
-            self.serve(caller, call.id, call.method, call.timeout_ms, call.arguments)
+            serve_call(call, self.serve, self._answer)
 
-    def _reject(self, caller: PeerCaller) -> None:
+    def _answer(self, call: Call, reply: bytes) -> None:
+        self.peers.send((CallReply(self.member_id, call.sender, call.id, reply),))
+
+    def _reject(self, call: Call) -> None:
         error = errors.no_leader().to_wire()
-        self.send((CallReply(self.member_id, caller.member, caller.call_id, None, error, is_unhandled=True),))
+        self.peers.send((CallReply(self.member_id, call.sender, call.id, None, error, is_unhandled=True),))
 
     def _on_reply(self, reply: CallReply) -> None:
         pending = self._open.pop(reply.id, None)
@@ -234,9 +206,9 @@ class LeaderProxy:
             error = None
             if reply.result[0] == _IS_ERROR:
                 error = ApiError.from_wire(decode(reply.result)[3])
-                self.on_refused(pending.sink.login, pending.method, error)
+                self.on_refused(pending.request.sink.login, pending.request.method, error)
             tail = reply.result[1 + len(uint(reply.id)) :]
-            self.outbox.reply(pending.sink, reply.result[:1] + uint(pending.request_id) + tail)
+            self.outbox.reply(pending.request.sink, reply.result[:1] + uint(pending.request.request_id) + tail)
             self._note_if_late(pending, error)
         else:
             self._fail(pending, ApiError.from_wire(list(reply.error or _LOST.to_wire())))
@@ -251,20 +223,21 @@ class LeaderProxy:
         messages = []
         now = self.clock()
         for pending in waiting:
-            timeout_ms = max(1, round((pending.deadline - now) * 1000))
+            request = pending.request
+            timeout_ms = max(1, round((request.deadline - now) * 1000))
             if pending.rejected_by == leader:
                 self._waiting.append(pending)
             elif leader == self.member_id:
-                self.serve(pending.sink, pending.request_id, pending.method, timeout_ms, pending.arguments)
+                self.serve(request.sink, request.request_id, request.method, timeout_ms, request.arguments)
             else:
                 call_id = self.new_id()
                 pending.sent_to = leader
                 self._open[call_id] = pending
-                user = pending.sink.login.name
-                call = Call(self.member_id, leader, call_id, pending.method, timeout_ms, pending.arguments, user)
+                user = request.sink.login.name
+                call = Call(self.member_id, leader, call_id, request.method, timeout_ms, request.arguments, user)
                 messages.append(call)
         if messages:
-            self.send(messages)
+            self.peers.send(messages)
 
     def _drop(self, chosen: Callable[[_Pending], bool]) -> list[_Pending]:
         dropped = [pending for pending in self._waiting if chosen(pending)]
@@ -276,9 +249,10 @@ class LeaderProxy:
         return dropped
 
     def _fail(self, pending: _Pending, error: ApiError) -> None:
-        self.outbox.reply(pending.sink, reply_error(pending.request_id, 0, error))
+        self.outbox.reply(pending.request.sink, reply_error(pending.request.request_id, 0, error))
         self._note_if_late(pending, error)
 
     def _note_if_late(self, pending: _Pending, error: ApiError | None) -> None:
         if (took_s := self.clock() - pending.received_at) >= LATE_S:
-            self.slow.read_answered(pending.sink, pending.method, pending.arguments, {"quorum": took_s}, error=error)
+            request = pending.request
+            self.slow.read_answered(request.sink, request.method, request.arguments, {"quorum": took_s}, error=error)

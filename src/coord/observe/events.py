@@ -420,6 +420,8 @@ _warn("client.connection.evicted",
       limited=True, client=TEXT, user=TEXT, peer=TEXT, held_bytes=INT, total_bytes=INT)
 _error("client.connection.failed", "A bug in coord closed a connection. Please report it.",
        limited=True, peer=TEXT, error=TEXT)
+_error("client.request.failed", "A bug in coord ended a request, and the node goes on. Please report it.",
+       limited=True, operation=TEXT, error=TEXT)
 _warn("client.request.slow",
       "A request took 300 ms or more: in a `queue` of this node, for the `sync` of its log, for a `quorum` or the "
       "leader, to `apply` entries or to read, and to `send` the answer. `requests` writes came in one frame of so many "

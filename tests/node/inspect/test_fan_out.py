@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -12,9 +13,9 @@ import trio.testing
 from coord.errors import ApiError
 from coord.limits import FAN_OUTS_OPEN_MAX, MEMBER_ANSWER_BYTES_MAX
 from coord.mvcc.auth.store import ANONYMOUS, Login
-from coord.node.clients.replies import reply_value
 from coord.node.inspect.fan_out import NO_ANSWER, NO_LINK, OLDER_RELEASE, TIMEOUT_S, Answer
 from coord.node.node import Node
+from coord.node.request import Request
 from coord.protocol.ops import Method
 from coord.testing.cluster import Cluster, open_cluster
 
@@ -33,8 +34,8 @@ def play(scenario: Callable[[Cluster], Awaitable[None]], size: int = 3) -> None:
 
 
 def teach_echo(node: Node) -> None:
-    def echo(sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        node.outbox.reply(sink, reply_value(request_id, 0, [node.name, sink.login.name, bytes(arguments[0])]))
+    def echo(request: Request, size: int) -> None:
+        node.reader.responder.answer(request, [node.name, request.sink.login.name, bytes(size)])
 
     node.dispatcher.add(ECHO, echo)
     node.fan_out.methods.add(ECHO)
@@ -94,7 +95,8 @@ def test_large_answers_are_refused_before_they_queue_up_on_a_link() -> None:
             teach_echo(cluster.node(name))
         node = cluster.node("n1")
         assert {answer.problem for answer in await ask(node, MEMBER_ANSWER_BYTES_MAX)} == {"its answer is too large"}
-        cluster.node("n2").fan_out.buffered_bytes = lambda member: MEMBER_ANSWER_BYTES_MAX
+        busy = cluster.node("n2")
+        busy.fan_out.peers = Mock(wraps=busy.peers, buffered_bytes=lambda member: MEMBER_ANSWER_BYTES_MAX)
         assert [answer.problem for answer in await ask(node, 100_000)] == ["", "its link is busy", ""]
         assert [answer.problem for answer in await ask(node, 100)] == ["", "", ""]
 

@@ -32,7 +32,7 @@ class Member(Rig):
         self.locks: LockWaits | None = None
         super().__init__()
         # The clock makes each turn end after one step.
-        self.locks = self.waits = LockWaits(self.machine, Outbox(), count().__next__)
+        self.locks = self.waits = LockWaits(self.machine, Outbox(), count().__next__, lambda *refusal: None)
         self.states: dict[int, Any] = {}
         self.asked: dict[int, LockWait] = {}
 

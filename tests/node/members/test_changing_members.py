@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -116,8 +117,8 @@ async def removed_by_itself(cluster: ClusterRig) -> AsyncIterator[tuple[Node, No
     Yields both nodes, the client's replies, and a function that releases the answer.
     """
     leading, gone = cluster.nodes[await cluster.leader()], cluster.nodes.pop(cluster.followers()[0])
-    send, held, answers = leading.leader_proxy.send, list[PeerMessage](), list[Any]()
-    leading.leader_proxy.send = held.extend
+    send, held, answers = leading.peers.send, list[PeerMessage](), list[Any]()
+    leading.leader_proxy.peers = Mock(wraps=leading.peers, send=held.extend)
 
     async def ask() -> None:
         try:

@@ -11,9 +11,9 @@ from coord.errors import Compacted, ResourceExhausted, Unavailable
 from coord.limits import COMPACTION_HELD_S_MAX, RANGE_SLICE_KEYS, RANGES_COLLECTED_MAX
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.mvcc.slicing import run
-from coord.node.reads.read import Read, Steps
 from coord.node.reads.sorted_lists import sorted_list
 from coord.node.reads.views import SlicedSink, View, Views
+from coord.node.request import Request, Steps
 from coord.protocol.ranges import RangeRequest
 from tests.mvcc.rig import Rig as Machine
 
@@ -55,7 +55,7 @@ def test_concurrent_long_reads_are_bounded_and_none_runs_for_a_client_that_does_
         return NULL
 
     for number, client in enumerate(clients * 3):
-        rig.reader.serializable(Read(client, number, float("inf"), partial(collect, client)))
+        rig.reader.serializable(Request(client, number, float("inf")), partial(collect, client))
     for answered in (1, 2, 3):
         while rig.reader.turn():
             pass
@@ -80,7 +80,7 @@ def test_a_read_of_an_etcd_client_that_has_begun_has_no_deadline() -> None:
 
     rig, own, etcd = Rig(), Client(), EtcdClient()
     for client in (own, etcd):
-        rig.reader.serializable(Read(client, 1, rig.now + 5, compare))
+        rig.reader.serializable(Request(client, 1, rig.now + 5), compare)
     for _ in range(10):
         rig.reader.turn()
         rig.tick()

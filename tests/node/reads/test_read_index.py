@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 from attrs import define, field
 
@@ -12,8 +13,8 @@ from coord.limits import READ_INDEX_ROUNDS_MAX
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
-from coord.node.reads.read import Read
 from coord.node.reads.reader import INTERNAL, Reader
+from coord.node.request import Request, Responder
 from simulators.stores.memory_backend import MemoryBackend
 
 
@@ -28,15 +29,23 @@ class Rig:
     reader: Reader = field(init=False)
 
     def __attrs_post_init__(self) -> None:
+        machine, outbox = StateMachine(MemoryBackend()), Outbox()
         self.reader = Reader(
-            StateMachine(MemoryBackend()),
-            Outbox(),
+            machine,
+            outbox,
             lambda: self.now,
             lambda: None,
             self.new_round,
-            has_leader=lambda: self.has_leader,
-            no_leader=lambda: no_leader("n1 waits for n2"),
+            raft=self,
+            readiness=Mock(is_suspended=False, refusal=lambda: no_leader("n1 waits for n2")),
+            responder=Responder(machine, outbox, Mock(), Mock()),
+            look_ahead=int,
+            slow=Mock(),
         )
+
+    @property
+    def leader_id(self) -> int:
+        return int(self.has_leader)
 
     def new_round(self) -> int:
         self.rounds += 1
@@ -58,7 +67,7 @@ class Rig:
                 def is_slow(self) -> bool:
                     return False
 
-            self.reader.linearizable(Read(Client(), number, self.now + within_s, lambda: encode("served")))
+            self.reader.linearizable(Request(Client(), number, self.now + within_s), lambda: encode("served"))
 
     def confirm(self, round_id: int, index: int = 0) -> None:
         self.reader.confirmed([(round_id, index)])
@@ -149,7 +158,7 @@ def test_a_member_without_a_leader_refuses_what_has_waited_for_an_election_timeo
     """The client can then try another member in time. The node's own rounds keep waiting."""
     rig = Rig(has_leader=False)
     own: list[int] = []
-    rig.reader.linearizable(Read(INTERNAL, 0, float("inf"), lambda: own.append(1)))
+    rig.reader.linearizable(Request(INTERNAL, 0, float("inf")), lambda: own.append(1))
     rig.reader.fail_leaderless(rig.now, 1.0)
     rig.ask(1)
     for _ in range(20):
@@ -185,8 +194,8 @@ def test_a_paused_reader_reads_nothing_and_restarts_what_was_begun() -> None:
         runs.append("ended")
         return encode("whole")
 
-    client_read = Read(INTERNAL, 5, rig.now + 60, slices)
-    rig.reader.linearizable(client_read)
+    client_read = Request(INTERNAL, 5, rig.now + 60)
+    rig.reader.linearizable(client_read, slices)
     rig.confirm(rig.reader.start_read_index())
     assert runs == ["begun"]
     rig.reader.pause()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -124,9 +125,9 @@ def test_a_watch_with_a_start_revision_needs_no_read_index_while_there_is_a_lead
         node.service.request(client, 101, Method.WATCH_CREATE, 0, [b"a", b"", 0, 9])
         await trio.testing.wait_all_tasks_blocked()
         assert node.watches.watch_count == 2
-        for silent in (lambda: False, lambda: True):
-            node.reader.has_leader, node.reader.is_stopping = silent, silent()
-            node.service.request(client, 102 + silent(), Method.WATCH_CREATE, 0, [b"a", b"", 1, 10 + silent()])
+        for has_leader in (False, True):
+            node.reader.raft, node.reader.is_stopping = Mock(leader_id=int(has_leader)), has_leader
+            node.service.request(client, 102 + has_leader, Method.WATCH_CREATE, 0, [b"a", b"", 1, 10 + has_leader])
             await trio.testing.wait_all_tasks_blocked()
             assert node.watches.watch_count == 2
         node.reader.is_stopping = False

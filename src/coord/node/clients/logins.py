@@ -13,7 +13,7 @@ from functools import partial
 from math import ceil, inf
 from typing import Any, Final
 
-from attrs import Factory, define, field
+from attrs import Factory, define, evolve, field
 
 from coord import errors
 from coord.codec import encode
@@ -31,10 +31,10 @@ from coord.node.clients import tokens
 from coord.node.clients.connected import ConnectedClients
 from coord.node.clients.login_throttle import LoginThrottle
 from coord.node.clients.outbox import Outbox
-from coord.node.clients.replies import reply_error, reply_ok, reply_value
+from coord.node.clients.replies import reply_ok
 from coord.node.ports import Log, Sink, Worker
-from coord.node.reads.read import Read, Serve, size_of
 from coord.node.reads.reader import Reader
+from coord.node.request import Request, Serve
 from coord.node.watches.watcher import Watch
 from coord.protocol.id_run import Ids
 from coord.protocol.ops import Method, Op, Resolved
@@ -135,38 +135,35 @@ class Logins:
         user = self.machine.auth.users.get(name)
         return user is not None and bool(user.password)
 
-    def log_in(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def log_in(self, request: Request, name: str, password: str, token: str | None = None) -> None:
         """Log a user in with a password, or with the token of an earlier login. The answer is a new token.
 
         The connection belongs to the user from then on.
         """
-        name, password, *token = arguments
+        sink = request.sink
         if len(name) > USER_NAME_BYTES_MAX or len(password) > LOGIN_PASSWORD_LENGTH_MAX:
             # Both are kept for a while, and anybody can send them.
             raise InvalidArgument("coord: the user name or the password is too long")
-        if token:
-            login = self.verify_token(token[0], sink.login.address)
+        if token is not None:
+            login = self.verify_token(token, sink.login.address)
             if login.name != name:  # or authentication is disabled, and the token proves nothing
                 raise self._refused(name, sink.login.address, invalid_token())
             sink.login = login
-            self.outbox.reply(sink, reply_value(request_id, self.machine.revision, self._token(sink.login)))
+            self.reader.responder.answer(request, self._token(login))
             return
         self._check_backoff((name, sink.login.address))
         digest = self._digest(password)
-        authenticate: Serve = partial(self._authenticate, sink, request_id, deadline, name, password, digest)
+        authenticate: Serve = partial(self._authenticate, request, name, password, digest)
         user = self.machine.auth.users.get(name)
         is_known = user is not None and bool(self._cached_generation(name, digest, user.passwords))
         if user is not None and not is_known:
-            authenticate = self._count_waiting(name, deadline, authenticate)
-        read = Read(sink, request_id, deadline, authenticate, method=Method.AUTHENTICATE)
+            authenticate = self._count_waiting(name, request.deadline, authenticate)
         # A crowd needs no ReadIndex. If its password has just changed, these logins end as their tokens would. But a
         # right password must not overtake the guesses before it, or they would not count.
         skips_read_index = is_known and self._awaiting_read_index.get(name, (0, 0.0))[1] < self.clock()
-        if self.reader.can_read_index and not skips_read_index:
-            self.reader.linearizable(read)
-        else:
-            # An operator who repairs a cluster without a leader must be able to log in.
-            self.reader.serializable(read)
+        # An operator who repairs a cluster without a leader must be able to log in.
+        is_local = skips_read_index or not self.reader.can_read_index
+        self.reader.queue(evolve(request, arguments=[]), authenticate, is_serializable=is_local)
 
     def _count_waiting(self, name: str, deadline: float, authenticate: Serve) -> Serve:
         """Note that a password waits for a ReadIndex round, until the returned function is called or its time is up."""
@@ -192,10 +189,8 @@ class Logins:
             text = f"coord: too many wrong passwords for user {who[0]!r}: try again in {max(ceil(wait_s), 1)} s"
             raise self._refused(*who, ResourceExhausted(text))
 
-    def _authenticate(
-        self, sink: Sink, request_id: int, deadline: float, name: str, password: str, digest: bytes
-    ) -> bytes | None:
-        auth, who = self.machine.auth, (name, sink.login.address)
+    def _authenticate(self, request: Request, name: str, password: str, digest: bytes) -> bytes | None:
+        auth, sink, who = self.machine.auth, request.sink, (name, request.sink.login.address)
         user = auth.users.get(name)
         if user is None and not auth.is_enabled:
             return encode("")  # clients may name their user before there is one
@@ -225,9 +220,7 @@ class Logins:
                 del self._attempts[who]
 
         try:
-            self._run_in_thread(
-                sink, request_id, deadline, check, lambda found: self._finish_login(sink, name, int(found)), end
-            )
+            self._run_in_thread(request, check, lambda found: self._finish_login(sink, name, int(found)), end)
         except ResourceExhausted:
             if key not in attempts:
                 self._count_unhashed(who)
@@ -278,20 +271,14 @@ class Logins:
         if len(self._failures) > LOGIN_FAILURES_KEPT:
             self._failures.popitem(last=False)
 
-    def hash(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def hash(self, request: Request, password: str) -> None:
         """Answer with the hash of a password, for etcd's clients, which send it as it is."""
-        if self.machine.auth.is_enabled:
-            self.machine.auth.check(sink.login.name, Method.PASSWORD_HASH, arguments)
         salt = self._random(SALT_BYTES)
-        self._run_in_thread(
-            sink, request_id, deadline, lambda: encode(hash_password(arguments[0], salt)), lambda made: made
-        )
+        self._run_in_thread(request, lambda: encode(hash_password(password, salt)), lambda made: made)
 
     def _run_in_thread(
         self,
-        sink: Sink,
-        request_id: int,
-        deadline: float,
+        request: Request,
         job: Callable[[], bytes],
         then: Callable[[bytes], bytes],
         end: Callable[[], None] = lambda: None,
@@ -301,44 +288,43 @@ class Logins:
 
         def done(error: BaseException | None) -> None:
             end()
-            revision = self.machine.revision
             try:
                 if isinstance(error, ApiError):
                     raise error
                 if error is not None:
                     raise ApiError(f"coord: the password could not be checked: {error!r}", code=errors.Code.INTERNAL)
-                reply = reply_ok(request_id, revision, then(made[0]))
+                self.outbox.reply(request.sink, reply_ok(request.request_id, self.machine.revision, then(made[0])))
             except ApiError as refusal:
-                reply = reply_error(request_id, revision, refusal)
-            self.outbox.reply(sink, reply)
+                self.reader.responder.refuse(request, refusal)
             self.wake()
 
-        self.throttle.submit(sink.login.address, lambda: made.append(job()), done, deadline, sink)
+        self.throttle.submit(
+            request.sink.login.address, lambda: made.append(job()), done, request.deadline, request.sink
+        )
         self.hashes += 1
 
     def forget(self, sink: Sink) -> None:
         """Hash no more passwords for a connection that has gone."""
         self.throttle.forget(sink)
 
-    def list_clients(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def list_clients(self, request: Request, name: str | None = None) -> None:
         """Answer with who is connected here, or was recently."""
+        sink = request.sink
 
         def serve() -> bytes:
             users = self.machine.auth.users
-            asked = users.get(arguments[0]) if arguments else None
+            asked = None if name is None else users.get(name)
             clients = []
             for group in self.connected.groups(excluded=sink):
                 login = group.login
                 user = users.get(login.name)
-                if not arguments or login.name == arguments[0]:
+                if name in (None, login.name):
                     is_old = user is not None and 0 < login.generation == user.old_generation
                     times = group.connections, int(group.closed_ago_s)
                     clients.append([login.name, login.address, group.program, *times, user is not None, is_old])
             return encode([asked is not None and asked.old_generation > 0, clients])
 
-        read = Read(sink, request_id, deadline, serve, method=Method.CLIENT_LIST, arguments=arguments)
-        read.size_bytes = size_of(arguments)
-        self.reader.serializable(read)
+        self.reader.queue(request, serve, is_serializable=True)
 
     # ---- tokens
 

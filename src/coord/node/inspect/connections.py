@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from typing import Any
 
 from attrs import define
@@ -16,12 +17,10 @@ from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.clients.activity import Activity
 from coord.node.clients.connected import ConnectedClients, users_of
-from coord.node.clients.replies import reply_value
 from coord.node.clients.sink import ClientSink
 from coord.node.inspect.fan_out import Answer, FanOut
-from coord.node.ports import Sink
-from coord.node.reads.read import Read
 from coord.node.reads.reader import Reader
+from coord.node.request import Request
 from coord.node.watches.watch_broadcaster import WatchBroadcaster
 from coord.protocol.connections import ORDERS, Connection, sort_connections
 from coord.protocol.ops import Method
@@ -41,36 +40,37 @@ class Connections:
     reader: Reader
     fan_out: FanOut
 
-    def of_cluster(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def of_cluster(self, request: Request, column: str = "", limit: int = 0, is_reversed: bool = False) -> None:
         """Answer with the connections of all members, and name the members that gave no answer."""
-        column, limit, is_reversed = _parse(arguments)
-        user, sees_all = sink.login.name, self._sees_all(sink.login)
+        column, limit = _parse(column, limit)
+        login, sees_all = request.sink.login, self._sees_all(request.sink.login)
 
-        def done(answers: list[Answer]) -> None:
+        def merge(answers: list[Answer]) -> list[Any]:
             results = [answer.result for answer in answers if not answer.problem]
             found = [Connection(*row[: len(Connection._fields)]) for result in results for row in result[0]]
             count = sum(result[1] for result in results)
-            if not sees_all and any(one.user != user for one in found):
+            if not sees_all and any(one.user != login.name for one in found):
                 # A member that lags may not know yet that this user has lost its permissions.
-                found = [one for one in found if one.user == user]
+                found = [one for one in found if one.user == login.name]
                 count = len(found)
             sort_connections(found, column, is_reversed)
             silent = [[answer.name, answer.problem] for answer in answers if answer.problem]
-            result = [list(map(list, found[:limit])), count, silent]
-            self.reader.outbox.reply(sink, reply_value(request_id, self.machine.revision, result))
+            return [list(map(list, found[:limit])), count, silent]
 
-        self.fan_out.ask(sink.login, Method.MEMBER_CONNECTIONS, arguments, done, timeout_s=_ANSWER_TIMEOUT_S)
+        done = partial(self.reader.responder.answer_with, request, merge)
+        self.fan_out.ask(login, Method.MEMBER_CONNECTIONS, request.arguments, done, timeout_s=_ANSWER_TIMEOUT_S)
 
-    def of_member(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def of_member(self, request: Request, column: str = "", limit: int = 0, is_reversed: bool = False) -> None:
         """Answer with the connections of this member."""
-        column, limit, is_reversed = _parse(arguments)
+        column, limit = _parse(column, limit)
+        sink = request.sink
 
         def serve() -> Steps[bytes]:
             found = yield from self._visible(sink.login)
             sort_connections(found, column, is_reversed)
             return encode([list(map(list, found[:limit])), len(found), []])
 
-        self.reader.serializable(Read(sink, request_id, deadline, serve, method=Method.MEMBER_CONNECTIONS))
+        self.reader.serializable(request, serve)
 
     def _visible(self, login: Login) -> Steps[list[Connection]]:
         """Return the connections of this member that a user may see. Raises `ApiError` if there is no such user."""
@@ -116,8 +116,7 @@ class Connections:
         return count
 
 
-def _parse(arguments: list[Any]) -> tuple[str, int, bool]:
-    column, limit, is_reversed = arguments + ["", 0, False][len(arguments) :]
+def _parse(column: str, limit: int) -> tuple[str, int]:
     if column and column not in ORDERS:
         raise InvalidArgument(f"coord: connections have no such column: sort by one of {', '.join(ORDERS)}")
-    return column or "requests", min(limit or LISTED_MAX, LISTED_MAX), is_reversed
+    return column or "requests", min(limit or LISTED_MAX, LISTED_MAX)

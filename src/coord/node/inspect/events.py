@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from attrs import frozen
 
 from coord.limits import RECENT_EVENTS_PAGE_BYTES
 from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_value
-from coord.node.ports import Sink
+from coord.node.request import Request
 from coord.observe.log import Log
 
 
@@ -23,11 +21,10 @@ class EventPages:
     name: str
     boot: int
 
-    def handle(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def handle(self, request: Request, after_seq: int = 0, boot: int = 0) -> None:
         """Answer a request, whose arguments and permissions have been checked."""
-        after_seq, boot = arguments + [0, 0][len(arguments) :]
         assert isinstance(self.log, Log)
         recent = self.log.recent
         lines, has_more = recent.page(after_seq if boot == self.boot else 0, RECENT_EVENTS_PAGE_BYTES)
         result = [self.boot, self.name, self.log.now_ms, lines, has_more, recent.dropped]
-        self.outbox.reply(sink, reply_value(request_id, 0, result))
+        self.outbox.reply(request.sink, reply_value(request.request_id, 0, result))

@@ -7,7 +7,7 @@ the method says so, and does nothing else.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
 
 from attrs import define, field, frozen
@@ -17,10 +17,12 @@ from coord.codec import decode
 from coord.errors import ApiError, DecodeError, Unimplemented
 from coord.limits import FAN_OUTS_OPEN_MAX, MEMBER_ANSWER_BYTES_MAX
 from coord.mvcc.auth.store import Login
-from coord.node.leader_proxy import Serve
+from coord.node.peers.calls import Dispatch, serve_call
+from coord.node.peers.links import Peers
 from coord.protocol.entries import Member
+from coord.protocol.ops import Method
 from coord.protocol.peer.frames import check_call
-from coord.protocol.peer.messages import Call, CallReply, PeerMessage
+from coord.protocol.peer.messages import Call, CallReply
 
 TIMEOUT_S: Final = 0.5
 """A view that is drawn each second must not wait longer for a paused member."""
@@ -60,27 +62,6 @@ class _Round:
 
 
 @define(eq=False)
-class _Caller:
-    """The member that asks. To a handler, it is like a client's connection."""
-
-    fan_out: FanOut
-    call: Call
-    login: Login
-
-    def reply(self, reply: bytes) -> None:
-        self.fan_out.answer(self.call, reply)
-
-    def notify(self, notification: bytes) -> None:
-        """Do nothing: no such request leads to notifications."""
-
-    def flush(self) -> None:
-        """Do nothing: the links to members are flushed by their owner."""
-
-    def is_slow(self) -> bool:
-        return False
-
-
-@define(eq=False)
 class FanOut:
     """Owns the requests that this member has sent to all, and those that it got.
 
@@ -90,17 +71,14 @@ class FanOut:
     member_id: int
     name: str
     members: Callable[[], Mapping[int, Member]]
-    is_linked: Callable[[int], bool]
-    buffered_bytes: Callable[[int], int]
-    """Returns how much waits on the link to a member."""
+    peers: Peers
     slack_s: float
     """Is added to each timeout, for a slow network (S45)."""
-    send: Callable[[Sequence[PeerMessage]], None]
-    serve: Serve
+    serve: Dispatch
     clock: Callable[[], float]
     wake: Callable[[], None]
     new_id: Callable[[], int]
-    methods: set[int] = field(factory=set)
+    methods: set[int] = field(factory=lambda: {Method.MEMBER_REPORT, Method.MEMBER_CONNECTIONS, Method.EVENTS})
     """The methods that members may send each other this way. Their handlers answer for one node."""
     _rounds: dict[int, _Round] = field(factory=dict)
     _calls: deque[Call] = field(factory=lambda: deque(maxlen=4 * FAN_OUTS_OPEN_MAX))
@@ -122,7 +100,7 @@ class FanOut:
         """Send a request of this user to all members, this one too, or only to `members`.
 
         A later turn calls `done` with one answer for each, in the order of their names. Raises `ApiError` if too many
-        requests are open.
+        requests are open. An error in `done` would end the node: see `Responder.answer_with`.
         """
         assert method in self.methods, method
         check_call(arguments)
@@ -137,8 +115,8 @@ class FanOut:
             call = Call(self.member_id, member, call_id, int(method), round(timeout_s * 1000), arguments, login.name)
             if member == self.member_id:
                 self._calls.append(call)
-            elif self.is_linked(member):
-                self.send((call,))
+            elif self.peers.is_linked(member):
+                self.peers.send((call,))
             else:
                 asked.note(member, problem=NO_LINK)
         self.wake()
@@ -156,13 +134,13 @@ class FanOut:
         self.wake()
         return True
 
-    def answer(self, call: Call, reply: bytes) -> None:
+    def _answer(self, call: Call, reply: bytes) -> None:
         """Send a handler's reply to the member that asked. A large one never queues up before Raft's messages."""
         to, size_bytes, error = call.sender, len(reply), None
         if size_bytes > MEMBER_ANSWER_BYTES_MAX:
             error = _TOO_LARGE
         elif to != self.member_id and size_bytes > _SMALL_BYTES:
-            if self.buffered_bytes(to) + self._posted_bytes[to] >= MEMBER_ANSWER_BYTES_MAX:
+            if self.peers.buffered_bytes(to) + self._posted_bytes[to] >= MEMBER_ANSWER_BYTES_MAX:
                 error = _BUSY
             else:
                 self._posted_bytes[to] += size_bytes
@@ -171,7 +149,7 @@ class FanOut:
         if to == self.member_id:
             self.receive(message)
         else:
-            self.send((message,))
+            self.peers.send((message,))
             self.wake()
 
     def link_broken(self, member: int) -> None:
@@ -184,8 +162,7 @@ class FanOut:
         """Serve one call and read one answer, so that Raft has a turn between any two. Then end the rounds that can."""
         self._posted_bytes.clear()
         if self._calls:
-            call = self._calls.popleft()
-            self.serve(_Caller(self, call, Login(call.user)), call.id, call.method, call.timeout_ms, call.arguments)
+            serve_call(self._calls.popleft(), self.serve, self._answer)
         if self._replies:
             reply = self._replies.popleft()
             if (asked := self._rounds.get(reply.id)) is not None:

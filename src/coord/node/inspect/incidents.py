@@ -21,8 +21,8 @@ from coord.limits import INCIDENT_EVENTS_BYTES_MAX, INCIDENT_REQUESTS_MAX, INCID
 from coord.mvcc.auth.store import Login
 from coord.mvcc.slicing import SliceBudget
 from coord.node.inspect.fan_out import Answer, FanOut
-from coord.node.ports import Sink
-from coord.node.reads.read import Read, Steps
+from coord.node.reads.reader import Reader
+from coord.node.request import Request, Serve, Steps
 from coord.observe.explain.event import parse_time
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
@@ -59,14 +59,14 @@ class _Events:
 
 @define(eq=False)
 class Incidents:
-    """Owns the members' events, and what the rules have found in them. `serve` queues a read of local state."""
+    """Owns the members' events, and what the rules have found in them."""
 
     fan_out: FanOut
-    serve: Callable[[Read], None]
+    reader: Reader
     clock: Callable[[], float]
     _events: dict[int, _Events] = field(factory=dict)
     _silent: dict[int, list[str]] = field(factory=dict)
-    _waiting: list[Read] = field(factory=list)
+    _waiting: dict[Request, Serve] = field(factory=dict)
     _awaited: int = 0
     _fetched_at: float = -inf
     _has_news: bool = False
@@ -77,17 +77,15 @@ class Incidents:
     """The newest incidents on the wire, with and without evidence."""
     _count: int = 0
 
-    def handle(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def handle(self, request: Request, limit: int = 0, has_evidence: bool = False) -> None:
         """Answer a request, whose arguments and permissions have been checked."""
-        limit, has_evidence = arguments + [0, False][len(arguments) :]
         answer = partial(self._answer, min(limit or INCIDENTS_MAX, INCIDENTS_MAX), has_evidence)
-        read = Read(sink, request_id, deadline, answer, method=Method.INCIDENTS, arguments=arguments)
         if not self._awaited and self.clock() - self._fetched_at >= FRESH_S:
-            self._fetch_all(sink.login)
+            self._fetch_all(request.sink.login)
         if not self._awaited:
-            self.serve(read)
+            self.reader.serializable(request, answer)
         elif len(self._waiting) < INCIDENT_REQUESTS_MAX:
-            self._waiting.append(read)
+            self._waiting[request] = answer
         else:
             raise errors.too_many_requests()
 
@@ -105,15 +103,20 @@ class Incidents:
         self._awaited += 1
 
     def _on_answers(self, login: Login, pages_left: int, answers: list[Answer]) -> None:
-        for answer in answers:
-            if problem := answer.problem or self._take(login, answer, pages_left):
-                self._silent[answer.member] = [answer.name, problem]
+        try:
+            for page in answers:
+                if problem := page.problem or self._take(login, page, pages_left):
+                    self._silent[page.member] = [page.name, problem]
+        except Exception as error:
+            self._silent |= {page.member: [page.name, "its answer cannot be read"] for page in answers}
+            while self._waiting:
+                self.reader.responder.refuse(self._waiting.popitem()[0], error)
         self._awaited -= 1
         if not self._awaited:
             self._fetched_at = self.clock()
-            waiting, self._waiting = self._waiting, []
-            for read in waiting:
-                self.serve(read)
+            waiting, self._waiting = self._waiting, {}
+            for request, answer in waiting.items():
+                self.reader.serializable(request, answer)
 
     def _take(self, login: Login, answer: Answer, pages_left: int) -> str:
         try:
@@ -141,7 +144,11 @@ class Incidents:
 
     def _step(self, search: Generator[None, None, None]) -> None:
         began = self.clock()
-        self._search = search if next(search, True) is None else None
+        try:
+            self._search = search if next(search, True) is None else None
+        except Exception:
+            self._search = self._find()  # or the next request would get the old incidents as if they were all
+            raise
         self._search_s += self.clock() - began
         self._next_search_at = self.clock() + min(self._search_s * _PAUSE_PER_WORK, _PAUSE_S_MAX)
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable
-from functools import partial
 from itertools import groupby, islice
 from typing import Any, Final
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.codec import array_head, encode
 from coord.limits import (
@@ -24,9 +23,8 @@ from coord.mvcc.records import decode_record
 from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
 from coord.node.leader_proxy import LeaderProxy
 from coord.node.leases.lessor import Lessor
-from coord.node.ports import Sink
-from coord.node.reads.read import Read, size_of
 from coord.node.reads.reader import Reader
+from coord.node.request import Request
 from coord.protocol.ops import Method
 from coord.protocol.requests import Access
 
@@ -61,21 +59,21 @@ class LockLists:
     _since_ms: dict[tuple[int, bytes], int] = field(factory=dict)
     """For the holders of the last list. A page asks every second, and a search of history can be long."""
 
-    def serve(self, method: Method, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def serve(self, request: Request, *arguments: Any) -> None:
         """Handle a checked request."""
-        forward = partial(self.leader_proxy.forward, sink, request_id, deadline, method, arguments)
+        list_for = self._locks if request.method == Method.LOCKS else self._services
 
         def steps() -> Steps[bytes | None]:
             if not self.leases.is_leading:
-                forward()
+                self.leader_proxy.forward(request)
                 return None
-            return (yield from (self._locks if method == Method.LOCKS else self._services)(sink.login.name, *arguments))
+            return (yield from list_for(request.sink.login.name, *arguments))
 
         if self.leader_proxy.is_leader:
-            read = Read(sink, request_id, deadline, steps, method=method, size_bytes=size_of(arguments))
-            self.reader.linearizable(read)
+            # The reader gets a copy, because it may lift the deadline.
+            self.reader.queue(evolve(request), steps)
         else:
-            forward()
+            self.leader_proxy.forward(request)
 
     def _locks(self, user: str, prefix: bytes = b"", lease: int = 0, limit: int = 0) -> Steps[bytes]:
         budget, locks, listed = SliceBudget(), self.machine.locks, _Listed()

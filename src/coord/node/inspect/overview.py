@@ -13,13 +13,13 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.errors import ApiError, DecodeError
-from coord.node.clients.replies import reply_value
 from coord.node.inspect.fan_out import NO_ANSWER, NO_LINK, Answer
 from coord.node.inspect.health import Heard, MemberHealth, judge
 from coord.node.inspect.report import Follower, Report, read_report
 from coord.node.inspect.samples import Reading, Sampler, Series
 from coord.node.node import Node
 from coord.node.ports import Sink
+from coord.node.request import Request
 from coord.protocol.ops import Method
 from coord.types import AlarmType, Role
 
@@ -41,7 +41,6 @@ class Overview:
         """Serve both methods. Return what the node must call each second."""
         self.node.dispatcher.add(Method.OVERVIEW, self._overview)
         self.node.dispatcher.add(Method.MEMBER_REPORT, self._report)
-        self.node.fan_out.methods.add(Method.MEMBER_REPORT)
         return lambda: self._sampler.note(self._reading())
 
     def _reading(self) -> Reading:
@@ -71,8 +70,8 @@ class Overview:
             return False
         return True
 
-    def _report(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        node, raft, sees_load = self.node, self.node.raft, self._sees_load(sink)
+    def _report(self, request: Request, with_samples: bool = False) -> None:
+        node, raft, sees_load = self.node, self.node.raft, self._sees_load(request.sink)
         why_not_ready = node.service.health()["linearizable_read"]
         report = Report(
             _ROLES[raft.role],
@@ -89,16 +88,17 @@ class Overview:
             list(node.warnings.values()),
             self._followers(),
             *(self._sampler.load(self._reading()) if sees_load else (0, 0)),
-            self._sampler.samples() if sees_load and any(arguments) else [],
+            self._sampler.samples() if sees_load and with_samples else [],
             self._now_ms(),
         )
-        node.outbox.reply(sink, reply_value(request_id, node.revision, report))
+        node.reader.responder.answer(request, report)
 
-    def _overview(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
-        done = partial(self._answer, sink, request_id, any(arguments), self._now_ms())
-        self.node.fan_out.ask(sink.login, Method.MEMBER_REPORT, arguments, done)
+    def _overview(self, request: Request, with_series: bool = False) -> None:
+        merge = partial(self._merge, request.sink, with_series, self._now_ms())
+        done = partial(self.node.reader.responder.answer_with, request, merge)
+        self.node.fan_out.ask(request.sink.login, Method.MEMBER_REPORT, request.arguments, done)
 
-    def _answer(self, sink: Sink, request_id: int, with_series: bool, asked_ms: int, answers: list[Answer]) -> None:
+    def _merge(self, sink: Sink, with_series: bool, asked_ms: int, answers: list[Answer]) -> list[Any]:
         node, sees_load = self.node, self._sees_load(sink)
         members = list(map(_heard, answers))
         names = {one.member: one.name for one in members}
@@ -111,7 +111,7 @@ class Overview:
         health = judge(node.name, members, node.raft.configuration, {alarm for _, alarm in alarms})
         for one, report in reports:
             self._series.add(one.member, report.samples, self._sampler.last_step)
-        result = [
+        return [
             health.state,
             health.summary,
             health.may_fail,
@@ -123,7 +123,6 @@ class Overview:
             sum(report.requests_per_s for _, report in reports) if sees_load else None,
             self._series.to_wire(self._sampler.last_step) if sees_load and with_series else None,
         ]
-        node.outbox.reply(sink, reply_value(request_id, node.revision, result))
 
     def _now_ms(self) -> int:
         return int(1000 * self.node.env.wall_clock())

@@ -5,8 +5,6 @@ Both are reads in slices. So they wait for a ReadIndex round, and end at their d
 
 from __future__ import annotations
 
-from typing import Any
-
 from attrs import define
 
 from coord.codec import encode
@@ -15,11 +13,9 @@ from coord.limits import LISTED_DEFAULT, LISTED_MAX, RANGE_PAGE_BYTES
 from coord.mvcc.key_list import KeyPage
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.usage import NAME_BYTES_MAX, Usages, sum_usage
-from coord.node.ports import Sink
-from coord.node.reads.read import Read, Serve, Steps, size_of
 from coord.node.reads.reader import Reader
+from coord.node.request import Request, Steps
 from coord.protocol.intervals import prefix_interval
-from coord.protocol.ops import Method
 
 
 @define
@@ -29,20 +25,30 @@ class Space:
     machine: StateMachine
     reader: Reader
 
-    def disk_usage(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def disk_usage(
+        self, request: Request, prefix: bytes = b"", depth: int = 0, limit: int = 0, is_serializable: bool = False
+    ) -> None:
         """Answer with keys and bytes by prefix."""
-        prefix, depth, limit, is_serializable = arguments + [b"", 0, 0, False][len(arguments) :]
         # Each row repeats the prefix, which can be as large as a key.
         limit = min(limit or LISTED_DEFAULT, LISTED_MAX, 1 + RANGE_PAGE_BYTES // (len(prefix) + NAME_BYTES_MAX))
+        sink = request.sink
 
         def serve() -> Steps:
             return self._sum(sink.login.name, Usages(prefix, depth or 1, limit))
 
-        self._queue(_read(sink, request_id, deadline, serve, Method.DISK_USAGE, arguments), is_serializable)
+        self.reader.queue(request, serve, is_serializable=is_serializable)
 
-    def key_list(self, sink: Sink, request_id: int, deadline: float, arguments: list[Any]) -> None:
+    def key_list(
+        self,
+        request: Request,
+        prefix: bytes = b"",
+        start: bytes = b"",
+        limit: int = 0,
+        text: bytes = b"",
+        is_serializable: bool = False,
+    ) -> None:
         """Answer with one page of a level of the tree, or of a search."""
-        prefix, start, limit, text, is_serializable = arguments + [b"", b"", 0, b"", False][len(arguments) :]
+        sink = request.sink
 
         def serve() -> Steps:
             machine = self.machine
@@ -51,13 +57,7 @@ class Space:
             yield from page.search(start, text) if text else page.list_level(start)
             return encode([page.items, page.next])
 
-        self._queue(_read(sink, request_id, deadline, serve, Method.KEY_LIST, arguments), is_serializable)
-
-    def _queue(self, read: Read, is_serializable: bool) -> None:
-        if is_serializable:
-            self.reader.serializable(read)
-        else:
-            self.reader.linearizable(read)
+        self.reader.queue(request, serve, is_serializable=is_serializable)
 
     def _sum(self, user: str, rows: Usages) -> Steps:
         machine = self.machine
@@ -76,7 +76,3 @@ class Space:
             raise Unavailable("coord: a compaction could wait no longer for this count: ask again")
         finally:
             view.close()
-
-
-def _read(sink: Sink, request_id: int, deadline: float, serve: Serve, method: Method, arguments: list[Any]) -> Read:
-    return Read(sink, request_id, deadline, serve, method=method, arguments=arguments, size_bytes=size_of(arguments))

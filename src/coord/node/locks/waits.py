@@ -44,7 +44,7 @@ class LockWaits:
     machine: StateMachine
     outbox: Outbox
     clock: Callable[[], float]
-    on_refused: Refused = lambda login, method, error: None
+    on_refused: Refused
     is_paused: bool = False
     """True while a snapshot replaces the state."""
     is_stopping: bool = False

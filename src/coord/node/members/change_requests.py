@@ -11,58 +11,51 @@ from typing import Any
 from attrs import define, field
 
 from coord.errors import ApiError, OutcomeUnknown
-from coord.node.clients.outbox import Outbox
-from coord.node.clients.replies import reply_error, reply_value
+from coord.node.leader_proxy import LeaderProxy
 from coord.node.members.conf_change import NotLeader
 from coord.node.members.membership import Done
 from coord.node.ports import Sink
+from coord.node.request import Request, Responder
 
 _TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still happen")
 
 
 @define
 class ChangeRequests:
-    """Remembers who asked for which change.
-
-    `change(method, arguments, done)` makes the change. `forward(sink, request_id, deadline, method, arguments)` asks
-    another leader.
-    """
+    """Remembers who asked for which change. `change(method, arguments, done)` makes the change."""
 
     change: Callable[[int, list[Any], Done], None]
     clock: Callable[[], float]
-    outbox: Outbox
-    revision: Callable[[], int]
-    forward: Callable[[Sink, int, float, int, list[Any]], None]
-    _deadlines: dict[tuple[Sink, int], float] = field(factory=dict)
+    responder: Responder
+    leader_proxy: LeaderProxy
+    _waiting: list[Request] = field(factory=list)
 
-    def submit(self, sink: Sink, request_id: int, deadline: float, method: int, arguments: list[Any]) -> None:
+    def submit(self, request: Request) -> None:
         """Start a change, and answer when it is made."""
-        who = (sink, request_id)
-        self._deadlines[who] = deadline
 
         def done(result: Any) -> None:
-            if self._deadlines.pop(who, None) is None:
+            if request not in self._waiting:
                 return
+            self._waiting.remove(request)
             if isinstance(result, NotLeader):
                 try:
-                    self.forward(sink, request_id, deadline, method, arguments)
-                    return
+                    self.leader_proxy.forward(request)
                 except ApiError as error:
-                    result = error
-            if isinstance(result, ApiError):
-                self.outbox.reply(sink, reply_error(request_id, self.revision(), result))
+                    self.responder.refuse(request, error)
+            elif isinstance(result, ApiError):
+                self.responder.refuse(request, result)
             else:
-                self.outbox.reply(sink, reply_value(request_id, self.revision(), result))
+                self.responder.answer(request, result)
 
-        self.change(method, arguments, done)
+        self._waiting.append(request)
+        self.change(request.method, request.arguments, done)
 
     def expire(self) -> None:
         """Answer requests past their deadline. The changes may still happen (S14)."""
-        now = self.clock()
-        for who in [who for who, deadline in self._deadlines.items() if deadline <= now]:
-            del self._deadlines[who]
-            self.outbox.reply(who[0], reply_error(who[1], self.revision(), _TIMED_OUT))
+        for request in [request for request in self._waiting if request.deadline <= self.clock()]:
+            self._waiting.remove(request)
+            self.responder.refuse(request, _TIMED_OUT)
 
     def forget(self, sink: Sink) -> None:
         """Send no more answers to `sink`."""
-        self._deadlines = {who: deadline for who, deadline in self._deadlines.items() if who[0] is not sink}
+        self._waiting = [request for request in self._waiting if request.sink is not sink]

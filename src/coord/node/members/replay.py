@@ -18,7 +18,7 @@ from coord.node.context import Part
 from coord.node.dispatch import Dispatcher
 from coord.node.members.readiness import Readiness
 from coord.node.ports import Sink
-from coord.node.reads.read import Read, size_of
+from coord.node.request import Request, size_of
 from coord.node.storage.worker import ignore
 from coord.protocol.ops import Method
 
@@ -56,10 +56,10 @@ class Replay(Part):
             dispatch()
             return
         now, timeout_s = dispatcher.clock(), min(timeout_ms, REQUEST_TIMEOUT_MS_MAX) / 1000
-        read = Read(sink, request_id, now + (timeout_s or dispatcher.request_timeout_s), dispatch, since=now)
+        read = Request(sink, request_id, now + (timeout_s or dispatcher.request_timeout_s), since=now)
         # Anybody may wait for that method. The dispatcher checks the permissions for the real one.
         read.method, read.size_bytes = Method.AUTH_STATUS, size_of(arguments)
-        dispatcher.reader.linearizable(read)
+        dispatcher.reader.linearizable(read, dispatch)
 
     def _on_caught_up(self) -> None:
         self.readiness.caught_up()

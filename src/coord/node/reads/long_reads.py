@@ -15,12 +15,11 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.errors import ApiError
 from coord.limits import RANGES_COLLECTED_MAX, REPLY_BYTES_MAX, REQUESTS_OPEN_PER_CONNECTION
 from coord.mvcc.machine import StateMachine
 from coord.node.ports import Sink
-from coord.node.reads.read import Read, Steps
 from coord.node.reads.views import SlicedSink
+from coord.node.request import Request, Steps
 from coord.protocol.ops import Method
 
 SMALL_RESULT_BYTES: Final = REPLY_BYTES_MAX // REQUESTS_OPEN_PER_CONNECTION
@@ -37,18 +36,18 @@ class LongReads:
     """Owns the reads that are under way, and those that were postponed."""
 
     machine: StateMachine
-    succeed: Callable[[Read, bytes], None]
-    fail: Callable[[Read, ApiError], None]
+    succeed: Callable[[Request, bytes], None]
+    fail: Callable[[Request, Exception], None]
     are_buffers_tight: Callable[[], bool]
-    postponed: deque[Read] = field(factory=deque)
-    _running: deque[tuple[Read, Steps]] = field(factory=deque)
-    _long: dict[Sink | None, Read] = field(factory=dict)
+    postponed: deque[Request] = field(factory=deque)
+    _running: deque[tuple[Request, Steps]] = field(factory=deque)
+    _long: dict[Sink | None, Request] = field(factory=dict)
     """The reads that go on for longer than a turn, by `_slot_of`."""
 
     def __len__(self) -> int:
         return len(self._running) + len(self.postponed)
 
-    def __iter__(self) -> Iterator[Read]:
+    def __iter__(self) -> Iterator[Request]:
         yield from self.postponed
         yield from (read for read, _ in self._running)
 
@@ -57,17 +56,17 @@ class LongReads:
         """True if a read can go on at once."""
         return bool(self._running)
 
-    def add(self, read: Read, steps: Steps) -> None:
+    def add(self, read: Request, steps: Steps) -> None:
         """Queue the steps of a read."""
         read.slices = 0
         self._running.append((read, steps))
 
-    def wait_for_client(self, read: Read) -> None:
+    def wait_for_client(self, read: Request) -> None:
         """Postpone a read until its client has read its earlier replies."""
         _lift_deadline(read)
         self.postponed.append(read)
 
-    def take_postponed(self) -> Read | None:
+    def take_postponed(self) -> Request | None:
         """Return a read that can begin again, or None."""
         for _ in range(min(len(self.postponed), _SCANNED_PER_TURN)):
             read = self.postponed.popleft()
@@ -97,12 +96,12 @@ class LongReads:
             except StopIteration as stop:
                 if stop.value is not None:
                     self.succeed(read, stop.value)
-            except ApiError as error:
+            except Exception as error:
                 self.fail(read, error)
             if clock() >= deadline:
                 return
 
-    def keep(self, stays: Callable[[Read], bool]) -> None:
+    def keep(self, stays: Callable[[Request], bool]) -> None:
         """Drop all reads but the chosen ones."""
         self.postponed = deque(filter(stays, self.postponed))
         running, self._running = self._running, deque()
@@ -119,20 +118,20 @@ class LongReads:
         while self._running:
             self._postpone(*self._running.popleft())
 
-    def _leave_slot(self, read: Read) -> bool:
+    def _leave_slot(self, read: Request) -> bool:
         if had_slot := self._long.get(_slot_of(read)) is read:
             del self._long[_slot_of(read)]
         return had_slot
 
-    def _has_slot(self, read: Read) -> bool:
+    def _has_slot(self, read: Request) -> bool:
         is_free = len(self._long) < RANGES_COLLECTED_MAX and _slot_of(read) not in self._long
         return is_free and not self._waits_for_buffers(read)
 
-    def _waits_for_buffers(self, read: Read) -> bool:
+    def _waits_for_buffers(self, read: Request) -> bool:
         # etcd's clients get their answers in slices.
         return read.slices > _SHORT_READ_SLICES and not isinstance(read.sink, SlicedSink) and self.are_buffers_tight()
 
-    def _interrupt(self, read: Read, steps: Steps) -> None:
+    def _interrupt(self, read: Request, steps: Steps) -> None:
         _lift_deadline(read)
         if self._has_slot(read):
             self._long[_slot_of(read)] = read
@@ -140,16 +139,16 @@ class LongReads:
         else:
             self._postpone(read, steps)
 
-    def _postpone(self, read: Read, steps: Steps) -> None:
+    def _postpone(self, read: Request, steps: Steps) -> None:
         steps.close()
         self.postponed.append(read)
 
 
-def _slot_of(read: Read) -> Sink | None:
+def _slot_of(read: Request) -> Sink | None:
     return None if read.method == _DISK_USAGE else read.sink
 
 
-def _lift_deadline(read: Read) -> None:
+def _lift_deadline(read: Request) -> None:
     if isinstance(read.sink, SlicedSink):
         read.deadline = inf  # etcd does not limit the time of a read that has begun. Its client may cancel it.
 
