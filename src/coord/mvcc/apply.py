@@ -18,6 +18,7 @@ from coord import errors
 from coord.codec import NULL, encode
 from coord.errors import ApiError, Code, FenceLost, NodeError
 from coord.limits import ANSWER_BYTES_KEPT, ANSWER_BYTES_MAX, ENTRY_ANSWER_BYTES_MAX
+from coord.mvcc.admission import REQUIRED_FEATURE, admit
 from coord.mvcc.apply_result import Answer, ApplyResult
 from coord.mvcc.auth.store import SYSTEM, AuthStore
 from coord.mvcc.backend import Backend, Table
@@ -36,11 +37,11 @@ from coord.mvcc.locks import Locks
 from coord.mvcc.ranges import RangeReader
 from coord.mvcc.revert import revert
 from coord.mvcc.slicing import WRITE_WORK, Steps, run
-from coord.mvcc.txn import ResultBuffer, TooLarge, Transaction, delete_one, delete_range, has_put, is_single_key, put
+from coord.mvcc.txn import ResultBuffer, TooLarge, Transaction, delete_one, delete_range, is_single_key, put
 from coord.mvcc.writer import Writer
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame
-from coord.protocol.features import IMPORTS, LEASE_HOLDERS, REVERTS, USERS, Feature
+from coord.protocol.features import LEASE_HOLDERS
 from coord.protocol.ops import AUTH_CHANGES, Op, Resolved
 from coord.protocol.write_batches import check_body, is_run, writes_of
 from coord.types import Holder
@@ -295,19 +296,15 @@ class WriteApplier:
                 self.auth.check(context.user, op, arguments, guard)
             if guard is not None:
                 self._check_guard(guard)
+            if self.cluster.no_space or op in REQUIRED_FEATURE:
+                admit(self.cluster, op, arguments)
             made = self._handlers[op](context, arguments)
             result = made if isinstance(made, bytes) else (yield from made)
-        except ApiError as error:
-            yield from writer.rollback()
-            if error.code is Code.PERMISSION_DENIED:
-                context.applied.is_denied = True
-            return error_answer(writer.revision, error)
         except (NodeError, MemoryError):
             raise
         except Exception as error:
-            # S15: a bug raises the same error on all members, and must not crash them all.
             yield from writer.rollback()
-            return self._internal_error(context, type(error).__name__)
+            return self._failed(context, error)
         self.applied_by_op[op] += 1
         if writer.draft:
             while (changes := writer.commit()) is None:
@@ -317,12 +314,16 @@ class WriteApplier:
             return writer.revision, True, result
         return _large_answer(context, writer.revision, result)
 
-    def _internal_error(self, context: EntryContext, error: str) -> Answer:
-        applied = context.applied
-        note = {"index": applied.index, "position": context.position, "error": error}
-        applied.notes.append(("apply.write.raised", note))
-        text = f"coord: applying this write raised {error}; nothing was changed"
-        return error_answer(self.writer.revision, ApiError(text, code=Code.INTERNAL))
+    def _failed(self, context: EntryContext, error: Exception) -> Answer:
+        applied, name = context.applied, type(error).__name__
+        if not isinstance(error, ApiError):
+            # S15: a bug raises the same error on all members, and must not crash them all.
+            applied.notes.append(
+                ("apply.write.raised", {"index": applied.index, "position": context.position, "error": name})
+            )
+            error = ApiError(f"coord: applying this write raised {name}; nothing was changed", code=Code.INTERNAL)
+        applied.is_denied |= error.code is Code.PERMISSION_DENIED
+        return error_answer(self.writer.revision, error)
 
     def _check_guard(self, guard: list[Any]) -> None:
         # S27: this comes before the compares, so that after a lost fence not even the failure branch runs.
@@ -332,8 +333,6 @@ class WriteApplier:
             raise FenceLost(f"coord: fence lost: the key no longer has create revision {create}", key, create)
 
     def _put(self, context: EntryContext, arguments: list[Any]) -> bytes:
-        if self.cluster.no_space:
-            raise errors.no_space()
         result = put(self.writer, arguments)
         if context.resolved is not None and context.resolved[0] == Resolved.PERMITS:
             self._note_lock(arguments[0], *context.resolved[1:3])
@@ -358,8 +357,6 @@ class WriteApplier:
         return result.joined()
 
     def _txn(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes | TooLarge]:
-        if self.cluster.no_space and has_put(arguments):
-            raise errors.no_space()
         transaction = Transaction(
             self.writer, self.ranges, self.cluster.compacted, self.writer.revision, self.applied_by_op
         )
@@ -383,8 +380,6 @@ class WriteApplier:
         return NULL
 
     def _grant(self, context: EntryContext, arguments: list[Any]) -> bytes:
-        if self.cluster.no_space:
-            raise errors.no_space()
         resolved = context.resolved
         if resolved is not None and resolved[0] == Resolved.LEASE:
             lease, ttl_s = resolved[1], resolved[2]
@@ -427,35 +422,21 @@ class WriteApplier:
         self.clients.register(client, context.user if self.auth.is_enabled else "")
         return encode(client)
 
-    def _check_feature(self, feature: Feature, op: int) -> None:
-        if not feature.is_on(self.cluster.version):
-            # S15: this is the answer of a release that does not know the feature.
-            raise errors.Unimplemented(f"coord: this release knows no write with op {int(op)}")
-
     def _change_auth(self, op: int, context: EntryContext, arguments: list[Any]) -> Steps[bytes]:
-        self._check_feature(USERS, op)
         resolved = context.resolved
         yield from self.auth.change(op, arguments, resolved[1] if resolved is not None else b"")
         context.applied.auth_changed = True
         return NULL
 
     def _import_part(self, context: EntryContext, arguments: list[Any]) -> bytes:
-        self._check_import(Op.IMPORT_PART)
         self.imports.add(context.user, *arguments)
         return NULL
 
     def _import_commit(self, context: EntryContext, arguments: list[Any]) -> bytes:
-        self._check_import(Op.IMPORT_COMMIT)
         return encode(self.imports.commit(context.user, *arguments))
 
     def _revert(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes]:
-        self._check_feature(REVERTS, Op.REVERT)
         return revert(self.writer, self.backend, self.cluster, arguments)
-
-    def _check_import(self, op: int) -> None:
-        self._check_feature(IMPORTS, op)
-        if self.cluster.no_space:
-            raise errors.no_space()
 
     def _alarm(self, context: EntryContext, arguments: list[Any]) -> bytes:
         changed = self.cluster.change_alarm(self.backend, *arguments)

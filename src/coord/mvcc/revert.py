@@ -18,16 +18,9 @@ from coord.mvcc.writer import Writer
 from coord.protocol.intervals import interval
 
 
-def grows(arguments: list[Any]) -> bool:
-    """Return True if a revert has a put."""
-    return any(len(change) > 1 for change in arguments[3])
-
-
 def revert(writer: Writer, backend: Backend, cluster: ClusterState, arguments: list[Any]) -> Steps[bytes]:
     """Make the changes in the open draft. Raises `ApiError` if the state forbids it."""
     key, range_end, seen, changes = arguments
-    if cluster.no_space and grows(arguments):
-        raise errors.no_space()
     if seen > writer.revision:
         raise errors.future_revision()
     if seen < cluster.compact_revision:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any
 
 from attrs import define, field
 
@@ -26,8 +26,7 @@ from coord.limits import (
     TURN_BUDGET_S,
     WRITE_BYTES_SAFE_FOR_0_2,
 )
-from coord.mvcc import revert
-from coord.mvcc.txn import has_put
+from coord.mvcc.admission import REQUIRED_FEATURE, grows
 from coord.node.clients.replies import reply_error
 from coord.node.clients.sink import ClientSink
 from coord.node.context import Part
@@ -37,28 +36,14 @@ from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting
 from coord.protocol.check import check_write
 from coord.protocol.entries import NOTHING, Frame, Resolutions
-from coord.protocol.features import IMPORTS, LARGE_WRITES, LEASE_HOLDERS, REVERTS, USERS, Feature
+from coord.protocol.features import LARGE_WRITES, LEASE_HOLDERS, Feature
 from coord.protocol.id_run import IdRun, Ids
-from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op, Resolved
+from coord.protocol.ops import AUTH_CHANGES, Op, Resolved
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed, RaftMessage
 from coord.protocol.write_batches import is_run, writes_of
 from coord.raft.ready import Ready
 from coord.raft.types import Entry, HardState
 from coord.types import Role
-
-_REQUIRED_FEATURE: Final[dict[int, tuple[Feature, str]]] = {
-    **dict.fromkeys(AUTH_CHANGES, (USERS, "users")),
-    **dict.fromkeys(IMPORTING, (IMPORTS, "imports of this size or with leases")),
-    Op.REVERT: (REVERTS, "reverts"),
-}
-"""Older members would refuse these writes while the others apply them (S15)."""
-_GROWING: Final = frozenset(map(int, (Op.PUT, Op.LEASE_GRANT, Op.IMPORT_PART)))
-_MAY_GROW: Final[dict[int, Callable[[list[Any]], bool]]] = {int(Op.TXN): has_put, int(Op.REVERT): revert.grows}
-
-
-def _grows(write: list[Any]) -> bool:
-    op = write[1]
-    return op in _GROWING or (op in _MAY_GROW and _MAY_GROW[op](write[3]))
 
 
 @define
@@ -374,9 +359,9 @@ class Consensus(Part):
             error = check_write(write, max_txn_ops)
             if is_measured:
                 error = self._check_size(len(encode(write))) or error
-            if error is None and write[1] in _REQUIRED_FEATURE:
-                error = self.check_feature(*_REQUIRED_FEATURE[write[1]])
-            if error is None and _grows(write):
+            if error is None and write[1] in REQUIRED_FEATURE:
+                error = self.check_feature(*REQUIRED_FEATURE[write[1]])
+            if error is None and grows(write[1], write[3]):
                 if has_space is None:
                     has_space = self.has_space(size + 256 * count)
                 error = None if has_space else errors.no_space()
