@@ -133,8 +133,8 @@ MUTANTS: Final = (
         (
             Patch(
                 "coord.mvcc.history",
-                "is not None and state[0] > revision",
-                "is not None and state[3] and state[0] > revision",
+                "is not None and state[MOD] > revision",
+                "is not None and state[3] and state[MOD] > revision",
             ),
         ),
         SEEDS_MAX,

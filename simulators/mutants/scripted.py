@@ -41,13 +41,13 @@ MUTANTS: Final = (
         "know a waiter's key by its name",
         "S25",
         _WAITS + "test_a_key_that_was_created_again_or_lost_its_lease_owns_nothing",
-        ("coord.node.locks.waits", " or state[2] != wait.create_revision:", ":"),
+        ("coord.node.locks.waits", " or state[CREATE] != wait.create_revision:", ":"),
     ),
     _mutant(
         "give the only contender a lock by its name",
         "S25",
         _WAITS + "test_being_the_only_contender_is_not_enough",
-        ("coord.node.locks.waits", " and state[2] == wait.create_revision\n", "\n"),
+        ("coord.node.locks.waits", " and state[CREATE] == wait.create_revision\n", "\n"),
     ),
     _mutant(
         "let a writer wait only for readers",

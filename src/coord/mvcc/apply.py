@@ -32,6 +32,7 @@ from coord.mvcc.exactly_once import (
     sequence_without_client,
 )
 from coord.mvcc.imports import Imports
+from coord.mvcc.key_index import CREATE, LEASE
 from coord.mvcc.leases import LockNote
 from coord.mvcc.locks import Locks
 from coord.mvcc.ranges import RangeReader
@@ -329,7 +330,7 @@ class WriteApplier:
         # S27: this comes before the compares, so that after a lost fence not even the failure branch runs.
         key, create = guard
         state = self.writer.index.state(key)
-        if state is None or state[2] != create:
+        if state is None or state[CREATE] != create:
             raise FenceLost(f"coord: fence lost: the key no longer has create revision {create}", key, create)
 
     def _put(self, context: EntryContext, arguments: list[Any]) -> bytes:
@@ -341,7 +342,7 @@ class WriteApplier:
     def _note_lock(self, key: bytes, permits: int, is_election: bool = False) -> None:
         """Remember what kind of lock a key queues for. The key alone does not show it."""
         state = self.writer.index.state(key)
-        if LEASE_HOLDERS.is_on(self.cluster.version) and state is not None and state[4]:
+        if LEASE_HOLDERS.is_on(self.cluster.version) and state is not None and state[LEASE]:
             _, _, fence, _, lease = state
             if self.writer.leases.note(lease, key, LockNote(fence, permits, is_election=is_election), {}):
                 self._put_lease(lease)

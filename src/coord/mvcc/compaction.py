@@ -15,7 +15,7 @@ from coord.limits import COMPACTION_SLICE_KEYS
 from coord.mvcc.backend import Backend, Position
 from coord.mvcc.history import slices
 from coord.mvcc.key_index import DELETED, POSITION, KeyIndex
-from coord.mvcc.records import decode_record
+from coord.mvcc.records import KEY, decode_record
 
 HASH_SLICE_RECORDS = 2_000
 _GROUP_BITS: Final = 12
@@ -91,5 +91,5 @@ def hash_steps(
 
 
 def _survives(index: KeyIndex, record: bytes, position: Position, compact_revision: int) -> bool:
-    newest, deleted = index.newest_at(decode_record(record)[0], compact_revision)
+    newest, deleted = index.newest_at(decode_record(record)[KEY], compact_revision)
     return newest == position and (not deleted or position[0] == compact_revision)

@@ -18,7 +18,7 @@ from attrs import define, frozen
 
 from coord.limits import LOCKS_NOTED_PER_COMPACTION
 from coord.mvcc.backend import Backend
-from coord.mvcc.key_index import KeyIndex
+from coord.mvcc.key_index import CREATE, LEASE, KeyIndex
 from coord.mvcc.leases import LeaseTable, LiveNotes, LockNote
 from coord.mvcc.records import decode_record
 from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
@@ -117,9 +117,9 @@ class Locks:
         for mode, keys in sides:
             is_long = len(keys) > slice_keys()
             for key in keys:
-                if (state := self.index.state(key)) is not None and state[2] <= newest and state[4]:
-                    contenders.append(Contender(state[2], key, state[4], mode))
-                    note = self.leases.note_of(state[4], key, state[2])
+                if (state := self.index.state(key)) is not None and state[CREATE] <= newest and state[LEASE]:
+                    contenders.append(Contender(state[CREATE], key, state[LEASE], mode))
+                    note = self.leases.note_of(state[LEASE], key, state[CREATE])
                     own[key], is_election = note.permits, is_election or note.is_election
                 budget.work += 1
                 if is_long and budget.should_yield():
@@ -190,7 +190,7 @@ class Locks:
         # The newest locks come last. Those that are newer than the compaction lose nothing by it.
         while prefixes and not prefixes[-1].endswith(_SIDES):
             for key in named[prefixes[-1]]:
-                if (state := state_of(key)) is None or state[2] < next_compacted:
+                if (state := state_of(key)) is None or state[CREATE] < next_compacted:
                     return prefixes
                 if budget.should_yield(1):
                     yield
@@ -210,15 +210,15 @@ class Locks:
         if len(keys) > 1 or named.get(prefixes[-1], keys) is not keys:
             return None
         (key,) = keys
-        if (state := self.index.state(key)) is None or state[2] >= next_compacted:
+        if (state := self.index.state(key)) is None or state[CREATE] >= next_compacted:
             return False
-        note = self.leases.note_of(state[4], key, state[2])
+        note = self.leases.note_of(state[LEASE], key, state[CREATE])
         if note.is_held:
             self._mark_saved(lock)
             return False
         if self.index.stored_keys(prefixes[0], prefixes[-1] + b"g", 2) != [key]:
             return None
-        save(state[4], key, note, self._arrived_ms(note, compacted), True)
+        save(state[LEASE], key, note, self._arrived_ms(note, compacted), True)
         return True
 
     def _save_queue(
@@ -282,7 +282,7 @@ class Locks:
 
     def _has_permits(self, key: bytes) -> bool:
         state = self.index.state(key)
-        return state is not None and self.leases.note_of(state[4], key, state[2]).permits > 0
+        return state is not None and self.leases.note_of(state[LEASE], key, state[CREATE]).permits > 0
 
     def _note(self, one: Contender) -> LockNote:
         return self.leases.note_of(one.lease, one.key, one.fence)

@@ -14,7 +14,7 @@ from coord.codec import array_head, encode, uint
 from coord.limits import RANGE_PAGE_BYTES, RANGE_SLICE_BYTES, RANGE_SLICE_KEYS, REPLY_BYTES_MAX
 from coord.mvcc.backend import Position
 from coord.mvcc.key_index import Found, KeyIndex, KeyStates, pack_state
-from coord.mvcc.records import decode_record, encode_record
+from coord.mvcc.records import VALUE, decode_record, encode_record
 from coord.mvcc.sorting import Runs
 from coord.protocol.ranges import RangeRequest
 from coord.types import SortOrder, SortTarget
@@ -226,7 +226,11 @@ class RangeReader:
                 yield from self._states([names[place] for place, _ in positions], revision)
             else:
                 for batch in self._records(positions, revision):
-                    yield [encode_record(*decode_record(one)[:5], b"") for one in batch] if request.keys_only else batch
+                    yield (
+                        [encode_record(*decode_record(one)[:VALUE], b"") for one in batch]
+                        if request.keys_only
+                        else batch
+                    )
         return limit is not None and passed > limit, count
 
     def _add_runs(
@@ -237,7 +241,7 @@ class RangeReader:
             begin = 0
             for batch in self._records(positions, revision):
                 if batch:
-                    runs.add_values([decode_record(one)[5] for one in batch], positions[begin : begin + len(batch)])
+                    runs.add_values([decode_record(one)[VALUE] for one in batch], positions[begin : begin + len(batch)])
                     begin += len(batch)
                 else:
                     yield []
@@ -319,4 +323,4 @@ class RangeReader:
 
     def _value(self, position: Position, revision: int) -> bytes:
         self._check_compacted(revision)
-        return decode_record(self._read((position,))[0])[5]
+        return decode_record(self._read((position,))[0])[VALUE]

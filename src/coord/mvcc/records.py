@@ -18,6 +18,8 @@ _HEADS: Final = tuple(b"\x86" + bytes_head(length) for length in range(256))
 
 Fields = tuple[bytes, int, int, int, int, bytes]
 """`(key, create_revision, mod_revision, version, lease, value)`."""
+KEY: Final = 0
+VALUE: Final = 5
 
 
 def encode_record(key: bytes, create: int, mod: int, version: int, lease: int, value: bytes) -> bytes:

@@ -12,7 +12,7 @@ from coord.codec import NULL
 from coord.mvcc.backend import Backend
 from coord.mvcc.cluster import ClusterState
 from coord.mvcc.history import slices, written_after
-from coord.mvcc.records import decode_record
+from coord.mvcc.records import KEY, decode_record
 from coord.mvcc.slicing import Steps, slice_keys
 from coord.mvcc.writer import Writer
 from coord.protocol.intervals import interval
@@ -44,7 +44,7 @@ def _was_written(writer: Writer, backend: Backend, start: bytes, end: bytes | No
     """
     if writer.revision - seen < writer.index.keys.count(start, end):
         for found in slices(backend, seen + 1, writer.revision, slice_keys()):
-            keys = [decode_record(record)[0] for _, _, record in found]
+            keys = [decode_record(record)[KEY] for _, _, record in found]
             if any(start <= key and (end is None or key < end) for key in keys):
                 return True
             yield

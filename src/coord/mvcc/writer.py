@@ -9,9 +9,9 @@ from typing import Any
 from coord.errors import NodeError
 from coord.mvcc.apply_result import Changes, PutRun
 from coord.mvcc.backend import Backend, Position
-from coord.mvcc.key_index import KeyIndex, unpack_state
+from coord.mvcc.key_index import LEASE, MOD, KeyIndex, unpack_state
 from coord.mvcc.leases import LeaseTable
-from coord.mvcc.records import decode_record, encode_record, encode_tombstone
+from coord.mvcc.records import VALUE, decode_record, encode_record, encode_tombstone
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.protocol.intervals import interval
 from coord.types import EventType
@@ -88,7 +88,7 @@ class Writer:
 
     def _copy_record(self, key: bytes, state: Any, source: Any) -> bytes:
         mod, _, create, version, lease = state
-        return encode_record(key, create, mod, version, lease, decode_record(self.read(*source))[5])
+        return encode_record(key, create, mod, version, lease, decode_record(self.read(*source))[VALUE])
 
     def delete(self, key: bytes) -> bool:
         """Delete a key. Return whether it existed."""
@@ -176,6 +176,6 @@ class Writer:
         """Undo the last change of a key. If an error has prevented the change, nothing is done."""
         old = None if packed is None else unpack_state(packed)
         state = self.index.latest(key)
-        if state is not None and state != old and state[0] > self.revision:
+        if state is not None and state != old and state[MOD] > self.revision:
             self.index.restore(key, old)
-            self.leases.move(key, state[4], 0 if old is None else old[4])
+            self.leases.move(key, state[LEASE], 0 if old is None else old[LEASE])

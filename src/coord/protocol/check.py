@@ -69,13 +69,12 @@ def _check_put(arguments: Any) -> None:
         if type(key) is bytes and type(value) is bytes and key and type(lease) is int and 0 <= lease <= LEASE_ID_MAX:
             return
     check_request(Op.PUT, arguments)
-    if not arguments[0]:
+    key, value, lease, _, ignore_value, ignore_lease, *_ = *arguments, 0, False, False, False
+    if not key:
         raise errors.empty_key()
-    count = len(arguments)
-    lease = arguments[2] if count > 2 else 0
-    if count > 4 and arguments[4] and arguments[1]:
+    if ignore_value and value:
         raise errors.value_provided()
-    if count > 5 and arguments[5] and lease:
+    if ignore_lease and lease:
         raise errors.lease_provided()
     if not 0 <= lease <= LEASE_ID_MAX:
         raise errors.lease_not_found()

@@ -17,9 +17,10 @@ from coord.limits import (
     LOCK_VALUE_BYTES_LISTED,
     LOCKS_LISTED_MAX,
 )
+from coord.mvcc.key_index import LEASE
 from coord.mvcc.locks import INSTANCES, Contender, LockQueue
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.records import decode_record
+from coord.mvcc.records import VALUE, decode_record
 from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
 from coord.node.leader_proxy import LeaderProxy
 from coord.node.leases.lessor import Lessor
@@ -145,7 +146,7 @@ class LockLists:
             for key in sorted(named.get(name + INSTANCES, ())):
                 state = self.machine.index.state(key)
                 if state is not None and self._may_read(user, key) and (document := _document(self._value(key))):
-                    instances.append([*document, self._status(state[4])])
+                    instances.append([*document, self._status(state[LEASE])])
                 if budget.should_yield(4):
                     yield
             if instances and not listed.add([name, _fitting(instances[:LOCKS_LISTED_MAX]), len(instances)]):
@@ -159,7 +160,7 @@ class LockLists:
 
     def _value(self, key: bytes) -> bytes:
         record = self.machine.get(key)
-        return b"" if record is None else decode_record(record)[5]
+        return b"" if record is None else decode_record(record)[VALUE]
 
     def _may_read(self, user: str, key: bytes) -> bool:
         auth = self.machine.auth

@@ -11,7 +11,7 @@ from typing import Final
 from attrs import define, field
 
 from coord.errors import ApiError
-from coord.mvcc.key_index import KeyIndex
+from coord.mvcc.key_index import CREATE, LEASE, KeyIndex
 from coord.node.ports import Sink
 from coord.protocol.locks import LockKind, LockWait, contender_key
 
@@ -75,9 +75,9 @@ class Queue:
         if old := self._created.pop(key, 0):
             del self._order[bisect_left(self._order, old)]
         state = index.state(key)
-        if state is not None and is_contender(key, self.prefix, state[4], self.kind):
-            self._created[key] = state[2]
-            insort(self._order, state[2])
+        if state is not None and is_contender(key, self.prefix, state[LEASE], self.kind):
+            self._created[key] = state[CREATE]
+            insort(self._order, state[CREATE])
 
     def is_behind(self, wait: LockWait) -> bool:
         """Return whether as many keys as there are permits are older than the waiting one."""

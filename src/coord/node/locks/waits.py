@@ -22,6 +22,7 @@ from coord.codec import uint
 from coord.errors import ApiError, ResourceExhausted
 from coord.limits import KIB, LOCK_CONTENDERS_MAX, LOCK_WAITERS_MAX, TURN_BUDGET_S
 from coord.mvcc.apply_result import ApplyResult, PutRun
+from coord.mvcc.key_index import CREATE, LEASE
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import Steps, slice_keys
 from coord.mvcc.watch_index import WatchIndex
@@ -74,7 +75,7 @@ class LockWaits:
         if wait.kind or self.is_paused or machine.is_applying or machine.auth.is_enabled:
             return False
         state = machine.index.state(key)
-        is_own = state is not None and state[2] == wait.create_revision
+        is_own = state is not None and state[CREATE] == wait.create_revision
         return is_own and machine.locks.leases.named.get(prefix_of(key)) == {key: None}
 
     def follow(self, applied: ApplyResult) -> Steps[None]:
@@ -191,9 +192,9 @@ class LockWaits:
     def _has_key(self, wait: LockWait) -> bool:
         state = self.machine.index.state(wait.key)
         # S25: a key that was deleted and created again has lost its place. Nobody waits for one with another lease.
-        if state is None or state[2] != wait.create_revision:
+        if state is None or state[CREATE] != wait.create_revision:
             return False
-        return is_contender(wait.key, prefix_of(wait.key), state[4], wait.kind)
+        return is_contender(wait.key, prefix_of(wait.key), state[LEASE], wait.kind)
 
     def _join(self, waiter: LockWaiter) -> Queue | None:
         """Add a waiter to the queue of its next rivals. Return None if there are none."""

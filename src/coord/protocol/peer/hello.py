@@ -214,28 +214,28 @@ def encode_hello(hello: Hello) -> bytes:
 def decode_hello(data: bytes) -> Hello:
     """Decode a hello. Raises `DecodeError`, which says what is wrong."""
     sent = decode(data)
-    items = read_fields("the hello", sent, _HELLO)
-    if items[0] != PeerFrame.HELLO or not items[1]:
-        raise DecodeError(f"a link begins with a hello, not with kind {items[0]} of version {items[1]}")
+    items = dict(zip((one.name for one in _HELLO), read_fields("the hello", sent, _HELLO), strict=True))
+    if items["kind"] != PeerFrame.HELLO or not items["version"]:
+        raise DecodeError(f"a link begins with a hello, not with kind {items['kind']} of version {items['version']}")
     try:
-        purpose = Purpose(items[13])
+        purpose = Purpose(items["purpose"])
     except ValueError:
-        raise DecodeError(f"this release knows no link for purpose {items[13]}") from None
+        raise DecodeError(f"this release knows no link for purpose {items['purpose']}") from None
     later = sent[len(_HELLO) :]
     listen_urls, claimants = read_fields("the hello", later, _HELLO_LATER) if later else ([], [])
     hello = Hello(
-        version=items[1],
-        bootstrap_id=items[2],
-        cluster_id=items[3],
-        member=items[4],
-        peer_urls=_texts("the hello", items[5]),
-        incarnation=items[6],
-        boot=items[7],
-        nonce=items[8],
-        to=items[9],
-        name=items[10],
-        client_urls=_texts("the hello", items[11]),
-        last_index=items[12],
+        version=items["version"],
+        bootstrap_id=items["bootstrap id"],
+        cluster_id=items["cluster id"],
+        member=items["member"],
+        peer_urls=_texts("the hello", items["peer URLs"]),
+        incarnation=items["incarnation"],
+        boot=items["boot"],
+        nonce=items["nonce"],
+        to=items["receiver"],
+        name=items["name"],
+        client_urls=_texts("the hello", items["client URLs"]),
+        last_index=items["last index"],
         purpose=purpose,
         listen_urls=_texts("the hello", listen_urls),
         claimants=tuple(Claimant(*read_fields("a claimant", one, _CLAIMANT)) for one in claimants),
