@@ -13,8 +13,8 @@ def fake_context(*, clock=None, log=None, wake=None, member_id=1, heartbeat_s=0.
     """Return a context in which all that is not given is None."""
     return Context(
         options=Options("n1", member_id, (), (), heartbeat_s=heartbeat_s),
-        env=SimpleNamespace(clock=clock, log=log),
-        loop=SimpleNamespace(wake=wake),
+        env=SimpleNamespace(clock=clock, log=log, are_buffers_tight=bool),
+        loop=SimpleNamespace(wake=wake, wake_for_requests=wake),
         schedule=Schedule(clock, heartbeat_s),
         **dict.fromkeys(("machine", "store", "raft", "outbox", "new_number")) | given,
     )

@@ -19,6 +19,7 @@ from coord.node.ports import Sink
 from coord.node.request import Request
 from coord.protocol.ops import Method
 from coord.protocol.peer.messages import Call, CallReply, PeerMessage
+from tests.node.fake_context import fake_context
 
 KEEP_ALIVE = int(Method.LEASE_KEEP_ALIVE)
 REMOVE = int(Method.MEMBER_REMOVE)
@@ -63,15 +64,10 @@ class Rig:
 
     def __attrs_post_init__(self) -> None:
         self.leader_proxy = LeaderProxy(
-            member_id=1,
-            raft=self,
+            fake_context(raft=self, clock=lambda: self.now, wake=lambda: None, new_number=self.number, outbox=Outbox()),
             peers=Mock(is_linked=lambda member: member in self.linked, send=self.send),
             serve=self.serve,
-            clock=lambda: self.now,
-            wake=lambda: None,
-            new_id=self.number,
             no_leader=lambda: no_leader("n1 waits for n2, n3"),
-            outbox=Outbox(),
             on_refused=Mock(),
             slow=Mock(),
         )

@@ -267,7 +267,7 @@ def test_a_request_that_was_handled_holds_nothing() -> None:
 
 def test_only_long_reads_wait_while_the_budget_is_tight() -> None:
     rig, long, short = ReaderRig(), Client(), Client()
-    rig.reader.are_buffers_tight = lambda: True
+    rig.reader.env.are_buffers_tight = lambda: True
 
     def collect(steps: int) -> Steps:
         for _ in range(steps):
@@ -280,7 +280,7 @@ def test_only_long_reads_wait_while_the_budget_is_tight() -> None:
     for _ in range(50):
         rig.reader.turn()
     assert (long.answered, short.answered) == (0, 1)
-    rig.reader.are_buffers_tight = lambda: False
+    rig.reader.env.are_buffers_tight = lambda: False
     while rig.reader.turn():
         pass
     assert long.answered == 1

@@ -18,18 +18,17 @@ from coord.codec import array_head, encode
 from coord.errors import InvalidArgument, Unimplemented
 from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, READ_SMALL_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
 from coord.mvcc.auth.store import AuthStore
-from coord.mvcc.machine import StateMachine
 from coord.mvcc.ranges import encode_range, is_in_key_order
 from coord.mvcc.slicing import SliceBudget
 from coord.node.clients.logins import Logins
 from coord.node.clients.sink import ClientSink
+from coord.node.context import Part
 from coord.node.inspect.locks import holder_for
 from coord.node.leader_proxy import LeaderProxy
 from coord.node.leases.lessor import Lessor
 from coord.node.leases.lookahead import Lookahead
 from coord.node.locks.waits import LockWaits
 from coord.node.members.change_requests import ChangeRequests
-from coord.node.members.listing import Listing
 from coord.node.peers.calls import PeerCaller
 from coord.node.ports import Sink
 from coord.node.reads.long_reads import SMALL_RESULT_BYTES
@@ -67,20 +66,16 @@ _AUTHORIZED_LATER: Final = frozenset(
 """These need at most a login, or the reader checks them by the state that they see. All others are checked at once."""
 
 
-@define
-class Dispatcher:
+@define(eq=False)
+class Dispatcher(Part):
     """Gives each request to the actor that serves it. `status` returns the result of `Method.STATUS`.
 
     `alarms` returns the active alarms, as `(member, alarm)`.
     """
 
-    machine: StateMachine
     reader: Reader
     leases: Lessor
     watches: WatchBroadcaster
-    clock: Callable[[], float]
-    request_timeout_s: float
-    max_txn_ops: int
     status: Callable[[], list[Any]]
     alarms: Callable[[], list[tuple[int, int]]]
     leader_proxy: LeaderProxy
@@ -89,7 +84,6 @@ class Dispatcher:
     logins: Logins
     audit: Audit
     lookahead: Lookahead
-    listing: Listing
     locks: LockWaits
     _handlers: dict[int, _Handler] = field(init=False)
 
@@ -125,7 +119,7 @@ class Dispatcher:
     def dispatch(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
         """Handle one request. If it is wrong, the reply says so."""
         handler = self._handlers.get(method)
-        timeout_s = min(timeout_ms, REQUEST_TIMEOUT_MS_MAX) / 1000 if timeout_ms else self.request_timeout_s
+        timeout_s = min(timeout_ms, REQUEST_TIMEOUT_MS_MAX) / 1000 if timeout_ms else self.options.request_timeout_s
         now = self.reader.now = self.clock()
         request = Request(sink, request_id, now + timeout_s, method, arguments)
         try:
@@ -225,7 +219,7 @@ class Dispatcher:
 
     def _txn(self, request: Request) -> None:
         sink, request_id, arguments = request.sink, request.request_id, request.arguments
-        steps, is_serializable = self.machine.read_txn(arguments, self.max_txn_ops)
+        steps, is_serializable = self.machine.read_txn(arguments, self.options.max_txn_ops)
         size_bytes = request.size_bytes = size_of(arguments)
         if is_serializable:
             _, success, failure = arguments
@@ -358,7 +352,7 @@ class Dispatcher:
 
     def _members(self) -> bytes:
         members = sorted(self.machine.members.values(), key=lambda member: member.id)
-        return encode([self.listing.to_wire(member) for member in members])
+        return encode([self.options.listing.to_wire(member) for member in members])
 
     def _hash_kv(self, request: Request, revision: int = 0) -> None:
         self.reader.queue(request, partial(self._hash, revision))

@@ -15,8 +15,8 @@ from coord import errors
 from coord.codec import decode, uint
 from coord.errors import ApiError, OutcomeUnknown, Unimplemented
 from coord.limits import READ_SMALL_BYTES, READS_PENDING_MAX
-from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error
+from coord.node.context import Part
 from coord.node.peers.calls import Dispatch, PeerCaller, serve_call
 from coord.node.peers.links import Peers
 from coord.node.ports import Refused, Sink
@@ -25,7 +25,6 @@ from coord.node.slow_requests import LATE_S, SlowRequests
 from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.peer.frames import check_call
 from coord.protocol.peer.messages import Call, CallReply
-from coord.raft.core import Raft
 
 IDEMPOTENT: Final = frozenset((Method.LEASE_KEEP_ALIVE, Method.LEASE_TIME_TO_LIVE, Method.LOCKS, Method.SERVICES))
 """Methods whose requests may be sent twice."""
@@ -52,19 +51,13 @@ class _Pending:
         return self.sent_to != 0 and self.request.method not in IDEMPOTENT
 
 
-@define
-class LeaderProxy:
-    """Owns the calls of this member's clients. `new_id` makes ids that this member never uses twice."""
+@define(eq=False)
+class LeaderProxy(Part):
+    """Owns the calls of this member's clients."""
 
-    member_id: int
-    raft: Raft
     peers: Peers
     serve: Dispatch
-    clock: Callable[[], float]
-    wake: Callable[[], None]
-    new_id: Callable[[], int]
     no_leader: Callable[[], ApiError]
-    outbox: Outbox
     on_refused: Refused
     slow: SlowRequests
     _waiting: list[_Pending] = field(factory=list)
@@ -73,6 +66,7 @@ class LeaderProxy:
     _budget: ByteBudget = field(init=False)
 
     def __attrs_post_init__(self) -> None:
+        self.schedule.tick.add(self.expire)
         self._budget = ByteBudget(
             lambda: sum(pending.request.size_bytes for pending in (*self._waiting, *self._open.values())), self.clock
         )
@@ -151,7 +145,7 @@ class LeaderProxy:
         return False
 
     def expire(self) -> None:
-        """Answer calls past their deadline. Call it at every tick."""
+        """Answer calls past their deadline."""
         now = self.clock()
         for pending in self._waiting:
             pending.rejected_by = 0
@@ -230,7 +224,7 @@ class LeaderProxy:
             elif leader == self.member_id:
                 self.serve(request.sink, request.request_id, request.method, timeout_ms, request.arguments)
             else:
-                call_id = self.new_id()
+                call_id = self.context.new_number()
                 pending.sent_to = leader
                 self._open[call_id] = pending
                 user = request.sink.login.name

@@ -151,6 +151,8 @@ class Environment:
     """For timeouts and backoff. What must not be guessed comes from `new_id`."""
     count_requests: Callable[[], int]
     count_plain_links: Callable[[], int]
+    are_buffers_tight: Callable[[], bool]
+    """Returns True while the buffers of all clients have no capacity for a large reply."""
     observe_sync: Callable[[float], None]
     observe_commit: Callable[[float], None]
     login_worker: Worker

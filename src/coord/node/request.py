@@ -7,15 +7,14 @@ from math import inf
 from sys import getsizeof
 from typing import Any, Final
 
-from attrs import define, field, frozen
+from attrs import define, field
 
 from coord.errors import ApiError, Code, NodeError
 from coord.limits import READS_PENDING_BYTES_MAX
 from coord.mvcc.auth.store import Login
-from coord.mvcc.machine import StateMachine
-from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_value
-from coord.node.ports import Log, Refused, Sink
+from coord.node.context import Part
+from coord.node.ports import Refused, Sink
 from coord.protocol.requests import QUESTIONS, SHAPES
 
 Steps = Generator[None, None, bytes | None]
@@ -86,13 +85,10 @@ class CallbackSink:
         return False
 
 
-@frozen
-class Responder:
+@define(eq=False)
+class Responder(Part):
     """Ends requests, and decides which errors end the node instead (law 7)."""
 
-    machine: StateMachine
-    outbox: Outbox
-    log: Log
     on_refused: Refused
 
     def answer(self, request: Request, result: Any) -> None:

@@ -54,9 +54,9 @@ class _Answered:
 class SlowRequests:
     """Owns the late requests whose answers are being sent, and the times of recent syncs and commits."""
 
-    log: Log = lambda event, /, **fields: None
-    clock: Callable[[], float] = float
-    syncing: Callable[[], tuple[float, int] | None] = lambda: None
+    log: Log
+    clock: Callable[[], float]
+    syncing: Callable[[], tuple[float, int] | None]
     """Returns when the write of the log began that is under way, and the index before its entries."""
     sending: list[_Answered] = field(factory=list)
     commits: deque[tuple[int, float]] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))

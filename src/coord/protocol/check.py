@@ -69,7 +69,7 @@ def _check_put(arguments: Any) -> None:
         if type(key) is bytes and type(value) is bytes and key and type(lease) is int and 0 <= lease <= LEASE_ID_MAX:
             return
     check_request(Op.PUT, arguments)
-    key, value, lease, _, ignore_value, ignore_lease, *_ = *arguments, 0, False, False, False
+    key, value, lease, _, ignore_value, ignore_lease = [*arguments, 0, False, False, False][:6]
     if not key:
         raise errors.empty_key()
     if ignore_value and value:

@@ -19,6 +19,7 @@ from coord.node.locks.waits import LockWaits
 from coord.protocol.locks import LockKind, LockState, LockWait, prefix_of, rivals_of
 from coord.protocol.ops import Op
 from tests.mvcc.rig import Rig, run
+from tests.node.fake_context import fake_context
 
 OWNED, QUEUED, BEHIND, DELETED, ABSENT = LockState
 
@@ -32,7 +33,9 @@ class Member(Rig):
         self.locks: LockWaits | None = None
         super().__init__()
         # The clock makes each turn end after one step.
-        self.locks = self.waits = LockWaits(self.machine, Outbox(), count().__next__, lambda *refusal: None)
+        self.locks = self.waits = LockWaits(
+            fake_context(machine=self.machine, outbox=Outbox(), clock=count().__next__), lambda *refusal: None
+        )
         self.states: dict[int, Any] = {}
         self.asked: dict[int, LockWait] = {}
 

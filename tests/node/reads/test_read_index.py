@@ -16,6 +16,7 @@ from coord.node.clients.outbox import Outbox
 from coord.node.reads.reader import INTERNAL, Reader
 from coord.node.request import Request, Responder
 from simulators.stores.memory_backend import MemoryBackend
+from tests.node.fake_context import fake_context
 
 
 @define
@@ -29,16 +30,18 @@ class Rig:
     reader: Reader = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        machine, outbox = StateMachine(MemoryBackend()), Outbox()
-        self.reader = Reader(
-            machine,
-            outbox,
-            lambda: self.now,
-            lambda: None,
-            self.new_round,
+        context = fake_context(
+            machine=StateMachine(MemoryBackend()),
+            outbox=Outbox(),
+            clock=lambda: self.now,
+            wake=lambda: None,
+            new_number=self.new_round,
             raft=self,
+        )
+        self.reader = Reader(
+            context,
             readiness=Mock(is_suspended=False, refusal=lambda: no_leader("n1 waits for n2")),
-            responder=Responder(machine, outbox, Mock(), Mock()),
+            responder=Responder(context, Mock()),
             look_ahead=int,
             slow=Mock(),
         )

@@ -11,6 +11,7 @@ from attrs import define, field
 from coord import errors
 from coord.codec import decode
 from coord.node.clients.outbox import Outbox
+from coord.node.slow_requests import SlowRequests
 from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Load, Waiter, Waiters
 from coord.protocol.entries import NOTHING, Frame, decode_entry
@@ -57,7 +58,7 @@ class ForwarderRig:
     forwarder: Forwarder = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.waiters = Waiters(Outbox())
+        self.waiters = Waiters(Outbox(), SlowRequests(lambda event, **fields: None, float, lambda: None))
         self.forwarder = Forwarder(
             fake_context(raft=self.raft, clock=lambda: self.now),
             waiters=self.waiters,

@@ -13,7 +13,7 @@ from functools import partial
 from math import ceil, inf
 from typing import Any, Final
 
-from attrs import Factory, define, evolve, field
+from attrs import define, evolve, field
 
 from coord import errors
 from coord.codec import encode
@@ -21,18 +21,16 @@ from coord.errors import ApiError, FailedPrecondition, InvalidArgument, Resource
 from coord.limits import (
     LOGIN_FAILURES_KEPT,
     LOGIN_PASSWORD_LENGTH_MAX,
-    TOKEN_TTL_S_DEFAULT,
     TOKENS_PROLONGED_MAX,
     USER_NAME_BYTES_MAX,
 )
 from coord.mvcc.auth.store import Login, check_permission_range, invalid_token
-from coord.mvcc.machine import StateMachine
 from coord.node.clients import tokens
 from coord.node.clients.connected import ConnectedClients
 from coord.node.clients.login_throttle import LoginThrottle
-from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_ok
-from coord.node.ports import Log, Sink, Worker
+from coord.node.context import Part
+from coord.node.ports import Sink
 from coord.node.reads.reader import Reader
 from coord.node.request import Request, Serve
 from coord.node.watches.watcher import Watch
@@ -61,24 +59,17 @@ class _Attempt:
 
 
 @define(eq=False)
-class Logins:
-    """Owned by the node's loop. `wall_clock` is in seconds since 1970, and `new_id` draws random numbers."""
+class Logins(Part):
+    """Owned by the node's loop. `wall_clock` is in seconds since 1970."""
 
-    machine: StateMachine
     reader: Reader
-    outbox: Outbox
-    worker: Worker
-    clock: Callable[[], float]
     wall_clock: Callable[[], float]
-    wake: Callable[[], None]
-    log: Log
-    new_id: Callable[[], int]
     are_members_open: Callable[[], bool]
     """Returns True if any host could impersonate a member. Then authentication keeps nobody out."""
     is_replaying: Callable[[], bool]
     """Returns True while this member's users may be those of long ago (S44)."""
-    token_life_s: float = TOKEN_TTL_S_DEFAULT
-    connected: ConnectedClients = field(default=Factory(lambda logins: ConnectedClients(logins.clock), takes_self=True))
+    token_life_s: float
+    connected: ConnectedClients = field(init=False)
     _secret: bytes = b""
     """The key of these digests. It is drawn when the first password comes."""
     _known: dict[str, dict[int, bytes]] = field(factory=dict)
@@ -93,7 +84,12 @@ class Logins:
     """By token: when this node last accepted it. The one that was idle longest comes first."""
     hashes: int = 0
     """The passwords that were hashed, for metrics."""
-    throttle: LoginThrottle = field(default=Factory(lambda logins: LoginThrottle(logins.worker), takes_self=True))
+    throttle: LoginThrottle = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.connected, self.throttle = ConnectedClients(self.clock), LoginThrottle(self.env.login_worker)
+        self.schedule.second.add(lambda: self.throttle.tick(self.env.clock()))
+        self.schedule.second.add(lambda: self.connected.tick(self.env.clock(), self.machine.is_lease_applied))
 
     def admits(self, sink: Sink, ids: Ids) -> bool:
         """Return whether a client may write while authentication is enabled. If not, refuse its writes."""
@@ -400,4 +396,4 @@ class Logins:
         return Resolved.TOKEN_KEY, self._random(32)
 
     def _random(self, size: int) -> bytes:
-        return b"".join(self.new_id().to_bytes(8, "big") for _ in range(-(-size // 7)))[:size]
+        return b"".join(self.env.new_id().to_bytes(8, "big") for _ in range(-(-size // 7)))[:size]

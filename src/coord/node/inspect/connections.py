@@ -13,11 +13,11 @@ from coord.errors import InvalidArgument
 from coord.limits import LISTED_MAX
 from coord.mvcc import slicing
 from coord.mvcc.auth.store import Login
-from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.clients.activity import Activity
 from coord.node.clients.connected import ConnectedClients, users_of
 from coord.node.clients.sink import ClientSink
+from coord.node.context import Part
 from coord.node.inspect.fan_out import Answer, FanOut
 from coord.node.reads.reader import Reader
 from coord.node.request import Request
@@ -29,12 +29,10 @@ _ANSWER_TIMEOUT_S = 1.0
 """Twice the usual time, because a member goes over all its connections."""
 
 
-@define
-class Connections:
-    """The handlers of `connections` and `member-connections`. `name` is this member's."""
+@define(eq=False)
+class Connections(Part):
+    """The handlers of `connections` and `member-connections`."""
 
-    name: str
-    machine: StateMachine
     connected: ConnectedClients
     watches: WatchBroadcaster
     reader: Reader
@@ -84,7 +82,9 @@ class Connections:
                 window_ms = round(self.connected.window_s(opened_at) * 1000)
                 reading = behind[activity], client.unsent_bytes, int(self.connected.clock() - opened_at)
                 found.append(
-                    Connection(*who, self.name, window_ms, *activity.traffic, watches[activity], leases, *reading)
+                    Connection(
+                        *who, self.options.name, window_ms, *activity.traffic, watches[activity], leases, *reading
+                    )
                 )
             if budget.should_yield(2):
                 yield

@@ -17,6 +17,7 @@ from coord.codec import decode
 from coord.errors import ApiError, DecodeError, Unimplemented
 from coord.limits import FAN_OUTS_OPEN_MAX, MEMBER_ANSWER_BYTES_MAX
 from coord.mvcc.auth.store import Login
+from coord.node.context import Part
 from coord.node.peers.calls import Dispatch, serve_call
 from coord.node.peers.links import Peers
 from coord.protocol.entries import Member
@@ -62,22 +63,15 @@ class _Round:
 
 
 @define(eq=False)
-class FanOut:
+class FanOut(Part):
     """Owns the requests that this member has sent to all, and those that it got.
 
     `turn` checks the deadlines. It runs at each heartbeat, so a deadline needs no timer.
     """
 
-    member_id: int
-    name: str
     members: Callable[[], Mapping[int, Member]]
     peers: Peers
-    slack_s: float
-    """Is added to each timeout, for a slow network (S45)."""
     serve: Dispatch
-    clock: Callable[[], float]
-    wake: Callable[[], None]
-    new_id: Callable[[], int]
     methods: set[int] = field(factory=lambda: {Method.MEMBER_REPORT, Method.MEMBER_CONNECTIONS, Method.EVENTS})
     """The methods that members may send each other this way. Their handlers answer for one node."""
     _rounds: dict[int, _Round] = field(factory=dict)
@@ -107,10 +101,11 @@ class FanOut:
         if len(self._rounds) >= FAN_OUTS_OPEN_MAX:
             raise errors.too_many_requests()
         names = {member: row.name or f"{member:x}" for member, row in self.members().items()}
-        names[self.member_id] = self.name
+        names[self.member_id] = self.options.name
         awaited = {member: name for member, name in names.items() if members is None or member in members}
-        call_id = self.new_id()
-        asked = self._rounds[call_id] = _Round(self.clock() + timeout_s + self.slack_s, done, awaited)
+        call_id = self.context.new_number()
+        deadline = self.clock() + timeout_s + self.options.peer_timeouts.slack_s  # S45: the network may be slow
+        asked = self._rounds[call_id] = _Round(deadline, done, awaited)
         for member in tuple(awaited):
             call = Call(self.member_id, member, call_id, int(method), round(timeout_s * 1000), arguments, login.name)
             if member == self.member_id:

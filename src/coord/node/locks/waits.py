@@ -11,7 +11,7 @@ member has no leader, or cannot write its log (S30).
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
@@ -23,11 +23,10 @@ from coord.errors import ApiError, ResourceExhausted
 from coord.limits import KIB, LOCK_CONTENDERS_MAX, LOCK_WAITERS_MAX, TURN_BUDGET_S
 from coord.mvcc.apply_result import ApplyResult, PutRun
 from coord.mvcc.key_index import CREATE, LEASE
-from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import Steps, slice_keys
 from coord.mvcc.watch_index import WatchIndex
-from coord.node.clients.outbox import Outbox
 from coord.node.clients.replies import reply_error, reply_ok
+from coord.node.context import Part
 from coord.node.locks.queue import LockWaiter, Queue, is_contender
 from coord.node.ports import Refused, Sink
 from coord.protocol.locks import LockKind, LockState, LockWait, interval_of, prefix_of, rivals_of
@@ -38,13 +37,10 @@ _OWNED: Final = LockState.OWNED
 _GONE: Final = ApiError("the connection has gone")
 
 
-@define
-class LockWaits:
+@define(eq=False)
+class LockWaits(Part):
     """Owns all contenders that wait at this member."""
 
-    machine: StateMachine
-    outbox: Outbox
-    clock: Callable[[], float]
     on_refused: Refused
     is_paused: bool = False
     """True while a snapshot replaces the state."""

@@ -11,6 +11,7 @@ from typing import Any
 from attrs import define, field
 
 from coord.errors import ApiError, OutcomeUnknown
+from coord.node.context import Part
 from coord.node.leader_proxy import LeaderProxy
 from coord.node.members.conf_change import NotLeader
 from coord.node.members.membership import Done
@@ -20,15 +21,17 @@ from coord.node.request import Request, Responder
 _TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still happen")
 
 
-@define
-class ChangeRequests:
+@define(eq=False)
+class ChangeRequests(Part):
     """Remembers who asked for which change. `change(method, arguments, done)` makes the change."""
 
     change: Callable[[int, list[Any], Done], None]
-    clock: Callable[[], float]
     responder: Responder
     leader_proxy: LeaderProxy
     _waiting: list[Request] = field(factory=list)
+
+    def __attrs_post_init__(self) -> None:
+        self.schedule.tick.add(self.expire)
 
     def submit(self, request: Request) -> None:
         """Start a change, and answer when it is made."""

@@ -120,7 +120,7 @@ class Waiters:
     """All entries in flight. Each is in `placed` or in `sent`."""
 
     outbox: Outbox
-    slow: SlowRequests = field(factory=SlowRequests)
+    slow: SlowRequests
     placed: dict[int, Proposal] = field(factory=dict)
     sent: dict[int, Proposal] = field(factory=dict)
     placed_load: Load = field(factory=Load)

@@ -204,6 +204,7 @@ class SimHost:
             randomness=fork(self.randomness),
             count_requests=lambda: sum(metrics.client_requests_total.values()),
             count_plain_links=int,
+            are_buffers_tight=bool,
             observe_sync=metrics.disk_wal_fsync_duration_seconds.observe,
             observe_commit=metrics.disk_backend_commit_duration_seconds.observe,
             login_worker=workers[-1],
