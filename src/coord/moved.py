@@ -38,11 +38,12 @@ MOVED: Final[dict[str, str]] = {
     "client.recipes.registration": "coord.client.recipes.registration.aio",
     "client.recipes.session": "coord.client.recipes.session.aio",
     "client.recipes.settings": "coord.client.recipes.settings.aio",
+    "client.space": "coord.client.listings",
     "client.verbs": "coord.client.requests",
     "testing.cluster_programs": "coord.testing.programs",
     "transport.certificates": "coord.transport.tls.context",
 }
-"""Each module of 0.1 or 0.2 that had a public name (without `coord.`), and the module that has the name today."""
+"""Each module of an old release that had a public name (without `coord.`), and the module that has the name today."""
 
 
 class Finder:

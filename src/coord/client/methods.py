@@ -13,9 +13,9 @@ from typing import Final, Unpack
 from coord.client import events as logged
 from coord.client import history as past
 from coord.client import incidents as explained
+from coord.client import listings, requests
 from coord.client import locks as held
 from coord.client import overview as overviews
-from coord.client import requests, space
 from coord.client import responses as r
 from coord.client.core.counters import Counters
 from coord.client.driver import Driver
@@ -333,13 +333,13 @@ class Methods:
 
     async def connections(
         self, *, sort: str = "requests", reverse: bool = False, limit: int = 0, timeout: float | None = None
-    ) -> space.ConnectionsResponse:
+    ) -> listings.ConnectionsResponse:
         """Return the clients of all members, as `coord clients` lists them. This needs no quorum.
 
         `sort` is name, user, address, protocol, node, requests, bytes, watches, leases or behind. At most 1000 are
         returned. A user without the role `root` gets only its own.
         """
-        return await self._driver.send(space.connections(sort, limit, reverse), timeout)
+        return await self._driver.send(listings.connections(sort, limit, reverse), timeout)
 
     async def disk_usage(
         self,
@@ -349,12 +349,12 @@ class Methods:
         limit: int = 100,
         serializable: bool = False,
         timeout: float | None = None,
-    ) -> space.DiskUsageResponse:
+    ) -> listings.DiskUsageResponse:
         """Return keys and bytes by prefix, as `coord du` shows them. Only keys that the user may read count.
 
         A row sums up `depth` folders below `prefix`. Without a `timeout`, this may take two minutes.
         """
-        request = space.disk_usage(prefix, depth, limit, serializable)
+        request = listings.disk_usage(prefix, depth, limit, serializable)
         return await self._driver.send(request, DISK_USAGE_TIMEOUT_S if timeout is None else timeout)
 
     async def key_list(
@@ -366,13 +366,13 @@ class Methods:
         limit: int = 100,
         serializable: bool = False,
         timeout: float | None = None,
-    ) -> space.KeyListResponse:
+    ) -> listings.KeyListResponse:
         """Return a page of the folders and keys right below `prefix`, of those that the user may read.
 
         With `search`, return the keys at any depth whose names have it, whatever the case of ASCII letters. Pass `next`
         as `start` until it is empty. A page of a search can be empty before that.
         """
-        return await self._driver.send(space.key_list(prefix, start, limit, search, serializable), timeout)
+        return await self._driver.send(listings.key_list(prefix, start, limit, search, serializable), timeout)
 
     async def member_list(self, *, linearizable: bool = True, timeout: float | None = None) -> r.MemberListResponse:
         """Return the members of the cluster."""

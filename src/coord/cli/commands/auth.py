@@ -9,10 +9,10 @@ from typing import Final
 
 from coord.cli.command import Command, Group
 from coord.cli.commands.user import INTERACTIVE, new_password
-from coord.cli.connected_clients import connected_clients
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
+from coord.cli.recent_logins import recent_logins
 from coord.cli.stdio import show
 from coord.errors import FailedPrecondition
 from coord.protocol.passwords import RESET_FILE, SALT_BYTES, hash_password
@@ -56,7 +56,7 @@ def _status(line: Parsed, settings: Settings) -> None:
 def _check(line: Parsed, settings: Settings) -> None:
     _refuse_words(line, "check")
     printer = settings.printer("report")
-    found = [one for one in connected_clients(settings)[1] if not one.client.is_known]
+    found = [one for one in recent_logins(settings)[1] if not one.client.is_known]
     rows = [
         (
             one.member,

@@ -10,7 +10,7 @@ from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings
 from coord.cli.output.columns import check_format, listing, show_size
 from coord.cli.stdio import show
-from coord.client.space import Usage
+from coord.client.listings import Usage
 from coord.limits import LISTED_MAX
 from coord.tools.errors import bad_arguments
 from coord.types import UsageKind

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from coord.cli.command import Command, Group
-from coord.cli.connected_clients import connected_clients
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import text_lines
 from coord.cli.passwords import ask_password, clean_password, read_password
+from coord.cli.recent_logins import recent_logins
 from coord.cli.stdio import show
 from coord.client.sync.client import BlockingClient
 from coord.errors import Unimplemented
@@ -82,7 +82,7 @@ def _get(line: Parsed, settings: Settings) -> None:
                 show(b"\n" + settings.printer("role").role(role, client.role_get(role)))
         has_old = settings.format == "simple" and _has_old_password(client, name)
     if has_old:
-        used = [one.description for one in connected_clients(settings, name)[1] if one.client.is_password_old]
+        used = [one.description for one in recent_logins(settings, name)[1] if one.client.is_password_old]
         show(text_lines([f"Old password: {'; '.join(used) or 'not used lately'}"]))
 
 

@@ -13,9 +13,9 @@ from coord.cli.output.columns import show_size
 from coord.cli.output.locks import as_text, holder_text, lock_object
 from coord.cli.output.table import width_of
 from coord.client.incidents import IncidentsResponse
+from coord.client.listings import ConnectionsResponse
 from coord.client.locks import LocksResponse, LockStatus
 from coord.client.overview import OverviewResponse
-from coord.client.space import ConnectionsResponse
 from coord.moments import rfc3339
 from coord.printable import printable
 

@@ -28,10 +28,10 @@ from coord.node.reads.reader import Reader
 from coord.node.request import Request
 from coord.protocol.ops import Method
 from coord.protocol.requests import Access
+from coord.protocol.services import decode_document
 
 _ITEM_BYTES_MAX: Final = LOCK_LIST_BYTES_MAX // 4
 """The holders of one lock take no more, and neither do its waiters. So others have room too."""
-_DOCUMENT_BYTES_MAX: Final = 64 * 1024
 _USER_AGENT: Final = re.compile(r"\w/\d+\.\d")
 """As in `grpc-go/1.59.0` or `curl/8.5.0`."""
 
@@ -197,13 +197,12 @@ def _fitting(rows: Iterable[list[Any]]) -> list[list[Any]]:
 
 
 def _document(value: bytes) -> tuple[str, str] | None:
-    """Return the address and the metadata of an instance. Anybody can write its key, so it may be something else."""
+    """Return the address and the metadata of an instance, as they are listed."""
+    if (document := decode_document(value)) is None:
+        return None
+    address, metadata = document
     try:
-        document = json.loads(value[:_DOCUMENT_BYTES_MAX])
-        address, metadata = document["address"], document.get("metadata") or {}
         text = json.dumps(metadata, separators=(",", ":"), allow_nan=False)
-    except (ValueError, TypeError, KeyError, RecursionError):
-        return None
-    if type(address) is not str or not address or not address.isprintable() or type(metadata) is not dict:
-        return None
+    except (ValueError, RecursionError):
+        text = ""
     return address, text if len(text) <= INSTANCE_METADATA_BYTES_LISTED else ""

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPri
 
 from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, LOOPBACK_HOSTS, read_host
 from coord.tools.certs.issue import KeyPair, is_signed, key_matches, make_ca, make_node
-from coord.tools.certs.trial import why_refused
+from coord.tools.certs.verify import why_refused
 from coord.tools.errors import CommandError, file_errors
 from coord.transport.tls.context import read_pem
 from coord.transport.tls.pem import pem_flaw

@@ -10,9 +10,10 @@ import trio
 import coord
 from coord.client.recipes.cache.state import RELIST_PAUSE_S, CacheState
 from coord.client.recipes.discovery.aio import Discovery
-from coord.client.recipes.discovery.instances import encode_document, instance_key
+from coord.client.recipes.discovery.instances import instance_key
 from coord.client.responses import Batch, Header, RangeResponse
 from coord.errors import ClientClosed, ConnectionFailed, FailedPrecondition, NoInstance
+from coord.protocol.services import encode_document
 from coord.types import Event, EventType, KeyValue, LeaseId, Revision
 from tests.client.fake_node import FakeNode
 from tests.client.trio_fakes import Network, a_client, a_network, run, run_until_idle

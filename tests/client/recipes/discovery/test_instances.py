@@ -9,15 +9,14 @@ from typing import Any
 import pytest
 
 from coord.client.recipes.discovery.instances import (
-    DOCUMENT_BYTES_MAX,
     Instance,
     decode_instance,
-    encode_document,
     instance_key,
     service_prefix,
 )
 from coord.client.recipes.discovery.state import Picker, ServiceView
 from coord.errors import NoInstance
+from coord.protocol.services import DOCUMENT_BYTES_MAX, encode_document
 from coord.types import KeyValue, LeaseId, Revision
 
 

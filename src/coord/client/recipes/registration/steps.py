@@ -10,10 +10,11 @@ from typing import Any, ClassVar, Final
 from attrs import define, field, frozen
 
 from coord.client import requests
-from coord.client.recipes.discovery.instances import Instance, encode_document, instance_key
+from coord.client.recipes.discovery.instances import Instance, instance_key
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.runner.steps import Steps, call
 from coord.client.txn import Key, key_bytes
+from coord.protocol.services import encode_document
 from coord.types import LeaseId
 
 CHECK_INTERVAL_S: Final = 2.0

@@ -1,4 +1,4 @@
-"""Lists the clients that are connected to any member."""
+"""Lists who has called any member lately, and with which login."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Caller:
         return who if client.connections else f"{who}, {client.left_s} s ago"
 
 
-def connected_clients(settings: Settings, user: str = "") -> tuple[bool, list[Caller]]:
+def recent_logins(settings: Settings, user: str = "") -> tuple[bool, list[Caller]]:
     """Return whether `user` has an old password, and who is connected to any member, or was lately."""
     began = time.monotonic()
     answers = list(_list_at_all_members(settings, user))

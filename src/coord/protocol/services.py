@@ -1,0 +1,61 @@
+"""The value of a service instance's key, for clients and nodes. Pure.
+
+The value is a JSON object, `{"address": "10.0.0.5:80", "metadata": {"zone": "a"}}`. People can read it with `coord get
+--prefix api/`, and programs in other languages can write it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, Final
+
+ADDRESS_CHARACTERS_MAX: Final = 1024
+DOCUMENT_BYTES_MAX: Final = 64 * 1024
+"""Every client of a service holds the documents of all its instances."""
+
+
+def encode_document(address: str, metadata: Mapping[str, Any] | None) -> bytes:
+    """Return the value of an instance's key.
+
+    Raises `TypeError` or `ValueError` if the address or the metadata is invalid.
+    """
+    _check_address(address)
+    document: dict[str, Any] = {"address": address}
+    if metadata:
+        document["metadata"] = dict(metadata)
+        for name in metadata:
+            if not isinstance(name, str):
+                raise TypeError(f"keys of metadata are str, not {type(name).__name__}: {name!r}")
+    try:
+        text = json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        encoded = text.encode()
+    except TypeError as error:
+        raise TypeError(f"metadata must fit into JSON: {error}") from None
+    except ValueError as error:
+        raise ValueError(f"metadata must fit into JSON: {error}") from None
+    if len(encoded) > DOCUMENT_BYTES_MAX:
+        raise ValueError(f"address and metadata take {len(encoded)} bytes, {DOCUMENT_BYTES_MAX} are allowed")
+    return encoded
+
+
+def _check_address(address: str) -> None:
+    if not isinstance(address, str):
+        raise TypeError(f"an address is str, not {type(address).__name__}")
+    if not address or len(address) > ADDRESS_CHARACTERS_MAX:
+        raise ValueError(f"an address has 1 to {ADDRESS_CHARACTERS_MAX} characters")
+    if " " in address or not address.isprintable():
+        raise ValueError(f"{address!r} is not an address: it has spaces or control characters")
+
+
+def decode_document(value: bytes) -> tuple[str, dict[str, Any]] | None:
+    """Return the address and the metadata, or None. Anybody can write the key, so a registration's rules apply."""
+    if len(value) > DOCUMENT_BYTES_MAX:
+        return None
+    try:
+        document = json.loads(value)
+        address, metadata = document["address"], document.get("metadata") or {}
+        _check_address(address)
+    except (ValueError, TypeError, KeyError, RecursionError):
+        return None
+    return (address, metadata) if isinstance(metadata, dict) else None
