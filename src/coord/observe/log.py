@@ -1,6 +1,7 @@
 """The log: events of the catalogue as JSON lines on stderr, or in colour on a terminal.
 
-A call costs about 10 µs, so decisions are logged and requests are counted. A mistake in a log call must neither end a
+Every line passes structlog's processors: rate limit, fields, conditions, context and rendering.
+A call costs about 20 µs, so decisions are logged and requests are counted. A mistake in a log call must neither end a
 node nor lose the line: a node writes a field that does not match the catalogue as text. In tests, `RecordingLog`
 raises.
 """
@@ -12,11 +13,14 @@ import logging
 import sys
 import time
 from collections.abc import Callable, Mapping
+from types import SimpleNamespace
 from typing import Any, Final
 
 import orjson
 import structlog
 from attrs import frozen
+from structlog.dev import ConsoleRenderer
+from structlog.typing import EventDict, Processor
 
 from coord.observe.conditions import Conditions, Fields
 from coord.observe.event_spec import LIMITED_PER_S, RENDER, EventSpec, Level, clip, show_id
@@ -61,7 +65,13 @@ class Log:
     ) -> None:
         self._output = output
         self._level = level
-        self._render = _console_renderer(colors) if console else None
+        self._console = ConsoleRenderer(colors=colors, sort_keys=False, timestamp_key="ts") if console else None
+        # The fields travel in a dict of their own, so that no name of theirs can clash with one of structlog's.
+        admit: list[Processor] = [self._limit_rate, _show_fields, self._fold_condition]
+        finish: list[Processor] = [self._add_context, self._render]
+        writer = SimpleNamespace(msg=self._write)
+        self._events = structlog.BoundLogger(writer, [*admit, *finish], {})
+        self._ends = structlog.BoundLogger(writer, finish, {})
         self._reported_lost = 0
         self._second = -1
         self._second_text = ""
@@ -84,7 +94,7 @@ class Log:
         """Write `event` with its fields, if its level is wanted. Never waits and never raises."""
         spec = CATALOGUE.get(event)
         if spec is None or spec.level > Level.DEBUG or self._level is Level.DEBUG:
-            self._handle(event, spec, fields)
+            self._events.msg(event, spec=spec, level=Level.WARN if spec is None else spec.level, fields=fields)
         if self._output.dropped and event != _DROPPED and self._output.pump():
             lines, self._output.dropped = self._output.dropped, 0
             self(_DROPPED, lines=lines)
@@ -121,52 +131,51 @@ class Log:
         """Write the counts of all conditions that still last, because the process ends."""
         self._conditions.end_all(self._clock())
 
-    def _handle(self, event: str, spec: EventSpec | None, given: Mapping[str, object]) -> None:
-        suppressed = self._limit(event) if spec is not None and spec.limited else 0
-        if suppressed is None:
-            return
-        fields = {name: _show(spec, name, value) for name, value in given.items() if value is not None}
-        if suppressed:
-            fields["suppressed"] = suppressed
-        now = self._clock()
-        condition = CONDITIONS.get(event)
-        if condition is None or self._conditions.begins(event, fields, now):
-            if condition is not None and not condition.is_decision:
-                fields = {**fields, "began": True}
-            self._write(event, Level.WARN if spec is None else spec.level, fields, event)
-            self._conditions.end_by(event, fields, now)
-
     def _write_end(self, event: str, fields: Fields) -> None:
         # With the level of the start, so that no filter shows one without the other.
-        self._write(_ENDED, CATALOGUE[event].level, fields, event)
+        self._ends.msg(_ENDED, level=CATALOGUE[event].level, fields=fields, kept_as=event)
 
-    def _write(self, event: str, level: Level, fields: Fields, kept_as: str) -> None:
-        """Make a line of the fields, the context, the time and the sequence number. Write it, and keep it."""
+    def _limit_rate(self, _: object, __: str, record: EventDict) -> EventDict:
+        """Drop a limited event that is too frequent. Its next line says how many were dropped."""
+        if record["spec"] is not None and record["spec"].limited:
+            event, second = record["event"], self._now_ns() // 1_000_000_000
+            at, written, suppressed = self._limits.get(event, (second, 0, 0))
+            if at == second and written >= LIMITED_PER_S:
+                self._limits[event] = (second, written, suppressed + 1)
+                raise structlog.DropEvent
+            self._limits[event] = (second, written + 1 if at == second else 1, 0)
+            record["fields"]["suppressed"] = suppressed or None
+        return record
+
+    def _fold_condition(self, _: object, __: str, record: EventDict) -> EventDict:
+        """Drop the repeats of a condition, and mark its first line."""
+        if condition := CONDITIONS.get(record["event"]):
+            if not self._conditions.begins(record["event"], record["fields"], self._clock()):
+                raise structlog.DropEvent
+            if not condition.is_decision:
+                record["fields"] = {**record["fields"], "began": True}
+        return record
+
+    def _add_context(self, _: object, __: str, record: EventDict) -> EventDict:
+        """Make a line of the fields, the context, the time and the sequence number."""
         self._seq += 1
-        context = self.context()
-        line = {"ts": self._time(self._now_ns()), "level": _LEVEL_NAMES[level], "event": event, **fields}
-        line["node"] = clip(context.node)
-        line["cluster"] = show_id(context.cluster)
-        line.setdefault("term", context.term)
-        line.setdefault("role", context.role)
-        line["seq"] = self._seq
-        data = _to_json(line)
-        if level > Level.DEBUG:
-            self.recent.add(kept_as, self._seq, data)
-        if level >= self._level:
-            self._output.write(data if self._render is None else self._render(None, "", line))
+        context, level = self.context(), _LEVEL_NAMES[record["level"]]
+        line = {"ts": self._time(self._now_ns()), "level": level, "event": record["event"], **record["fields"]}
+        line |= {"node": clip(context.node), "cluster": show_id(context.cluster)}
+        line |= {"term": line.get("term", context.term), "role": line.get("role", context.role), "seq": self._seq}
+        return {**record, "line": line}
 
-    def _limit(self, event: str) -> int | None:
-        """Return how many lines of this event were suppressed before this one, or None to suppress this one too."""
-        second = self._now_ns() // 1_000_000_000
-        at, written, suppressed = self._limits.get(event, (second, 0, 0))
-        if at != second:
-            written = 0
-        if written >= LIMITED_PER_S:
-            self._limits[event] = (second, written, suppressed + 1)
-            return None
-        self._limits[event] = (second, written + 1, 0)
-        return suppressed
+    def _render(self, logger: object, method: str, record: EventDict) -> EventDict:
+        """Render the line, and keep it as JSON."""
+        data = _to_json(record["line"])
+        if record["level"] > Level.DEBUG:
+            self.recent.add(record.get("kept_as", record["event"]), self._seq, data)
+        return {**record, "text": data if self._console is None else self._console(logger, method, record["line"])}
+
+    def _write(self, event: str, level: Level, fields: Fields, text: bytes | str, **_: object) -> None:
+        if level >= self._level:
+            self._output.write(text)
+        self._conditions.end_by(event, fields, self._clock())
 
     def _time(self, now_ns: int) -> str:
         """Return RFC 3339 in UTC with microseconds; the part down to seconds is made once a second."""
@@ -215,6 +224,11 @@ class _LibraryHandler(logging.Handler):
         self._log("log.library.warned", library=record.name, text=record.getMessage())
 
 
+def _show_fields(_: object, __: str, record: EventDict) -> EventDict:
+    given = record["fields"].items()
+    return {**record, "fields": {name: _show(record["spec"], name, one) for name, one in given if one is not None}}
+
+
 def _show(spec: EventSpec | None, name: str, value: object) -> object:
     kind = spec.fields.get(name) if spec is not None else None
     try:
@@ -231,10 +245,6 @@ def _to_json(line: dict[str, Any]) -> bytes:
     except TypeError:
         # A client can name an integer of more than 64 bits.
         return json.dumps(line, separators=(",", ":")).encode()
-
-
-def _console_renderer(colors: bool) -> Any:
-    return structlog.dev.ConsoleRenderer(colors=colors, sort_keys=False, timestamp_key="ts")
 
 
 def open_log(level: Level, form: str, environ: Mapping[str, str]) -> Log:
