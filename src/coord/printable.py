@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from typing import Final
+from unicodedata import east_asian_width
 
 _ESCAPES: Final = {"\a": "\\a", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v"}
 _LOGIN_IN_URL: Final = re.compile(r"(://[^/:@\s]*+:)[^\s\"']{0,256}@")
@@ -27,6 +28,17 @@ class Lines(str):
 def printable(text: str) -> str:
     """Return `text` with Go's escapes for all that is not printable. A surrogate stands for an invalid byte."""
     return text if text.isprintable() else "".join(map(_escaped, text))
+
+
+def width_of(text: str) -> int:
+    """Return how many columns of a terminal the text takes."""
+    return sum(2 if east_asian_width(char) in "WF" else 1 for char in text)
+
+
+def pad(text: str, width: int, *, is_right: bool = False) -> str:
+    """Return `text` with the spaces that fill `width` columns of a terminal."""
+    gap = " " * (width - width_of(text))
+    return gap + text if is_right else text + gap
 
 
 def join_lines(lines: Iterable[str]) -> Lines:

@@ -145,6 +145,17 @@ class Settings:
             return self.user, self._asked[self.user]
         return self.user, self.password or ""
 
+    @property
+    def access(self) -> dict[str, Any]:
+        """What a client needs for TLS and its login. Asks for a password that was not given."""
+        user, password = self.credentials
+        return {"tls": self.tls, "user": user, "password": password}
+
+    @property
+    def is_json(self) -> bool:
+        """True if the output is for programs."""
+        return self.format in ("json", "jsonl")
+
     @contextmanager
     def client(self, *, exactly_once: bool = False) -> Iterator[BlockingClient]:
         """Open a client and close it afterwards. It connects with its first request.
@@ -156,16 +167,13 @@ class Settings:
         import coord
 
         self._check_format()
-        user, password = self.credentials
         with cluster_errors():
             client = coord.connect_sync(
                 self.endpoints,
                 timeout=self.command_timeout_s,
                 connect_timeout=self.dial_timeout_s,
                 exactly_once=exactly_once,
-                tls=self.tls,
-                user=user,
-                password=password,
+                **self.access,
             )
             client._driver.refused_timeout = self.refused_timeout_s
             with client:

@@ -57,6 +57,12 @@ def show_message(text: str) -> None:
     print(printable(hide_passwords(text)), file=sys.stderr, flush=True)
 
 
+def show_progress(text: str) -> None:
+    """Replace the line of progress, if stderr is a terminal. An empty text removes it."""
+    if sys.stderr.isatty():
+        print(f"\r\033[K{text}", end="", file=sys.stderr, flush=True)
+
+
 def report_ignored(texts: Iterable[str]) -> None:
     """S42: say on standard error what was written and has no effect."""
     for text in texts:

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from coord.cli.output.table import width_of
 from coord.cli.output.top import Part, View, layout
 from coord.client.incidents import Incident, IncidentsResponse
 from coord.client.listings import ConnectionsResponse
 from coord.client.locks import LocksResponse, LockStatus
 from coord.client.overview import MemberOverview, OverviewResponse
+from coord.printable import width_of
 from coord.protocol.connections import Connection
 from tests.cli.runners import clean_environ, node, run_here
 

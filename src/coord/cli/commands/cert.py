@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, int_value, text_value
-from coord.cli.global_flags import Settings
-from coord.cli.output.printer import text_lines
+from coord.cli.global_flags import GLOBAL_FLAGS, Settings
+from coord.cli.output.printer import Report, text_lines
 from coord.cli.stdio import show
-from coord.printable import join_lines
+from coord.printable import printable
 from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, read_client, read_cluster, read_days, read_hosts
 from coord.tools.errors import CommandError, bad_arguments
 
@@ -94,19 +94,24 @@ def _show(line: Parsed, settings: Settings) -> None:
     if not paths:
         raise CommandError(f"{directory} has no certificates", hint="name files, or another directory with --dir")
     ca = Path(line.text("ca")) if line.text("ca") else None
-    are_good = True
+    printer, items, words = settings.printer("report"), [], []
     for path in paths:
         try:
-            text, is_good = describe(load_with_key_and_ca(path, ca), datetime.now(UTC))
+            found = list(describe(load_with_key_and_ca(path, ca), datetime.now(UTC)))
         except CommandError as failure:
             # The other files are still checked.
-            text, is_good = join_lines([str(path), f"  wrong     {failure.text}", ""]), False
-        show(text.encode())
-        are_good = are_good and is_good
+            found = [({}, [failure.text])]
+        for facts, problems in found:
+            items.append({"file": str(path), **facts, "wrong": problems})
+            pairs = [*facts.items(), *(("wrong", problem) for problem in problems)]
+            words += [str(path), *(f"  {label:<10}{text}" for label, text in pairs)]
+    are_good = not any(item["wrong"] for item in items)
+    show(printer.report(Report("certificates", ("file",), (), {"good": are_good}, [*map(printable, words)], items)))
     if not are_good:
         raise CommandError("")
 
 
+_FORMAT: Final = next(flag for flag in GLOBAL_FLAGS if flag.name == "write-out")
 _DIR: Final = Flag("dir", "Directory of the certificates and keys.", "certs", text_value, "DIR")
 _FORCE: Final = Flag("force", "Replace files that exist.")
 _DAYS: Final = Flag("days", "How long it is valid, at most as long as the CA.", CERTIFICATE_DAYS, int_value, "DAYS")
@@ -205,7 +210,7 @@ cert = Group(
             coord cert show
             coord cert show /etc/coord/n1.crt --ca /etc/ssl/company.pem
             """,
-            flags=(_DIR, Flag("ca", "File with the CAs that may have signed them.", "", text_value, "FILE")),
+            flags=(_DIR, Flag("ca", "File with the CAs that may have signed them.", "", text_value, "FILE"), _FORMAT),
             has_global_flags=False,
         ),
     ),

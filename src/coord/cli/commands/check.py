@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import sys
 from contextlib import AsyncExitStack
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final
 
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, duration_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings, cluster_errors
-from coord.cli.stdio import show
+from coord.cli.output.json import document
+from coord.cli.stdio import show, show_progress
 from coord.printable import join_lines
 from coord.tools.errors import EXIT_ERROR, EXIT_FEATURE, EXIT_INPUT, CommandError
 from coord.tools.quoting import quote
@@ -50,11 +51,12 @@ def _perf(line: Parsed, settings: Settings) -> None:
         deleted = client.delete_response(prefix, prefix=True, timeout=timeout_s)
         if line.on("auto-compact"):
             revision = deleted.header.revision
-            show(b"Compacting with revision %d\n" % revision)
+            show(b"" if settings.is_json else b"Compacting with revision %d\n" % revision)
             client.compact(revision, physical=True, timeout=timeout_s)
-            show(b"Compacted with revision %d\n" % revision)
+            show(b"" if settings.is_json else b"Compacted with revision %d\n" % revision)
     text, is_good = verdict(report, rate)
-    show(text.encode())
+    figures = {name: getattr(report, name) for name in ("puts_per_second", "slowest_s", "deviation_s", "errors")}
+    show(document({"passed": is_good, **figures}) if settings.is_json else text.encode())
     if not is_good:
         raise CommandError("", status=EXIT_ERROR)
 
@@ -67,33 +69,20 @@ def _run_load(settings: Settings, rate: int, callers: int, prefix: str, duration
     import coord
     from coord.tools.perf_load import Model, generate_load
 
-    def show_progress(elapsed_s: float) -> None:
-        if sys.stderr.isatty():
-            print(f"\r{elapsed_s:3.0f} / {duration_s:g} s", end="", file=sys.stderr, flush=True)
+    def progress(elapsed_s: float) -> None:
+        show_progress(f"{elapsed_s:3.0f} / {duration_s:g} s")
 
-    user, password = settings.credentials
+    connect = partial(coord.connect, timeout=settings.command_timeout_s, name="coord check", **settings.access)
 
     async def run() -> Report:
         async with AsyncExitStack() as stack:
-            clients = []
-            for _ in range(callers // _CALLERS_PER_CONNECTION):
-                opened = coord.connect(
-                    settings.endpoints,
-                    timeout=settings.command_timeout_s,
-                    name="coord check",
-                    tls=settings.tls,
-                    user=user,
-                    password=password,
-                )
-                clients.append(await stack.enter_async_context(opened))
-            return await generate_load(
-                clients, Model(rate, callers), prefix.encode(), duration_s, Random(), show_progress
-            )
+            count = callers // _CALLERS_PER_CONNECTION
+            clients = [await stack.enter_async_context(connect(settings.endpoints)) for _ in range(count)]
+            return await generate_load(clients, Model(rate, callers), prefix.encode(), duration_s, Random(), progress)
 
     with cluster_errors():
         report = trio.run(run)
-    if sys.stderr.isatty():
-        print(file=sys.stderr)
+    show_progress("")
     return report
 
 

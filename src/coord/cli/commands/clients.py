@@ -5,13 +5,14 @@ from __future__ import annotations
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings
-from coord.cli.output.columns import check_format, listing, show_size
+from coord.cli.output.printer import Report
+from coord.cli.output.rows import show_size
 from coord.cli.stdio import show
 from coord.limits import LISTED_MAX
 from coord.protocol.connections import ORDERS, Connection
 from coord.tools.errors import bad_arguments
 
-_HEADER = ("name", "user", "address", "protocol", "node", "requests/s", "bytes/s", "watches", "leases", "behind")
+_HEADER = ("name", "user", "address", "protocol", "node", ">requests/s", ">bytes/s", ">watches", ">leases", ">behind")
 
 
 def _row(one: Connection) -> list[str]:
@@ -24,7 +25,7 @@ def _row(one: Connection) -> list[str]:
 
 def _clients(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line)
-    check_format(settings.format)
+    printer = settings.printer("report")
     column, limit = line.text("sort").lower().removesuffix("/s"), line.number("limit")
     if column not in ORDERS:
         raise bad_arguments(f"--sort takes one of {', '.join(ORDERS)}")
@@ -41,8 +42,8 @@ def _clients(line: Parsed, settings: Settings) -> None:
         {**one._asdict(), "requests_per_s": round(one.requests_per_s, 2), "bytes_per_s": round(one.bytes_per_s)}
         for one in found
     ]
-    whole = {"clients": clients, "count": response.count, "silent": response.silent}
-    show(listing(settings.format, _HEADER, [_row(one) for one in found], 5, words, whole))
+    summary = {"count": response.count, "silent": response.silent}
+    show(printer.report(Report("clients", _HEADER, [_row(one) for one in found], summary, words, clients)))
 
 
 clients = Command(

@@ -8,14 +8,15 @@ from typing import Any
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings
-from coord.cli.output.columns import check_format, listing, show_size
+from coord.cli.output.printer import Report
+from coord.cli.output.rows import show_size
 from coord.cli.stdio import show
 from coord.client.listings import Usage
 from coord.limits import LISTED_MAX
 from coord.tools.errors import bad_arguments
 from coord.types import UsageKind
 
-_HEADER = ("prefix", "keys", "bytes", "old versions", "history")
+_HEADER = ("prefix", ">keys", ">bytes", ">old versions", ">history")
 
 
 def _row(label: str, one: Usage) -> list[str]:
@@ -30,7 +31,7 @@ def _object(one: Usage) -> dict[str, Any]:
 
 def _du(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line, 1)
-    check_format(settings.format)
+    printer = settings.printer("report")
     prefix, depth, limit = line.words[0] if line.words else "", line.number("depth"), line.number("limit")
     if depth < 1:
         raise bad_arguments("--depth takes a number from 1 on")
@@ -46,13 +47,8 @@ def _du(line: Parsed, settings: Settings) -> None:
         rows.append(_row("(total)", response.total))
     else:
         words = [f"No key that you may read begins with {prefix}." if prefix else "There is no key that you may read."]
-    whole = {
-        "revision": response.header.revision,
-        "total": _object(response.total),
-        "prefixes": [_object(one) for one in response.rows],
-        "left_out": response.left_out,
-    }
-    show(listing(settings.format, _HEADER, rows, 1, words, whole))
+    summary = {"revision": response.header.revision, "total": _object(response.total), "left_out": response.left_out}
+    show(printer.report(Report("prefixes", _HEADER, rows, summary, words, [_object(one) for one in response.rows])))
 
 
 du = Command(

@@ -27,21 +27,20 @@ from coord.tools.logs.files import STANDARD_INPUT, read_logs
 from coord.tools.logs.lines import LineReader
 from coord.tools.logs.text import report
 
-_FORMATS: Final = ("simple", "json", "jsonl")
 _PIPE_WAIT_S: Final = 2.0
 """A script may leave standard input open, and never write to it."""
 
 
 def _explain(line: Parsed, settings: Settings) -> None:
-    if settings.format not in _FORMATS:
-        hint = f"--write-out takes one of {', '.join(_FORMATS)} here"
+    if settings.format != "simple" and not settings.is_json:
+        hint = "--write-out takes one of simple, json, jsonl here"
         raise CommandError(f"{settings.format} not supported as output format", status=EXIT_FEATURE, hint=hint)
     explainer = _explainer(line)
     reader = LineReader(explainer.feed)
     notes = _read(line, settings, reader)
     incidents = explainer.incidents()
     notes = [*_counts(reader), *notes, *explainer.notes]
-    if settings.format == "simple":
+    if not settings.is_json:
         width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
         found = list(report(incidents, width, has_evidence=line.on("verbose"))) or _nothing(line, reader)
         show(text_lines([*found, *notes]))
@@ -94,15 +93,7 @@ def _ask(settings: Settings, reader: LineReader) -> list[str]:
     import coord
     from coord.tools.logs.nodes import ask_nodes
 
-    user, password = settings.credentials
-    connect = partial(
-        coord.connect,
-        timeout=settings.dial_timeout_s,
-        exactly_once=False,
-        tls=settings.tls,
-        user=user,
-        password=password,
-    )
+    connect = partial(coord.connect, timeout=settings.dial_timeout_s, exactly_once=False, **settings.access)
     with cluster_errors():
         return trio.run(ask_nodes, settings.endpoints, connect, settings.command_timeout_s, reader)
 

@@ -25,7 +25,6 @@ from coord.tools.errors import CommandError, bad_arguments
 _POLL_S: Final = 0.5
 """Between two lists: often enough for a person, and little work for the node."""
 _KEYS_SHOWN: Final = 20
-_FOR_PROGRAMS: Final = ("json", "jsonl")
 
 
 def _locks(line: Parsed, settings: Settings) -> None:
@@ -51,7 +50,7 @@ def _listing(response: LocksResponse, prefix: bytes, settings: Settings, *, is_u
         if response.more:
             show_message("there are more locks: give a longer prefix")
         return b"".join(document(lock_object(lock)) for lock in response.locks)
-    if settings.format in _FOR_PROGRAMS:
+    if settings.is_json:
         return document({"locks": [lock_object(lock) for lock in response.locks], "more": response.more})
     return layout(response, prefix, as_table=settings.format == "table", with_time=is_update)
 
@@ -100,7 +99,7 @@ def _break(client: BlockingClient, name: bytes, line: Parsed, settings: Settings
         f"Breaking it ends that session (lease {lease:016x})" + (", and with it:" if others else ", and nothing else."),
         *(f"  {one}" for one in others),
     ]
-    _confirm(plan, is_sure=line.on("yes"), is_for_program=settings.format in _FOR_PROGRAMS)
+    _confirm(plan, is_sure=line.on("yes"), is_for_program=settings.is_json)
     try:
         client.break_lock(holder)
     except FenceLost:
@@ -109,7 +108,7 @@ def _break(client: BlockingClient, name: bytes, line: Parsed, settings: Settings
             "that session has lost or released the lock meanwhile: nothing was ended", hint=hint
         ) from None
     done: dict[str, Any] = {"name": as_text(name), "broken": as_object(holder), "also_ended": others}
-    show(document(done) if settings.format in _FOR_PROGRAMS else b"The session has ended.\n")
+    show(document(done) if settings.is_json else b"The session has ended.\n")
 
 
 def _chosen_holder(client: BlockingClient, name: bytes, lease: str) -> LockRequest:

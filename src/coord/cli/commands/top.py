@@ -48,23 +48,18 @@ def _top(line: Parsed, settings: Settings) -> None:
     view = View()
     with cluster_errors():
         try:
-            trio.run(_run, settings, settings.credentials, view, is_live)
+            trio.run(_run, settings, settings.access, view, is_live)
         except BaseExceptionGroup as group:
             raise group.exceptions[0] from None
-    if settings.format in ("json", "jsonl"):
+    if settings.is_json:
         show(document(as_object(view)))
     elif not is_live:
         show("".join(f"{text}\n" for text, _ in layout(view, _PIPE_COLUMNS)).encode())
 
 
-async def _run(settings: Settings, credentials: tuple[str, str], view: View, is_live: bool) -> None:
+async def _run(settings: Settings, access: dict[str, Any], view: View, is_live: bool) -> None:
     async with coord.connect(
-        settings.endpoints,
-        timeout=settings.dial_timeout_s,
-        exactly_once=False,
-        tls=settings.tls,
-        user=credentials[0],
-        password=credentials[1],
+        settings.endpoints, timeout=settings.dial_timeout_s, exactly_once=False, **access
     ) as client:
         # A wrong address or password ends the command. Later failures are only shown.
         began = trio.current_time()

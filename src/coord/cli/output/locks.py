@@ -6,7 +6,8 @@ import time
 from collections.abc import Iterator
 from typing import Any, Final
 
-from coord.cli.output.table import render
+from coord.cli.output.printer import text_lines
+from coord.cli.output.table import align, render
 from coord.client.locks import LeaseStatus, LockRequest, LocksResponse, LockStatus
 from coord.moments import rfc3339
 from coord.printable import printable
@@ -72,7 +73,7 @@ def share_of(lock: LockStatus, lease: int, but: bytes) -> str:
 
 def layout(response: LocksResponse, prefix: bytes, *, as_table: bool, with_time: bool) -> bytes:
     """Return the locks for people: a line for each holder, and below it one for each waiter."""
-    rows = [[printable(cell) for cell in row] for lock in response.locks for row in _rows(lock, response.now_ms)]
+    rows = [row for lock in response.locks for row in _rows(lock, response.now_ms)]
     before = f"{time.strftime('%H:%M:%S')}\n" if with_time else ""
     after = "There are more locks: give a longer prefix.\n" * response.more + "\n" * with_time
     if not rows:
@@ -80,12 +81,7 @@ def layout(response: LocksResponse, prefix: bytes, *, as_table: bool, with_time:
         return f"{before}Nobody holds a lock{below}.\n{after}".encode()
     header = _HEADER if any(row[-1] for row in rows) else _HEADER[:-1]
     rows = [row[: len(header)] for row in rows]
-    if as_table:
-        return before.encode() + render(header, rows) + after.encode()
-    rows.insert(0, [title.upper() for title in header])
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() + "\n" for row in rows]
-    return "".join((before, *lines, after)).encode()
+    return before.encode() + (render(header, rows) if as_table else text_lines(align(header, rows))) + after.encode()
 
 
 def _rows(lock: LockStatus, now_ms: int) -> Iterator[list[str]]:

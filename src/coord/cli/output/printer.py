@@ -73,11 +73,13 @@ class Report:
     rows: Sequence[Sequence[str]]
     summary: Mapping[str, Any]
     words: Sequence[str]
+    items: list[dict[str, Any]] | None = None
+    """Exact values for programs. With them, `rows` are only for people, and `simple` aligns them."""
 
-    def objects(self) -> list[dict[str, str]]:
+    def objects(self) -> list[dict[str, Any]]:
         """Return an object for each row."""
         names = [column.lower().replace(" ", "_") for column in self.columns]
-        return [dict(zip(names, row, strict=True)) for row in self.rows]
+        return [dict(zip(names, row, strict=True)) for row in self.rows] if self.items is None else self.items
 
 
 class Printer(Protocol):

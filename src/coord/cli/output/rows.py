@@ -120,3 +120,12 @@ def instance_rows(instances: Sequence[Instance]) -> list[Row]:
 def metadata_text(instance: Instance) -> str:
     """Return an instance's metadata as JSON, or nothing if it has none."""
     return json.dumps(dict(instance.metadata), ensure_ascii=False) if instance.metadata else ""
+
+
+def show_size(size_bytes: float) -> str:
+    """Return a size with its unit."""
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if size_bytes < 1024 or unit == "GiB":
+            break
+        size_bytes /= 1024
+    return f"{size_bytes:.{0 if unit == 'B' else 1}f} {unit}"

@@ -18,6 +18,7 @@ from coord.cli.output.printer import (
     WatchEvents,
     text_lines,
 )
+from coord.cli.output.table import align
 from coord.client import responses as r
 from coord.tools.quoting import quote
 from coord.types import KeyValue, LeaseId, PermissionType, prefix_end
@@ -151,7 +152,8 @@ class SimplePrinter:
         )
 
     def report(self, report: Report) -> bytes:
-        return _comma_lines(report.rows) + text_lines(report.words)
+        table = _comma_lines(report.rows) if report.items is None else text_lines(align(report.columns, report.rows))
+        return table + text_lines(report.words)
 
     def auth_change(self, text: str, response: r.AuthResponse) -> bytes:
         return text_lines([text])

@@ -1,18 +1,21 @@
-"""The `table` format, for members and endpoints."""
+"""Lays out all tables: in plain columns, or in a frame. A title that begins with `>` marks a column of numbers."""
 
 # ruff: noqa: D102  # `Printer` documents the methods
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
+from itertools import zip_longest
 from typing import Final
-from unicodedata import east_asian_width
 
 from coord.cli.output import rows
 from coord.cli.output.printer import EndpointHash, EndpointStatus, Report, ServiceUpdate, text_lines
 from coord.client import responses as r
-from coord.printable import printable
+from coord.printable import pad, printable, width_of
 
 _WRAP_CHARS: Final = 30
+_PADDED_COLUMNS_MAX: Final = 120
+"""A longer cell moves only the rest of its own line."""
 
 
 class TablePrinter:
@@ -43,37 +46,38 @@ class TablePrinter:
 
 def render(header: Sequence[str], body: Sequence[rows.Row]) -> bytes:
     """Return the table; cells longer than thirty characters are wrapped between words."""
-    titles = [title.upper() for title in header]
+    titles = [title.lstrip(">").upper() for title in header]
     wrapped = [[_wrap(printable(cell)) for cell in row] for row in body]
-    widths = [
-        max(width_of(line) for line in (title, *(line for row in wrapped for line in row[column])))
-        for column, title in enumerate(titles)
-    ]
+    lines = [line for row in wrapped for line in zip_longest(*row, fillvalue="")]
+    widths = _widths([titles, *lines])
     ruler = "+" + "+".join("-" * (width + 2) for width in widths) + "+"
-    lines = [ruler, _line([_center(title, width) for title, width in zip(titles, widths, strict=True)]), ruler]
-    for row in wrapped:
-        for number in range(max(len(cell) for cell in row)):
-            cells = [cell[number] if number < len(cell) else "" for cell in row]
-            lines.append(_line([_right(cell, width) for cell, width in zip(cells, widths, strict=True)]))
-    return text_lines([*lines, ruler])
+    head = _line([f"{title:^{width}}" for title, width in zip(titles, widths, strict=True)])
+    cells = ([pad(cell, width, is_right=True) for cell, width in zip(line, widths, strict=True)] for line in lines)
+    return text_lines([ruler, head, ruler, *map(_line, cells), ruler])
+
+
+def align(header: Sequence[str], body: Sequence[rows.Row], *, columns: int = sys.maxsize) -> list[str]:
+    """Return the lines of a table without a frame, and without what would lie beyond `columns` of the terminal."""
+    lines = [[title.lstrip(">").upper() for title in header], *([printable(cell) for cell in row] for row in body)]
+    texts, used = [""] * len(lines), 0
+    for place, width in enumerate(_widths(lines)):
+        width, is_number = min(width, _PADDED_COLUMNS_MAX), header[place].startswith(">")
+        # A cut number would be a wrong one, so such columns go whole.
+        if place and used + (width if is_number else min(width, 8)) > columns:
+            break
+        texts = [
+            f"{text}{pad(one[place], width, is_right=is_number)}  " for text, one in zip(texts, lines, strict=True)
+        ]
+        used += width + 2
+    return [text.rstrip() for text in texts] if body else []
+
+
+def _widths(lines: Sequence[rows.Row]) -> list[int]:
+    return [max(map(width_of, column)) for column in zip(*lines, strict=True)]
 
 
 def _line(cells: Sequence[str]) -> str:
     return "|" + "|".join(f" {cell} " for cell in cells) + "|"
-
-
-def width_of(text: str) -> int:
-    """Return how many columns of a terminal the text takes."""
-    return sum(2 if east_asian_width(char) in "WF" else 1 for char in text)
-
-
-def _right(text: str, width: int) -> str:
-    return " " * (width - width_of(text)) + text
-
-
-def _center(text: str, width: int) -> str:
-    gap = width - width_of(text)
-    return " " * (gap // 2) + text + " " * (gap - gap // 2)
 
 
 def _wrap(cell: str) -> list[str]:

@@ -9,15 +9,15 @@ from typing import Any, Final, Generic, TypeVar
 
 from attrs import asdict, define, field
 
-from coord.cli.output.columns import show_size
 from coord.cli.output.locks import as_text, holder_text, lock_object
-from coord.cli.output.table import width_of
+from coord.cli.output.rows import show_size
+from coord.cli.output.table import align
 from coord.client.incidents import IncidentsResponse
 from coord.client.listings import ConnectionsResponse
 from coord.client.locks import LocksResponse, LockStatus
 from coord.client.overview import OverviewResponse
 from coord.moments import rfc3339
-from coord.printable import printable
+from coord.printable import printable, width_of
 
 T = TypeVar("T")
 Line = tuple[str, str]
@@ -178,22 +178,10 @@ def _wrapped(text: str, columns: int, style: str = "") -> list[Line]:
 
 
 def _table(header: Sequence[str], rows: Sequence[Sequence[str]], columns: int) -> Iterator[Line]:
-    """Align the cells; `>` marks a column of numbers. A cut number would be a wrong one, so such columns go whole."""
-    lines = [[title.lstrip(">").upper() for title in header], *([printable(cell) for cell in row] for row in rows)]
-    widths = [max(map(width_of, column)) for column in zip(*lines, strict=True)]
-    widths[0] = min(widths[0], _NAME_COLUMNS_MAX, max(columns // 2, 1))
-    kept = 1
-    while kept < len(header):
-        needed = widths[kept] if header[kept].startswith(">") else min(widths[kept], 8)
-        if sum(widths[:kept]) + 2 * kept + needed > columns:
-            break
-        kept += 1
-    for number, line in enumerate(lines):
-        cells = []
-        for title, cell, width in zip(header[:kept], line, widths, strict=False):
-            gap = " " * (width - width_of(text := _cut(cell, width)))
-            cells.append(gap + text if title.startswith(">") else text + gap)
-        yield "  ".join(cells).rstrip(), "" if number else _FAINT
+    width = min(_NAME_COLUMNS_MAX, max(columns // 2, 1))
+    body = [[_cut(printable(name), width), *rest] for name, *rest in rows]
+    for number, text in enumerate(align(header, body, columns=columns)):
+        yield text, "" if number else _FAINT
 
 
 def _cut(text: str, columns: int) -> str:

@@ -9,7 +9,6 @@ from typing import Final
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from coord.printable import join_lines
 from coord.tools.certs.files import CertificateFile, is_ca
 from coord.tools.certs.issue import is_signed
 from coord.tools.quoting import quote
@@ -22,25 +21,20 @@ _USES: Final = {
 }
 
 
-def describe(file: CertificateFile, now: datetime) -> tuple[str, bool]:
-    """Return what to print about a file, and whether it has no problem."""
-    lines = []
-    is_good = True
+def describe(file: CertificateFile, now: datetime) -> Iterator[tuple[dict[str, str], list[str]]]:
+    """Yield the facts and the problems of each certificate in a file."""
     for number, certificate in enumerate(file.certificates):
         problems = list(_problems(file, number, now))
         if file.refusal and not number and not problems:
             problems.append(file.refusal)
-        is_good = is_good and not problems
-        facts = [
-            ("subject", common_name(certificate.subject)),
-            ("names", ", ".join(names(certificate)) or "none"),
-            ("uses", _uses(certificate)),
-            ("issuer", _issuer(file, certificate)),
-            ("expires", _expiry(certificate, now)),
-            *(("wrong", problem) for problem in problems),
-        ]
-        lines += [str(file.path), *(f"  {label:<10}{text}" for label, text in facts)]
-    return join_lines([*lines, ""]), is_good
+        facts = {
+            "subject": common_name(certificate.subject),
+            "names": ", ".join(names(certificate)) or "none",
+            "uses": _uses(certificate),
+            "issuer": _issuer(file, certificate),
+            "expires": _expiry(certificate, now),
+        }
+        yield facts, problems
 
 
 def common_name(name: x509.Name) -> str:

@@ -10,7 +10,7 @@ from typing import Final
 
 from coord.observe.explain.event import parse_time
 from coord.observe.explain.incident import Incident
-from coord.printable import printable
+from coord.printable import pad, printable, width_of
 
 _INDENT: Final = " " * len("14:02:07 ")
 _TIME_COLUMNS: Final = len("14:02:07.123")
@@ -47,8 +47,10 @@ def lanes(incident: Incident, width: int) -> Iterator[str]:
     lane = max(_LANE_COLUMNS_MIN, min(_LANE_COLUMNS_MAX, lane))
 
     def rows(time: str, texts: Sequence[str]) -> Iterator[str]:
-        for cells in zip_longest([time], *(textwrap.wrap(printable(text), lane) for text in texts), fillvalue=""):
-            yield _BAR.join([cells[0].ljust(_TIME_COLUMNS), *(cell.ljust(lane) for cell in cells[1:])]).rstrip()
+        # textwrap counts characters, and a Chinese one takes two columns.
+        parts = (textwrap.wrap(one, lane if width_of(one) == len(one) else lane // 2) for one in map(printable, texts))
+        for cells in zip_longest([time], *parts, fillvalue=""):
+            yield _BAR.join([cells[0].ljust(_TIME_COLUMNS), *(pad(cell, lane) for cell in cells[1:])]).rstrip()
 
     yield from rows("", nodes)
     yield "─┼─".join(["─" * _TIME_COLUMNS, *["─" * lane] * len(nodes)])

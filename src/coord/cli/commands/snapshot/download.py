@@ -5,17 +5,17 @@ from __future__ import annotations
 import fcntl
 import os
 import stat
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from attrs import define, evolve
+from attrs import evolve
 
 from coord.cli.global_flags import Settings
 from coord.cli.output.rows import human_bytes
+from coord.cli.stdio import show_progress
 from coord.errors import CoordError, DeadlineExceeded, Unavailable
 from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
@@ -57,7 +57,7 @@ def _fetch(settings: Settings, serializable: bool) -> Iterator[bytes]:
     with settings.client() as client:
         backup = client.snapshot(serializable=serializable).id
         size = offset = 0
-        progress = _Progress()
+        show_at = 0.0
         while not size or offset < size:
             answer = client.snapshot(backup, offset, timeout=max(CHUNK_TIMEOUT_S, settings.command_timeout_s))
             size = answer.size
@@ -65,28 +65,13 @@ def _fetch(settings: Settings, serializable: bool) -> Iterator[bytes]:
                 time.sleep(_POLL_S)
                 continue
             offset += len(answer.piece)
-            if size > offset + 1:  # else the node has no estimate yet
-                progress.show(offset, size)
+            if size > offset + 1 and time.monotonic() >= show_at:  # a smaller size is no estimate yet
+                show_at = time.monotonic() + _SHOW_S
+                show_progress(f"{human_bytes(offset)} of about {human_bytes(size)}")
             yield answer.piece
-        progress.end()
+        show_progress("")
         with suppress(CoordError):
             client.snapshot(backup, size)  # The node can forget it now.
-
-
-@define
-class _Progress:
-    """Shows on a terminal how far it is."""
-
-    _next: float = 0.0
-
-    def show(self, done: int, size: int) -> None:
-        if sys.stderr.isatty() and time.monotonic() >= self._next:
-            self._next = time.monotonic() + _SHOW_S
-            print(f"\r\033[K{human_bytes(done)} of about {human_bytes(size)}", end="", file=sys.stderr, flush=True)
-
-    def end(self) -> None:
-        if self._next:
-            print("\r\033[K", end="", file=sys.stderr, flush=True)
 
 
 def reader_of(chunks: Iterator[bytes]) -> Read:

@@ -6,7 +6,6 @@ import gc
 import os
 import random
 import shutil
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -20,7 +19,7 @@ from coord.cli.commands.snapshot.files import compare, file_of, open_snapshot
 from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.stdio import show
+from coord.cli.stdio import show, show_progress
 from coord.config import load, read_file
 from coord.disk import RealDisk
 from coord.errors import NodeError
@@ -95,8 +94,7 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
             reached = replay(disk, read, name, directory, moment or RestorePoint(), work, _show)
         finally:
             gc.enable()
-            if sys.stderr.isatty():
-                print("\r\033[K", end="", file=sys.stderr, flush=True)
+            show_progress("")
         notes = ["The archive has nothing after the backup up to that moment."]
         if reached.time_ms:
             notes = [f"The archive brought it to revision {reached.revision}, of {time_text(reached.time_ms)}."]
@@ -109,9 +107,7 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
 
 
 def _show(time_ms: int) -> None:
-    """Show on a terminal how far the replay is."""
-    if sys.stderr.isatty():
-        print(f"\r\033[KAt {time_text(time_ms)}", end="", file=sys.stderr, flush=True)
+    show_progress(f"At {time_text(time_ms)}")
 
 
 @contextmanager
