@@ -24,7 +24,8 @@ from typing import Any, ClassVar
 
 from attrs import define, field
 
-from cluster import HOST, READY_TIMEOUT_S, STOP_TIMEOUT_S, free_port
+from cluster import HOST, READY_TIMEOUT_S, STOP_TIMEOUT_S
+from launcher import free_port
 from rows import Row
 from sides import BENCH, NODES, Usage, output
 

@@ -31,7 +31,6 @@ from hpack import Encoder
 from trio.testing import MockClock
 
 import coord
-from cluster import free_port
 from coord.config import load
 from coord.disk import RealFile
 from coord.etcd.encoding.protobuf import write
@@ -45,6 +44,7 @@ from coord.server import main as server
 from coord.server.tls.self_signed import SelfSignedCertificate, make_none
 from coord.transport.http2 import PREFACE
 from coord.transport.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PING, SETTINGS, WINDOW_UPDATE, frame
+from launcher import free_port
 
 VALUE: Final = bytes(256)
 KEYS: Final = [b"%08d" % number for number in range(1_000)]

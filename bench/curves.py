@@ -142,7 +142,7 @@ def recovery_s(cluster: Cluster) -> float:
     (node,) = cluster.nodes
     node.kill()
     started = time.perf_counter()
-    node.start(cluster.initial_cluster)
+    node.spawn()
     node.wait_ready(RECOVER_TIMEOUT_S)
     with coord.connect_sync(node.endpoint, timeout=RECOVER_TIMEOUT_S) as client:
         client.get(b"%08d" % 0)

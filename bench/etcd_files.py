@@ -28,11 +28,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import grpc  # type: ignore[import-untyped]
-from attrs import define
 
 import coord
-from cluster import Node
 from coord.etcd.encoding.protobuf import read, write
+from launcher import SERVE, Server, single_etcd
 
 MIB = 1 << 20
 PAGE_KEYS = 10_000
@@ -44,37 +43,11 @@ START_S = 600.0
 BESIDE = b"beside"
 
 
-@define(eq=False)
-class Etcd(Node):
-    """An etcd that runs on restored data."""
-
-    program: str = "etcd"
-
-    def start(self, initial_cluster: str = "") -> None:
-        client = f"http://{self.endpoint}"
-        self.process = subprocess.Popen([
-            self.program, f"--name={self.name}", f"--data-dir={self.directory}/{self.name}",
-            f"--listen-client-urls={client}", f"--advertise-client-urls={client}",
-            f"--listen-peer-urls={self.peer_url}", "--quota-backend-bytes=8000000000", "--log-level=error",
-        ])  # fmt: skip
-
-    def wait_ready(self, timeout_s: float = 60.0, endpoint: str = "") -> None:
-        deadline = time.monotonic() + timeout_s
-        while time.monotonic() < deadline:
-            try:
-                with grpc.insecure_channel(self.endpoint) as channel:
-                    ranged(channel, b"a", 1)
-                return
-            except grpc.RpcError:
-                time.sleep(0.1)
-        raise TimeoutError("etcd is not ready")
-
-
 class Writer:
     """Puts a key again and again during the block, and notes how long each put took."""
 
-    def __init__(self, node: Node | None) -> None:
-        self.node = node if isinstance(node, Node) and not isinstance(node, Etcd) else None
+    def __init__(self, node: Server | None) -> None:
+        self.node = node if node is not None and node.program == SERVE else None
         self.waits_s: list[float] = []
         self._is_over = threading.Event()
         self._thread = threading.Thread(target=self._run)
@@ -104,7 +77,7 @@ class Writer:
         return f"{waits[len(waits) * 99 // 100] * 1000:8.1f} ms {waits[-1] * 1000:8.1f} ms"
 
 
-def measure(what: str, command: Sequence[str], node: Node | None = None) -> None:
+def measure(what: str, command: Sequence[str], node: Server | None = None) -> None:
     """Run a command, and print its time and memory."""
     before, peak, ended = peak_bytes(node.pid) if node else 0, 0, 0
     with Writer(node) as writer, tempfile.TemporaryFile() as complaint:
@@ -138,7 +111,7 @@ def ranged(channel: grpc.Channel, start: bytes, limit: int) -> list[list[object]
     return list(pairs)
 
 
-def digest(node: Node, *, is_whole: bool) -> tuple[int, str]:
+def digest(node: Server, *, is_whole: bool) -> tuple[int, str]:
     """Return how many keys there are, and a hash of keys and values; with `is_whole`, of their revisions too."""
     hashed, count, start = hashlib.sha256(), 0, b"\0"
     with grpc.insecure_channel(node.endpoint, [("grpc.max_receive_message_length", MESSAGE_BYTES_MAX)]) as channel:
@@ -151,14 +124,16 @@ def digest(node: Node, *, is_whole: bool) -> tuple[int, str]:
     return count, hashed.hexdigest()
 
 
-def check(source: Node, target: Node, *, is_whole: bool = True) -> None:
+def check(source: Server, target: Server, *, is_whole: bool = True) -> None:
     count, expected = digest(source, is_whole=is_whole)
     if (count, expected) != digest(target, is_whole=is_whole):
-        sys.exit(f"{source.name} and {target.name} differ")
-    print(f"{'':4}{source.name} and {target.name} have the same {count} keys and values", flush=True)
+        sys.exit(f"{source.directory.name} and {target.directory.name} differ")
+    print(
+        f"{'':4}{source.directory.name} and {target.directory.name} have the same {count} keys and values", flush=True
+    )
 
 
-def fill(node: Node, keys: int, value_bytes: int) -> None:
+def fill(node: Server, keys: int, value_bytes: int) -> None:
     with coord.connect_sync(node.endpoint, timeout=60) as client:
         for start in range(0, keys, PUTS):
             numbers = range(start, min(keys, start + PUTS))
@@ -180,11 +155,11 @@ def main() -> None:
     etcdctl, restore = program("etcdctl"), program("etcdutl", "etcdctl")
     own = [sys.executable, "-m", "coord"]
     with tempfile.TemporaryDirectory(dir=chosen.dir) as directory:
-        first, new, running = (Node(name, directory) for name in ("coord", "new-coord", "running-coord"))
-        etcd = Etcd("etcd", directory, program=program("server", "etcd"))
+        first, new, running = (Server(Path(directory, name), name) for name in ("coord", "new-coord", "running-coord"))
+        etcd = single_etcd(program("server", "etcd"), Path(directory, "etcd"), "--quota-backend-bytes=8000000000")
         nodes = (first, etcd, new, running)
         try:
-            first.start()
+            first.spawn()
             first.wait_ready(START_S)
             fill(first, chosen.keys, chosen.value_bytes)
             files = {name: f"{directory}/{name}.db" for name in ("saved", "exported", "etcd")}
@@ -194,23 +169,23 @@ def main() -> None:
             measure("coord: etcdctl snapshot save", [*save, files["saved"], f"--endpoints={first.endpoint}"], first)
             exporting = [*own, "export", f"--etcd={files['exported']}", f"--endpoints={first.endpoint}"]
             measure("coord: coord export --etcd", exporting, first)
-            founding = [f"--name={etcd.name}", f"--data-dir={directory}/{etcd.name}"]
+            founding = [f"--name={etcd.name}", f"--data-dir={etcd.data}"]
             founding += [
                 f"--initial-cluster={etcd.name}={etcd.peer_url}",
                 f"--initial-advertise-peer-urls={etcd.peer_url}",
             ]
             measure("etcd: etcd's own restore", [restore, "snapshot", "restore", files["exported"], *founding])
-            etcd.start()
+            etcd.spawn()
             etcd.wait_ready(START_S)
             check(first, etcd)
             measure("etcd: etcdctl snapshot save", [*save, files["etcd"], f"--endpoints={etcd.endpoint}"], etcd)
-            founding = [f"--data-dir={directory}/{new.name}", f"--initial-advertise-peer-urls={new.peer_url}"]
+            founding = [f"--name={new.name}", f"--data-dir={new.data}", f"--initial-advertise-peer-urls={new.peer_url}"]
             measure("coord: coord snapshot restore", [*own, "snapshot", "restore", files["etcd"], *founding])
-            new.start()
+            new.spawn()
             new.wait_ready(START_S)
             check(etcd, new)
             new.stop()
-            running.start()
+            running.spawn()
             running.wait_ready(START_S)
             importing = [*own, "import", files["etcd"], f"--endpoints={running.endpoint}"]
             measure("coord: coord import, while it runs", importing, running)

@@ -28,9 +28,10 @@ import trio
 from attrs import asdict, define, field, frozen
 
 import coord
-from cluster import Cluster, Node, metrics, running
+from cluster import Cluster, metrics, running
 from coord.config import ServeConfig
 from coord.errors import CoordError, OutcomeUnknown
+from launcher import Server
 
 PREFIX = "w/"
 SLOTS = 1_000
@@ -132,7 +133,7 @@ class Load:
         return sum(found.get(key, 0) < revision for key, revision in expected.items())
 
 
-async def leader_of(nodes: Sequence[Node]) -> Node:
+async def leader_of(nodes: Sequence[Server]) -> Server:
     """Return the leader."""
     with trio.fail_after(RECOVER_TIMEOUT_S):
         while True:
@@ -147,14 +148,14 @@ async def leader_of(nodes: Sequence[Node]) -> Node:
             await trio.sleep(0.05)
 
 
-async def kill(cluster: Cluster, node: Node, load: Load) -> tuple[float, float]:
+async def kill(cluster: Cluster, node: Server, load: Load) -> tuple[float, float]:
     """Kill a node, and start it again when the others are ready."""
     node.kill()
     gap_s = await gap_without(load)
     return gap_s, await start(cluster, node)
 
 
-async def pause(cluster: Cluster, node: Node, load: Load) -> tuple[float, float]:
+async def pause(cluster: Cluster, node: Server, load: Load) -> tuple[float, float]:
     """Pause a node, and resume it when the others are ready."""
     os.kill(node.pid, signal.SIGSTOP)
     try:
@@ -172,7 +173,7 @@ async def pause(cluster: Cluster, node: Node, load: Load) -> tuple[float, float]
     return gap_s, trio.current_time() - started
 
 
-async def restart(cluster: Cluster, node: Node, load: Load) -> tuple[float, float]:
+async def restart(cluster: Cluster, node: Server, load: Load) -> tuple[float, float]:
     """Shut a node down gracefully and start it again. The effects of its return count too."""
     await trio.to_thread.run_sync(node.stop)
     back_s = await start(cluster, node)
@@ -184,15 +185,15 @@ async def gap_without(load: Load) -> float:
     return load.gap_s
 
 
-async def start(cluster: Cluster, node: Node) -> float:
+async def start(cluster: Cluster, node: Server) -> float:
     """Start a node, and return how long it takes until it is ready."""
     started = trio.current_time()
-    node.start(cluster.initial_cluster)
+    node.spawn()
     await trio.to_thread.run_sync(node.wait_ready, RECOVER_TIMEOUT_S)
     return trio.current_time() - started
 
 
-async def applied(node: Node) -> float:
+async def applied(node: Server) -> float:
     return (await trio.to_thread.run_sync(metrics, node.endpoint))["coord_server_proposals_applied_total"]
 
 
@@ -201,7 +202,7 @@ class Fault:
     """A way to lose a node, with its limits."""
 
     name: str
-    lose: Callable[[Cluster, Node, Load], Awaitable[tuple[float, float]]]
+    lose: Callable[[Cluster, Server, Load], Awaitable[tuple[float, float]]]
     limit_ms: float
     """The longest allowed gap between two acknowledged writes, in the share `part` of all losses."""
     part: float = 0.95
@@ -251,7 +252,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace, faults: Sequenc
     return losses
 
 
-async def lose(fault: Fault, cluster: Cluster, node: Node, load: Load, client: coord.Client) -> Loss:
+async def lose(fault: Fault, cluster: Cluster, node: Server, load: Load, client: coord.Client) -> Loss:
     """Lose a node under load, and wait until it follows again."""
     await load.go_on()
     unknown, refused = load.unknown, load.refused

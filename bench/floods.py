@@ -24,7 +24,7 @@ from typing import Any
 from hpack import Encoder
 
 import coord
-from cluster import HOST, Node
+from cluster import HOST
 from coord.codec import encode
 from coord.etcd.encoding.protobuf import write
 from coord.limits import CBOR_ITEMS_MAX, ETCD_MESSAGES_MAX, KIB, MIB, REQUESTS_OPEN_PER_CONNECTION
@@ -32,6 +32,7 @@ from coord.protocol.ops import SUBPROTOCOL, Method, Op
 from coord.transport.http2 import frames
 from coord.transport.http2.stream import pack_prefix
 from coord.transport.websocket.frames import masked_binary_frame
+from launcher import Server
 from timed_node import LONGEST, numbers_of
 from worst_requests import PAUSE_MS_MAX, loop_s
 
@@ -141,14 +142,14 @@ ROWS: dict[str, Callable[[], bytes]] = {
 }
 
 
-def store_values(node: Node) -> None:
+def store_values(node: Server) -> None:
     with coord.connect_sync(node.endpoint) as client:
         client.put("small", bytes(4_000))
         for number in range(STORED):
             client.put(f"k{number}", bytes(1_500_000))
 
 
-def flood(node: Node, data: bytes, connections: int, *, reads: bool) -> None:
+def flood(node: Server, data: bytes, connections: int, *, reads: bool) -> None:
     """Send the data on each connection, and wait until the node has nothing left to do."""
 
     def send(link: socket.socket) -> None:
@@ -180,8 +181,8 @@ def main(patterns: list[str]) -> int:
             pauses, log = Path(directory, "pauses"), Path(directory, "log")
             pauses.write_bytes(bytes(16))
             program = (str(Path(__file__).with_name("timed_node.py")), str(pauses))
-            node = Node("n1", directory, log=log, python_arguments=program)
-            node.start()
+            node = Server(Path(directory), program=(sys.executable, *program, "serve"))
+            node.spawn()
             try:
                 node.wait_ready(60)
                 kind = name.rpartition("-")[2]

@@ -12,16 +12,19 @@ from __future__ import annotations
 import argparse
 import json
 import random
+import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import trio
 
 import coord
-from cluster import Node, running
+from cluster import running
+from launcher import Server
 
 ROWS = ((1, 1, 3_000), (100, 100, 30_000), (100, 1_000, 60_000), (10, 1_000, 60_000))
 """Connections, clients, operations."""
@@ -47,14 +50,15 @@ def parse_arguments() -> argparse.Namespace:
 def node(*flags: str, ready_at: str = "") -> Iterator[tuple[str, int]]:
     """Run a node, and yield its endpoint and process id. `ready_at` is the endpoint, if `flags` set one."""
     with tempfile.TemporaryDirectory(prefix="coord-bench-") as directory:
-        single = Node("n1", directory, flags)
-        single.start()
+        single = Server(Path(directory), "default", flags=("--log-level=error", *flags))
+        if ready_at:
+            single.client_port = int(ready_at.rpartition(":")[2])
         try:
-            endpoint = ready_at or single.endpoint
-            single.wait_ready(endpoint=endpoint)
-            yield endpoint, single.pid
+            single.start()
+            yield single.endpoint, single.pid
         finally:
             single.stop()
+            sys.stderr.write(single.log_path.read_text())
 
 
 def cpu_s(pid: int) -> float:

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import os
 import shutil
-import signal
 import subprocess
 import sys
-import time
-import urllib.request
 from pathlib import Path
 
 from attrs import define, field
 
 import coord
 import secured
-from cluster import HOST, READY_TIMEOUT_S, STOP_TIMEOUT_S, free_port, metrics
+from cluster import STOP_TIMEOUT_S, leader_of
 from interpreter import describe
+from launcher import Server
 from load import cpu_s
 
 BENCH = Path(__file__).parent
@@ -30,53 +28,6 @@ MEMORY_FILE_SYSTEMS = {"tmpfs", "ramfs"}
 
 
 @define(eq=False)
-class Member:
-    """A node of either side, which can be killed and started again on its data."""
-
-    command: list[str]
-    """The command without the cluster's flags."""
-    endpoint: str
-    peer_url: str
-    name: str
-    log: Path
-    process: subprocess.Popen[bytes] | None = None
-
-    @property
-    def pid(self) -> int:
-        assert self.process is not None
-        return self.process.pid
-
-    def start(self, initial_cluster: str) -> None:
-        with self.log.open("ab") as log:
-            flags = [
-                f"--name={self.name}",
-                f"--listen-client-urls={secured.scheme()}://{self.endpoint}",
-                f"--advertise-client-urls={secured.scheme()}://{self.endpoint}",
-                f"--listen-peer-urls={self.peer_url}",
-                f"--initial-advertise-peer-urls={self.peer_url}",
-                f"--initial-cluster={initial_cluster}",
-                f"--quota-backend-bytes={QUOTA_BYTES}",
-                "--log-level=error",
-                *secured.node_flags(),
-            ]
-            self.process = subprocess.Popen([*self.command, *flags], stdout=log, stderr=log)
-
-    def kill(self) -> None:
-        assert self.process is not None
-        self.process.kill()
-        self.process.wait()
-
-    def stop(self) -> None:
-        if self.process is None or self.process.poll() is not None:
-            return
-        self.process.send_signal(signal.SIGTERM)
-        try:
-            self.process.wait(STOP_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            self.kill()
-
-
-@define(eq=False)
 class ClusterSide:
     """Three nodes with etcd's flags, which both systems accept."""
 
@@ -86,26 +37,21 @@ class ClusterSide:
     """The program that loads it."""
     grpc_load: list[str]
     """The same with etcd's client."""
-    members: list[Member]
-    ready_path: str
+    members: list[Server]
 
     @property
     def pids(self) -> list[int]:
         return [member.pid for member in self.members]
 
-    @property
-    def _initial_cluster(self) -> str:
-        return ",".join(f"{member.name}={member.peer_url}" for member in self.members)
-
     def start(self) -> None:
         for member in self.members:
-            member.start(self._initial_cluster)
+            member.spawn()
         for member in self.members:
-            self._wait_ready(member)
+            member.wait_ready()
 
     def stop(self) -> None:
         for member in self.members:
-            member.stop()
+            member.stop(STOP_TIMEOUT_S)
 
     def endpoints(self) -> str:
         """Return the endpoints, the leader's first. A single connection then goes to the leader."""
@@ -113,35 +59,11 @@ class ClusterSide:
         others = [member.endpoint for member in self.members if member is not leader]
         return ",".join([leader.endpoint, *others])
 
-    def leader(self) -> Member:
-        deadline = time.monotonic() + READY_TIMEOUT_S
-        while time.monotonic() < deadline:
-            for member in self.members:
-                try:
-                    if metrics(member.endpoint)[f"{self.name}_server_is_leader"]:
-                        return member
-                except OSError:
-                    continue
-            time.sleep(0.05)
-        raise TimeoutError(f"{self.name}: nobody leads after {READY_TIMEOUT_S:g} s; see {self.members[0].log.parent}")
+    def leader(self) -> Server:
+        return leader_of(self.members, self.name)
 
-    def restart(self, member: Member) -> None:
-        member.start(self._initial_cluster)
-        self._wait_ready(member)
-
-    def _wait_ready(self, member: Member) -> None:
-        deadline = time.monotonic() + READY_TIMEOUT_S
-        while time.monotonic() < deadline:
-            assert member.process is not None
-            if member.process.poll() is not None:
-                raise RuntimeError(f"{self.name}: {member.name} has ended: {member.log.read_text()[-2000:]}")
-            try:
-                page = f"{secured.scheme()}://{member.endpoint}{self.ready_path}"
-                with urllib.request.urlopen(page, timeout=1, context=secured.for_pages()):
-                    return
-            except OSError:
-                time.sleep(0.05)
-        raise TimeoutError(f"{self.name}: {member.name} is not ready after {READY_TIMEOUT_S:g} s; see {member.log}")
+    def restart(self, member: Server) -> None:
+        member.start()
 
 
 def coord_side(directory: Path, python: str = sys.executable) -> ClusterSide:
@@ -149,7 +71,7 @@ def coord_side(directory: Path, python: str = sys.executable) -> ClusterSide:
     load = [python, str(BENCH / "coordload.py")]
     etcdload = [str(BUILT / "etcdload")]
     version = f"{coord.__version__} ({described()}), {describe(python)}"
-    return ClusterSide("coord", version, load, etcdload, members_in(directory / "coord", command), "/readyz")
+    return ClusterSide("coord", version, load, etcdload, members_in(directory / "coord", command, "/readyz"))
 
 
 def etcd_side(directory: Path) -> ClusterSide:
@@ -157,23 +79,17 @@ def etcd_side(directory: Path) -> ClusterSide:
     program, load = str(BUILT / "etcd"), [str(BUILT / "etcdload")]
     version = output(program, "--version").splitlines()[0].rpartition(" ")[2]
     version = f"{version}, {output('go', 'version').split()[2]}"
-    return ClusterSide("etcd", version, load, load, members_in(directory / "etcd", [program]), "/health")
+    return ClusterSide("etcd", version, load, load, members_in(directory / "etcd", [program], "/health"))
 
 
-def members_in(directory: Path, command: list[str]) -> list[Member]:
-    directory.mkdir(parents=True)
-    members = []
-    for number in range(NODES):
-        name = f"n{number + 1}"
-        members.append(
-            Member(
-                [*command, f"--data-dir={directory / name}"],
-                f"{HOST}:{free_port()}",
-                f"{secured.scheme()}://{HOST}:{free_port()}",
-                name,
-                directory / f"{name}.log",
-            )
-        )
+def members_in(directory: Path, command: list[str], ready_path: str) -> list[Server]:
+    names = [f"n{number + 1}" for number in range(NODES)]
+    members = [Server(directory / name, name, program=tuple(command), scheme=secured.scheme()) for name in names]
+    initial = ",".join(f"{member.name}={member.peer_url}" for member in members)
+    flags = (f"--initial-cluster={initial}", f"--quota-backend-bytes={QUOTA_BYTES}", "--log-level=error")
+    for member in members:
+        member.flags = (*flags, *secured.node_flags())
+        member.ready_path, member.ca_file = ready_path, os.environ.get(secured.CA, "")
     return members
 
 

@@ -38,11 +38,12 @@ import trio
 from attrs import asdict, define, field
 
 import coord
-from cluster import Cluster, Node, metrics, running
+from cluster import Cluster, metrics, running
 from coord.errors import CoordError
 from coord.limits import MIB
 from coordload import connected
 from cycles import key
+from launcher import Server
 from sides import QUOTA_BYTES
 
 FLAGS = (
@@ -168,7 +169,7 @@ class Load:
 class Memory:
     """Private memory of the nodes over time. Stopped nodes are left out."""
 
-    nodes: Sequence[Node]
+    nodes: Sequence[Server]
     began: float = field(factory=time.monotonic)
     samples: list[tuple[float, dict[str, float]]] = field(factory=list)
     """Seconds since the start, and MiB for each node."""
@@ -184,7 +185,7 @@ class Memory:
         return [(at, sum(found.values())) for at, found in self.samples if at >= first_s]
 
 
-def anonymous_mib(node: Node) -> float:
+def anonymous_mib(node: Server) -> float:
     assert node.process is not None
     if node.process.poll() is not None:
         return 0.0
@@ -227,8 +228,7 @@ async def late_follower(
     """
     leader = await trio.to_thread.run_sync(cluster.leader)
     follower = next(node for node in cluster.nodes if node is not leader)
-    log = follower.log
-    assert log is not None
+    log = follower.log_path
     await trio.to_thread.run_sync(follower.stop)
     async with load.interval() as stopped:
         wanted = options.behind_mib * MIB / options.value_bytes
@@ -240,7 +240,7 @@ async def late_follower(
     seen = log.stat().st_size
     async with load.interval(tail_s=1.0) as back:
         reached = metrics(leader.endpoint)["coord_server_proposals_applied_total"]
-        follower.start(cluster.initial_cluster)
+        follower.spawn()
         await trio.to_thread.run_sync(follower.wait_ready, TIMEOUT_S)
         with trio.fail_after(TIMEOUT_S):
             while True:
@@ -259,8 +259,7 @@ def slow_syncs(cluster: Cluster) -> list[tuple[float, float]]:
     epoch = time.time() - trio.current_time()
     found = []
     for node in cluster.nodes:
-        assert node.log is not None
-        for line in node.log.read_bytes().splitlines():
+        for line in node.log_path.read_bytes().splitlines():
             if SLOW_SYNC_EVENT in line:
                 event = json.loads(line)
                 found.append((datetime.fromisoformat(event["ts"]).timestamp() - epoch, float(event["ms"])))

@@ -35,9 +35,9 @@ from pathlib import Path
 from attrs import define, evolve, frozen
 
 from bare_clients import BROKEN, CLIENTS, BareClient, NativeClient, Refused
-from cluster import Node
 from coord.limits import LEASE_TTL_S_MAX
 from coord.protocol.ops import Method, Op
+from launcher import Server
 from timed_node import BEGAN, LONGEST, numbers_of
 from worst_rows import ROWS, STORES, Row, Send, Setting
 
@@ -131,17 +131,17 @@ class Bench:
     directory: Path
     scale: float
     timeout_s: float
-    node: Node | None = None
+    node: Server | None = None
     store: str = ""
     """What the running node stores."""
 
     def __attrs_post_init__(self) -> None:
         (self.directory / "pauses").write_bytes(bytes(16))
 
-    def start(self, name: str) -> Node:
+    def start(self, name: str) -> Server:
         program = (str(Path(__file__).with_name("timed_node.py")), str(self.directory / "pauses"))
-        self.node = Node(name, str(self.directory), log=self.directory / "log", python_arguments=program)
-        self.node.start()
+        self.node = Server(self.directory / name, program=(sys.executable, *program, "serve"))
+        self.node.spawn()
         self.node.wait_ready(START_TIMEOUT_S)
         return self.node
 
@@ -150,7 +150,7 @@ class Bench:
             self.node.kill()
         self.node, self.store = None, ""
 
-    def node_with(self, store: str) -> Node:
+    def node_with(self, store: str) -> Server:
         """Return a running node. A store is filled only once."""
         if self.node is not None and self.store == store:
             return self.node
@@ -167,7 +167,7 @@ class Bench:
         return self.start("copy")
 
     @contextmanager
-    def setting(self, node: Node, api: str, user: str) -> Iterator[Setting]:
+    def setting(self, node: Server, api: str, user: str) -> Iterator[Setting]:
         with ExitStack() as stack:
 
             def connect() -> BareClient:
@@ -200,7 +200,7 @@ class Bench:
                 self.end()
         return result
 
-    def measure(self, row: Row, api: str, node: Node, send: Send) -> Result:
+    def measure(self, row: Row, api: str, node: Server, send: Send) -> Result:
         """Send, and watch the node until it has answered and rests."""
         numbers = numbers_of(self.directory / "pauses")
         numbers[LONGEST] = 0.0

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import http.client
 import io
 import os
 import re
 import shlex
-import socket
 import subprocess
 import sys
 import threading
@@ -17,22 +15,15 @@ from pathlib import Path
 from queue import Empty, Queue
 from typing import Final
 
+from bench.launcher import Server, single_etcd
 from coord.cli.main import main
 
 from .golden import Outcome, outcome
 from .table import Row
 
 SOURCE: Final = Path(__file__).parents[2] / "src"
-START_WAIT_S: Final = 120.0
 RUN_WAIT_S: Final = 60.0
 _ID: Final = re.compile(r"\b[0-9a-f]{12,16}\b")
-
-
-def free_port() -> int:
-    """Return a loopback port that is free at the moment."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 def clean_environ(**more: str) -> dict[str, str]:
@@ -41,61 +32,14 @@ def clean_environ(**more: str) -> dict[str, str]:
     return {**kept, **more}
 
 
-class Server:
-    """A process that serves clients on loopback; a context manager. `command` gets the client URL and the peer URL."""
-
-    def __init__(self, command: Sequence[str], health: str, directory: Path, environ: Mapping[str, str]) -> None:
-        self.port = free_port()
-        urls = {"client": f"http://127.0.0.1:{self.port}", "peer": f"http://127.0.0.1:{free_port()}"}
-        directory.mkdir(parents=True)
-        self._health = health
-        self._log = directory / "log"
-        words = [word.format(**urls, data=directory / "data") for word in command]
-        with self._log.open("wb") as log:
-            self.process = subprocess.Popen(words, stdout=log, stderr=log, env=dict(environ))
-
-    @property
-    def endpoint(self) -> str:
-        return f"127.0.0.1:{self.port}"
-
-    def __enter__(self) -> Server:
-        give_up = time.monotonic() + START_WAIT_S
-        while not self._is_healthy():
-            if self.process.poll() is not None or time.monotonic() > give_up:
-                self.__exit__()
-                raise RuntimeError(f"no server, exit status {self.process.returncode}: {self._log.read_text()}")
-            time.sleep(0.02)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.process.kill()
-        self.process.wait()
-
-    def _is_healthy(self) -> bool:
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=1)
-        try:
-            connection.request("GET", self._health)
-            answer = connection.getresponse()
-            return answer.status == http.client.OK and b"false" not in answer.read()
-        except (OSError, http.client.HTTPException):
-            return False
-        finally:
-            connection.close()
-
-
 def etcd(directory: Path) -> Server:
     """Return a new etcd."""
-    command = ["etcd", "--data-dir={data}", "--log-level=error", "--logger=zap"]
-    command += ["--listen-client-urls={client}", "--advertise-client-urls={client}", "--listen-peer-urls={peer}"]
-    command += ["--initial-advertise-peer-urls={peer}", "--initial-cluster=default={peer}"]
-    return Server(command, "/health", directory, clean_environ())
+    return single_etcd("etcd", directory, "--logger=zap", environ=clean_environ())
 
 
 def node(directory: Path, *options: str) -> Server:
     """Return a new node of coord."""
-    command = [sys.executable, "-m", "coord", "serve", "--data-dir={data}"]
-    command += ["--listen-client-urls={client}", "--listen-peer-urls={peer}", *options]
-    return Server(command, "/readyz", directory, clean_environ(PYTHONPATH=str(SOURCE)))
+    return Server(directory, "default", flags=options, environ=clean_environ(PYTHONPATH=str(SOURCE)))
 
 
 class RowRunner:

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from bench.launcher import free_port
+
 from . import golden, record, runners
 from .golden import Outcome
 from .table import CHAPTERS, Row
@@ -43,7 +45,7 @@ def test_coord_matches_the_recorded_results_of_etcdctl(chapter: str, tmp_path: P
 
 @pytest.mark.slow
 def test_an_unreachable_endpoint_fails_as_in_etcdctl() -> None:
-    check("unreachable", golden.read("unreachable"), runners.coord(f"127.0.0.1:{runners.free_port()}"))
+    check("unreachable", golden.read("unreachable"), runners.coord(f"127.0.0.1:{free_port()}"))
 
 
 def check(chapter: str, results: list[tuple[str, Outcome]], runner: runners.RowRunner) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from bench.launcher import free_port
 from tests.cli import runners
 
 pytestmark = pytest.mark.slow
@@ -101,7 +102,7 @@ def test_a_shared_pipe_that_does_not_block_loses_nothing(node: runners.Server, t
 def test_no_file_of_a_node_gets_the_descriptor_of_a_closed_stream(tmp_path: Path) -> None:
     """Otherwise, output of a library or of Python itself would be written into the log or the store."""
     environ = runners.clean_environ(PYTHONPATH=str(runners.SOURCE))
-    urls = [f"--listen-{who}-urls=http://127.0.0.1:{runners.free_port()}" for who in ("client", "peer")]
+    urls = [f"--listen-{who}-urls=http://127.0.0.1:{free_port()}" for who in ("client", "peer")]
     script = f'exec {COORD} serve --data-dir={tmp_path}/n "$@" <&- >&- 2>&-'
     with subprocess.Popen(["sh", "-c", script, "sh", *urls], env=environ) as process:
         try:
@@ -116,7 +117,7 @@ def test_no_file_of_a_node_gets_the_descriptor_of_a_closed_stream(tmp_path: Path
 
 
 def test_dev_stops_its_nodes_when_its_output_is_closed(tmp_path: Path, node: runners.Server) -> None:
-    port = runners.free_port() % 10_000 + 20_000
+    port = free_port() % 10_000 + 20_000
     line = f"cd {tmp_path} && coord dev --nodes=1 --port={port} | head -1"
     status, output, errors = run(node, line)
     assert (status, errors) == (0, "")

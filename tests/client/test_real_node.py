@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import signal
-import socket
 import subprocess
 import sys
-import time
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,62 +11,21 @@ import pytest
 import trio
 
 import coord
+from bench.launcher import Server
 from coord.errors import Compacted, FailedPrecondition, InvalidArgument, NotFound, OutcomeUnknown
 from coord.types import EventType
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port: int = probe.getsockname()[1]
-        return port
-
-
-class RealNode:
-    """A node on loopback that can be killed and restarted."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.port = free_port()
-        self.endpoint = f"127.0.0.1:{self.port}"
-
-    def start(self) -> None:
-        url = f"http://{self.endpoint}"
-        options = [
-            "--data-dir",
-            str(self.directory / "data"),
-            "--listen-client-urls",
-            url,
-            "--advertise-client-urls",
-            url,
-            "--listen-peer-urls",
-            "http://127.0.0.1:0",
-        ]
-        with (self.directory / "log").open("ab") as log:
-            self.process = subprocess.Popen([sys.executable, "-m", "coord", "serve", *options], stdout=log, stderr=log)
-        give_up = time.monotonic() + 30
-        while True:
-            try:
-                with urllib.request.urlopen(f"{url}/readyz", timeout=5):
-                    return
-            except OSError:
-                assert time.monotonic() < give_up, (self.directory / "log").read_text()
-                time.sleep(0.02)
-
-    def kill(self) -> None:
-        self.process.send_signal(signal.SIGKILL)
-        self.process.wait()
-
-
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNode]:
-    real = RealNode(tmp_path_factory.mktemp("node"))
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    real = Server(tmp_path_factory.mktemp("node"))
     real.start()
     yield real
     real.kill()
 
 
 @pytest.mark.slow
-def test_both_clients_agree_with_the_node(node: RealNode) -> None:
+def test_both_clients_agree_with_the_node(node: Server) -> None:
     async def main() -> None:
         with coord.connect_sync(node.endpoint) as blocking:
             async with coord.connect(node.endpoint) as client:
@@ -91,7 +46,7 @@ def test_both_clients_agree_with_the_node(node: RealNode) -> None:
 
 
 @pytest.mark.slow
-def test_a_range_larger_than_one_answer_is_paged(node: RealNode) -> None:
+def test_a_range_larger_than_one_answer_is_paged(node: Server) -> None:
     count = 56
     with coord.connect_sync(node.endpoint, timeout=60) as client:
         for number in range(count):
@@ -116,7 +71,7 @@ def test_a_range_larger_than_one_answer_is_paged(node: RealNode) -> None:
 
 @pytest.mark.slow
 def test_an_idle_watch_outlives_a_compaction_and_a_restart(tmp_path: Path) -> None:
-    real = RealNode(tmp_path)
+    real = Server(tmp_path)
     real.start()
     try:
         with coord.connect_sync(real.endpoint, timeout=30) as client, client.watch("cfg/", prefix=True) as watch:
@@ -132,7 +87,7 @@ def test_an_idle_watch_outlives_a_compaction_and_a_restart(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_members_are_added_and_removed(node: RealNode) -> None:
+def test_members_are_added_and_removed(node: Server) -> None:
     url, other = "http://127.0.0.1:1", "http://127.0.0.1:2"
 
     async def main() -> None:
@@ -163,7 +118,7 @@ def test_members_are_added_and_removed(node: RealNode) -> None:
     trio.run(main)
 
 
-def test_a_large_range_and_a_large_transaction_arrive_whole(node: RealNode) -> None:
+def test_a_large_range_and_a_large_transaction_arrive_whole(node: Server) -> None:
     async def main() -> None:
         async with coord.connect(node.endpoint) as client, client.watch("large/", prefix=True) as watch:
             puts = [coord.op.put(f"large/{number:03}", bytes(10_000)) for number in range(100)]
@@ -182,7 +137,7 @@ def test_a_large_range_and_a_large_transaction_arrive_whole(node: RealNode) -> N
     trio.run(main)
 
 
-def test_compacted_names_the_lowest_revision_left(node: RealNode) -> None:
+def test_compacted_names_the_lowest_revision_left(node: Server) -> None:
     async def main() -> None:
         async with coord.connect(node.endpoint) as client:
             revision = await client.put("c", b"1")
@@ -200,7 +155,7 @@ def test_compacted_names_the_lowest_revision_left(node: RealNode) -> None:
 
 @pytest.mark.slow
 def test_calls_and_watches_go_on_after_the_node_was_killed(tmp_path: Path) -> None:
-    node = RealNode(tmp_path)
+    node = Server(tmp_path)
     node.start()
     acknowledged: list[bytes] = []
     seen: list[bytes] = []

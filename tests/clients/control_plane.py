@@ -16,9 +16,9 @@ from typing import Any
 
 from attrs import define, field
 
+from bench.launcher import free_port, until
 from tests.integration.certificates import Files
-from tests.integration.cluster import free_port
-from tests.integration.processes import ProcessCluster, until
+from tests.integration.processes import ProcessCluster
 
 from .tools import TIMEOUT_S, Fault, run, started
 

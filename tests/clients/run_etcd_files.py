@@ -10,10 +10,11 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from bench.launcher import START_TIMEOUT_S, until
 from tests.integration.cluster import NodeProcess
-from tests.integration.processes import ProcessCluster, until
+from tests.integration.processes import ProcessCluster
 
-from .etcd import START_TIMEOUT_S, EtcdNode
+from .etcd import etcd_node
 from .tools import BUILD_TIMEOUT_S, BUILT, SOURCES, Fault, run
 
 ROOT = "--user=root:top"
@@ -57,7 +58,7 @@ def move(tools: Tools, cluster: ProcessCluster) -> None:
     with tempfile.TemporaryDirectory() as directory:
         nodes: list[NodeProcess] = []
         try:
-            old = started(EtcdNode(place(directory, "old"), wrapper=(tools.etcd,)), nodes)
+            old = started(etcd_node(place(directory, "old"), tools.etcd), nodes)
             fill(tools, old)
             expected = state(tools, old)
             file = Path(directory) / "old.snapshot"
@@ -73,7 +74,7 @@ def move(tools: Tools, cluster: ProcessCluster) -> None:
             tools.ask(coord, f"snapshot save {saved}", ROOT)
             print(on_coord("export", f"--etcd={exported}", f"--endpoints={coord.endpoint}", ROOT), flush=True)
             for way in (saved, exported):
-                new = EtcdNode(place(directory, way.stem), wrapper=(tools.etcd,))
+                new = etcd_node(place(directory, way.stem), tools.etcd)
                 run(tools.restore, "snapshot", "restore", str(way), *founded(new))
                 compare(f"etcd, from {way.name}", expected, state(tools, started(new, nodes)))
                 tools.ask(new, "put app/next 1", ALICE)

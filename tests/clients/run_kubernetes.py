@@ -10,7 +10,8 @@ import random
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from tests.integration.processes import ProcessCluster, until
+from bench.launcher import until
+from tests.integration.processes import ProcessCluster
 
 from .control_plane import ControlPlane, control_plane
 from .manifests import PLAIN, RESTORE, TLS

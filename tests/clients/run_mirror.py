@@ -11,13 +11,13 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
+from bench.launcher import free_port, until
 from coord.client.endpoints import parse_endpoints
 from coord.tools.mirror.json_client import Cluster
 from tests.integration import test_import_running_etcd
 from tests.integration.certificates import Files
-from tests.integration.cluster import free_port
 from tests.integration.mirrors import TIMEOUT_S, Side, emptied, interval, mirror, run, text, wait_equal
-from tests.integration.processes import ProcessCluster, until
+from tests.integration.processes import ProcessCluster
 
 from . import run_etcdctl, tools
 from .etcd import EtcdCluster

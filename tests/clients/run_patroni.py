@@ -13,8 +13,8 @@ from pathlib import Path
 
 from attrs import define, field
 
-from tests.integration.cluster import free_port
-from tests.integration.processes import ProcessCluster, until
+from bench.launcher import free_port, until
+from tests.integration.processes import ProcessCluster
 
 from .tools import LINES_KEPT, TIMEOUT_S, Fault, find, run, started
 

@@ -21,7 +21,8 @@ import trustme
 from attrs import define, field
 
 import coord
-from tests.integration.processes import ProcessCluster, until
+from bench.launcher import until
+from tests.integration.processes import ProcessCluster
 
 from .containers import Image, build
 from .kubelet import Pod, make_network, publish, searched, write_secret

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import http.client
 import json
-import socket
-import subprocess
 import time
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 from websockets.sync.client import connect
+
+from bench.launcher import Server, free_port, single_etcd
 
 from . import gateway
 from .vocabulary import (
@@ -35,64 +35,12 @@ from .vocabulary import (
 PROGRAM = Path(__file__).parents[2] / "build" / "etcd"
 """The etcd of `bench/etcdload/go.mod`. `make conformance` and `make bench` build it."""
 ANSWER_WAIT_S = 10.0
-START_WAIT_S = 20.0
 MESSAGE_BYTES_MAX = 64 * 1024 * 1024
 
 
-def free_port() -> int:
-    """Return a loopback port that is free at the moment."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
-
-
-class EtcdServer:
-    """An etcd on loopback that keeps its data in `directory`; a context manager."""
-
-    def __init__(self, directory: Path, *options: str, port: int = 0) -> None:
-        self.port = port or free_port()
-        client, peer = f"http://127.0.0.1:{self.port}", f"http://127.0.0.1:{free_port()}"
-        urls = ["--listen-client-urls", client, "--advertise-client-urls", client, "--listen-peer-urls", peer]
-        cluster = ["--initial-advertise-peer-urls", peer, "--initial-cluster", f"default={peer}"]
-        directory.mkdir(parents=True, exist_ok=True)
-        self._log = (directory / "log").open("wb")
-        command = [
-            str(PROGRAM),
-            "--data-dir",
-            str(directory / "data"),
-            *urls,
-            *cluster,
-            "--log-level",
-            "error",
-            *options,
-        ]
-        self._process = subprocess.Popen(command, stdout=self._log, stderr=self._log)
-
-    def __enter__(self) -> EtcdServer:
-        give_up = time.monotonic() + START_WAIT_S
-        while not is_ready(self.port, "/health"):
-            if self._process.poll() is not None or time.monotonic() > give_up:
-                self.__exit__()
-                raise RuntimeError(f"etcd did not start: {Path(self._log.name).read_text()}")
-            time.sleep(0.02)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._process.kill()
-        self._process.wait()
-        self._log.close()
-
-
-def is_ready(port: int, path: str) -> bool:
-    """Return whether the server on loopback answers its health check."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=1)
-    try:
-        connection.request("GET", path)
-        return connection.getresponse().status == http.client.OK
-    except OSError:
-        return False
-    finally:
-        connection.close()
+def etcd_server(directory: Path, *options: str, port: int = 0) -> Server:
+    """Return an etcd on loopback that keeps its data in `directory`."""
+    return single_etcd(str(PROGRAM), directory, *options, client_port=port or free_port())
 
 
 def check_whole_revisions(last: dict[int, int], watch: int, received: list[Happened], *, is_part: bool) -> None:

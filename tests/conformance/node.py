@@ -5,11 +5,7 @@ coord's client is not used, so that a mistake shared by client and node is found
 
 from __future__ import annotations
 
-import subprocess
-import sys
-import time
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Any
 
 from websockets.sync.client import connect
@@ -20,7 +16,7 @@ from coord.errors import ApiError
 from coord.protocol.ops import SUBPROTOCOL, ClientMessage, Method, Notification, ServerMessage
 
 from . import wire
-from .etcd import ANSWER_WAIT_S, MESSAGE_BYTES_MAX, START_WAIT_S, check_whole_revisions, free_port, is_ready
+from .etcd import ANSWER_WAIT_S, MESSAGE_BYTES_MAX, check_whole_revisions
 from .vocabulary import (
     Canceled,
     CancelWatch,
@@ -38,38 +34,6 @@ from .vocabulary import (
     Watch,
     WatchRefused,
 )
-
-
-class NodeServer:
-    """A node on loopback that keeps its data in `directory`; a context manager."""
-
-    def __init__(self, directory: Path) -> None:
-        self.port = free_port()
-        url = f"http://127.0.0.1:{self.port}"
-        directory.mkdir(parents=True, exist_ok=True)
-        self._log = (directory / "log").open("wb")
-        options = ["--data-dir", str(directory / "data"), "--listen-client-urls", url, "--advertise-client-urls", url]
-        options += ["--listen-peer-urls", "http://127.0.0.1:0"]
-        command = [sys.executable, "-m", "coord", "serve", *options]
-        self._process = subprocess.Popen(command, stdout=self._log, stderr=self._log)
-
-    def __enter__(self) -> NodeServer:
-        give_up = time.monotonic() + START_WAIT_S
-        while not is_ready(self.port, "/readyz"):
-            if self._process.poll() is not None or time.monotonic() > give_up:
-                self.__exit__()
-                raise RuntimeError(f"the node did not start: {Path(self._log.name).read_text()}")
-            time.sleep(0.02)
-        return self
-
-    def has_logged(self, event: str) -> bool:
-        """Return whether the node has logged an event."""
-        return event in Path(self._log.name).read_text()
-
-    def __exit__(self, *_: object) -> None:
-        self._process.kill()
-        self._process.wait()
-        self._log.close()
 
 
 class NodeDriver:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from .etcd import EtcdDriver, EtcdServer
+from .etcd import EtcdDriver, etcd_server
 from .runner import run
 from .table import ROWS
 from .vocabulary import Row
@@ -17,8 +17,8 @@ pytestmark = pytest.mark.conformance
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdDriver]:
-    with EtcdServer(tmp_path_factory.mktemp("etcd")) as server:
-        driver = EtcdDriver(server.port)
+    with etcd_server(tmp_path_factory.mktemp("etcd")) as server:
+        driver = EtcdDriver(server.client_port)
         yield driver
         driver.close()
 
@@ -30,8 +30,8 @@ def test_row(row: Row, shared: EtcdDriver) -> None:
 
 @pytest.mark.parametrize("row", [row for row in ROWS if row.fresh], ids=lambda row: row.name)
 def test_fresh_row(row: Row, tmp_path: Path) -> None:
-    with EtcdServer(tmp_path) as server:
-        driver = EtcdDriver(server.port)
+    with etcd_server(tmp_path) as server:
+        driver = EtcdDriver(server.client_port)
         try:
             run(row, driver, is_etcd=True)
         finally:

@@ -10,13 +10,14 @@ from typing import Any, NamedTuple
 import grpc
 import pytest
 
+from bench.launcher import free_port
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.services.handler_table import HANDLERS
 from coord.etcd.services.unary import UNARY_CALLS
 from tests.integration.certificates import Files
 from tests.integration.cluster import NodeProcess
 
-from .etcd import EtcdServer, free_port
+from .etcd import etcd_server
 
 METHODS: dict[str, Any] = {path.partition(".")[2]: (path, one) for path, one in {**UNARY_CALLS, **HANDLERS}.items()}
 OK = "OK"
@@ -164,7 +165,7 @@ def started(kind: str, directory: Path) -> Iterator[Server]:
     flags.append(f"--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{tls_port}")
     with ExitStack() as stack:
         if kind == "etcd":
-            stack.enter_context(EtcdServer(directory, *flags, "--bcrypt-cost=4", port=port))
+            stack.enter_context(etcd_server(directory, *flags, "--bcrypt-cost=4", port=port))
         else:
             node = NodeProcess(directory, client_port=port, flags=tuple(flags))
             stack.callback(node.cleanup)

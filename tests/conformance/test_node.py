@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from .node import NodeDriver, NodeServer
+from bench.launcher import Server
+
+from .node import NodeDriver
 from .runner import run
 from .table import ROWS
 from .vocabulary import Row
@@ -15,8 +17,8 @@ from .vocabulary import Row
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeDriver]:
-    with NodeServer(tmp_path_factory.mktemp("node")) as server:
-        driver = NodeDriver(server.port)
+    with Server(tmp_path_factory.mktemp("node"), "default") as server:
+        driver = NodeDriver(server.client_port)
         yield driver
         driver.close()
 
@@ -31,14 +33,14 @@ def test_row(row: Row, shared: NodeDriver) -> None:
 def test_fresh_row(row: Row, tmp_path: Path) -> None:
     tries = 3
     for number in range(1, tries + 1):
-        with NodeServer(tmp_path / f"try{number}") as server:
-            driver = NodeDriver(server.port)
+        with Server(tmp_path / f"try{number}", "default") as server:
+            driver = NodeDriver(server.client_port)
             try:
                 run(row, driver, is_etcd=False)
                 return
             except AssertionError:
                 # S16: the node checks its free space once a second, and may clear an alarm between two steps.
-                if number == tries or not server.has_logged("alarm.state.cleared"):
+                if number == tries or "alarm.state.cleared" not in server.log_path.read_text():
                     raise
             finally:
                 driver.close()

@@ -7,10 +7,12 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 
-from .etcd import EtcdDriver, EtcdServer
+from bench.launcher import Server
+
+from .etcd import EtcdDriver, etcd_server
 from .lockstep import Lockstep
 from .machine import MachineDriver
-from .node import NodeDriver, NodeServer
+from .node import NodeDriver
 from .sequences import SEQUENCES
 from .vocabulary import Request
 
@@ -19,16 +21,16 @@ RANDOM = settings(derandomize=True, deadline=None, suppress_health_check=list(He
 
 @pytest.fixture(scope="module")
 def beside_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lockstep]:
-    with NodeServer(tmp_path_factory.mktemp("node")) as server:
-        driver = NodeDriver(server.port)
+    with Server(tmp_path_factory.mktemp("node"), "default") as server:
+        driver = NodeDriver(server.client_port)
         yield Lockstep(MachineDriver(), driver)
         driver.close()
 
 
 @pytest.fixture(scope="module")
 def beside_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lockstep]:
-    with EtcdServer(tmp_path_factory.mktemp("etcd")) as server:
-        driver = EtcdDriver(server.port)
+    with etcd_server(tmp_path_factory.mktemp("etcd")) as server:
+        driver = EtcdDriver(server.client_port)
         yield Lockstep(MachineDriver(), driver, is_etcd=True)
         driver.close()
 

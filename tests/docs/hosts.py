@@ -10,7 +10,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from tests.integration.cluster import free_port
+from bench.launcher import free_port
 
 ROOT = Path(__file__).parents[2]
 ANSWERS = "a secret \n" * 3

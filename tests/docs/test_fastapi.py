@@ -6,16 +6,17 @@ import json
 import os
 import subprocess
 import sys
-import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 import coord
-from tests.integration.cluster import NodeProcess, free_port
+from bench.launcher import free_port, until
+from tests.integration.cluster import NodeProcess
 
 from .test_examples import examples
 
@@ -41,11 +42,7 @@ def ask(address: str, path: str, method: str = "GET") -> object:
         return json.load(answer)
 
 
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + SOON_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+wait_until = partial(until, timeout_s=SOON_S)
 
 
 @pytest.mark.slow

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from bench.launcher import until
 from tests.docs.test_walkthrough import BLOCK, Shell
 from tests.integration.mirrors import TIMEOUT_S, sides, wait_equal
-from tests.integration.processes import until
 
 PAGE = Path(__file__).parents[2] / "docs" / "mirror.md"
 

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from tests.integration.cluster import free_port
+from bench.launcher import free_port
 
 pytestmark = pytest.mark.slow
 

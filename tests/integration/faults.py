@@ -17,9 +17,10 @@ from typing import TypeVar
 import trio
 from attrs import define, field
 
+from bench.launcher import free_port
 from coord.tools.dev.fault_proxy import LinkFault, Relay, _Connection, _InjectedReset
 
-from .cluster import NodeProcess, free_port
+from .cluster import NodeProcess
 
 CUT = LinkFault(is_cut=True)
 SILENT = LinkFault(is_silent=True)

@@ -14,9 +14,10 @@ from typing import Any, TextIO
 
 from attrs import frozen
 
+from bench.launcher import until
 from tests.clients.etcd import EtcdCluster
 
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 
 TIMEOUT_S = 60.0
 

@@ -4,32 +4,23 @@ from __future__ import annotations
 
 import signal
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, ClassVar
 
 from attrs import define, field
 
 import coord
+from bench.launcher import free_port, until
 from coord.client.responses import StatusResponse
 from coord.errors import CoordError
 
-from .cluster import NodeProcess, free_port
+from .cluster import NodeProcess
 from .faults import FaultProxies
 
 LEADER_TIMEOUT_S = 120.0
 AGREE_TIMEOUT_S = 180.0
 CALL_TIMEOUT_S = 2.0
-POLL_S = 0.02
-
-
-def until(is_so: Callable[[], Any], timeout_s: float, what: str) -> Any:
-    """Wait until `is_so` returns something true, and return that."""
-    deadline = time.monotonic() + timeout_s
-    while not (found := is_so()):
-        assert time.monotonic() < deadline, f"not within {timeout_s} s: {what}"
-        time.sleep(POLL_S)
-    return found
 
 
 @define(eq=False)

@@ -11,10 +11,11 @@ from pathlib import Path
 import pytest
 
 import coord
+from bench.launcher import until
 from coord.limits import ARCHIVE_INTERVAL_S
 
 from .conftest import MakeCluster
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 from .test_restored import run
 
 pytestmark = pytest.mark.slow

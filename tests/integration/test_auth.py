@@ -18,6 +18,7 @@ import pytest
 import trio
 
 import coord
+from bench.launcher import until
 from coord.errors import ApiError, InvalidArgument, PermissionDenied, PutsFailed, Unauthenticated
 from coord.etcd.encoding.protobuf import read, write
 from coord.protocol.passwords import RESET_FILE
@@ -25,7 +26,6 @@ from tests.cli.runners import clean_environ, run_here
 
 from .certificates import Files
 from .cluster import NodeProcess
-from .processes import until
 
 pytestmark = pytest.mark.slow
 

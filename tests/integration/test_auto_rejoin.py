@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from .cluster import START_TIMEOUT_S, NodeProcess
-from .processes import ProcessCluster, until
+from bench.launcher import START_TIMEOUT_S, until
+
+from .cluster import NodeProcess
+from .processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

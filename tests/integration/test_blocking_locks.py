@@ -19,11 +19,11 @@ from contextlib import contextmanager
 import pytest
 
 import coord
+from bench.launcher import free_port, until
 from coord.client.sync.client import BlockingClient
 from coord.errors import LockTimeout
 
-from .cluster import free_port
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

@@ -13,11 +13,9 @@ from pathlib import Path
 import pytest
 
 import coord
+from bench.launcher import START_TIMEOUT_S, free_port, until
 from coord.cli.main import main
 from tests.etcd.files.files import real
-
-from .cluster import START_TIMEOUT_S, free_port
-from .processes import until
 
 PROGRAMS = Path(sys.executable).parent
 _SHA256_BYTES = 32

@@ -11,9 +11,10 @@ import pytest
 import trio
 
 import coord
+from bench.launcher import STOP_TIMEOUT_S
 from coord.errors import ConnectionFailed, OutcomeUnknown, Unavailable
 
-from .cluster import STOP_TIMEOUT_S, Load, NodeProcess
+from .cluster import Load, NodeProcess
 
 pytestmark = pytest.mark.slow
 

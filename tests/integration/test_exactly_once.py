@@ -21,14 +21,14 @@ from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Subprotocol
 
 import coord
+from bench.launcher import free_port, until
 from coord.codec import encode
 from coord.errors import ApiError, CoordError, OutcomeUnknown, SequenceClosed, Unavailable
 from coord.limits import CLIENT_RECORDS_MAX
 from coord.protocol import client_protocol as protocol
 from coord.protocol.ops import SUBPROTOCOL, Op
 
-from .cluster import free_port
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

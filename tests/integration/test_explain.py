@@ -18,6 +18,7 @@ import pytest
 from websockets.sync.client import connect
 
 import coord
+from bench.launcher import until
 from coord.cli.main import main
 from coord.errors import CoordError
 from coord.observe.explain.event import show_time
@@ -26,7 +27,7 @@ from .certificates import Files
 from .cluster import NodeProcess
 from .conftest import MakeCluster
 from .faults import SILENT
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 from .releases import SECOND, unpack
 from .test_identity import back_up, roll_back
 

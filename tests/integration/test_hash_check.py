@@ -8,14 +8,15 @@ from pathlib import Path
 import pytest
 
 import coord
+from bench.launcher import STOP_TIMEOUT_S, until
 from coord.disk import RealDisk
 from coord.errors import CoordError
 from coord.mvcc.records import decode_record, encode_record
 from coord.store.lmdb.engine import open_engine
 from coord.store.overlay import Segment
 
-from .cluster import STOP_TIMEOUT_S, NodeProcess
-from .processes import ProcessCluster, until
+from .cluster import NodeProcess
+from .processes import ProcessCluster
 from .releases import FIRST, TODAY, unpack
 from .test_membership import members, votes
 

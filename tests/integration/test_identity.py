@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 
 import coord
+from bench.launcher import START_TIMEOUT_S, free_port, until
 
-from .cluster import EVENT_TIMEOUT_S, START_TIMEOUT_S, NodeProcess, free_port
-from .processes import ProcessCluster, until
+from .cluster import EVENT_TIMEOUT_S, NodeProcess
+from .processes import ProcessCluster
 from .test_process_lifecycle import refusal
 
 pytestmark = pytest.mark.slow

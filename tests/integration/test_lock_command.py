@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 
 import coord
+from bench.launcher import until
 from coord.client.sync.client import BlockingClient
 
 from .cluster import NodeProcess
-from .processes import until
 
 pytestmark = pytest.mark.slow
 

@@ -10,11 +10,12 @@ from typing import Any
 import pytest
 
 import coord
+from bench.launcher import STOP_TIMEOUT_S, until
 from coord.errors import CoordError
 
-from .cluster import EVENT_TIMEOUT_S, STOP_TIMEOUT_S, NodeProcess
+from .cluster import EVENT_TIMEOUT_S, NodeProcess
 from .faults import SILENT
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 from .test_three_nodes import outgrow_the_log
 
 pytestmark = pytest.mark.slow

@@ -7,11 +7,11 @@ from collections.abc import Callable
 import pytest
 
 import coord
+from bench.launcher import STOP_TIMEOUT_S, free_port, until
 from coord.protocol.entries import Member
 
-from .cluster import STOP_TIMEOUT_S, free_port
 from .load import ClusterLoad
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

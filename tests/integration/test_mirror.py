@@ -10,8 +10,9 @@ from typing import Final
 
 import pytest
 
+from bench.launcher import until
+
 from .mirrors import TIMEOUT_S, Two, emptied, mirror, run, sides, wait_equal
-from .processes import until
 
 pytestmark = pytest.mark.slow
 

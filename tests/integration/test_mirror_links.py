@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import coord
+from bench.launcher import free_port, until
 from coord.client.endpoints import parse_endpoints
 from coord.errors import ResourceExhausted
 from coord.tools.errors import CommandError
@@ -23,9 +24,7 @@ from coord.tools.mirror.json_client import Cluster, Json, MirrorError
 from coord.tools.mirror.key_filter import KeyMapping
 from coord.tools.mirror.preflight import starting_checkpoint
 
-from .cluster import free_port
 from .mirrors import TIMEOUT_S, Two, emptied, interval, mirror, sides, text, wait_equal
-from .processes import until
 
 pytestmark = pytest.mark.slow
 

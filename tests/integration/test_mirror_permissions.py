@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 import coord
+from bench.launcher import free_port, until
 from tests.cli.runners import clean_environ, run_here
 
-from .cluster import NodeProcess, free_port
+from .cluster import NodeProcess
 from .mirrors import TIMEOUT_S
-from .processes import until
 from .test_tls import Files
 
 pytestmark = pytest.mark.slow

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 import coord
+from bench.launcher import until
 
 from .conftest import MakeCluster
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 from .releases import TODAY, Release
 from .test_membership import CHANGE_TIMEOUT_S, members, votes
 from .test_three_nodes import outgrow_the_log

@@ -15,10 +15,11 @@ from crc32c import crc32c
 from prometheus_client.parser import text_string_to_metric_families
 
 import coord
+from bench.launcher import START_TIMEOUT_S, STOP_TIMEOUT_S, free_port
 from coord.codec import encode
 from coord.limits import MIB
 
-from .cluster import START_TIMEOUT_S, STOP_TIMEOUT_S, NodeProcess, free_port
+from .cluster import NodeProcess
 
 pytestmark = pytest.mark.slow
 

@@ -9,13 +9,14 @@ from pathlib import Path
 import pytest
 
 import coord
+from bench.launcher import until
 from coord.disk import RealDisk
 from coord.mvcc.restore import JUMP
 from coord.store.offline.reader import open_survivor
 
 from .cluster import NodeProcess
 from .conftest import MakeCluster
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 from .releases import TODAY, Release
 from .test_restored import add_user, run
 

@@ -10,11 +10,12 @@ import pytest
 from attrs import frozen
 
 import coord
+from bench.launcher import until
 from coord.errors import Compacted, FenceLost
 from coord.mvcc.restore import JUMP
 from coord.protocol.features import NEWEST
 
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

@@ -20,10 +20,11 @@ import pytest
 from attrs import define, field
 
 import coord
+from bench.launcher import until
 
 from .certificates import Files
 from .conftest import MakeCluster
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 from .test_auth import call, run
 
 pytestmark = pytest.mark.slow

@@ -9,11 +9,12 @@ from contextlib import contextmanager
 import pytest
 
 import coord
+from bench.launcher import until
 from coord.limits import LOG_BYTES_IN_MEMORY_MAX, MIB
 
 from .cluster import NodeProcess
 from .load import ClusterLoad
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 
 
 @pytest.fixture

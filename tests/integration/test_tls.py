@@ -26,6 +26,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 import coord
+from bench.launcher import until
 from coord.errors import ConnectionFailed, CoordError
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, decode_answer, encode_hello
@@ -39,7 +40,7 @@ from tests.transport.helpers import open_link
 from .certificates import Files
 from .cluster import NodeProcess
 from .conftest import MakeCluster
-from .processes import ProcessCluster, until
+from .processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 

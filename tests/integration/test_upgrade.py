@@ -12,14 +12,15 @@ from typing import Any
 import pytest
 
 import coord
+from bench.launcher import free_port, until
 from coord.errors import PermissionDenied
 from coord.limits import MIB
 from coord.protocol.features import NEWEST
 from tests.cli.runners import clean_environ, run_here
 
-from .cluster import NodeProcess, free_port
+from .cluster import NodeProcess
 from .conftest import MakeCluster
-from .processes import LEADER_TIMEOUT_S, ProcessCluster, until
+from .processes import LEADER_TIMEOUT_S, ProcessCluster
 from .releases import EARLIER, FIRST, TODAY, Release, unpack
 from .test_mixed_members import join
 

@@ -7,10 +7,10 @@ from contextlib import closing
 
 import pytest
 
+from bench.launcher import free_port
 from coord.config import parse_urls
 from coord.errors import ConfigError
 from coord.server.listen_sockets import ListenSockets
-from tests.integration.cluster import free_port
 
 
 def can_bind(family: socket.AddressFamily, host: str) -> bool:

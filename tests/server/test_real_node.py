@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import os
 import re
-import signal
-import socket
 import subprocess
 import sys
-import time
-import urllib.request
 from collections.abc import Iterator
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
@@ -19,6 +15,7 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import ClientConnection, connect
 
+from bench.launcher import Server, free_port, until
 from coord import __version__
 from coord.codec import decode, encode
 from coord.protocol.ops import SUBPROTOCOL, Method, Op
@@ -41,24 +38,9 @@ SCHEMA = _schema()
 
 @pytest.fixture(scope="module")
 def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        host = f"127.0.0.1:{probe.getsockname()[1]}"
-    directory = tmp_path_factory.mktemp("node")
-    flags = ["--data-dir", str(directory / "data"), "--listen-client-urls", f"http://{host}"]
-    flags += ["--listen-peer-urls", "http://127.0.0.1:0"]
-    with (directory / "log").open("wb") as log:
-        process = subprocess.Popen([sys.executable, "-m", "coord", "serve", *flags], stdout=log, stderr=log)
-    give_up = time.monotonic() + 30
-    while True:
-        try:
-            urllib.request.urlopen(f"http://{host}/readyz", timeout=5).close()
-            break
-        except OSError:
-            assert time.monotonic() < give_up, (directory / "log").read_text()
-            time.sleep(0.02)
-    yield host
-    process.send_signal(signal.SIGTERM)
-    assert process.wait(60) == 0, (directory / "log").read_text()
+    with Server(tmp_path_factory.mktemp("node"), "default") as node:
+        yield node.endpoint
+        assert node.terminate() == 0, node.log_path.read_text()
 
 
 @pytest.mark.slow
@@ -211,18 +193,10 @@ def test_text_message_is_closed_with_its_code(client: Client) -> None:
 
 @pytest.mark.slow
 def test_member_that_waits_to_join_can_be_stopped(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        gone = probe.getsockname()[1]
-    flags = ["--name=n1", f"--data-dir={tmp_path}/data", "--listen-client-urls=http://127.0.0.1:0"]
-    flags += ["--listen-peer-urls=http://127.0.0.1:0", "--initial-advertise-peer-urls=http://127.0.0.1:1"]
-    flags += [f"--initial-cluster=n1=http://127.0.0.1:1,n2=http://127.0.0.1:{gone}", "--initial-cluster-state=existing"]
-    log = tmp_path / "log"
-    with log.open("wb") as output:
-        process = subprocess.Popen([sys.executable, "-m", "coord", "serve", *flags], stdout=output, stderr=output)
-    give_up = time.monotonic() + 30
-    while "node.arrival.waiting" not in log.read_text():
-        assert process.poll() is None, log.read_text()
-        assert time.monotonic() < give_up, log.read_text()
-        time.sleep(0.02)
-    process.send_signal(signal.SIGTERM)
-    assert process.wait(60) == 0, log.read_text()
+    node = Server(tmp_path, flags=("--initial-cluster-state=existing",))
+    node.spawn(f"--initial-cluster=n1={node.peer_url},n2=http://127.0.0.1:{free_port()}")
+    try:
+        until(lambda: "node.arrival.waiting" in node.log_path.read_text(), 30)
+        assert node.terminate() == 0, node.log_path.read_text()
+    finally:
+        node.cleanup()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from functools import partial
 
 import pytest
 import trio
@@ -14,13 +14,9 @@ from coord.testing.sim.connection import ConnectionLost
 from coord.types import AlarmType
 from simulators.nodes.convergence import state_of
 from simulators.nodes.scenarios import SCENARIOS, SIZES, others, play
+from tests.node import cluster_rig
 
-
-async def until(condition: Callable[[], bool], within_s: float = 20.0) -> None:
-    """Wait until a condition holds."""
-    with trio.fail_after(within_s):
-        while not condition():  # noqa: ASYNC110  # virtual time
-            await trio.sleep(0.01)
+until = partial(cluster_rig.until, within_s=20, each_s=0.01)
 
 
 def applied(cluster: Cluster, name: str) -> int:

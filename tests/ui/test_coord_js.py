@@ -8,7 +8,8 @@ import pytest
 from playwright.sync_api import Browser, Page
 
 import coord
-from tests.integration.processes import ProcessCluster, until
+from bench.launcher import until
+from tests.integration.processes import ProcessCluster
 from tests.ui.harness import PATIENCE_S, page_at
 
 CONNECT = """async (options) => {

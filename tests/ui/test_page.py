@@ -15,7 +15,8 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 import coord
-from tests.integration.processes import ProcessCluster, until
+from bench.launcher import until
+from tests.integration.processes import ProcessCluster
 from tests.ui.harness import PATIENCE_S, page_of, show, three_nodes
 from tests.ui.scene import MARKUP
 

@@ -113,7 +113,7 @@ def test_a_failed_health_check_deregisters_the_instance(server: Server) -> None:
 
 @pytest.mark.slow
 def test_a_check_over_http(server: Server) -> None:
-    url = f"http://127.0.0.1:{server.port}/readyz"
+    url = f"http://127.0.0.1:{server.client_port}/readyz"
     with running(server, "register", "http", "10.0.0.5:80", "--check-http", url) as process:
         assert line(process).startswith("registered 10.0.0.5:80 as http/")
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from random import Random
 
 import coord
+from bench.launcher import until
 from coord.client.clock import Clock
 from coord.client.recipes.lease.sync import keepalive_of
 from coord.client.sync.client import BlockingClient
@@ -45,11 +46,7 @@ def served() -> Iterator[tuple[MachineNode, Listener]]:
         yield node, listener
 
 
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 5
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.002)
+wait_until = partial(until, timeout_s=5, each_s=0.002)
 
 
 def in_thread(work: Callable[[], object]) -> tuple[threading.Thread, list[BaseException]]:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable
+from functools import partial
 from random import Random
 
 import pytest
 
 import coord
+from bench.launcher import until
 from coord.client.sync.client import BlockingClient
 from coord.errors import (
     ApiError,
@@ -35,11 +35,7 @@ def a_client(*listeners: Listener, timeout: float = 5.0, exactly_once: bool = Tr
     return coord.connect_sync(endpoints, timeout=timeout, exactly_once=exactly_once, random=Random(1))
 
 
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 5
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.005)
+wait_until = partial(until, timeout_s=5, each_s=0.005)
 
 
 def test_each_method_returns_what_the_node_answered() -> None:

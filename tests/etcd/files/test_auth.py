@@ -25,7 +25,7 @@ from coord.tools.importer.keys import ImportResult
 from coord.tools.importer.users import import_users
 from coord.types import PermissionType
 from simulators.fuzz.etcd_files import try_permissions
-from tests.clients.etcd import EtcdNode
+from tests.clients.etcd import etcd_node
 from tests.clients.run_etcd_files import founded, place, started
 from tests.integration.cluster import NodeProcess
 from tests.integration.mirrors import Side, sides
@@ -158,7 +158,7 @@ def test_users_keep_their_permissions_from_etcd_to_coord_and_back(tmp_path: Path
         root.call("auth/user/grant", user="u2", role="backup")
         expected = permissions(ours, len(GRANTS))
         coord("export", f"--etcd={tmp_path}/file", f"--endpoints={ours.endpoint}", "--user=root:pw")
-        new = EtcdNode(place(str(tmp_path), "new"), wrapper=("etcd",))
+        new = etcd_node(place(str(tmp_path), "new"), "etcd")
         restore = ["etcdctl", "snapshot", "restore", f"{tmp_path}/file", *founded(new)]
         subprocess.run(restore, check=True, capture_output=True, timeout=60)
         try:

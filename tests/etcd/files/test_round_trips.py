@@ -19,7 +19,7 @@ from coord.mvcc.records import decode_record
 from coord.mvcc.restore import JUMP
 from coord.protocol.passwords import is_password
 from coord.store.offline.restore import restore
-from tests.clients.etcd import EtcdNode
+from tests.clients.etcd import etcd_node
 from tests.clients.run_etcd_files import founded, place, started
 from tests.etcd.files.files import RELEASES, contents, made, opened, real, written
 from tests.integration.mirrors import Side, text
@@ -153,7 +153,7 @@ def test_a_real_etcd_writes_and_compacts_in_the_file(tmp_path: Path, count: int)
         (row_key(2, sub), write("KeyValue", [key.encode(), 2, 2, 1, bytes(950), 0])) for sub, key in enumerate(keys)
     ]
     write_etcd(snapshot(etcd_file(tmp_path / "file", key=rows)), "etcd", RealDisk().create(tmp_path / "back"))
-    node = EtcdNode(place(str(tmp_path), "etcd"), wrapper=("etcd",))
+    node = etcd_node(place(str(tmp_path), "etcd"), "etcd")
     restoring = ["etcdctl", "snapshot", "restore", str(tmp_path / "back"), *founded(node)]
     subprocess.run(restoring, check=True, capture_output=True, timeout=60)
     try:

@@ -17,7 +17,7 @@ import coord
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.services.handler_table import HANDLERS
 from coord.protocol.passwords import is_password
-from tests.conformance.etcd import EtcdServer
+from tests.conformance.etcd import etcd_server
 from tests.integration.cluster import NodeProcess
 
 HASH = bcrypt.hashpw(b"hashed", bcrypt.gensalt(4))
@@ -92,8 +92,8 @@ def test_only_the_password_that_was_set_authenticates(accepted: dict[str, list[s
 
 @pytest.mark.conformance
 def test_etcd_has_the_expected_outcome_in_each_password_case(tmp_path: Any) -> None:
-    with EtcdServer(tmp_path, "--bcrypt-cost=4") as server:
-        accepted = outcomes(server.port, lambda: post(server.port, "enable"))
+    with etcd_server(tmp_path, "--bcrypt-cost=4") as server:
+        accepted = outcomes(server.client_port, lambda: post(server.client_port, "enable"))
     assert accepted == {name: ours if theirs is None else theirs for name, (_, _, ours, theirs) in CASES.items()}
 
 

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import grpc
 import pytest
 
 import coord
+from bench.launcher import until
 from coord.etcd.encoding.protobuf import read, write
 from coord.etcd.services.handler_table import HANDLERS
 from tests.etcd.conftest import Ask
@@ -63,11 +64,7 @@ def keys(ask: Ask, prefix: bytes) -> list[bytes]:
     return [pair[0] for pair in ask("KV/Range", prefix, prefix[:-1] + b"0", 0, 0, 1, 2)[1]]
 
 
-def wait_until(is_so: Callable[[], bool]) -> None:
-    ends = time.monotonic() + TIMEOUT_S
-    while not is_so():
-        assert time.monotonic() < ends
-        time.sleep(0.01)
+wait_until = partial(until, timeout_s=TIMEOUT_S)
 
 
 def wait_for_keys(ask: Ask, prefix: bytes, *expected: bytes) -> None:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from attrs import define, evolve, field
 
+from bench.launcher import until
 from coord.errors import DamageError
 from coord.mvcc.restore import JUMP
 from coord.protocol.entries import decode_entry
@@ -27,7 +28,6 @@ from simulators.checks.linearizability import Verdict, check_linearizable
 from simulators.checks.locks import check_fences, check_locks
 from simulators.checks.watches import check_watches
 from simulators.model.replay import Replay, ReplayedWrite, ReplayModel, replay
-from tests.integration.processes import until
 
 from .clients import WAIT_TIMEOUT_S, Round
 

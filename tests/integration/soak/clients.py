@@ -17,12 +17,13 @@ from typing import Any
 
 from attrs import define, field
 
+from bench.launcher import until
 from coord.errors import ApiError, ClientError, Code, CoordError, OutcomeUnknown
 from coord.protocol.ops import Method, Op
 from coord.testing.checks.history import History, Kind, Operation, WatchRecord
 from coord.types import PermissionType
 from simulators.checks.locks import Holding
-from tests.integration.processes import ProcessCluster, until
+from tests.integration.processes import ProcessCluster
 
 from .apis import APIS, Api, EtcdApi, NativeApi
 

@@ -12,12 +12,12 @@ from pathlib import Path
 from attrs import define
 
 import coord
+from bench.launcher import until
 from coord.errors import ResourceExhausted
 from coord.limits import KIB, MIB
 from coord.tools.dev.fault_proxy import LinkFault
 from tests.integration.cluster import NodeProcess
 from tests.integration.fault_injector import UNNOTICED, Fault, FaultInjector
-from tests.integration.processes import until
 
 from .clients import TTL_S, WAIT_TIMEOUT_S, Round
 

@@ -20,10 +20,10 @@ from pathlib import Path
 from attrs import define, field
 
 import coord
+from bench.launcher import until
 from coord.protocol.features import NEWEST
 from coord.store.snapshot.contents import inspect
 from tests.integration.fault_injector import DISK_COPY, Fault, FaultInjector, shut_down_gracefully
-from tests.integration.processes import until
 from tests.integration.releases import SECOND, THIRD, unpack
 from tests.integration.secured import SecuredCluster
 

@@ -6,6 +6,7 @@ import errno
 import os
 import random
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from coord.node.node import Node
 from coord.store.snapshot.contents import Contents, inspect
 from coord.testing.sim.disk import SimDisk
 from coord.testing.sim.worker import SimWorker
+from tests.node import cluster_rig
 from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster
 
 pytestmark = pytest.mark.slow
@@ -51,12 +53,7 @@ class BackupRecorder:
         node.backup_schedule.log = note
 
 
-async def until(is_so: Callable[[], bool], within_s: float) -> None:
-    with trio.fail_after(within_s):
-        while True:
-            if is_so():
-                return
-            await trio.sleep(0.5)
+until = partial(cluster_rig.until, each_s=0.5)
 
 
 def with_directory(_: str, node: Node) -> None:

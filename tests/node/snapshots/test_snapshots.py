@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +32,7 @@ from coord.testing.sim.backend import SimBackend
 from coord.testing.sim.disk import SimDisk, SimFile
 from coord.testing.sim.worker import SimWorker
 from coord.transport.link import Link, LinkClosed
+from tests.node import cluster_rig
 from tests.node.fake_context import fake_context
 from tests.node.peer_rig import PeerCluster, Rig, dial_as, play
 from tests.store.hashes import state_hash
@@ -149,10 +151,7 @@ async def pair(cluster: PeerCluster, **settings: Any) -> tuple[SnapshotMember, S
     return leader, follower
 
 
-async def until(condition: Callable[[], object], limit_s: float = 60.0) -> None:
-    with trio.fail_after(limit_s):
-        while not condition():  # noqa: ASYNC110  # virtual time costs nothing
-            await sleep(0.01)
+until = partial(cluster_rig.until, within_s=60, each_s=0.01)
 
 
 def test_member_that_lags_gets_the_whole_state() -> None:
@@ -336,7 +335,7 @@ def test_a_slow_receiver_does_not_block_raft_messages() -> None:
         follower.worker._delay_s_max = 2.0
         follower.install_s = 20.0
         leader.snapshotter.send_to(2)
-        await until(lambda: leader.sent, 600.0)
+        await until(lambda: leader.sent, within_s=600.0)
         assert state_hash(follower.store) == state_hash(leader.store)
         assert not leader.rig.names("broken")
 
@@ -514,7 +513,7 @@ def test_transfer_to_a_silent_member_times_out() -> None:
         leader.snapshotter.send_to(2)
         await until(lambda: follower.files)
         cluster.network.stop("n2")
-        await until(lambda: leader.failed, PEER_PING_TIMEOUT_S + RETRY_S + 3)
+        await until(lambda: leader.failed, within_s=PEER_PING_TIMEOUT_S + RETRY_S + 3)
 
     play(scenario)
 
@@ -540,7 +539,7 @@ def test_a_member_that_cannot_take_a_snapshot_costs_few_files_and_recovers_soon(
         follower.disk.capacity_bytes = follower.disk.write_budget_bytes = None
         follower.worker.resume()
         cluster.network.heal()
-        await until(lambda: leader.sent, 10)
+        await until(lambda: leader.sent, within_s=10)
         await sleep(0.1)
         assert leader.files == []
 
@@ -555,7 +554,7 @@ def test_a_file_that_the_member_has_outgrown_is_not_offered_again() -> None:
         await until(lambda: leader.failed)
         fill(leader.store, 50, 10)
         leader.snapshotter.send_to(2)
-        await until(lambda: leader.sent == [(2, 150)], 5)
+        await until(lambda: leader.sent == [(2, 150)], within_s=5)
 
     play(scenario)
 

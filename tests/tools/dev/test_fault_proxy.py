@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from functools import wraps
@@ -11,6 +10,7 @@ from typing import Any
 import pytest
 import trio
 
+from bench.launcher import free_port
 from coord.codec import encode
 from coord.errors import ProtocolViolation
 from coord.tools.dev.fault_proxy import HOST, HelloReader, LinkFault, Relay
@@ -50,13 +50,6 @@ def test_a_stream_that_is_no_websocket_is_refused() -> None:
         HelloReader().feed(HEAD + b"\x82\x01x")
     with pytest.raises(ProtocolViolation):
         HelloReader().feed(bytes(300_000) + HEAD)
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind((HOST, 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 class Node:

@@ -72,12 +72,13 @@ def _run_load(settings: Settings, rate: int, callers: int, prefix: str, duration
     def progress(elapsed_s: float) -> None:
         show_progress(f"{elapsed_s:3.0f} / {duration_s:g} s")
 
-    connect = partial(coord.connect, timeout=settings.command_timeout_s, name="coord check", **settings.access)
+    options = {"timeout": settings.command_timeout_s, "name": "coord check", **settings.access}
+    connect = partial(coord.connect, settings.endpoints, **options)
 
     async def run() -> Report:
         async with AsyncExitStack() as stack:
             count = callers // _CALLERS_PER_CONNECTION
-            clients = [await stack.enter_async_context(connect(settings.endpoints)) for _ in range(count)]
+            clients = [await stack.enter_async_context(connect()) for _ in range(count)]
             return await generate_load(clients, Model(rate, callers), prefix.encode(), duration_s, Random(), progress)
 
     with cluster_errors():
