@@ -49,10 +49,12 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
     with (
         node(directory / "node") as server,
         coord.connect_sync(server.endpoint, name="夜间任务", timeout=60) as client,
-        client.lock("夜间任务", ttl=600),
+        client.session(ttl=600) as session,
+        session.lock("夜间任务"),
     ):
         for line in ("put k v", "role add r", "user add u --no-password", "cert ca", "snapshot save backup"):
             lines_of(line)
+        lines_of("role grant-permission r read k")
         lines_of("snapshot restore backup --data-dir=restored")
         yield lines_of
 

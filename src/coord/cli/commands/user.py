@@ -74,12 +74,11 @@ def _get(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("user")
     with settings.client() as client:
         response = client.user_get(name)
-        if not line.on("detail"):
-            show(printer.user(name, response))
-        else:
-            show(text_lines([f"User: {name}"]))
-            for role in response.names:
-                show(b"\n" + settings.printer("role").role(role, client.role_get(role)))
+        # With --detail, etcdctl prints a title and empty lines in all of its formats.
+        has_title = line.on("detail") and settings.format != "jsonl"
+        show(text_lines([f"User: {name}"]) if has_title else printer.user(name, response))
+        for role in response.names if line.on("detail") else ():
+            show(b"\n" * has_title + settings.printer("role").role(role, client.role_get(role)))
         has_old = settings.format == "simple" and _has_old_password(client, name)
     if has_old:
         used = [one.description for one in recent_logins(settings, name)[1] if one.client.is_password_old]

@@ -154,6 +154,25 @@ class JsonLinesPrinter:
         gone = [{"type": "DOWN", "address": one.address} for one in update.gone]
         return _lines([*gone, *({"type": "UP"} | instance_object(one) for one in update.came)])
 
+    def auth_change(self, text: str, response: r.AuthResponse) -> bytes:
+        return document({"done": text})
+
+    def auth_status(self, response: r.AuthStatusResponse) -> bytes:
+        return document({"enabled": response.enabled, "auth_revision": response.revision})
+
+    def names(self, what: str, response: r.NamesResponse) -> bytes:
+        return _lines({"name": name} for name in response.names)
+
+    def user(self, name: str, response: r.NamesResponse) -> bytes:
+        return document({"user": name, "roles": response.names})
+
+    def role(self, name: str, response: r.RoleResponse) -> bytes:
+        permissions = [
+            {"type": one.type.name.lower(), **text_field("key", one.key), **text_field("range_end", one.range_end)}
+            for one in response.permissions
+        ]
+        return document({"role": name, "permissions": permissions})
+
     def report(self, report: Report) -> bytes:
         return _lines([*report.objects(), dict(report.summary)])
 
