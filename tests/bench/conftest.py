@@ -1,4 +1,7 @@
-"""Lets tests import the modules of `bench/`, which is not a package, and load a node."""
+"""Lets tests import the modules of `bench/`, which is not a package, and load a node.
+
+This folder has no `__init__.py`: pytest would name it `bench`, which hides `bench.launcher`.
+"""
 
 from __future__ import annotations
 

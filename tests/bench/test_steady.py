@@ -76,7 +76,7 @@ def test_a_sync_belongs_to_the_interval_in_which_it_ended(steady: ModuleType, tm
             for at, ms in syncs
         ]
         (tmp_path / name).write_text("\n".join(lines) + "\n")
-        return SimpleNamespace(log=tmp_path / name)
+        return SimpleNamespace(log_path=tmp_path / name)
 
     async def found() -> tuple[float, list[tuple[float, float]]]:
         now = time.time()

@@ -1,7 +1,7 @@
 """The log: events of the catalogue as JSON lines on stderr, or in colour on a terminal.
 
 Every line passes structlog's processors: rate limit, fields, conditions, context and rendering.
-A call costs about 20 µs, so decisions are logged and requests are counted. A mistake in a log call must neither end a
+A call costs about 13 µs, so decisions are logged and requests are counted. A mistake in a log call must neither end a
 node nor lose the line: a node writes a field that does not match the catalogue as text. In tests, `RecordingLog`
 raises.
 """
