@@ -180,7 +180,7 @@ def main() -> None:
             check(first, etcd)
             measure("etcd: etcdctl snapshot save", [*save, files["etcd"], f"--endpoints={etcd.endpoint}"], etcd)
             founding = [f"--name={new.name}", f"--data-dir={new.data}", f"--initial-advertise-peer-urls={new.peer_url}"]
-            founding.append(f"--initial-cluster={new.name}={new.peer_url}")
+            new.directory.mkdir()
             measure("coord: coord snapshot restore", [*own, "snapshot", "restore", files["etcd"], *founding])
             new.spawn()
             new.wait_ready(START_S)
