@@ -29,7 +29,9 @@ def test_pairs_with_numbers_and_keys_of_every_width(has_leases: bool) -> None:
         values = [bytes(length) for length in (0, 1, 127, 128, 0, 20_000)]
         records = [encode([*row, value]) for row, value in zip(rows, values, strict=True)]
         whole = [[*row[:4], value, row[4]] for row, value in zip(rows, values, strict=True)]
-        assert write_pairs(records) == write("RangeResponse", [None, whole, False, 0])
+        names = "key", "create_revision", "mod_revision", "version", "value", "lease"
+        expected = RESPONSE(kvs=[dict(zip(names, pair, strict=True)) for pair in whole]).SerializeToString()
+        assert write_pairs(records) == write("RangeResponse", [None, whole, False, 0]) == expected
 
         states = [pack_state((mod, 7, create, version, lease)) for _, create, mod, version, lease in rows]
         keys = KeyStates([row[0] for row in rows], b"".join(states))

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from attrs import define, frozen
 
 from coord.errors import DecodeError
-from coord.etcd.encoding.pairs import write_pairs
+from coord.etcd.encoding.pairs import write_key_value, write_pairs
 from coord.etcd.encoding.request_limits import DEPTH_MAX, FIELDS_AT_ONCE, Todo, in_steps, too_deep
 from coord.etcd.encoding.schema import ENUMS, MESSAGES, Field
 from coord.etcd.encoding.varint import varint
@@ -233,37 +233,6 @@ def _writer(name: str) -> Callable[[Sequence[Any]], bytes]:
     return write_message
 
 
-# These functions take a third of the time of the general ones. Most responses consist of these messages.
-
-
-def _write_key_value(values: Sequence[Any]) -> bytes:
-    key, create_revision, mod_revision, version, value, lease = values
-    parts = [b"\x0a", varint(len(key)), key]
-    if create_revision:
-        parts += (b"\x10", varint(create_revision))
-    parts += (b"\x18", varint(mod_revision))
-    if version:
-        parts += (b"\x20", varint(version))
-    if value:
-        parts += (b"\x2a", varint(len(value)), value)
-    if lease:
-        parts += (b"\x30", varint(lease))
-    return b"".join(parts)
-
-
-def _write_plain_get(header: bytes, record: Sequence[Any]) -> bytes:
-    """Return a `RangeResponse` with one pair, from a record of coord."""
-    key, create_revision, mod_revision, version, lease, value = record
-    created = varint(create_revision)
-    modified = created if mod_revision == create_revision else varint(mod_revision)
-    pair = b"\x0a%b%b\x10%b\x18%b\x20%b" % (varint(len(key)), key, created, modified, varint(version))
-    if value:
-        pair += b"\x2a%b%b" % (varint(len(value)), value)
-    if lease:
-        pair += b"\x30" + varint(lease)
-    return b"\x0a%b%b\x12%b%b\x20\x01" % (varint(len(header)), header, varint(len(pair)), pair)
-
-
 def _write_range_response(values: Sequence[Any]) -> bytes:
     header, pairs, more, count = values
     parts: list[bytes] = []
@@ -271,7 +240,7 @@ def _write_range_response(values: Sequence[Any]) -> bytes:
         data = header if type(header) is bytes else _writer("ResponseHeader")(header)
         parts += (b"\x0a", varint(len(data)), data)
     for pair in pairs or ():
-        data = _write_key_value(pair)
+        data = write_key_value(pair)
         parts += (b"\x12", varint(len(data)), data)
     if more:
         parts.append(b"\x18\x01")
@@ -280,7 +249,8 @@ def _write_range_response(values: Sequence[Any]) -> bytes:
     return b"".join(parts)
 
 
-_BY_HAND: Final = {"KeyValue": _write_key_value, "RangeResponse": _write_range_response}
+_BY_HAND: Final = {"KeyValue": write_key_value, "RangeResponse": _write_range_response}
+"""These take a third of the time of the general functions. Most responses consist of these messages."""
 
 
 def _to_wire(field: Field) -> Callable[[Any], bytes]:
@@ -360,7 +330,9 @@ class ProtobufEncoding:
         return data[2:] if 0 < size < 0x80 and data[0] == 0x0A and data[1] == size else b""
 
     def write_plain_get(self, revision: int, record: Message) -> bytes:
-        return _write_plain_get(self.header(revision), record)
+        key, create, mod, version, lease, value = record
+        header, pair = self.header(revision), write_key_value((key, create, mod, version, value, lease))
+        return b"\x0a%b%b\x12%b%b\x20\x01" % (varint(len(header)), header, varint(len(pair)), pair)
 
     def field(self, name: str, place: int, value: Any) -> bytes:
         values: Message = [None] * len(MESSAGES[name])
