@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from coord.errors import FailedPrecondition, ResourceExhausted
-from coord.limits import BACKUP_DISCONNECTED_S, BACKUPS_MAX
+from coord.limits import BACKUP_DISCONNECTED_S, BACKUP_IDLE_S, BACKUPS_MAX, MIB
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost
@@ -68,15 +68,32 @@ def test_a_backup_is_kept_only_for_a_client_that_reconnects() -> None:
     play(scenario)
 
 
+async def unread_snapshot(node: Node) -> tuple[GrpcClient, int]:
+    node.backups.write_for_etcd = lambda view, file, pause: file.write(0, [bytes(3 * MIB)])
+    client = GrpcClient(node)
+    stream = client.open("/etcdserverpb.Maintenance/Snapshot", "SnapshotRequest", end=True)
+    client.unread.add(stream)
+    await client.run(2)
+    assert [task.name for task in client.connection._nursery.child_tasks] == ["call"]
+    return client, stream
+
+
+def test_a_snapshot_waits_for_its_reader_and_goes_on_at_once() -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        client, stream = await unread_snapshot(node)
+        await trio.sleep(1.1 * BACKUP_IDLE_S)
+        client.machine.increment_flow_control_window(8 * MIB, stream)
+        await client.run()
+        assert client.answers[stream].status[0] == "0"
+
+    play(scenario)
+
+
 @on_reset_and_hang_up
 def test_a_disconnect_ends_etcd_snapshots(leave: Leave) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         for _ in range(BACKUPS_MAX + 1):
-            client = GrpcClient(node)
-            stream = client.open("/etcdserverpb.Maintenance/Snapshot", "SnapshotRequest", end=True)
-            await client.run(0.04)
-            assert not client.answers[stream].is_ended
-            leave(client, stream)
+            leave(*await unread_snapshot(node))
         await trio.sleep(BACKUP_DISCONNECTED_S + 1.5)
         assert not node.backups._backups
 

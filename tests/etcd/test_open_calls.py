@@ -21,9 +21,8 @@ LOCK = "/v3lockpb.Lock/Lock"
 EXPIRED = ("4", "context deadline exceeded")
 
 
-def sleepers() -> int:
-    nurseries = trio.lowlevel.current_root_task().child_nurseries  # type: ignore[union-attr]
-    return sum(task.name == "coord.etcd.deadlines" for nursery in nurseries for task in nursery.child_tasks)
+def sleepers(client: GrpcClient) -> int:
+    return sum(task.name == "deadlines" for task in client.connection._nursery.child_tasks)
 
 
 def test_a_lock_that_waits_beyond_its_timeout_leaves_the_queue() -> None:
@@ -58,7 +57,7 @@ def test_calls_end_each_at_its_own_deadline_and_then_no_timer_is_left() -> None:
             await client.run(0.34)
             assert [at for at, stream in enumerate(streams) if client.answers[stream].is_ended] == ended
         assert {client.answers[stream].status for stream in streams[:3]} == {EXPIRED}
-        assert (node.watches.watch_count, sleepers()) == (1, 0)
+        assert (node.watches.watch_count, sleepers(client)) == (1, 0)
 
     play(scenario)
 
@@ -68,10 +67,10 @@ def test_the_timer_goes_with_its_connection() -> None:
         client = GrpcClient(node)
         client.call(end=False, grpc_timeout="1H")
         await client.run(0.1)
-        assert sleepers() == 1
+        assert sleepers(client) == 1
         client.socket.close()
         await trio.sleep(0.1)
-        assert sleepers() == 0
+        assert sleepers(client) == 0
 
     play(scenario)
 

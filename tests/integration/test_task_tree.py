@@ -6,6 +6,7 @@ import re
 import signal
 from pathlib import Path
 
+import grpc
 import pytest
 
 from coord import connect_sync
@@ -37,8 +38,16 @@ def listed(node: NodeProcess) -> set[tuple[str, str]]:
     lines = node.events("node.tasks.listed")[before:]
     assert sum(line["count"] for line in lines if line["name"] == "replicator") == 2
     assert next(line["waits"] for line in lines if line["name"] == "election").startswith("Election.run:")
+    assert [line["name"] for line in lines if not line["parent"]] == ["process"], "a task is outside the tree"
     parents = {parent for parent, _ in set.union(*pictured())}
     return {(line["parent"], line["name"]) for line in lines if line["parent"] in parents}
+
+
+def test_a_task_of_the_gateway_is_a_child_of_its_connection(shared: ProcessCluster) -> None:
+    node = shared[shared.leader()]
+    with grpc.insecure_channel(node.endpoint) as channel:
+        channel.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=120)
+        assert ("connection", "deadlines") in listed(node)
 
 
 def test_the_trees_of_leader_and_follower_match_the_picture_also_after_a_transfer(shared: ProcessCluster) -> None:

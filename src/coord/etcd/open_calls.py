@@ -37,8 +37,11 @@ class OpenCalls:
     A call gets no timer of its own. One task sleeps until the earliest deadline, and mostly finds that call answered.
     """
 
-    def __init__(self, metrics: Metrics, on_expired: Callable[[list[int]], None]) -> None:
+    def __init__(
+        self, metrics: Metrics, start_soon: Callable[..., None], on_expired: Callable[[list[int]], None]
+    ) -> None:
         self._methods = metrics.grpc_methods
+        self._start_soon = start_soon
         self._on_expired = on_expired
         self._open: dict[int, tuple[GrpcMethod, float, float]] = {}
         """By stream: the method, the start, and the deadline on Trio's clock."""
@@ -47,7 +50,7 @@ class OpenCalls:
         self.succeeded: list[int] = []
         """Streams whose unary calls were answered. `settle` ends them together, which costs less than `end`."""
         self._wake_at = inf
-        self._sleep: trio.CancelScope | None = None
+        self._sleep = trio.CancelScope()
 
     def begin(self, stream: int, path: str, timeout_ms: int | None) -> None:
         """Note a new call."""
@@ -88,21 +91,17 @@ class OpenCalls:
         self.settle()
         for stream in list(self._open):
             self.end(stream, CANCELED)
-        if self._sleep is not None:
-            self._sleep.cancel()
 
     def _wake(self, at: float) -> None:
-        self._wake_at = at
-        if self._sleep is None:
-            self._sleep = trio.CancelScope()
-            trio.lowlevel.spawn_system_task(self._expire, self._sleep, name="coord.etcd.deadlines")
-        self._sleep.deadline = at
+        if self._wake_at == inf:
+            self._start_soon(self._expire, "deadlines")
+        self._wake_at = self._sleep.deadline = at
 
-    async def _expire(self, sleep: trio.CancelScope) -> None:
-        with sleep:
+    async def _expire(self) -> None:
+        with self._sleep:
             await trio.sleep_forever()
         self.settle()
-        self._sleep, self._wake_at, now = None, inf, trio.current_time()
+        self._sleep, self._wake_at, now = trio.CancelScope(), inf, trio.current_time()
         if expired := [stream for stream, (_, _, deadline) in self._open.items() if deadline <= now]:
             self._on_expired(expired)
         earliest = min((deadline for _, _, deadline in self._open.values()), default=inf)

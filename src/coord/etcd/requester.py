@@ -36,6 +36,9 @@ class Output(Protocol):
     def is_slow(self) -> bool:
         """Return True if so much waits to be sent that watches should read from history."""
 
+    def fail(self, error: Exception) -> None:
+        """End the connection, whose code has failed in another's task. Raises errors of log and store (law 7)."""
+
 
 class OnLargeReply(ABC):
     """An `OnReply` that can also take a reply that is too large to decode at once."""
@@ -122,7 +125,10 @@ class Requester(ClientSink, SlicedSink):
             self.open.discard(request_id)
             on_reply = self._waiting.pop(request_id, None)
             if on_reply is not None and not self.is_gone:
-                on_reply(revision, result, ApiError.from_wire(error[0]) if error else None)
+                try:
+                    on_reply(revision, result, ApiError.from_wire(error[0]) if error else None)
+                except Exception as bug:
+                    self._output.fail(bug)
 
     def takes_view(self, request_id: int) -> bool:
         return isinstance(self._waiting.get(request_id), OnLargeReply)
@@ -145,11 +151,17 @@ class Requester(ClientSink, SlicedSink):
 
     def notify(self, notification: bytes) -> None:
         if not self.is_gone:
-            self._on_notification(notification)
+            try:
+                self._on_notification(notification)
+            except Exception as bug:
+                self._output.fail(bug)
 
     def flush(self) -> None:
         if not self.is_gone:
-            self._output.flush()
+            try:
+                self._output.flush()
+            except Exception as bug:
+                self._output.fail(bug)
 
     def is_slow(self) -> bool:
         return self._output.is_slow()

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
-from attrs import define
+import trio
+from attrs import define, field
 
 if TYPE_CHECKING:
     import random
@@ -95,7 +96,7 @@ class LoginsPort(Protocol):
 class Defragmentation:
     """The outcome of a repack that somebody asked for."""
 
-    is_done: bool = False
+    done: trio.Event = field(factory=trio.Event)
     failure: str = ""
 
 

@@ -10,6 +10,7 @@ from trio.lowlevel import Abort
 
 from coord.runtime.loop import Loop
 from coord.runtime.poller import current_poller
+from coord.runtime.shared_tasks import spawn
 
 
 class _Nothing:
@@ -51,7 +52,7 @@ TRIO: Final = Loop(
     wake=partial(trio.lowlevel.reschedule, next_send=_NOTHING),  # type: ignore[arg-type]  # Trio only unwraps it
     abort_succeeded=Abort.SUCCEEDED,
     abort_failed=Abort.FAILED,
-    spawn=trio.lowlevel.spawn_system_task,
+    spawn=spawn,
     wait_readable=trio.lowlevel.wait_readable,
     wait_writable=trio.lowlevel.wait_writable,
     notify_closing=trio.lowlevel.notify_closing,

@@ -17,6 +17,7 @@ import trio
 from attrs import define
 
 from coord.runtime.busy_poll import BUSY_POLL_S, DISPLACED_S, SHARED_POLLS, SHARED_S, BusyPoll
+from coord.runtime.shared_tasks import spawn
 
 SOCKETS_PER_PASS: Final = 128
 """How many sockets are read before other tasks run. Next time, the kernel reports the others first."""
@@ -241,5 +242,5 @@ def current_poller() -> Poller | None:
     if poller is None and hasattr(select, "epoll"):
         poller = Poller()
         _POLLER.set(poller)
-        trio.lowlevel.spawn_system_task(poller.run, name="coord.runtime.poller")
+        spawn(poller.run, name="poller")
     return poller

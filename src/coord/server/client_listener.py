@@ -13,6 +13,7 @@ from attrs import define, field
 
 from coord import __version__, errors
 from coord.config import Url
+from coord.errors import NodeError
 from coord.etcd.connection import EtcdConnection, JsonConnection
 from coord.etcd.encoding.json import JsonEncoding
 from coord.etcd.encoding.protobuf import ProtobufEncoding
@@ -129,10 +130,10 @@ class ClientListener:
         routers = {is_tls: self._router(is_tls) for is_tls in (False, True)}
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._accept, nursery, routers)
                 for url in self._listeners.urls:
                     self.log("client.listener.opened", url=str(url))
                 task_status.started()
+                await self._accept(nursery, routers)
         finally:
             self._listeners.close()
 
@@ -225,7 +226,7 @@ class ClientListener:
             peer = peer_name(sock)
             if self._handshakes.admits(address_of(peer)):
                 self._handshakes.add(address_of(peer))
-                nursery.start_soon(self._handshake, sock, peer, routers[url.is_tls])
+                nursery.start_soon(self._handshake, sock, peer, routers[url.is_tls], name="connection")
             else:
                 self._refuse_socket(sock)
 
@@ -295,15 +296,19 @@ class ClientListener:
         link.close(CLOSE_TRY_LATER, reason)
 
     async def _isolate(self, link: Link, client_hello: ClientHello | None) -> None:
-        """Serve one connection. An error ends this connection alone (law 7)."""
+        """Serve one connection. An error in any of its tasks ends it alone, unless log or store has failed (law 7)."""
         try:
             await self._serve_connection(link, client_hello)
-        except OSError as error:
+        except* NodeError:
+            link.abort()  # closing would wait for the client
+            raise
+        except* OSError as group:
             # The kernel was short of something, such as memory to poll this socket.
-            self._on_refused(link.peer, 503, error.strerror or str(error))
+            error = group.exceptions[0]
+            self._on_refused(link.peer, 503, getattr(error, "strerror", None) or str(error))
             link.close(CLOSE_TRY_LATER, _TOO_MANY)
-        except Exception as error:
-            self.log("client.connection.failed", peer=link.peer, error=repr(error))
+        except* Exception as group:
+            self.log("client.connection.failed", peer=link.peer, error=", ".join(map(repr, group.exceptions)))
             link.close(CLOSE_INTERNAL, "internal error, see this node's log")
 
     async def _serve_connection(self, link: Link, client_hello: ClientHello | None) -> None:

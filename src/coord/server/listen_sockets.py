@@ -51,7 +51,7 @@ class ListenSockets:
         `on_pause(url, why, seconds)` is called when no descriptors are left.
         """
         for url, sock in self._sockets:
-            nursery.start_soon(accept_all, sock, partial(on_accept, url), partial(on_pause, url))
+            nursery.start_soon(accept_all, sock, partial(on_accept, url), partial(on_pause, url), name="accept")
 
     def close(self) -> None:
         """Close all sockets. Accepted connections go on."""

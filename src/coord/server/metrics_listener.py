@@ -62,7 +62,7 @@ class MetricsListener:
                     sock.close()
                 else:
                     self._connections += 1
-                    nursery.start_soon(self._serve_connection, sock, routers[url.is_tls])
+                    nursery.start_soon(self._serve_connection, sock, routers[url.is_tls], name="connection")
 
             self._listeners.accept(nursery, on_accept, self._on_pause)
 

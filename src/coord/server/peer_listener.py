@@ -159,7 +159,7 @@ class PeerListener:
                         sock.close()
                     else:
                         self._links += 1
-                        nursery.start_soon(self._handshake, sock, router)
+                        nursery.start_soon(self._handshake, sock, router, name="connection")
 
                 self._listeners.accept(nursery, on_accept, self._on_pause)
                 for url in self._listeners.urls:

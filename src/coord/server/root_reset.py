@@ -35,6 +35,9 @@ class _NoConnection:
     def is_slow(self) -> bool:
         return False
 
+    def fail(self, error: Exception) -> None:
+        raise error
+
 
 async def poll_reset_file(data_dir: str, node: NodePort, metrics: Metrics, log: Log) -> None:
     """Poll for the file until cancelled."""

@@ -12,7 +12,10 @@ from coord.observe.log import Log
 
 def log_tasks(log: Log, root: Task) -> None:
     """Log `root` and all below it, parents first. Equal tasks share a line, because connections can be thousands."""
-    for (name, parent, waits), count in Counter(_walk(root, "")).items():
+    assert root.parent_nursery is not None
+    # A system task would be a second root. Trio's own have names in angle brackets.
+    roots = (task for task in root.parent_nursery.child_tasks if not task.name.startswith("<"))
+    for (name, parent, waits), count in Counter(line for task in roots for line in _walk(task, "")).items():
         log("node.tasks.listed", name=name, parent=parent, waits=waits, count=count)
 
 

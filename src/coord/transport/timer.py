@@ -46,7 +46,7 @@ class LinkTimer:
         self._links[link] = None
         if not self._is_running:
             self._is_running = True
-            self._loop.spawn(self._run, name="coord.transport.timer")
+            self._loop.spawn(self._run, name="link timer")
 
     def remove(self, link: Ticked) -> None:
         """Stop calling `link`. Unknown ones are ignored."""

@@ -30,6 +30,9 @@ class Connection:
         self.encoding = ProtobufEncoding(self.node)
         self.statuses: dict[int, int] = {}
 
+    def start_soon(self, task: Any, name: str) -> None:
+        trio.lowlevel.spawn_system_task(task)
+
     def begin_message(self, stream: int, size_bytes: int) -> None: ...
     def send_part(self, stream: int, part: bytes) -> None: ...
     def flush(self) -> None: ...

@@ -78,6 +78,13 @@ class SlowReader(Connection):
     def is_slow(self, stream: int) -> bool:
         return self.is_full
 
+    def start_soon(self, task: Any, name: str) -> None:
+        trio.lowlevel.spawn_system_task(task)
+
+    async def wait_for_capacity(self, stream: int) -> None:
+        while self.is_slow(stream):  # noqa: ASYNC110  # the test only sets a flag
+            await trio.sleep(1)
+
     def send(self, stream: int, *messages: bytes) -> None:
         self.received += messages
 
@@ -114,7 +121,7 @@ async def read_slowly() -> None:
         if node.asked:
             assert node.answer(Method.SNAPSHOT, [7, size, b"again"]) == [7], "the node must not forget it"
             kept += 1
-    assert kept >= BACKUP_IDLE_S
+    assert 4 <= kept <= 8
     assert len(connection.received) == BACKUP_FRAGMENT_BYTES // BLOB_BYTES
     connection.is_full = False
     await trio.sleep(2)

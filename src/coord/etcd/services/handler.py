@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, ClassVar, Protocol
 
 from coord.errors import DecodeError
@@ -25,6 +25,12 @@ class Connection(Protocol):
     login: Login
     early_login: Login | None
     """See `EtcdConnection`."""
+
+    def start_soon(self, task: Callable[[], Awaitable[None]], name: str) -> None:
+        """Start a task that ends with the connection. Its error ends the connection."""
+
+    def fail(self, error: Exception) -> None:
+        """See `Output`."""
 
     def requester_for(self, metadata: Mapping[str, str]) -> Requester:
         """Return the requester for the user of a call's token. Raises `ApiError` if the token is not valid.
@@ -83,6 +89,10 @@ class StreamHandler(ABC):
         self.connection = connection
         self.stream = stream
         self.metadata = metadata
+
+    def fail(self, error: Exception) -> None:
+        """See `Output`."""
+        self.connection.fail(error)
 
     def on_message(self, data: bytes) -> None:
         """Decode and handle a message of the client."""

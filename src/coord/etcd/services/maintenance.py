@@ -2,36 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
 
 from coord.errors import ResourceExhausted, Unavailable
-from coord.etcd.services.multi_step import CallerGone, MultiStepCall, Pause, Request, Steps
+from coord.etcd.services.multi_step import MultiStepCall, Request, Steps, Wait
 from coord.etcd.status import ETCD_RELEASE, OK
-from coord.limits import KIB
+from coord.limits import BACKUP_IDLE_S, KIB
 from coord.node.members.conf_change import NotLeader
 from coord.protocol.ops import Method
 
 _BLOB_BYTES: Final = 32 * KIB
 _SHA_BYTES: Final = 32
 """The file ends with a SHA-256, which has a message of its own."""
-_POLL_S: Final = 0.1
-"""This and the backoff are pauses in waits without a deadline."""
-_BACKOFF_S: Final = 0.005
-_BACKOFF_S_MAX: Final = 1.0
-"""Nothing wakes this call when the client has read more. So it polls, with exponential backoff."""
 
 
-class _MaintenanceCall(MultiStepCall):
-    def _raise_if_gone(self) -> None:
-        if self.is_gone:
-            raise CallerGone
-
-
-class Defragment(_MaintenanceCall):
+class Defragment(MultiStepCall):
     """Waits for all compactions, and then repacks the store, which shrinks its file (S46).
 
     Operators compact, defragment, and disarm NOSPACE. Their next write must then find the space.
@@ -48,20 +38,15 @@ class Defragment(_MaintenanceCall):
                 yield Request(Method.ALARM_LIST, [])
         is_free = trio.Event()
         node.after_compaction(is_free.set)
-        yield from self._wait_until(is_free.is_set)
+        yield Wait(is_free.wait)
         outcome = node.defragment()
-        yield from self._wait_until(lambda: outcome.is_done)
+        yield Wait(outcome.done.wait)
         if outcome.failure:
             raise ResourceExhausted(f"coord: {outcome.failure}")
         self.connection.answer(self.stream, self.connection.encoding.write(self.response_type, []))
 
-    def _wait_until(self, condition: Callable[[], bool]) -> Steps[None]:
-        while not condition():
-            yield Pause(_POLL_S)
-            self._raise_if_gone()
 
-
-class MoveLeader(_MaintenanceCall):
+class MoveLeader(MultiStepCall):
     """Transfers the leadership. As in etcd, only the leader takes this call."""
 
     request_type, response_type = "MoveLeaderRequest", "MoveLeaderResponse"
@@ -75,7 +60,7 @@ class MoveLeader(_MaintenanceCall):
         self.connection.answer(self.stream, self.connection.encoding.write(self.response_type, []))
 
 
-class Snapshot(_MaintenanceCall):
+class Snapshot(MultiStepCall):
     """Sends the whole state in etcd's format. The node makes the file first, so a slow client holds up nobody."""
 
     request_type, response_type = "SnapshotRequest", "SnapshotResponse"
@@ -85,8 +70,7 @@ class Snapshot(_MaintenanceCall):
         backup = yield from _begin()
         size = 0
         while not size:
-            yield Pause(_POLL_S)
-            self._raise_if_gone()
+            # The node holds this request while it makes the file.
             _, (_, size, _) = yield Request(Method.SNAPSHOT, [backup])
         yield from self._send(backup, size)
         self.connection.finish(self.stream, OK, "")
@@ -108,17 +92,11 @@ class Snapshot(_MaintenanceCall):
                 offset += len(blob)
                 messages.append(write(self.response_type, [None, max(0, end - offset), blob, ETCD_RELEASE]))
             self.connection.send(self.stream, *messages)
-            yield from self._wait_for_capacity(backup)
-
-    def _wait_for_capacity(self, backup: int) -> Steps[None]:
-        pause_s = _BACKOFF_S
-        while self.is_slow():
-            yield Pause(pause_s)
-            self._raise_if_gone()
-            pause_s = min(2 * pause_s, _BACKOFF_S_MAX)
-            if pause_s == _BACKOFF_S_MAX:
-                # The node drops a backup that nobody asks for.
-                yield Request(Method.SNAPSHOT, [backup])
+            while self.is_slow():
+                yield Wait(partial(self.connection.wait_for_capacity, self.stream), BACKUP_IDLE_S / 4)
+                if self.is_slow():
+                    # The node drops a backup that nobody asks for.
+                    yield Request(Method.SNAPSHOT, [backup])
 
 
 def _begin() -> Steps[int]:

@@ -7,7 +7,9 @@ can it send the next request.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Generator, Mapping
+from collections.abc import Awaitable, Callable, Generator, Mapping
+from functools import partial
+from math import inf
 from typing import Any, ClassVar, TypeVar
 
 import trio
@@ -46,13 +48,14 @@ class AwaitChange:
 
 
 @frozen
-class Pause:
-    """Resumes the generator after this time."""
+class Wait:
+    """Waits until a function returns, or the time is up. `CallerGone` is raised if the caller has gone."""
 
-    seconds: float
+    until: Callable[[], Awaitable[object]]
+    timeout_s: float = inf
 
 
-Steps = Generator[Request | AwaitChange | LockWait | Pause, tuple[int, Any], T]
+Steps = Generator[Request | AwaitChange | LockWait | Wait, tuple[int, Any], T]
 """For a `LockWait`, the generator gets its last reply. `CallerGone` is raised in it if the caller has gone."""
 
 
@@ -78,6 +81,7 @@ class MultiStepCall(StreamHandler):
         self._steps: Steps[None] | None = None
         self._outcome: tuple[Any, Exception | None] | None = None
         """The result that the generator waits for."""
+        self._wait_scope: trio.CancelScope | None = None
         self.is_gone = False
 
     @abstractmethod
@@ -108,6 +112,8 @@ class MultiStepCall(StreamHandler):
 
     def end(self) -> None:
         self.is_gone = True
+        if self._wait_scope is not None:
+            self._wait_scope.cancel()
         if self._requester.open and not self.cleans_up:
             self._requester.end()
         if self._watcher is not None:
@@ -140,14 +146,15 @@ class MultiStepCall(StreamHandler):
                 return
             self._perform(step)
 
-    def _perform(self, step: Request | AwaitChange | LockWait | Pause) -> None:
+    def _perform(self, step: Request | AwaitChange | LockWait | Wait) -> None:
         if isinstance(step, Request):
             self._requester.request(step.code, step.arguments, self._on_reply)
             self._requester.send_writes()
-        elif isinstance(step, Pause):
-            trio.lowlevel.spawn_system_task(self._sleep, step.seconds, name="coord.etcd.pause")
         elif self.is_gone:
             self._outcome = None, CallerGone()
+        elif isinstance(step, Wait):
+            self._wait_scope = trio.move_on_after(step.timeout_s)
+            self.connection.start_soon(partial(self._wait, step, self._wait_scope), "call")
         elif isinstance(step, LockWait):
             self._watcher = Requester(self.connection.node, self.connection.metrics, self, login=self._login)
             self._watcher.request(Method.LOCK_WAIT, list(step), self._on_lock_reply)
@@ -158,9 +165,10 @@ class MultiStepCall(StreamHandler):
             arguments = [step.key, step.range_end, step.since, 0, step.only_deletes, False, False, False, True]
             self._watcher.request(Method.WATCH_CREATE, arguments, self._on_watch_created)
 
-    async def _sleep(self, seconds: float) -> None:
-        await trio.sleep(seconds)
-        self._outcome = (0, None), None
+    async def _wait(self, step: Wait, scope: trio.CancelScope) -> None:
+        with scope:
+            await step.until()
+        self._outcome = (0, None), CallerGone() if self.is_gone else None
         self.flush()
 
     def _on_reply(self, revision: int, result: Any, error: ApiError | None) -> None:

@@ -120,6 +120,9 @@ class Backups(Part):
             self._fetch_from_stream(requester, backup, backup.stream, offset)
         elif backup.file is not None:
             self._fetch_from_file(requester, backup, backup.file, offset)
+        elif backup.is_for_etcd:
+            self._answer_waiting(backup)
+            backup.waiting = requester
         else:
             self._answer(requester, backup)
 
@@ -245,12 +248,12 @@ class Backups(Part):
             self.disk.remove(job.path)
 
         def done(error: BaseException | None) -> None:
-            if self._has_failed(backup, error):
-                return
-            backup.file, backup.size_bytes = files[0], files[0].size()
-            self._log_end(backup, job.index, job.term)
-            if backup.id not in self._backups:
-                self._free(files[0])
+            if not self._has_failed(backup, error):
+                backup.file, backup.size_bytes = files[0], files[0].size()
+                self._log_end(backup, job.index, job.term)
+                if backup.id not in self._backups:
+                    self._free(files[0])
+            self._answer_waiting(backup)
 
         self.copier.submit(run, done)
 

@@ -100,6 +100,7 @@ class Repacker(Part):
 
     def _end(self, failure: str) -> None:
         if self._serving is not None:
-            self._serving.is_done, self._serving.failure = True, failure
+            self._serving.failure = failure
+            self._serving.done.set()
         self._job = self._serving = None
         self._resumes_at = self.clock() + REPACK_INTERVAL_S
