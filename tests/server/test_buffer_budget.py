@@ -16,7 +16,7 @@ from coord.codec import NULL
 from coord.etcd.encoding.protobuf import write
 from coord.etcd.link import ByteLink, JsonLink
 from coord.limits import CLIENT_BUFFERS_STALL_S, KIB, MIB, PING_TIMEOUT_S
-from coord.node.reads.long_reads import Steps
+from coord.mvcc.slicing import Steps
 from coord.node.request import Request
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
@@ -269,7 +269,7 @@ def test_only_long_reads_wait_while_the_budget_is_tight() -> None:
     rig, long, short = ReaderRig(), Client(), Client()
     rig.reader.env.are_buffers_tight = lambda: True
 
-    def collect(steps: int) -> Steps:
+    def collect(steps: int) -> Steps[bytes | None]:
         for _ in range(steps):
             rig.now += 0.01
             yield

@@ -16,6 +16,7 @@ from coord.mvcc.backend import Backend, Position
 from coord.mvcc.history import slices
 from coord.mvcc.key_index import DELETED, POSITION, KeyIndex
 from coord.mvcc.records import KEY, decode_record
+from coord.mvcc.slicing import Steps
 
 HASH_SLICE_RECORDS = 2_000
 _GROUP_BITS: Final = 12
@@ -67,7 +68,7 @@ def _in_order(numbers: array[int]) -> Iterator[Sequence[int]]:
 
 def hash_steps(
     index: KeyIndex, backend: Backend, revision: int, compacted: Callable[[], int], count: int = HASH_SLICE_RECORDS
-) -> Generator[None, None, tuple[int, int]]:
+) -> Steps[tuple[int, int]]:
     """Return `(hash, compact_revision)`: a CRC32C over the records up to `revision` that compaction keeps.
 
     All members get the same hash at the same revision and compacted revision, however much each has removed. It yields

@@ -15,6 +15,7 @@ from coord.limits import RANGE_PAGE_BYTES, RANGE_SLICE_BYTES, RANGE_SLICE_KEYS, 
 from coord.mvcc.backend import Position
 from coord.mvcc.key_index import Found, KeyIndex, KeyStates, pack_state
 from coord.mvcc.records import VALUE, decode_record, encode_record
+from coord.mvcc.slicing import Steps
 from coord.mvcc.sorting import Runs
 from coord.protocol.ranges import RangeRequest
 from coord.types import SortOrder, SortTarget
@@ -25,7 +26,7 @@ RangeResult = tuple[list[bytes], bool, int]
 """`(records, more, count)`. As in etcd, `count` ignores the limit and the filters."""
 _READ_RECORDS: Final = 32
 """The most records that are read at once. Their size is not known in advance, so they are few."""
-RangeSteps = Generator[None, None, RangeResult]
+RangeSteps = Steps[RangeResult]
 Batch = list[bytes] | KeyStates
 RangeSlices = Generator[Batch, None, tuple[bool, int]]
 """Yields the records of a range in order, some at a time, and returns `(more, count)`. An empty list is a pause."""

@@ -7,7 +7,7 @@ state of a later release needs a hash of its own, after these.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+from collections.abc import Iterable
 from hashlib import blake2b
 from itertools import islice
 from struct import Struct
@@ -21,7 +21,7 @@ from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.cluster import ClusterState
 from coord.mvcc.exactly_once import ClientTable
 from coord.mvcc.leases import LeaseTable
-from coord.mvcc.slicing import SliceBudget
+from coord.mvcc.slicing import SliceBudget, Steps
 from coord.types import Holder
 
 PARTS: Final = ("cluster", "leases", "clients", "keys", "users")
@@ -78,7 +78,7 @@ def copy_state(
     return StateCopy(encode(hashed), leases.copy(), clients.copy(), auth.stored(), leases.holders.copy())
 
 
-def digest_steps(state: StateCopy) -> Generator[None, None, list[int]]:
+def digest_steps(state: StateCopy) -> Steps[list[int]]:
     """Return the hashes of `state` in the order of `PARTS`. Yields between slices."""
     leases = yield from _hash_rows(state.leases, _LEASE)
     for count, (lease, holder) in enumerate(state.holders.items(), 1):
@@ -89,7 +89,7 @@ def digest_steps(state: StateCopy) -> Generator[None, None, list[int]]:
     return [_hash(state.cluster), leases, clients]
 
 
-def hash_users(state: StateCopy) -> Generator[None, None, int]:
+def hash_users(state: StateCopy) -> Steps[int]:
     """Return the hash of users and roles. Yields between slices."""
     hasher, budget = _HASHER.copy(), SliceBudget()
     for part in state.users.parts():
@@ -99,7 +99,7 @@ def hash_users(state: StateCopy) -> Generator[None, None, int]:
     return int.from_bytes(hasher.digest(), "big")
 
 
-def _hash_rows(rows: Iterable[tuple[int, ...]], layout: Struct) -> Generator[None, None, int]:
+def _hash_rows(rows: Iterable[tuple[int, ...]], layout: Struct) -> Steps[int]:
     """Return a hash that does not depend on the order of the rows, because a restart changes that."""
     rest = iter(rows)
     value = 0

@@ -7,7 +7,7 @@ round too, and so do watches without a start revision. A watch with one is creat
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, cast
 
@@ -19,7 +19,7 @@ from coord.errors import InvalidArgument, Unimplemented
 from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, READ_SMALL_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
 from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.ranges import encode_range, is_in_key_order
-from coord.mvcc.slicing import SliceBudget
+from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.clients.logins import Logins
 from coord.node.clients.sink import ClientSink
 from coord.node.context import Part
@@ -35,7 +35,7 @@ from coord.node.reads.long_reads import SMALL_RESULT_BYTES
 from coord.node.reads.reader import Reader
 from coord.node.reads.sorted_lists import sorted_list
 from coord.node.reads.views import SlicedSink, View
-from coord.node.request import Request, Serve, Steps, size_of
+from coord.node.request import Request, Serve, size_of
 from coord.node.slow_requests import LATE_S
 from coord.node.snapshots.backups import Backups
 from coord.node.watches.watch_broadcaster import WatchBroadcaster
@@ -163,7 +163,7 @@ class Dispatcher(Part):
         record = self.machine.get(key)
         return encode_range(([], False, 0) if record is None else ([record], False, 1))
 
-    def _serve_range(self, sink: Sink, request_id: int, request: RangeRequest) -> bytes | Steps | None:
+    def _serve_range(self, sink: Sink, request_id: int, request: RangeRequest) -> bytes | Steps[bytes | None] | None:
         if not isinstance(sink, SlicedSink) or not sink.takes_view(request_id):
             return self._get(request.key) if request.is_plain_get else self.reader.range(request)
         size_bytes = len(request.key) + len(request.range_end)
@@ -187,8 +187,13 @@ class Dispatcher(Part):
         )
 
     def _from_view(
-        self, sink: SlicedSink, request_id: int, steps: Steps, request: RangeRequest | list[Any], size_bytes: int
-    ) -> Steps:
+        self,
+        sink: SlicedSink,
+        request_id: int,
+        steps: Steps[bytes | None],
+        request: RangeRequest | list[Any],
+        size_bytes: int,
+    ) -> Steps[bytes | None]:
         """Answer a range or a transaction at once if that takes one step and little memory, or else from a view."""
         try:
             next(steps)
@@ -231,7 +236,7 @@ class Dispatcher(Part):
             queue(request, steps)
 
     def _time_to_live(self, request: Request, lease: int, with_keys: bool = False) -> None:
-        def serve() -> Steps:
+        def serve() -> Steps[bytes | None]:
             auth, sink = self.machine.auth, request.sink
             if not self.leases.is_leading:
                 self.leader_proxy.forward(request)  # S9, as in `_renew`
@@ -258,7 +263,7 @@ class Dispatcher(Part):
     def _lease_list(self, request: Request) -> None:
         sink = request.sink
 
-        def serve() -> Steps:
+        def serve() -> Steps[bytes | None]:
             auth, order = self.machine.auth, self.leases.order()
             leases = [lease for lease, *_ in auth.leases.copy()]
             budget = SliceBudget()
@@ -357,7 +362,7 @@ class Dispatcher(Part):
     def _hash_kv(self, request: Request, revision: int = 0) -> None:
         self.reader.queue(request, partial(self._hash, revision))
 
-    def _hash(self, revision: int) -> Generator[None, None, bytes]:
+    def _hash(self, revision: int) -> Steps[bytes]:
         at = revision if revision > 0 else self.machine.revision
         if at > self.machine.revision:
             raise errors.future_revision()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from math import inf
 from sys import getsizeof
 from typing import Any, Final
@@ -12,14 +12,13 @@ from attrs import define, field
 from coord.errors import ApiError, Code, NodeError
 from coord.limits import READS_PENDING_BYTES_MAX
 from coord.mvcc.auth.store import Login
+from coord.mvcc.slicing import Steps
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.context import Part
 from coord.node.ports import Refused, Sink
 from coord.protocol.requests import QUESTIONS, SHAPES
 
-Steps = Generator[None, None, bytes | None]
-"""Returns the encoded result, or None if the request is answered in another way."""
-Serve = Callable[[], bytes | Steps | None]
+Serve = Callable[[], bytes | Steps[bytes | None] | None]
 """Makes the reply: at once, in slices, or later by itself (None)."""
 
 _RECOUNT_INTERVAL_S: Final = 0.02

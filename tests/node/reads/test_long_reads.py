@@ -10,10 +10,10 @@ from coord.codec import NULL, decode
 from coord.errors import Compacted, ResourceExhausted, Unavailable
 from coord.limits import COMPACTION_HELD_S_MAX, RANGE_SLICE_KEYS, RANGES_COLLECTED_MAX
 from coord.mvcc.auth.store import ANONYMOUS
-from coord.mvcc.slicing import run
+from coord.mvcc.slicing import Steps, run
 from coord.node.reads.sorted_lists import sorted_list
 from coord.node.reads.views import SlicedSink, View, Views
-from coord.node.request import Request, Steps
+from coord.node.request import Request
 from coord.protocol.ranges import RangeRequest
 from tests.mvcc.rig import Rig as Machine
 
@@ -41,7 +41,7 @@ def test_concurrent_long_reads_are_bounded_and_none_runs_for_a_client_that_does_
     collecting: list[Client] = []
     most = 0
 
-    def collect(client: Client) -> Steps:
+    def collect(client: Client) -> Steps[bytes | None]:
         nonlocal most
         rig.now += 0.01
         yield
@@ -72,7 +72,7 @@ def test_a_read_of_an_etcd_client_that_has_begun_has_no_deadline() -> None:
 
         def reply_from(self, request_id: int, view: View) -> None: ...
 
-    def compare() -> Steps:
+    def compare() -> Steps[bytes | None]:
         for _ in range(20):
             rig.now += 1
             yield

@@ -6,7 +6,7 @@ Nothing runs while nobody asks. Requests that come together share one search.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -19,10 +19,10 @@ from coord.codec import array_head, encode
 from coord.errors import ApiError
 from coord.limits import INCIDENT_EVENTS_BYTES_MAX, INCIDENT_REQUESTS_MAX, INCIDENTS_MAX
 from coord.mvcc.auth.store import Login
-from coord.mvcc.slicing import SliceBudget
+from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.inspect.fan_out import Answer, FanOut
 from coord.node.reads.reader import Reader
-from coord.node.request import Request, Serve, Steps
+from coord.node.request import Request, Serve
 from coord.observe.explain.event import parse_time
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
@@ -70,7 +70,7 @@ class Incidents:
     _awaited: int = 0
     _fetched_at: float = -inf
     _has_news: bool = False
-    _search: Generator[None, None, None] | None = None
+    _search: Steps[None] | None = None
     _search_s: float = 0.0
     _next_search_at: float = -inf
     _encoded: dict[bool, list[bytes]] = field(factory=dict)
@@ -131,7 +131,7 @@ class Incidents:
             return error.text
         return ""
 
-    def _answer(self, limit: int, has_evidence: bool) -> Steps:
+    def _answer(self, limit: int, has_evidence: bool) -> Steps[bytes | None]:
         if self._search is None and self._has_news and self.clock() >= self._next_search_at:
             self._search, self._search_s, self._has_news = self._find(), 0.0, False
         # The search belongs to no request. If this one is cancelled, the next one goes on with it.
@@ -142,7 +142,7 @@ class Incidents:
         tail = encode(self._count > len(rows)) + encode(sorted(self._silent.values()))
         return array_head(3) + array_head(len(rows)) + b"".join(rows) + tail
 
-    def _step(self, search: Generator[None, None, None]) -> None:
+    def _step(self, search: Steps[None]) -> None:
         began = self.clock()
         try:
             self._search = search if next(search, True) is None else None
@@ -152,7 +152,7 @@ class Incidents:
         self._search_s += self.clock() - began
         self._next_search_at = self.clock() + min(self._search_s * _PAUSE_PER_WORK, _PAUSE_S_MAX)
 
-    def _find(self) -> Generator[None, None, None]:
+    def _find(self) -> Steps[None]:
         explainer, budget = Explainer(), SliceBudget()
         for name, line in [(events.name, line) for events in self._events.values() for line in events.lines]:
             explainer.feed(orjson.loads(line) | {"node": name})

@@ -7,11 +7,12 @@ from functools import partial
 from typing import Any, Final
 
 from coord.mvcc import past
+from coord.mvcc.slicing import Steps
 from coord.node.dispatch import Dispatcher
-from coord.node.request import Request, Steps
+from coord.node.request import Request
 from coord.protocol.ops import Method
 
-_READS: Final[dict[int, Callable[..., bytes | Steps]]] = {
+_READS: Final[dict[int, Callable[..., bytes | Steps[bytes | None]]]] = {
     Method.HISTORY: past.key_history,
     Method.REVISION_AT: past.revisions_at,
     Method.DIFF: past.diff,

@@ -12,9 +12,10 @@ from coord.errors import Unavailable
 from coord.limits import LISTED_DEFAULT, LISTED_MAX, RANGE_PAGE_BYTES
 from coord.mvcc.key_list import KeyPage
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.slicing import Steps
 from coord.mvcc.usage import NAME_BYTES_MAX, Usages, sum_usage
 from coord.node.reads.reader import Reader
-from coord.node.request import Request, Steps
+from coord.node.request import Request
 from coord.protocol.intervals import prefix_interval
 
 
@@ -33,7 +34,7 @@ class Space:
         limit = min(limit or LISTED_DEFAULT, LISTED_MAX, 1 + RANGE_PAGE_BYTES // (len(prefix) + NAME_BYTES_MAX))
         sink = request.sink
 
-        def serve() -> Steps:
+        def serve() -> Steps[bytes | None]:
             return self._sum(sink.login.name, Usages(prefix, depth or 1, limit))
 
         self.reader.queue(request, serve, is_serializable=is_serializable)
@@ -50,7 +51,7 @@ class Space:
         """Answer with one page of a level of the tree, or of a search."""
         sink = request.sink
 
-        def serve() -> Steps:
+        def serve() -> Steps[bytes | None]:
             machine = self.machine
             readable = yield from machine.auth.readable(sink.login.name)
             page = KeyPage(machine.index, machine.backend, readable, prefix, min(limit or LISTED_DEFAULT, LISTED_MAX))
@@ -59,7 +60,7 @@ class Space:
 
         self.reader.queue(request, serve, is_serializable=is_serializable)
 
-    def _sum(self, user: str, rows: Usages) -> Steps:
+    def _sum(self, user: str, rows: Usages) -> Steps[bytes | None]:
         machine = self.machine
         compacted, revision = machine.compact_revision, machine.revision
         view = self.reader.views.open(revision, ())

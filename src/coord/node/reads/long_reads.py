@@ -17,9 +17,10 @@ from attrs import define, field
 
 from coord.limits import RANGES_COLLECTED_MAX, REPLY_BYTES_MAX, REQUESTS_OPEN_PER_CONNECTION
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.slicing import Steps
 from coord.node.ports import Sink
 from coord.node.reads.views import SlicedSink
-from coord.node.request import Request, Steps
+from coord.node.request import Request
 from coord.protocol.ops import Method
 
 SMALL_RESULT_BYTES: Final = REPLY_BYTES_MAX // REQUESTS_OPEN_PER_CONNECTION
@@ -40,7 +41,7 @@ class LongReads:
     fail: Callable[[Request, Exception], None]
     are_buffers_tight: Callable[[], bool]
     postponed: deque[Request] = field(factory=deque)
-    _running: deque[tuple[Request, Steps]] = field(factory=deque)
+    _running: deque[tuple[Request, Steps[bytes | None]]] = field(factory=deque)
     _long: dict[Sink | None, Request] = field(factory=dict)
     """The reads that go on for longer than a turn, by `_slot_of`."""
 
@@ -56,7 +57,7 @@ class LongReads:
         """True if a read can go on at once."""
         return bool(self._running)
 
-    def add(self, read: Request, steps: Steps) -> None:
+    def add(self, read: Request, steps: Steps[bytes | None]) -> None:
         """Queue the steps of a read."""
         read.slices = 0
         self._running.append((read, steps))
@@ -131,7 +132,7 @@ class LongReads:
         # etcd's clients get their answers in slices.
         return read.slices > _SHORT_READ_SLICES and not isinstance(read.sink, SlicedSink) and self.are_buffers_tight()
 
-    def _interrupt(self, read: Request, steps: Steps) -> None:
+    def _interrupt(self, read: Request, steps: Steps[bytes | None]) -> None:
         _lift_deadline(read)
         if self._has_slot(read):
             self._long[_slot_of(read)] = read
@@ -139,7 +140,7 @@ class LongReads:
         else:
             self._postpone(read, steps)
 
-    def _postpone(self, read: Request, steps: Steps) -> None:
+    def _postpone(self, read: Request, steps: Steps[bytes | None]) -> None:
         steps.close()
         self.postponed.append(read)
 

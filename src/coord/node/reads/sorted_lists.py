@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Sequence
 from heapq import merge
 from itertools import islice
 from typing import Any, TypeVar
@@ -10,13 +10,12 @@ from typing import Any, TypeVar
 from coord import errors
 from coord.codec import array_head, encode
 from coord.limits import RANGE_SLICE_BYTES, RANGE_SLICE_KEYS
+from coord.mvcc.slicing import Steps
 
 _Item = TypeVar("_Item")
 
 
-def sorted_list(
-    items: Sequence[_Item], bytes_max: int, key: Callable[[_Item], Any] | None = None
-) -> Generator[None, None, bytes]:
+def sorted_list(items: Sequence[_Item], bytes_max: int, key: Callable[[_Item], Any] | None = None) -> Steps[bytes]:
     """Return the encoded array of `items` in order. Raises `answer_too_large` if it has more than `bytes_max`."""
     runs: list[list[Any]] = []
     for begin in range(0, len(items), RANGE_SLICE_KEYS):

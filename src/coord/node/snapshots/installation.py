@@ -8,11 +8,12 @@ A crash before the marker leaves the old state. After a later crash, the restart
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 
 from attrs import define
 
 from coord.limits import TURN_BUDGET_S
+from coord.mvcc.slicing import Steps
 from coord.node.context import Part
 from coord.node.storage.flusher import Flusher
 from coord.node.storage.log_writer import LogWriter
@@ -39,7 +40,7 @@ class Installation(Part):
     _message: SnapshotReceived | None = None
     _done: Callable[[bool], None] = lambda is_installed: None
     _is_marked: bool = False
-    _loading: Generator[None, None, None] | None = None
+    _loading: Steps[None] | None = None
     _revision_before: int = 0
     _started: float = 0.0
     _resumes_at: float = 0.0

@@ -7,7 +7,7 @@ are left out. A difference raises the CORRUPT alarm, because a member with a wro
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -21,6 +21,7 @@ from coord.limits import (
     STATE_HASH_SLICE_RECORDS,
 )
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.slicing import Steps
 from coord.mvcc.state_hash import PARTS, StateCopy, digest_steps, hash_users
 from coord.node.context import Part
 from coord.node.peers.links import Peers
@@ -88,7 +89,7 @@ class StateHasher:
     wake: Callable[[], None]
     report: Callable[[HashRequest, int, list[int]], None]
     """Called with the hashes of the state at an index. There are none if that state is gone."""
-    _steps: Generator[None, None, list[int]] | None = None
+    _steps: Steps[list[int]] | None = None
     _notify: Callable[[list[int]], None] = field(init=False)
     _compact_revision: int = 0
     _resumes_at: float = 0.0
@@ -130,7 +131,7 @@ class StateHasher:
         if self._steps is not None and self.clock() >= self._resumes_at:
             self.wake()
 
-    def _hash_all(self, state: StateCopy, revision: int) -> Generator[None, None, list[int]]:
+    def _hash_all(self, state: StateCopy, revision: int) -> Steps[list[int]]:
         hashes = yield from digest_steps(state)
         value, _ = yield from self.machine.hash_kv(revision, STATE_HASH_SLICE_RECORDS)
         return [*hashes, value, (yield from hash_users(state))]

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from coord.codec import head_at
 from coord.limits import WATCH_SLICE_RECORDS
 from coord.mvcc.backend import Backend, Position
 from coord.mvcc.history import read_slice
+from coord.mvcc.slicing import Steps
 from coord.mvcc.watch_index import WatchIndex
 from coord.node.watches.watcher import Watch
 
@@ -24,7 +25,7 @@ search does not take events times intervals, and it ends early if all watches ar
 _STEP: Final = 4 * WATCH_SLICE_RECORDS
 
 
-def find_spans(backend: Backend, revision: int, watches: Sequence[Watch]) -> Generator[None, None, dict[Keys, Span]]:
+def find_spans(backend: Backend, revision: int, watches: Sequence[Watch]) -> Steps[dict[Keys, Span]]:
     """Return the span of each watched interval that has events. Yields after every few milliseconds."""
     index: WatchIndex[Keys] = WatchIndex()
     hits: dict[Keys, int] = {}

@@ -6,7 +6,7 @@ revision that is too large for a scan goes to `large_revisions`, and its watches
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
 from attrs import define, field
@@ -18,6 +18,7 @@ from coord.limits import (
     WATCH_SLICE_RECORDS,
 )
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.slicing import Steps
 from coord.mvcc.watch_index import WatchIndex
 from coord.node.ports import Sink
 from coord.node.watches.delivery import Delivery, receivers_of
@@ -45,7 +46,7 @@ class UnsyncedWatchers:
     """Those of `_watches` that wait for a scan. The others wait for a large revision."""
     _large: dict[int, list[Watch]] = field(factory=dict)
     """By large revision: the watches for which it has not been searched yet."""
-    _search: tuple[int, list[Watch], Generator[None, None, None]] | None = None
+    _search: tuple[int, list[Watch], Steps[None]] | None = None
 
     def __attrs_post_init__(self) -> None:
         self.transfers = Transfers(self.delivery, self.clock, self._pass_revision, self.on_ended)
@@ -194,7 +195,7 @@ class UnsyncedWatchers:
             _discard(self._scanned, watch)
             held.add(watch)
 
-    def _start_transfers(self, revision: int, watches: list[Watch]) -> Generator[None, None, None]:
+    def _start_transfers(self, revision: int, watches: list[Watch]) -> Steps[None]:
         """Give a transfer to each watch that a large revision concerns. The others pass it."""
         compact_revision = self.machine.compact_revision
         if revision < compact_revision:

@@ -14,7 +14,7 @@ watches, so that their clients resume elsewhere. A snapshot that replaces the st
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from attrs import define, field
 
@@ -30,7 +30,7 @@ from coord.limits import (
     WATCHES_PER_CONNECTION,
 )
 from coord.mvcc.apply_result import RawEvent
-from coord.mvcc.slicing import SliceBudget
+from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.context import Part
 from coord.node.ports import Sink
 from coord.node.slow_requests import client_of
@@ -66,9 +66,9 @@ class WatchBroadcaster(Part):
     _unsent: list[tuple[Sink, dict[Watch | WatcherGroup, list[RawEvent]]]] = field(factory=list)
     """The connections that have not been sent `_unsent_revision` yet. It has left the inbox."""
     _unsent_revision: int = 0
-    _search: Generator[None, None, None] | None = None
+    _search: Steps[None] | None = None
     """Finds the watches for a large revision, which stays first in the inbox meanwhile."""
-    _permission_check: Generator[None, None, None] | None = None
+    _permission_check: Steps[None] | None = None
     """The rest of `cancel_denied`. No event is sent before it has ended, and no new entry is applied."""
     _is_behind: bool = False
     """True if the last turn has left something in the inbox."""
@@ -254,7 +254,7 @@ class WatchBroadcaster(Part):
             self._permission_check = self._cancel_denied(denial_of)
             self.wake()
 
-    def _cancel_denied(self, denial_of: Callable[[Watch], str]) -> Generator[None, None, None]:
+    def _cancel_denied(self, denial_of: Callable[[Watch], str]) -> Steps[None]:
         """Check all watches in slices (S39)."""
         budget = SliceBudget()
         for sink, watch_set in list(self._watch_sets.items()):
@@ -380,7 +380,7 @@ class WatchBroadcaster(Part):
         self.inbox.clear()
         self._unsent, self._search = [], None
 
-    def _start_transfers(self, revision: int) -> Generator[None, None, None]:
+    def _start_transfers(self, revision: int) -> Steps[None]:
         """Give a transfer to each synced watcher that a large revision concerns."""
         has_previous = revision > self.machine.compact_revision
         watches: list[Watch] = []
