@@ -67,7 +67,9 @@ def _check(holding: Holding, played: Replay, ledger: Ledger) -> Iterator[str]:
 
 
 def _owner(state: State, prefix: bytes) -> bytes | None:
-    return min((key for key in state if key.startswith(prefix)), key=lambda key: state[key][1], default=None)
+    """S25: the keys of a name that is nested in this one do not count."""
+    contenders = (key for key in state if key.startswith(prefix) and b"/" not in key[len(prefix) :])
+    return min(contenders, key=lambda key: state[key][1], default=None)
 
 
 def check_fences(holdings: Sequence[Holding]) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 import trio
@@ -17,18 +18,17 @@ from simulators.nodes.auth import ROOT_PASSWORD
 from simulators.nodes.clients import Caller
 from simulators.nodes.etcd_connection import EtcdConnection
 
-NAMES: Final = (b"n/1", b"n/2")
 _TTL_S: Final = 2
 _LOCK: Final = ("v3lockpb.Lock/Lock", "v3lockpb.Lock/Unlock")
 _ELECTION: Final = ("v3electionpb.Election/Campaign", "v3electionpb.Election/Resign")
 
 
-async def contend_by_etcd(caller: Caller) -> None:
+async def contend_by_etcd(caller: Caller, names: Sequence[bytes]) -> None:
     """Lock or campaign, each time with a new lease. Calls are given up, and repeated through other members."""
     randomness, world = caller.randomness, caller.world
     while not world.is_over:
         await trio.sleep(randomness.uniform(0.01, 0.3))
-        lease, name, is_election = randomness.randrange(1, 2**63), randomness.choice(NAMES), randomness.random() < 0.4
+        lease, name, is_election = randomness.randrange(1, 2**63), randomness.choice(names), randomness.random() < 0.4
         called_at = trio.current_time()
         if not (await caller.write(Op.LEASE_GRANT, [_TTL_S, lease], exactly_once=False)).is_done:
             continue
@@ -61,7 +61,7 @@ async def _call(caller: Caller, method: str, *fields: Any) -> list[Any] | None:
     return None
 
 
-async def contend_by_recipe(caller: Caller, cluster: Cluster) -> None:
+async def contend_by_recipe(caller: Caller, cluster: Cluster, names: Sequence[bytes]) -> None:
     """Take locks with a real client of coord, and keep its session as long as it can."""
     world = caller.world
     while not world.is_over:
@@ -71,16 +71,16 @@ async def contend_by_recipe(caller: Caller, cluster: Cluster) -> None:
                 client.session(ttl=3 * _TTL_S) as session,
             ):
                 while not (session.is_lost or caller.world.is_over):
-                    await _lock(caller, session)
+                    await _lock(caller, session, caller.randomness.choice(names))
         except CoordError as error:
             world.trace("failed", client=caller.name, text=str(error))
             await trio.sleep(0.1)
 
 
-async def _lock(caller: Caller, session: Session) -> None:
+async def _lock(caller: Caller, session: Session, name: bytes) -> None:
     called_at = trio.current_time()
     try:
-        async with session.lock(caller.randomness.choice(NAMES), wait=caller.randomness.choice((0.3, 1.5))) as lock:
+        async with session.lock(name, wait=caller.randomness.choice((0.3, 1.5))) as lock:
             caller.world.happened["locks by coord's recipe"] += 1
             await _hold(caller, Holding(caller.name, lock.key, called_at, trio.current_time(), lock.fence))
     except LockTimeout:

@@ -32,7 +32,7 @@ async def list_and_break(caller: Caller, cluster: Cluster) -> None:
 
 async def _list(caller: Caller, client: Client, holders: dict[int, object]) -> None:
     world, called_at = caller.world, trio.current_time()
-    locks = (await client.locks()).locks
+    locks = list((await client.locks()).locks)
     for lock in locks:
         world.wrong_lists += _errors(world, lock, called_at)
         for one in (*lock.holders, *lock.waiters):
@@ -40,6 +40,8 @@ async def _list(caller: Caller, client: Client, holders: dict[int, object]) -> N
                 world.happened["holders of leases that were listed"] += 1
                 if holders.setdefault(one.lease.id, holder) != holder:
                     world.wrong_lists.append(f"lease {one.lease.id:x} changed its holder")
+    # The probes of progress must keep theirs.
+    locks = [lock for lock in locks if not lock.holders[0].key.startswith(b"p/")]
     if locks and caller.randomness.random() < 0.1:
         shown = caller.randomness.choice(locks).holders[0]
         await trio.sleep(caller.randomness.choice((0.0, 0.0, 0.3)))

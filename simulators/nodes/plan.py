@@ -9,6 +9,7 @@ from attrs import define
 
 from coord.protocol.features import NEWEST, USERS
 from simulators.nodes.faults import FAULTS, PARTIAL_FAULTS, Fault
+from simulators.nodes.lasting_faults import LASTING_FAULTS, LONG_ROUND_TRIPS
 from simulators.nodes.lost_disks import LOSSES
 from simulators.nodes.operator_faults import CHANGES
 from simulators.nodes.restores import RestoreMethod
@@ -39,6 +40,16 @@ class Plan:
     """For the feature "restore"."""
     version: int = NEWEST
     """For the feature "releases": the highest cluster version that the operator asks for."""
+    lasting_fault: str = ""
+    """It comes after all other faults, and progress is checked meanwhile."""
+    slice_s: float = 0.0
+    """If it is not 0, a slice of work takes so long, and thresholds are small."""
+    lock_names: tuple[bytes, ...] = (b"n/1", b"n/2")
+
+    @property
+    def election_s(self) -> float:
+        """The election timeout of the members."""
+        return float(self.options.get("election_s", 1.0))
 
     @staticmethod
     def plain(seed: int) -> Plan:
@@ -81,4 +92,21 @@ class Plan:
         # The features bring clients of their own.
         plan.workers = max(2, plan.workers - len(plan.features) // 2)
         plan.features += ("past",) * (seed % 2 == 0)
+        return plan
+
+    @staticmethod
+    def degraded(seed: int, fault: str = "") -> Plan:
+        """Draw a short plan that ends with a lasting fault. Unless one is named, the seeds take them in turn."""
+        plan, randomness = Plan.of(seed), random.Random(f"degraded {seed}")
+        plan.lasting_fault = fault or tuple(LASTING_FAULTS)[seed % len(LASTING_FAULTS)]
+        plan.size, plan.seconds, plan.workers, plan.watchers = randomness.choice((3, 3, 3, 5)), 3.0, 2, 1
+        plan.slice_s, plan.lock_names = randomness.choice((0.001, 0.005)), (b"n/1", b"n/1/a")
+        # All members stay voters, so that any majority of them is a quorum.
+        plan.faults = tuple(name for name in plan.faults if name not in CHANGES)
+        plan.options |= {"snapshot_count": randomness.choice((10, 30)), "catch_up_entries": 20}
+        if plan.lasting_fault == LONG_ROUND_TRIPS:
+            trip_s = randomness.choice((0.3, 0.6, 1.0))
+            plan.options |= {"heartbeat_s": trip_s, "election_s": 10 * trip_s, "request_timeout_s": 5 + 20 * trip_s}
+            plan.size, plan.faults = 3, ()  # the other faults are made for the usual timers
+        plan.options["hash_check_interval_s"] = 10 * plan.election_s
         return plan

@@ -5,6 +5,7 @@
     python -m simulators.nodes.sim --seeds 0:100 --mixed      releases and the cluster version change often
     python -m simulators.nodes.sim --seeds 0:100 --rollbacks  several disks are rolled back at once
     python -m simulators.nodes.sim --seeds 0:100 --losses     members lose their disks, and rejoin by themselves
+    python -m simulators.nodes.sim --seeds 0:100 --degraded   a partial fault lasts, and progress is checked
 
 A run fails if a check finds an error, if the members differ at the end, or if the cluster does not recover. It also
 fails if too little happened to check.
@@ -16,7 +17,7 @@ import random
 import sys
 from collections import Counter
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import ExitStack
 from typing import Any
 
 import trio
@@ -27,19 +28,21 @@ from coord.testing.checks.history import History, Kind, Outcome
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
 from simulators.checks.linearizability import calls_by_key
+from simulators.checks.progress import ProgressChecker
 from simulators.model.replay import replay
 from simulators.nodes.clients import World
 from simulators.nodes.convergence import check_end, converge
 from simulators.nodes.coverage import ALL_FEATURES, count_events, must_happen
 from simulators.nodes.faults import Nemesis
 from simulators.nodes.imports import check_imports
+from simulators.nodes.lasting_faults import LASTING_FAULTS, Degradation
 from simulators.nodes.lost_disks import LOSSES
 from simulators.nodes.old_release import COMPARED, OldRelease
 from simulators.nodes.past import check_past_reads, check_times
 from simulators.nodes.plan import EVERYTHING, FEATURES, Plan
 from simulators.nodes.releases import release_faults
 from simulators.nodes.restores import ARCHIVE, Disaster
-from simulators.nodes.slices import small_slices
+from simulators.nodes.slices import small_slices, small_thresholds, timed_slices
 from simulators.nodes.verify import Lifetime, check_lifetime, check_monotonic, split
 from simulators.nodes.workload import Workload
 from simulators.seeds import play
@@ -87,9 +90,14 @@ class Report:
 
 def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None = None) -> Report:
     """Run a seed and check it. Raises what a node raises."""
-    report = Report(plan or Plan.of(seed))
-    with small_slices(random.Random(seed)) if "slices" in report.plan.features else nullcontext():
-        trace = run_traced(seed, lambda trace: _play(report, trace), DURATION_S_MAX, show)
+    report = Report(plan := plan or Plan.of(seed))
+    with ExitStack() as scaled:
+        if "slices" in plan.features or plan.slice_s:
+            scaled.enter_context(small_slices(random.Random(seed)))
+        if plan.slice_s:
+            scaled.enter_context(small_thresholds(random.Random(seed)))
+            scaled.enter_context(timed_slices(plan.slice_s))
+        trace = run_traced(seed, lambda trace: _play(report, trace), DURATION_S_MAX * plan.election_s, show)
     report.digest, report.lines = trace.digest, trace.lines
     return report
 
@@ -111,6 +119,11 @@ def run_rollbacks(seed: int, show: Callable[[str], None] | None = None) -> Repor
 def run_losses(seed: int, show: Callable[[str], None] | None = None) -> Report:
     """Run a seed with three or five members that lose their disks, and rejoin by themselves."""
     return run(seed, show, _plan_for("lost disk", seed))
+
+
+def run_degraded(seed: int, show: Callable[[str], None] | None = None) -> Report:
+    """Run a seed that ends with a lasting partial fault, and check progress."""
+    return run(seed, show, Plan.degraded(seed))
 
 
 def _plan_for(fault: str, seed: int) -> Plan:
@@ -137,6 +150,8 @@ async def _play(report: Report, trace: Trace) -> None:
             async with trio.open_nursery() as nursery:
                 workload.start(nursery)
                 disaster = await _inject_faults(report, workload, randomness)
+            if plan.lasting_fault:
+                await _degrade(report, workload, fork(randomness))
             background.cancel_scope.cancel()
         report.found += await converge(cluster, world)
         if not report.found:
@@ -173,6 +188,20 @@ async def _inject_faults(report: Report, workload: Workload, randomness: random.
         world.ends_at = trio.current_time() + plan.seconds * (1 - _BEFORE_RESTORE)
     await Nemesis(cluster, fork(randomness), faults, world.ends_at, report.faults).run(plan.tracks)
     return disaster
+
+
+async def _degrade(report: Report, workload: Workload, randomness: random.Random) -> None:
+    """Play the lasting fault. The usual clients cost much CPU time, so they run only as it begins and as it ends."""
+    plan, world = report.plan, workload.world
+    checker = ProgressChecker(plan.election_s, trio.current_time, report.found, world.happened)
+    report.faults[plan.lasting_fault] += 1
+    async with trio.open_nursery() as nursery:
+
+        def start_clients() -> None:
+            world.ends_at = trio.current_time() + plan.seconds
+            workload.start(nursery)
+
+        await Degradation(workload.cluster, randomness, checker, LASTING_FAULTS[plan.lasting_fault]).run(start_clients)
 
 
 def _lifetimes(cluster: Cluster, history: History, disaster: Disaster | None) -> list[Lifetime]:
@@ -225,7 +254,7 @@ def main(arguments: list[str] | None = None) -> int:
     """See the module's docstring. Return the number of failed seeds."""
     given = sys.argv[1:] if arguments is None else arguments
     # The narrower modes cannot cover most events.
-    modes = {"mixed": run_mixed, "rollbacks": run_rollbacks, "losses": run_losses}
+    modes = {"mixed": run_mixed, "rollbacks": run_rollbacks, "losses": run_losses, "degraded": run_degraded}
     expected = () if any(f"--{mode}" in given for mode in modes) else must_happen()
     return play(arguments, run, expected, COVERAGE_SEEDS, modes)
 

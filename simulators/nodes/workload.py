@@ -64,8 +64,8 @@ class Workload:
             start(clients.watch, LIMITED, is_etcd=self._draws("etcd"))
         if "locks" in plan.features:
             for _ in range(2):
-                start(contend_by_etcd, TRUSTED, is_etcd=True)
-                start(contend_by_recipe, ROOT, cluster)
+                start(contend_by_etcd, TRUSTED, plan.lock_names, is_etcd=True)
+                start(contend_by_recipe, ROOT, cluster, plan.lock_names)
             start(list_and_break, ROOT, cluster)
         if "imports" in plan.features:
             start(import_often, ROOT if self._draws("users") else TRUSTED, self.attempts)

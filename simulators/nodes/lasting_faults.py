@@ -1,0 +1,213 @@
+"""Partial faults that last longer than every bound of progress. Each leaves a healthy quorum."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from itertools import permutations, product
+from typing import Final
+
+import trio
+from attrs import define, field, frozen
+
+from coord.errors import ApiError
+from coord.protocol.features import NEWEST
+from coord.protocol.ops import Method, Op
+from coord.protocol.release import OWN
+from coord.testing.cluster import Cluster
+from simulators.checks.progress import DEAD_TTL, TTL, ProgressChecker
+from simulators.nodes.convergence import upgrade_outdated
+from simulators.nodes.operator import Operator
+from simulators.nodes.probes import LOCK_NAMES, Probes, is_ready
+
+DURATION: Final = 3 * TTL
+"""In election timeouts, like all times here."""
+LONG_ROUND_TRIPS: Final = "long round trips"
+
+
+@define(eq=False)
+class Degradation:
+    """One lasting fault, with the probes that judge it. `victims` are the members that it may harm."""
+
+    cluster: Cluster
+    randomness: random.Random
+    checker: ProgressChecker
+    fault: LastingFault
+    victims: list[str] = field(init=False)
+    probes: Probes = field(init=False)
+    _ends_at: float = 0.0
+
+    async def run(self, on_edge: Callable[[], None]) -> None:
+        """Play the fault, and repair it. `on_edge` is called just before each. No other fault may be active."""
+        cluster = self.cluster
+        with trio.fail_after(DURATION * self.checker.election_s):
+            await upgrade_outdated(cluster)
+            while not all(is_ready(member.node) for member in cluster.processes):  # noqa: ASYNC110  # virtual time
+                await trio.sleep(0.1)
+        self.victims = self.fault.victims(await self._members())
+        self.probes = Probes(cluster, self.checker, [name for name in cluster.names if name not in self.victims])
+        async with trio.open_nursery() as nursery:
+            await self.probes.start(nursery)
+            await self.probes.sleep(self.randomness.uniform(0, 2))
+            on_edge()
+            cluster.trace("lasting fault", victims=self.victims, leader=cluster.leader_now())
+            self._ends_at = trio.current_time() + DURATION * self.checker.election_s
+            await self.fault.inject(self)
+            await trio.sleep_until(self._ends_at)
+            on_edge()
+            cluster.heal()
+            for name in self.victims:
+                cluster.repair_disk(name)
+            await self.probes.sleep(2)
+            nursery.cancel_scope.cancel()
+
+    async def goes_on_after(self, low: float, high: float) -> bool:
+        """Wait for a drawn time, and return whether the fault still lasts."""
+        due = trio.current_time() + self.randomness.uniform(low, high) * self.checker.election_s
+        await trio.sleep_until(min(due, self._ends_at))
+        return due < self._ends_at
+
+    @property
+    def operator(self) -> Operator:
+        """An operator who tries everything once."""
+        return Operator(self.cluster, self.randomness, lambda: True)
+
+    async def _members(self) -> list[str]:
+        """Return all members, with the leader first or last."""
+        leader = await self.cluster.leader()
+        others = [name for name in self.cluster.names if name != leader]
+        self.randomness.shuffle(others)
+        return self.randomness.choice(([leader, *others], [*others, leader]))
+
+
+@frozen
+class LastingFault:
+    """What a fault does, and how it picks its victims from all members."""
+
+    inject: Callable[[Degradation], Awaitable[None]]
+    victims: Callable[[list[str]], list[str]]
+
+
+def _minority(members: list[str]) -> list[str]:
+    return members[: (len(members) - 1) // 2]
+
+
+def _nobody(members: list[str]) -> list[str]:
+    return []
+
+
+async def _slow_disk(run: Degradation) -> None:
+    for name in run.victims:
+        run.cluster.slow_disk(name, run.randomness.choice((0.3, 1.0, 4.0)), log_only=run.randomness.random() < 0.5)
+
+
+async def _hung_disk(run: Degradation) -> None:
+    for name in run.victims:
+        log, store = run.randomness.choice(((True, True), (True, False), (False, True)))
+        run.cluster.hang_disk(name, log=log, store=store)
+
+
+async def _full_disk(run: Degradation) -> None:
+    for name in run.victims:
+        run.cluster.fill_disk(name)
+
+
+async def _nearly_full_disk(run: Degradation) -> None:
+    """There is space for some entries, but not for a snapshot."""
+    for name in run.victims:
+        run.cluster.fill_disk(name, run.randomness.choice((2_000, 8_000)))
+    await _fall_behind(run)
+
+
+async def _narrow_links(run: Degradation) -> None:
+    bytes_per_s = run.randomness.choice((3_000, 10_000, 30_000))
+    for pair in permutations(run.cluster.names, 2):
+        if set(pair).intersection(run.victims):
+            run.cluster.narrow(*pair, bytes_per_s)
+    await _fall_behind(run)
+
+
+async def _fall_behind(run: Degradation) -> None:
+    """Pause the victims for so long that they may need a snapshot."""
+    for name in run.victims:
+        run.cluster.pause(name)
+    await run.goes_on_after(3, 5)
+    for name in run.victims:
+        run.cluster.resume(name)
+
+
+async def _long_round_trips(run: Degradation) -> None:
+    """The manual's election timeout is ten round trips. Half of the clients are as far away."""
+    far = [name for name in run.probes.names if run.randomness.random() < 0.5]
+    for pair in permutations([*run.cluster.names, *far], 2):
+        run.cluster.network.slow(*pair, run.checker.election_s / 20)
+
+
+async def _dropped_flows(run: Degradation) -> None:
+    """A NAT forgets its connections now and then: those of all clients, or those between two members."""
+    cluster, is_on = run.cluster, True
+    while is_on:
+        between_members = [tuple(run.randomness.sample(cluster.names, 2))]
+        for pair in product(run.probes.names, cluster.names) if run.randomness.random() < 0.7 else between_members:
+            cluster.drop_flows(*pair)
+        is_on = await run.goes_on_after(1.5 * TTL, 2 * TTL)
+
+
+async def _at_quota(run: Degradation) -> None:
+    """The space comes back early enough to show whether those who wait go on."""
+    monitors = [run.cluster.node(name).quota for name in run.cluster.names]
+    usual_bytes = monitors[0].quota_bytes
+    for monitor in monitors:
+        monitor.quota_bytes = max(monitor.in_use_bytes // 2, 1)
+    await run.goes_on_after(TTL, 1.3 * TTL)
+    for monitor in monitors:
+        monitor.quota_bytes = usual_bytes
+
+
+async def _leader_changes(run: Degradation) -> None:
+    """No leader stays for half a TTL."""
+    while await run.goes_on_after(0.25 * DEAD_TTL, 0.45 * DEAD_TTL):
+        await run.operator.move(None)
+
+
+async def _rolling_upgrade(run: Degradation) -> None:
+    """One member after the other restarts with this release, again and again. Then the cluster version rises."""
+    cluster = run.cluster
+    while await run.goes_on_after(2, 4):
+        if all(is_ready(member.node) for member in cluster.processes):
+            run.victims.append(name := run.victims.pop(0))
+            await cluster.stop(name)
+            cluster.members[name].host.release = OWN
+            await cluster.start(name)
+            await run.operator.request(Method.CLUSTER_VERSION, NEWEST)
+
+
+async def _bulk_writes(run: Degradation) -> None:
+    """A lock guards many keys below its name. Large entries come faster than a member can scan these."""
+    connection = run.cluster.connection(run.cluster.names[0])
+
+    async def put_many(prefix: bytes, count: int) -> None:
+        puts = [[int(Op.PUT), [b"%s/%d" % (prefix, 1000 + number), b""]] for number in range(count)]
+        with suppress(ApiError):
+            await connection.write(0, 0, [0, int(Op.TXN), None, [[], puts, []]], 5.0)
+
+    await put_many(LOCK_NAMES[0], 128)
+    while await run.goes_on_after(0.05, 0.1):
+        await put_many(b"p/bulk", 5)
+    connection.close()
+
+
+LASTING_FAULTS: Final = {
+    "lasting slow disk": LastingFault(_slow_disk, _minority),
+    "hung disk": LastingFault(_hung_disk, _minority),
+    "nearly full disk": LastingFault(_nearly_full_disk, _minority),
+    "full disk": LastingFault(_full_disk, _minority),
+    LONG_ROUND_TRIPS: LastingFault(_long_round_trips, _nobody),
+    "narrow links": LastingFault(_narrow_links, _minority),
+    "dropped flows": LastingFault(_dropped_flows, _nobody),
+    "store at its quota": LastingFault(_at_quota, _nobody),
+    "leader changes": LastingFault(_leader_changes, _nobody),
+    "rolling upgrade": LastingFault(_rolling_upgrade, list),
+    "bulk writes": LastingFault(_bulk_writes, _nobody),
+}
