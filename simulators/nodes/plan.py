@@ -106,7 +106,8 @@ class Plan:
         plan.options |= {"snapshot_count": randomness.choice((10, 30)), "catch_up_entries": 20}
         if plan.lasting_fault == LONG_ROUND_TRIPS:
             trip_s = randomness.choice((0.3, 0.6, 1.0))
-            plan.options |= {"heartbeat_s": trip_s, "election_s": 10 * trip_s, "request_timeout_s": 5 + 20 * trip_s}
+            plan.options |= {"heartbeat_s": trip_s, "election_s": 10 * trip_s}
             plan.size, plan.faults = 3, ()  # the other faults are made for the usual timers
+        plan.options["compacts_before_quota"] = randomness.random() < 0.5
         plan.options["hash_check_interval_s"] = 10 * plan.election_s
         return plan

@@ -183,15 +183,13 @@ class SimHost:
         machine = StateMachine(self.store)
         for _ in machine.load():
             pass
-        changed: dict[str, Any] = {
-            "snapshot_count": settings.snapshot_count,
-            "request_timeout_s": 5.0,
-            "release": self.release,
-        }
+        changed: dict[str, Any] = {"snapshot_count": settings.snapshot_count, "release": self.release}
         forget_old_cluster(self.directory, machine, recovery)
         members = founders(_IDENTITY, settings.flags, identity, machine, recovery)
         options = options_of(settings.flags, identity, members, **{**changed, **settings.options})
         metrics = self._metrics = Metrics()
+        if settings.network is not None and settings.network.ping_timeouts is not None:
+            settings.network.ping_timeouts = options.peer_timeouts.pings
         env = Environment(
             trio.current_time,
             self._new_id,
