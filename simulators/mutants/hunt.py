@@ -34,6 +34,7 @@ LISTS: Final = (
     "simulators.mutants.features",
     "simulators.mutants.reads",
     "simulators.mutants.entries",
+    "simulators.mutants.progress",
     "simulators.mutants.scripted",
 )
 """The default lists."""
