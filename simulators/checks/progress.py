@@ -10,9 +10,9 @@ from typing import Final
 from attrs import define, field, frozen
 
 TTL: Final = 10
-"""Of sessions. This and all bounds are in election timeouts, which are seconds by default."""
+"""Of sessions, in seconds. Members with slow timers raise it to their minimum."""
 DEAD_TTL: Final = 4
-"""Of the leases that nobody renews."""
+"""Of the leases that nobody renews. This and all bounds are in election timeouts, which are seconds by default."""
 
 
 @frozen

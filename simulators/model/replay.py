@@ -12,6 +12,7 @@ from typing import Any
 from attrs import define, field, frozen
 
 from coord.codec import decode
+from coord.mvcc.auth.store import SYSTEM
 from coord.protocol.entries import decode_entry, read_writes
 from coord.protocol.features import LEASE_HOLDERS, OLDEST, REVERTS, USERS
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_VERSION, EntryKind, Op, Resolved
@@ -76,7 +77,8 @@ class ReplayModel(Model):
         if self.resolved is not None and self.resolved[0] == Resolved.REFUSED:
             return Answer(self.revision, False, tuple(self.resolved[1][:2]))
         try:
-            require(self.users.allows(self.user, op, arguments, self.attached), "permissions")
+            is_automatic = op == Op.COMPACT and self.user == SYSTEM.name
+            require(is_automatic or self.users.allows(self.user, op, arguments, self.attached), "permissions")
             require(
                 guard is None or self.users.allows(self.user, Op.RANGE, guard[:1]), "the permission to read the fence"
             )

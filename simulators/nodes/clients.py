@@ -54,6 +54,8 @@ class World:
     """When the restore ended; infinite while it runs."""
     wrong_lists: list[str] = field(factory=list)
     holdings: list[Holding] = field(factory=list)
+    applying: list[tuple[float, float]] = field(factory=list)
+    """The times in which the leader worked on entries, if slices take time."""
     happened: Counter[str] = field(factory=Counter)
     """See `simulators.nodes.coverage`."""
 

@@ -21,7 +21,7 @@ from simulators.nodes.convergence import upgrade_outdated
 from simulators.nodes.operator import Operator
 from simulators.nodes.probes import LOCK_NAMES, Probes, is_ready
 
-DURATION: Final = 3 * TTL
+DURATION: Final = 30
 """In election timeouts, like all times here."""
 LONG_ROUND_TRIPS: Final = "long round trips"
 

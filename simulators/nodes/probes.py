@@ -62,10 +62,6 @@ class Probes:
         """Let time pass."""
         await trio.sleep(election_timeouts * self.checker.election_s)
 
-    @property
-    def _ttl_s(self) -> int:
-        return round(TTL * self.checker.election_s)
-
     def _nodes(self) -> list[Node]:
         return [member.node for member in self.cluster.processes if member.node is not None]
 
@@ -106,7 +102,7 @@ class Probes:
                     pass
 
     async def _keep_session(self, endpoints: Sequence[str], lock: bytes, task_status: trio.TaskStatus[None]) -> None:
-        async with self.client("holder", endpoints) as client, client.session(ttl=self._ttl_s) as session:
+        async with self.client("holder", endpoints) as client, client.session(ttl=TTL) as session:
             who = f"{self.names[-1]} at {', '.join(endpoints)}"
             task_status.started()
             while not session.is_lost:

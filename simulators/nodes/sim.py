@@ -147,6 +147,8 @@ async def _play(report: Report, trace: Trace) -> None:
             workload = Workload(plan, cluster, world, background)
             if "releases" in plan.features:
                 background.start_soon(old.collect, cluster)
+            if plan.slice_s:
+                background.start_soon(_note_applying, cluster, world, plan.election_s / 20)
             async with trio.open_nursery() as nursery:
                 workload.start(nursery)
                 disaster = await _inject_faults(report, workload, randomness)
@@ -156,6 +158,15 @@ async def _play(report: Report, trace: Trace) -> None:
         report.found += await converge(cluster, world)
         if not report.found:
             _check_run(report, workload, disaster, old)
+
+
+async def _note_applying(cluster: Cluster, world: World, step_s: float) -> None:
+    """A leader counts a lease only once it has applied the grant, and ends none within a large entry."""
+    while True:
+        began = trio.current_time()
+        await trio.sleep(step_s)
+        if (leader := cluster.leader_now()) is not None and cluster.node(leader).applier.lag:
+            world.applying.append((began, trio.current_time()))
 
 
 def _options(plan: Plan) -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from math import inf
 
 from attrs import evolve, frozen
@@ -32,12 +32,12 @@ class Lifetime:
     begins_at: float = 0.0
     ends_at: float = inf
 
-    def lease_durations(self) -> LeaseDurations:
+    def lease_durations(self, applying: Sequence[tuple[float, float]] = ()) -> LeaseDurations:
         """Check how long leases lasted. Those of real clients are left out, because no history has their renewals."""
         writes = [one.request for one in self.history.operations if one.kind is Kind.WRITE]
         known = {arguments[1] for _, op, _, arguments in writes if op == Op.LEASE_GRANT}
         grants = [one for one in self.played.writes if one.op == Op.LEASE_GRANT and one.arguments[-1] in known]
-        return check_durations(self.history, evolve(self.played, writes=grants), self.ledger)
+        return check_durations(self.history, evolve(self.played, writes=grants), self.ledger, applying=applying)
 
 
 def split(history: History, at: float) -> tuple[History, History]:
@@ -59,7 +59,7 @@ def check_lifetime(lifetime: Lifetime, world: World) -> Iterator[str]:
     history, played, ledger = lifetime.history, lifetime.played, lifetime.ledger
     yield from check_history(history, played)
     yield from check_leases(history, played)
-    yield from lifetime.lease_durations().found
+    yield from lifetime.lease_durations(world.applying).found
     yield from check_watches(history, played.model)
     yield from check_linearizable(history, {key: pair[5] for key, pair in lifetime.initial.items()})
     holdings = [one for one in world.holdings if lifetime.begins_at <= one.answered_at < lifetime.ends_at]

@@ -55,6 +55,7 @@ QUICK = {
         "delete the owner's key for a call that was given up",
         "let a watch outlive its permission",
     ),
+    "simulators.mutants.progress": ("be ready by a round that is not applied",),
     "simulators.mutants.scripted": (
         "drop the rest of a compare's line",
         "drop a second transaction",

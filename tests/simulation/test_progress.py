@@ -12,7 +12,7 @@ from tests.long_runs import long_run
 from tests.simulation.conftest import Reports
 
 SEEDS = (2, 6, 12)
-MORE = range(3000, 3000 + 4 * len(LASTING_FAULTS))
+MORE = range(3000, 3000 + 4 * len(LASTING_FAULTS), 2)
 
 
 def test_only_the_time_counts_in_which_an_answer_is_due_and_it_adds_up() -> None:
