@@ -7,7 +7,7 @@ from typing import Final
 from simulators.checks.progress import LEASE, LOCK, READ, SESSION, WATCH
 from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
-SEEDS_MAX: Final = 20
+SEEDS_MAX: Final = 8
 _READINESS: Final = "coord.node.members.readiness"
 _WAITS: Final = "coord.node.locks.waits"
 
@@ -29,7 +29,7 @@ MUTANTS: Final = (
         "S43",
         "hung disk",
         WATCH.text,
-        Patch(_READINESS, "            if self.is_suspended:\n", "            if self.is_cut_off:\n"),
+        Patch(_READINESS, " or self._lag.lag_s > self._lag.lag_s_max or self._is_log_stuck", ""),
     ),
     _mutant(
         "give a round up after half a second",

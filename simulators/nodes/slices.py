@@ -35,6 +35,7 @@ THRESHOLDS = {
     "WATCH_INBOX_REVISIONS_MAX": (2, 8),
 }
 """Constants of `coord.limits` that no run would reach, with the values to draw from."""
+_PASSES_AWAKE_MAX = 10_000
 _TURN_TIMES = ("TURN_BUDGET_S", "COMPACTION_TURN_S")
 
 
@@ -79,6 +80,12 @@ class _TimedLoop(Loop):
         super().__init__(clock, on_stall)
         self._slice_s = slice_s
         self._has_more = False
+        self._slept_at_pass = 0
+
+    def wake_for_requests(self) -> None:
+        # Virtual time would stand still. A real node would take a whole CPU.
+        assert self.passes - self._slept_at_pass < _PASSES_AWAKE_MAX, "a turn wakes the loop for ever"
+        super().wake_for_requests()
 
     async def run(self, steps: Sequence[Step], is_steady: Callable[[], bool]) -> None:
         await super().run([(inbox, self._observed(turn)) for inbox, turn in steps], is_steady)
@@ -99,6 +106,7 @@ class _TimedLoop(Loop):
             self._is_dirty = False
 
     async def _sleep(self) -> None:
+        self._slept_at_pass = self.passes
         if self._has_more:
             await trio.sleep(self._slice_s)
         else:
