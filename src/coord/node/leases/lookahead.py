@@ -78,12 +78,12 @@ class Lookahead:
         ends = self.clock() + TURN_BUDGET_S
         # The log begins behind the applied index while a snapshot is installed.
         while self.log.base_index <= self._seen < self.log.committed:
-            if self.clock() >= ends:
-                self.wake()
-                break
             self._seen += 1
             ((_, term, data),) = self.log.slice(self._seen, self._seen)
             self._read(term, data)
+            if self.clock() >= ends:
+                self.wake()
+                break
         return self._seen
 
     def due_check(self, leases: Sequence[int], user: str) -> Callable[[int], bool]:
