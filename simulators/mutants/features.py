@@ -148,14 +148,6 @@ MUTANTS: Final = (
         finds="has the time",
         setting="past",
     ),
-    Mutant(
-        "serve clients during a replay",
-        "S44",
-        (Patch("coord.node.members.replay", "self.directory.is_replaying()", "False"),),
-        SEEDS_MAX,
-        finds="was let in",
-        setting="users restore",
-    ),
     # All members of a run agree on this, and so does the model. Only the old source knows better.
     Mutant(
         "change a row without a new cluster version",

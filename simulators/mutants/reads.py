@@ -1,4 +1,4 @@
-"""Bugs planted in the renewal of leases (S22) and in readiness (S41). Their scenarios must find them."""
+"""Bugs planted in the renewal of leases (S22) and in readiness (S41, S44). Their scenarios must find them."""
 
 from __future__ import annotations
 
@@ -53,6 +53,14 @@ MUTANTS: Final = (
         "members.readiness",
         "            if self.is_suspended:\n",
         "            if False:\n",
+    ),
+    _mutant(
+        "serve clients during a replay",
+        "S44",
+        "a_member_joins_over_narrow_links",
+        "members.replay",
+        "self.directory.is_replaying()",
+        "False",
     ),
 )
 

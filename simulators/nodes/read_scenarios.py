@@ -1,8 +1,9 @@
-"""Scenarios for renewals of leases (S22) and for readiness (S41). Each one asserts that its rule holds."""
+"""Scenarios for renewals of leases (S22) and for readiness (S41, S44). Each one asserts that its rule holds."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -11,9 +12,12 @@ from coord.errors import ApiError
 from coord.protocol.ops import Method, Op
 from coord.testing.checks.history import WatchEnd, WatchRecord
 from coord.testing.cluster import Cluster
+from coord.testing.sim.connection import ConnectionLost
+from simulators.nodes.operator import Operator
 
 _LIVING: Final = 7
 _ENDING: Final = 8
+_SERIALIZABLE_READ: Final = [b"k", b"", 0, 0, 0, 0, True]
 
 
 async def _grant(cluster: Cluster, name: str, lease: int, ttl_s: int) -> None:
@@ -102,7 +106,32 @@ async def a_member_receives_but_cannot_send(cluster: Cluster) -> None:
     assert node.service.health()["linearizable_read"] is None, "a member that can call out again is not ready"
 
 
+async def a_member_joins_over_narrow_links(cluster: Cluster) -> None:
+    """S44, S45: it needs many seconds to catch up. Even a serializable read there shows no earlier state."""
+    writer, name = cluster.connection(await cluster.leader()), cluster.new_name()
+    for _ in range(30):
+        await writer.put(b"k", bytes(1000))
+    newest = await writer.put(b"k", b"new")
+    for other in cluster.names:
+        cluster.narrow(other, name, 5000)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(Operator(cluster, cluster.randomness, lambda: False).add, name)
+        revision = None
+        while revision is None:
+            await cluster.advance(0.1)
+            if name in cluster.members:
+                with suppress(ApiError, ConnectionLost):
+                    revision, _ = await cluster.connection(name).request(Method.RANGE, _SERIALIZABLE_READ, 0.5)
+        assert revision >= newest, "a member that began empty shows the past"
+    cluster.heal()
+
+
 READ_SCENARIOS: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
     scenario.__name__: scenario
-    for scenario in (all_members_are_starved, a_revoke_is_committed_but_not_applied, a_member_receives_but_cannot_send)
+    for scenario in (
+        all_members_are_starved,
+        a_revoke_is_committed_but_not_applied,
+        a_member_receives_but_cannot_send,
+        a_member_joins_over_narrow_links,
+    )
 }
