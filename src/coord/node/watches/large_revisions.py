@@ -111,6 +111,10 @@ class Transfers:
             ready = moved
         return False
 
+    def is_sending(self, sink: Sink) -> bool:
+        """Return True if a connection is in the middle of a revision."""
+        return sink in self._queues and self._queues[sink].running is not None
+
     def is_reading_below(self, revision: int) -> bool:
         """Return True if the removal of history below `revision` should wait, because a client is reading it."""
         now = self.clock()

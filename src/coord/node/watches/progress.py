@@ -100,9 +100,9 @@ class Progress:
         for request in waiting:
             sink = request.sink
             if sink not in reached:
-                reached[sink] = (
-                    -1 if self._is_ahead(sink, sent_revision) else self.unsynced.lowest(sink, sent_revision + 1) - 1
-                )
+                # An answer within a large revision would arrive after its events, and name the revision before.
+                must_wait = self._is_ahead(sink, sent_revision) or self.unsynced.transfers.is_sending(sink)
+                reached[sink] = -1 if must_wait else self.unsynced.lowest(sink, sent_revision + 1) - 1
             if reached[sink] >= request.revision:
                 # Events that came after the request are sent before the answer, so the answer must cover them too.
                 request.answer(reached[sink])
