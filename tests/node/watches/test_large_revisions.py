@@ -13,6 +13,7 @@ import trio
 from coord.limits import WATCH_HOLD_IDLE_S, WATCH_HOLD_S_MAX
 from coord.node.node import Node
 from coord.node.watches.fragments import Fragment
+from coord.node.watches.progress import ProgressRequest
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
@@ -312,5 +313,22 @@ def test_random_watches_get_exactly_the_applied_events(seed: int) -> None:
             node.watches.pause()
             node.watches.after_install(node.revision)
         await trio.sleep(randomness.choice([0, 0, 0, 0, 0.0005]))
+
+    play(scenario)
+
+
+def test_an_older_progress_request_is_not_answered_within_a_revision() -> None:
+    """etcd's clients would get the answer after the revision, and go back to the one before."""
+
+    async def scenario(host: SimHost, node: Node) -> None:
+        writer, reader = SimClient(node), SlowClient(node)
+        await fill(writer, KEYS)
+        before, answers = node.revision, list[int | None]()
+        await watch(reader, b"k", b"l")
+        await writer.write(Op.DELETE_RANGE, [b"k", b"l"])
+        await trio.sleep(0.1)
+        node.watches.progress.requests.append(ProgressRequest(reader, before, float("inf"), answers.append))
+        await read_for(reader, 10)
+        assert answers == [before + 1]
 
     play(scenario)
