@@ -318,7 +318,7 @@ MUTANTS: Final = (
     _mutant(
         "answer a request for progress before the start of all watches",
         "S40",
-        ("coord.node.watches.progress", "-1 if self._is_ahead(sink, sent_revision) else ", ""),
+        ("coord.node.watches.progress", "self._is_ahead(sink, sent_revision) or ", ""),
         setting="progress_waits_for_the_start_of_a_watch",
         seeds_max=2,
     ),

@@ -59,7 +59,7 @@ MUTANTS: Final = (
         "S44",
         "a_member_joins_over_narrow_links",
         "members.replay",
-        "self.directory.is_replaying()",
+        "self.env.directory.is_replaying()",
         "False",
     ),
 )

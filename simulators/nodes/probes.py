@@ -105,12 +105,14 @@ class Probes:
         async with self.client("holder", endpoints) as client, client.session(ttl=TTL) as session:
             who = f"{self.names[-1]} at {', '.join(endpoints)}"
             task_status.started()
-            while not session.is_lost:
+            while True:
                 self.checker.kept[SESSION.text] += 1
                 try:
                     await self._lock(session, lock, who)
                 except CoordError as error:
-                    if not (session.is_lost or (isinstance(error, ApiError) and is_auth_error(error))):
+                    if session.is_lost:
+                        break
+                    if not (isinstance(error, ApiError) and is_auth_error(error)):
                         self.checker.fail(LOCK, f"{who} got {error!r}")
                 await self.sleep(0.5)
             self.checker.fail(SESSION, f"{who} has lost it")
@@ -162,4 +164,4 @@ class Probes:
 
 def is_ready(node: Node | None) -> bool:
     """Return what `/readyz` says."""
-    return node is not None and all(error is None for error in node.health().values())
+    return node is not None and all(error is None for error in node.service.health().values())
