@@ -22,7 +22,7 @@ PRINTED = (
     r"SUCCESS\n\nOK\n",
     rf"Error: lock 'jobs/nightly' was not acquired within 0 s: jobs/nightly/{KEY} has it; "
     r"its holder is coord\[\d+\]@\S+ from \S+\nsomebody has it\n"
-    rf"jobs/nightly/{KEY}\n\n",
+    rf"NAME .*\njobs/nightly +holds +coord.* {KEY}\n",
     rf'{{"key":"deploy/{KEY}","value":"","create_revision":\d+,.*}}\n',
     rf"db/primary/{KEY}\n10\.0\.0\.1:5432\ndb/primary/{KEY}\n10\.0\.0\.1:5432\n",
     rf"registered 10\.0\.0\.5:80 as api/instance/{KEY}\n"

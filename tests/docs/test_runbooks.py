@@ -16,9 +16,8 @@ from tests.docs.test_walkthrough import SECTION
 
 BLOCK = re.compile(r"^ *```(?:sh|toml)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 NOT_RUN = {
-    # They install from a package index.
+    # It installs from a package index.
     "Install",
-    "Upgrade",
     # They have a shell and nodes of their own: see test_operations.py and test_backups.py.
     "Practise a restore",
     "Go back to any moment",

@@ -7,6 +7,7 @@ import os
 import pty
 import re
 import select
+import shlex
 import signal
 import socket
 import struct
@@ -22,6 +23,7 @@ import pytest
 
 import coord
 from coord.tools.dev.cluster import PORT_STEP
+from tests.docs.test_examples import examples, run
 
 pytestmark = pytest.mark.slow
 
@@ -139,6 +141,24 @@ def test_a_new_user_sees_an_election(terminal: Terminal) -> None:
     terminal.press("q")
     terminal.wait_end()
     assert termios.tcgetattr(terminal.slave) == terminal.before, "the terminal is as it was"
+
+
+def test_the_readme_works_after_the_first_node_is_killed(terminal: Terminal) -> None:
+    terminal.wait_for("3 nodes serve")
+    terminal.press("1k")
+    terminal.wait_for(r"leader n[23] term .*n1 dead", len(terminal.screen))
+    (_, commands), (_, program) = examples("sh", "README.md")[1], examples("python", "README.md")[0]
+    python = shlex.quote(sys.executable)
+    # The tests of clients run etcdctl.
+    script = re.sub(r"(?m)^(\.venv/bin/coord|etcdctl)", f"{python} -m coord", commands)
+    script += f"{python} -c {shlex.quote(program)}"
+    script = re.sub(r":([12]?7379)", lambda port: f":{int(port[1]) - 7379 + terminal.port}", script)
+    # In place of the default endpoint, which is n1.
+    ended = run(["sh", "-ec", script], f"127.0.0.1:{terminal.port}")
+    assert (ended.returncode, ended.stderr) == (0, "")
+    assert ended.stdout.count("greeting\nhello\n") == 2
+    terminal.press("q")
+    terminal.wait_end()
 
 
 def test_a_cut_off_leader_is_replaced(terminal: Terminal) -> None:
