@@ -1,4 +1,4 @@
-"""All limits. The relations between them are checked at import.
+"""The limits of what clients can fill, and those that parts share. Their relations are checked at import.
 
 When a limit is reached, the sender has to wait: a reader stops reading, a caller gets `ResourceExhausted`, a slow
 watcher becomes unsynced. Nothing acknowledged is ever dropped. A limit that ends in `_DEFAULT` is the default of a
@@ -117,6 +117,13 @@ HTTP2_CANCELLED_MAX: Final = 4 * REQUESTS_OPEN_PER_CONNECTION
 repetitions."""
 HTTP2_IDLE_FRAMES_MAX: Final = 1_024
 """The same for pings, settings, empty and unknown frames. Clients send one or two between answers."""
+TOKENS_MAX: Final = 64
+"""How many tokens a connection caches, with their logins."""
+UNWRITTEN_BYTES_MAX: Final = SEND_BUFFER_HIGH_BYTES // 4
+"""Large messages wait with their streams while the socket has not taken this much. In the link's buffer they would
+delay all other streams, and stop the reading of requests."""
+HTTP2_HEADERS_CACHED_MAX: Final = 1_024
+"""A client has one or two for each method. Beyond this number, all are dropped and collected again."""
 
 # Links between members.
 PEER_FRAME_BYTES: Final = 2 * MIB
@@ -228,6 +235,7 @@ CATCH_UP_ENTRIES: Final = 20_000
 """Entries that stay in memory although the store has them, for members that are a little behind."""
 CATCH_UP_ENTRIES_MAX: Final = 100_000
 """The same while a member is catching up."""
+STDERR_BACKLOG_BYTES_MAX: Final = MIB
 
 # Replication to one follower.
 INFLIGHT_MESSAGES_MAX: Final = 64
@@ -319,6 +327,12 @@ WATCH_TURN_CONNECTIONS: Final = 2_048
 connection gets several revisions in one frame."""
 WATCH_INBOX_REVISIONS_MAX: Final = 64
 """If more revisions are left after such a turn, no more entries are applied for now."""
+WATCH_BACKLOG_MAX: Final = 2 * WATCHES_PER_CONNECTION
+"""Each watch can be created and cancelled before the client reads."""
+WATCH_WAITING_BYTES_MAX: Final = 4 * FRAME_BYTES_MAX
+"""The keys in the requests that wait for earlier ones."""
+WATCH_BUFFER_BYTES_MAX: Final = 16 * MIB
+"""What a client keeps for a slow consumer. Above that, the node forgets the watch until the consumer has taken it."""
 
 # Exactly once.
 CLIENT_WINDOW: Final = 1_024
@@ -345,6 +359,8 @@ PROGRAM_NAME_CHARACTERS_MAX: Final = 128
 TOKEN_TTL_S_DEFAULT: Final = 3_600.0
 TOKENS_PROLONGED_MAX: Final = 65_536
 """Tokens whose last use a node remembers: some 16 MB. Beyond this, the one that was idle longest is not prolonged."""
+LEASES_CACHED_MAX: Final = 10_000
+"""Leases whose keys were checked against permissions."""
 
 # Ranges and compaction, in slices that do not stall the loop.
 LISTED_DEFAULT: Final = 100
@@ -399,6 +415,11 @@ REPACK_RETRY_S: Final = 5.0
 """How soon a repack notices that the disk has space again."""
 REPACK_SPARE_BYTES: Final = FLUSH_BYTES
 """A repack leaves this much of the disk free for the next flush."""
+SEARCHED_KEYS_MAX: Final = 200_000
+"""A page of a search ends after so many keys, so that its client can show what was found, or give up."""
+SPANS_MAX: Final = 1 << 20
+"""The times of revisions: twelve days with a write in every second, in 32 MiB. Older revisions lose their time. It
+decides what apply stores, so another limit needs a feature."""
 
 # Hash checks.
 HASH_CHECK_INTERVAL_S_DEFAULT: Final = 3_600.0

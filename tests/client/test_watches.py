@@ -255,7 +255,7 @@ def test_progress_comes_after_the_events_that_it_covers() -> None:
 
 
 def test_a_slow_watcher_is_bounded_and_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watches_module, "BUFFER_BYTES_MAX", 10_000)
+    monkeypatch.setattr(watches_module, "WATCH_BUFFER_BYTES_MAX", 10_000)
 
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)

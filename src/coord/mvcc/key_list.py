@@ -11,15 +11,13 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.limits import MIB, RANGE_SLICE_BYTES
+from coord.limits import MIB, RANGE_SLICE_BYTES, SEARCHED_KEYS_MAX
 from coord.mvcc import slicing
 from coord.mvcc.backend import Backend
 from coord.mvcc.key_index import KeyIndex
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.protocol.intervals import IntervalSet, prefix_interval
 
-SEARCHED_KEYS_MAX = 200_000
-"""A page of a search ends after so many keys, so that its client can show what was found, or give up."""
 PAGE_BYTES: Final = MIB
 _SEEK_WORK: Final = 4
 

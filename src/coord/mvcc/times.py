@@ -15,12 +15,11 @@ from typing import Final, NamedTuple
 from attrs import define, field
 
 from coord.codec import decode_trusted, encode
+from coord.limits import SPANS_MAX
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.cluster import ID_KEY
 
 # These decide what apply records. So they are part of the format, and no limits that one could change.
-SPANS_MAX = 1 << 20
-"""Twelve days with a write in every second, in 32 MiB. Older revisions lose their time."""
 BEHIND_MS_MAX: Final = 600_000
 """If all entries are behind the table for so long, an earlier clock was ahead, and its times are dropped."""
 _SECOND_MS: Final = 1000

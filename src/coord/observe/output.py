@@ -6,9 +6,9 @@ import os
 import select
 from typing import Final, Protocol
 
+from coord.limits import STDERR_BACKLOG_BYTES_MAX
 from coord.observe.stalls import disk_wait
 
-BACKLOG_BYTES_MAX: Final = 1024 * 1024
 _CHUNK_BYTES: Final = 4096
 """A pipe that polls as writable takes this much at once (PIPE_BUF)."""
 _NEWLINE: Final = ord("\n")
@@ -36,11 +36,11 @@ class DescriptorOutput:
 
     A journal that is stuck, or a terminal stopped by Ctrl-S, would hold up a blocking write forever, and
     with it the loop: the node would look alive and serve nobody. So the descriptor is polled before each
-    write; lines that it does not take wait in memory, and beyond `BACKLOG_BYTES_MAX` they are dropped and
+    write; lines that it does not take wait in memory, and beyond `STDERR_BACKLOG_BYTES_MAX` they are dropped and
     counted. (O_NONBLOCK would be simpler, but the flag belongs to the terminal that the shell shares.)
     """
 
-    def __init__(self, descriptor: int, backlog_bytes_max: int = BACKLOG_BYTES_MAX) -> None:
+    def __init__(self, descriptor: int, backlog_bytes_max: int = STDERR_BACKLOG_BYTES_MAX) -> None:
         self.dropped = 0
         self._descriptor = descriptor
         self._backlog = bytearray()

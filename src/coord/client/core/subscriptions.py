@@ -15,13 +15,9 @@ from coord.client.core.watch_state import RESUME_REASONS
 from coord.client.endpoints import REFUSALS_BEFORE_MOVING
 from coord.client.responses import Batch
 from coord.errors import ApiError, Code, PermissionDenied, compacted
-from coord.limits import MIB, PING_IDLE_S, REQUEST_TIMEOUT_MS_DEFAULT
+from coord.limits import PING_IDLE_S, REQUEST_TIMEOUT_MS_DEFAULT, WATCH_BUFFER_BYTES_MAX
 from coord.protocol.ops import Method, Notification
 
-BUFFER_BYTES_MAX: Final = 16 * MIB
-"""The most that a watch keeps for a slow consumer. Above that, the node forgets the watch until the consumer has taken
-it.
-"""
 EVENT_BYTES: Final = 400
 """The approximate memory of an event, without its key and value."""
 
@@ -155,7 +151,7 @@ class Subscriptions:
         if subscription.waiter is not None:
             self.core.wakes.append(subscription.waiter)
             subscription.waiter = None
-        if subscription.buffered_bytes > BUFFER_BYTES_MAX:
+        if subscription.buffered_bytes > WATCH_BUFFER_BYTES_MAX:
             self.unsubscribe(subscription)
             subscription.is_paused = True
 

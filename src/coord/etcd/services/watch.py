@@ -25,7 +25,7 @@ from coord.etcd.requester import Requester
 from coord.etcd.services.handler import Connection, StreamHandler
 from coord.etcd.services.unary import key_value
 from coord.etcd.status import NO_LEADER, UNAVAILABLE, needs_leader, status_of
-from coord.limits import FRAME_BYTES_MAX, KIB, MIB, REQUESTS_OPEN_PER_CONNECTION, WATCHES_PER_CONNECTION
+from coord.limits import KIB, MIB, REQUESTS_OPEN_PER_CONNECTION, WATCH_BACKLOG_MAX, WATCH_WAITING_BYTES_MAX
 from coord.mvcc.auth.store import user_empty
 from coord.node.watches.fragments import Fragment
 from coord.node.watches.large_revisions import Steps, WriteRevision, with_last
@@ -35,10 +35,6 @@ from coord.protocol.ops import Method, Notification
 EVENTS_JOINED_BYTES: Final = MIB
 """A message gets no further revision above this size. Many clients refuse messages above 4 MiB."""
 _SENT_AT_ONCE_BYTES: Final = 256 * KIB
-_BACKLOG_MAX: Final = 2 * WATCHES_PER_CONNECTION
-"""Each watch can be created and cancelled before the client reads."""
-_WAITING_BYTES_MAX: Final = 4 * FRAME_BYTES_MAX
-"""The keys in the requests that wait for earlier ones."""
 _NO_ID: Final = -1
 _EVENTS: Final = 7
 """The index of the events in a `WatchResponse`."""
@@ -106,8 +102,8 @@ class WatchStream(StreamHandler):
         self._creates: deque[_Create] = deque()
 
     def on_request(self, request: list[Any]) -> None:
-        is_full = len(self._requests) >= REQUESTS_OPEN_PER_CONNECTION or self._request_bytes > _WAITING_BYTES_MAX
-        if is_full or len(self._backlog) + len(self._creates) >= _BACKLOG_MAX:
+        is_full = len(self._requests) >= REQUESTS_OPEN_PER_CONNECTION or self._request_bytes > WATCH_WAITING_BYTES_MAX
+        if is_full or len(self._backlog) + len(self._creates) >= WATCH_BACKLOG_MAX:
             self.connection.finish(self.stream, *status_of(too_many_requests()))
             return
         self._requests.append(request)

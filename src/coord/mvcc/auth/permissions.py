@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from attrs import define, field
 
+from coord.limits import LEASES_CACHED_MAX
 from coord.mvcc.leases import NEVER, LeaseTable, LeaseVersion
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.protocol.intervals import FROM_KEY, Interval, IntervalSet
@@ -18,7 +19,6 @@ from coord.protocol.ops import Method, Op
 from coord.protocol.requests import Access
 from coord.types import PermissionType
 
-LEASES_CACHED_MAX: Final = 10_000
 _PUT: Final = int(Op.PUT)
 _DELETE: Final = int(Op.DELETE_RANGE)
 _RANGE: Final = int(Op.RANGE)

@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from coord.limits import HTTP2_HEADER_BYTES_MAX, HTTP_HEAD_BYTES_MAX
+from coord.limits import HTTP2_HEADER_BYTES_MAX, HTTP2_HEADERS_CACHED_MAX, HTTP_HEAD_BYTES_MAX
 from coord.transport.http2.frames import PROTOCOL_ERROR
 from coord.transport.http2.hpack import Field, HeaderTable
 
@@ -16,8 +16,6 @@ UNIMPLEMENTED: Final = 12
 INTERNAL: Final = 13
 """gRPC codes of calls that are refused here."""
 
-_CACHE_ENTRIES_MAX: Final = 1_024
-"""A client has one or two for each method. Beyond this number, all are dropped and collected again."""
 _CACHED_BLOCK_BYTES_MAX: Final = 1_024
 _TIMEOUT: Final = re.compile(r"([0-9]{1,19})([HMSmun])")
 _GRPC_TIMEOUT_CHARACTERS_MAX: Final = 9
@@ -95,7 +93,7 @@ class RequestReader:
 
 
 def _cache(known: dict[Any, Head], key: object, request: Head) -> None:
-    if len(known) >= _CACHE_ENTRIES_MAX:
+    if len(known) >= HTTP2_HEADERS_CACHED_MAX:
         known.clear()
     known[key] = request
 
