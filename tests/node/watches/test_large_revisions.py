@@ -327,6 +327,7 @@ def test_an_older_progress_request_is_not_answered_within_a_revision() -> None:
         await watch(reader, b"k", b"l")
         await writer.write(Op.DELETE_RANGE, [b"k", b"l"])
         await trio.sleep(0.1)
+        assert node.watches.unsynced.transfers.is_sending(reader)
         node.watches.progress.requests.append(ProgressRequest(reader, before, float("inf"), answers.append))
         await read_for(reader, 10)
         assert answers == [before + 1]
