@@ -217,7 +217,8 @@ def test_a_partition_applies_to_programs_too() -> None:
     play(scenario)
 
 
-@pytest.mark.parametrize("pause_s", [0.5, PING_TIMEOUT_S - 2])
+# The standby has been idle for 3 s when the pause begins, and that counts as silence too.
+@pytest.mark.parametrize("pause_s", [0.5, PING_TIMEOUT_S - 3.5])
 def test_a_paused_program_takes_no_step_and_resumes_on_the_same_links(pause_s: float) -> None:
     async def scenario(cluster: Cluster) -> None:
         ticks: list[float] = []
