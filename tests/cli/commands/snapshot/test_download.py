@@ -105,6 +105,7 @@ class SlowNode:
 
     data: bytes
     endpoints: tuple[str, ...] = ("n1",)
+    command_timeout_s: float = 5.0
     polls: list[float] = field(factory=list)
 
     @contextmanager
@@ -128,6 +129,7 @@ class RefusingNode:
 
     error: ApiError
     endpoints: tuple[str, ...] = ("n1",)
+    command_timeout_s: float = 5.0
 
     def client(self) -> None:
         with cluster_errors():
