@@ -1,4 +1,4 @@
-"""Durations in Go's syntax, as etcd and etcdctl take them: `150ms`, `1.5s`, `1h30m`."""
+"""The one parser of durations. It reads Go's syntax, as etcd does, and days and words: `1h30m`, `1d`, `2 h 5 min`."""
 
 from __future__ import annotations
 
@@ -6,15 +6,14 @@ import re
 from collections.abc import Callable
 from typing import Final
 
+_WORDS_S: Final = {"second": 1, "sec": 1, "minute": 60, "min": 60, "hour": 3600, "day": 86_400, "week": 604_800}
 UNITS_NS: Final = {
     "ns": 1,
     "us": 10**3,
     "µs": 10**3,
     "μs": 10**3,
     "ms": 10**6,
-    "s": 10**9,
-    "m": 60 * 10**9,
-    "h": 3600 * 10**9,
+    **{name: seconds * 10**9 for word, seconds in _WORDS_S.items() for name in (word[0], word, f"{word}s")},
 }
 _PART: Final = re.compile(r"([0-9]*)\.?([0-9]*)([^0-9.]*)")
 _DIGITS_MAX: Final = 18
@@ -30,10 +29,10 @@ def duration_ns(text: str, quote: Callable[[str], str] = repr) -> int:
         return 0
     total_ns = 0
     # The pattern also matches the empty end of the text.
-    for whole, fraction, unit in (part.groups() for part in _PART.finditer(rest) if part[0] or not rest):
+    for whole, fraction, name in (part.groups() for part in _PART.finditer(rest) if part[0] or not rest):
         if not (whole or fraction) or len(whole) > _DIGITS_MAX:
             raise ValueError(f"time: invalid duration {quote(text)}")
-        if not unit:
+        if not (unit := name.strip(" ")):
             raise ValueError(f"time: missing unit in duration {quote(text)}")
         if unit not in UNITS_NS:
             raise ValueError(f"time: unknown unit {quote(unit)} in duration {quote(text)}")

@@ -1,9 +1,10 @@
-"""Points in time as people write them: `10m ago`, `14:02`, `2027-01-31T09:55:00Z`."""
+"""Points in time as people write them and as coord prints them: `10m ago`, `08:05 UTC`, `2027-01-31T09:55:00Z`."""
 
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, time, timedelta
+import time
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Final
 
 from coord.durations import UNITS_NS, duration_ns
@@ -11,15 +12,11 @@ from coord.durations import UNITS_NS, duration_ns
 TIME_EXAMPLES: Final = '"10m ago", 14:02 or 2027-01-31T09:55:00Z'
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
-_UNITS_S: Final = {"second": 1, "sec": 1, "minute": 60, "min": 60, "hour": 3600, "day": 86_400, "week": 604_800}
-_UNITS_S_BY_NAME: Final = {
-    "d": _UNITS_S["day"],
-    "w": _UNITS_S["week"],
-    **{name + plural: seconds for name, seconds in _UNITS_S.items() for plural in ("", "s")},
-}
-_PART: Final = re.compile(r"([0-9.]{1,18}) ?([^0-9. ]+) ?")
-_TIME_OF_DAY: Final = re.compile(r"[0-9]{1,2}:[0-9]{2}")
-_DATE: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
+_DAYS_AGO: Final = {"TODAY": 0, "YESTERDAY": 1}
+_ZONE_NAME: Final = re.compile(r"(?<=[0-9]) ?\(?([A-Z]{3,5})\)?(?= |\Z)")
+_TIME_OF_DAY: Final = re.compile(r"(?:(TODAY|YESTERDAY) )?([0-9]{2}:[0-9]{2}.*)")
+_DATE: Final = re.compile(r"[0-9]{4}-?(?:[0-9]{2}-[0-9]{2}|[0-9]{4}[T ][0-9]|W[0-9]{2}-)")
+_SHORT_HOUR: Final = re.compile(r"(?<![^ T])(?=[0-9]:)")
 
 
 def parse_time_ms(text: str, now_ms: int) -> int:
@@ -28,38 +25,80 @@ def parse_time_ms(text: str, now_ms: int) -> int:
     A time without a zone is one of this host. A time without a date is the last such one. `ago` may be left out.
     A plain number is no time, so that callers can take it for a revision.
     """
-    words = " ".join(text.lower().split())
     try:
-        if words == "now":
-            return now_ms
-        if _DATE.match(words):
-            return _unix_ms(datetime.fromisoformat(words.upper()))
-        if _TIME_OF_DAY.match(words):
-            return _last_time_ms(time.fromisoformat(("0" * (words[1] == ":") + words).upper()), now_ms)
-        return now_ms - _age_ms(words.removesuffix("ago"))
+        time_ms = _parse(_SHORT_HOUR.sub("0", " ".join(text.upper().split())), now_ms)
+        local_time(time_ms)  # callers print it
     except (ValueError, OverflowError, OSError):
         raise ValueError(f"allowed is a time such as {TIME_EXAMPLES}") from None
+    return time_ms
+
+
+def end_of_second_ms(time_ms: int) -> int:
+    """Return the end of a whole second, and any other time as it is. A printed time then includes its event."""
+    return time_ms if time_ms % 1000 else time_ms + 999
 
 
 def rfc3339(time_ms: int) -> str:
     """Return a Unix time in UTC, to the second."""
-    return (_EPOCH + timedelta(seconds=time_ms // 1000)).isoformat().replace("+00:00", "Z")
+    return _moment(time_ms).isoformat("T", "seconds").replace("+00:00", "Z")
+
+
+def local_time(time_ms: int) -> str:
+    """Return a Unix time in this host's zone, to the second. So its time of day can be typed back alone."""
+    return _moment(time_ms).astimezone().isoformat("T", "seconds").replace("+00:00", "Z")
+
+
+def short_time(time_ms: int, now_ms: int) -> str:
+    """Return the time of day if `parse_time_ms` reads that as the same second, and else the whole time."""
+    of_day = f"{_moment(time_ms).astimezone():%H:%M:%S}"
+    return of_day if parse_time_ms(of_day, now_ms) // 1000 == time_ms // 1000 else local_time(time_ms)
+
+
+def understood(flag: str, time_ms: int, now_ms: int) -> str:
+    """Return the sentence with which a command says what moment it has read from a flag."""
+    distance = f"{age_text(now_ms - time_ms)} ago" if time_ms < now_ms + 1000 else "which is in the future"
+    return f"--{flag} is {local_time(time_ms)}, {distance}."
+
+
+def age_text(age_ms: int) -> str:
+    """Return a duration in its two largest units."""
+    minutes, seconds = divmod(max(age_ms, 0) // 1000, 60)
+    hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    if days or hours:
+        return f"{days}d{hours}h" if days else f"{hours}h{minutes:02}m"
+    return f"{minutes}m{seconds:02}s" if minutes else f"{seconds}s"
+
+
+def _parse(words: str, now_ms: int) -> int:
+    if words == "NOW":
+        return now_ms
+    if _DATE.match(words):
+        return _unix_ms(_dated(words))
+    if match := _TIME_OF_DAY.fullmatch(words):
+        of_day = _dated(f"{_EPOCH.date()} {match[2]}").timetz()
+        today = datetime.combine(_moment(now_ms).astimezone(of_day.tzinfo), of_day)
+        return _unix_ms(today - timedelta(days=_DAYS_AGO.get(match[1], _unix_ms(today) > now_ms)))
+    age = words.lower().removesuffix("ago")
+    if age.isdigit() or age.startswith(("-", "+")):
+        raise ValueError(words)
+    return now_ms - duration_ns(age) // UNITS_NS["ms"]
+
+
+def _dated(words: str) -> datetime:
+    """Read ISO 8601. Names of zones are ambiguous in the world, so only UTC and those of this host count."""
+    moment = datetime.fromisoformat(re.sub(r" (?=[-+Z])", "", _ZONE_NAME.sub("", words, 1)))
+    if (name := _ZONE_NAME.search(words)) is None:
+        return moment
+    west_s = {time.tzname[1].upper(): time.altzone, time.tzname[0].upper(): time.timezone, "UTC": 0, "GMT": 0}
+    if moment.tzinfo or name[1] not in west_s:
+        raise ValueError(words)
+    return moment.replace(tzinfo=timezone(timedelta(seconds=-west_s[name[1]])))
+
+
+def _moment(time_ms: int) -> datetime:
+    return _EPOCH + timedelta(milliseconds=time_ms)
 
 
 def _unix_ms(moment: datetime) -> int:
     return (moment.astimezone(UTC) - _EPOCH) // timedelta(milliseconds=1)
-
-
-def _last_time_ms(of_day: time, now_ms: int) -> int:
-    today = datetime.combine(datetime.fromtimestamp(now_ms / 1000, of_day.tzinfo), of_day)
-    return _unix_ms(today if _unix_ms(today) <= now_ms else today - timedelta(days=1))
-
-
-def _age_ms(words: str) -> int:
-    if not words or _PART.sub("", words):
-        raise ValueError(words)
-    age_ns = sum(
-        duration_ns(f"{number}s") * _UNITS_S_BY_NAME[unit] if unit in _UNITS_S_BY_NAME else duration_ns(number + unit)
-        for number, unit in _PART.findall(words)
-    )
-    return age_ns // UNITS_NS["ms"]

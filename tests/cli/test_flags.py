@@ -163,7 +163,7 @@ def test_durations(text: str, seconds: float) -> None:
     assert duration_value(text) == pytest.approx(seconds)
 
 
-@pytest.mark.parametrize("text", ["", "s", "5", "5y", "5s5", ".s", "1 s", "-"])
+@pytest.mark.parametrize("text", ["", "s", "5", "5y", "5s5", ".s", "1 2s", "-"])
 def test_an_invalid_duration_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="time: "):
         duration_value(text)

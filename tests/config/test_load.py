@@ -270,7 +270,7 @@ def test_durations(text: str, expected: int) -> None:
     assert duration_ms(text, plain_ms=1) == expected
 
 
-@pytest.mark.parametrize("text", ["", "s", "1", "-1s", "1 s", "1d", "1s5", "½s", "1e3s", "٣s"])
+@pytest.mark.parametrize("text", ["", "s", "1", "-1s", "1 2s", "1y", "1s5", "½s", "1e3s", "٣s"])
 def test_invalid_durations_are_refused(text: str) -> None:
     if text == "1":
         assert duration_ms(text, plain_ms=7) == 7

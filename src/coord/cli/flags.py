@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from attrs import field, frozen
 
-from coord.durations import duration_ns
+from coord.durations import UNITS_NS, duration_ns
 from coord.tools.errors import SHOWN_MAX, CommandError, bad_arguments
 from coord.tools.quoting import quote, quote_char
 
@@ -91,6 +91,26 @@ def duration_value(text: str) -> float:
     return duration_ns(text, quote) / 1e9
 
 
+def seconds_value(text: str, plain: Callable[[str], int] = int_value) -> int:
+    """Read whole seconds: a duration such as `30s` or `1d`, or a number, which `plain` reads. Raises `ValueError`."""
+    return _count_of("seconds", text, plain)
+
+
+def days_value(text: str) -> int:
+    """Read whole days: a duration such as `90d` or `2w`, or a number. Raises `ValueError`."""
+    return _count_of("days", text, int_value)
+
+
+def _count_of(unit: str, text: str, plain: Callable[[str], int]) -> int:
+    try:
+        count, rest = divmod(duration_ns(text), UNITS_NS[unit])
+    except ValueError:
+        return plain(text)
+    if rest:
+        raise ValueError(f"{quote(text)} is no whole number of {unit}")
+    return _in_range(count, text)
+
+
 def list_value(text: str) -> tuple[str, ...]:
     """Read a comma separated list; a flag of this kind may be given several times."""
     return tuple(item.strip() for item in text.split(",")) if text else ()
@@ -125,6 +145,8 @@ class Flag:
         """Return what to write instead of a text that could not be read; empty where that is not known."""
         if self.read is duration_value and text.replace(".", "", 1).isdecimal():
             return f"a duration needs a unit: {text}s for seconds, {text}ms for milliseconds"
+        if self.read is seconds_value:
+            return "give a number of seconds, or a duration such as 30s or 5m"
         return ""
 
     def shown(self, value: Any) -> str:

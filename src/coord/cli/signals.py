@@ -8,10 +8,12 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Final
 
-from coord.cli.flags import Flag, Parsed, int_value
+from coord.cli.flags import Flag, Parsed, seconds_value
 from coord.tools.errors import CommandError, bad_arguments
 
-TTL: Final = Flag("ttl", "After a crash, others take over after this many seconds.", 10, int_value, "SECONDS")
+TTL: Final = Flag(
+    "ttl", "After a crash, others take over after this time: 30, 30s or 5m.", 10, seconds_value, "SECONDS"
+)
 _ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 

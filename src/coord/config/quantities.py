@@ -12,15 +12,14 @@ from coord.durations import UNITS_NS, duration_ns
 _MS_NS: Final = UNITS_NS["ms"]
 _UNITS_BYTES: Final = {
     "": 1,
-    "B": 1,
-    **{f"{letter}iB": 1024**power for power, letter in enumerate("KMGT", 1)},
-    **{f"{letter}B": 1000**power for power, letter in enumerate("KMGT", 1)},
+    **{f"{letter}i": 1024**power for power, letter in enumerate("KMGT", 1)},
+    **{letter: 1000**power for power, letter in enumerate("KMGT", 1)},
 }
-_SIZE: Final = re.compile(r"(\d{1,18}(?:\.\d{1,9})?) ?([KMGT]?i?B)?", re.ASCII)
+_SIZE: Final = re.compile(r"(\d{1,18}(?:\.\d{1,9})?) ?([KMGT]i?|)B?", re.ASCII | re.IGNORECASE)
 
 
 def duration_ms(text: str, *, plain_ms: int) -> int:
-    """Return whole milliseconds of a duration in Go's syntax. `plain_ms` is the unit of a plain number.
+    """Return whole milliseconds of a duration. `plain_ms` is the unit of a plain number.
 
     Raises ValueError saying what is allowed. A duration above zero is at least one millisecond.
     """
@@ -34,14 +33,14 @@ def duration_ms(text: str, *, plain_ms: int) -> int:
 
 
 def size_bytes(text: str) -> int:
-    """Return the bytes of a size such as `1536KiB`, `2GiB` or `10MB`; a number without a unit is bytes.
+    """Return the bytes of a size such as `1536KiB`, `8Gi` or `10MB`; a number without a unit is bytes.
 
     Raises ValueError saying what is allowed.
     """
     match = _SIZE.fullmatch(text)
-    if match is None or (match[2] or "") not in _UNITS_BYTES:
+    if match is None:
         raise ValueError("a size such as 1572864, 64MiB or 2GiB")
-    return int(Decimal(match[1]) * _UNITS_BYTES[match[2] or ""])
+    return int(Decimal(match[1]) * _UNITS_BYTES[match[2].capitalize()])
 
 
 def duration_text(ms: int) -> str:
@@ -55,8 +54,8 @@ def duration_text(ms: int) -> str:
 
 def size_text(size: int) -> str:
     """Return a size as `size_bytes` reads it, in the largest unit that leaves a whole number."""
-    for unit in ("TiB", "GiB", "MiB", "KiB"):
+    for unit in ("Ti", "Gi", "Mi", "Ki"):
         count, rest = divmod(size, _UNITS_BYTES[unit])
         if count and not rest:
-            return f"{count}{unit}"
+            return f"{count}{unit}B"
     return str(size)

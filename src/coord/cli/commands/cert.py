@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from coord.cli.command import Command, Group
-from coord.cli.flags import Flag, Parsed, int_value, text_value
+from coord.cli.flags import Flag, Parsed, days_value, text_value
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings
 from coord.cli.output.printer import Report, text_lines
 from coord.cli.stdio import show
@@ -114,7 +114,7 @@ def _show(line: Parsed, settings: Settings) -> None:
 _FORMAT: Final = next(flag for flag in GLOBAL_FLAGS if flag.name == "write-out")
 _DIR: Final = Flag("dir", "Directory of the certificates and keys.", "certs", text_value, "DIR")
 _FORCE: Final = Flag("force", "Replace files that exist.")
-_DAYS: Final = Flag("days", "How long it is valid, at most as long as the CA.", CERTIFICATE_DAYS, int_value, "DAYS")
+_DAYS: Final = Flag("days", "How long it is valid, at most as long as the CA.", CERTIFICATE_DAYS, days_value, "DAYS")
 
 cert = Group(
     "cert",
@@ -140,7 +140,7 @@ cert = Group(
             coord cert ca
             coord cert ca --dir /secure/certs --days 1825
             """,
-            flags=(_DIR, Flag("days", "How long it is valid.", CA_DAYS, int_value, "DAYS"), _FORCE),
+            flags=(_DIR, Flag("days", "How long it is valid.", CA_DAYS, days_value, "DAYS"), _FORCE),
             has_global_flags=False,
         ),
         Command(

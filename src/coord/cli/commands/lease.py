@@ -7,13 +7,13 @@ import time
 from typing import Final
 
 from coord.cli.command import Command, Group
-from coord.cli.flags import Flag, Parsed, plain_int, refuse_extra_arguments
+from coord.cli.flags import Flag, Parsed, plain_int, refuse_extra_arguments, seconds_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import Printer
 from coord.cli.stdio import show
 from coord.client.sync.client import BlockingClient
 from coord.errors import ConnectionFailed, DeadlineExceeded, NotFound, Unavailable
-from coord.moments import rfc3339
+from coord.moments import local_time
 from coord.printable import printable
 from coord.tools.errors import EXIT_CONNECTION, bad_arguments
 from coord.types import LeaseId
@@ -38,9 +38,9 @@ def _grant(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
         raise bad_arguments("lease grant command needs TTL argument", "coord lease grant <seconds>")
     try:
-        ttl_s = plain_int(line.words[0])
+        ttl_s = seconds_value(line.words[0], plain_int)
     except ValueError as error:
-        raise bad_arguments(f"bad TTL ({error})", "a TTL is a number of seconds") from None
+        raise bad_arguments(f"bad TTL ({error})", "a TTL is a number of seconds, or a duration such as 5m") from None
     printer = settings.printer("grant")
     with settings.client() as client, cluster_errors(template="failed to grant lease ({})"):
         response = client.lease_grant(ttl_s)
@@ -64,7 +64,9 @@ def _time_to_live(line: Parsed, settings: Settings) -> None:
     # Scripts that were written for etcdctl read this output, so they get the holder only if they ask.
     if settings.format == "simple" and response.granted_ttl_s and (line.on("holder") or sys.stdout.isatty()):
         holder = response.holder
-        text = f"held by {holder}, granted at {rfc3339(holder.granted_ms)}" if holder else "held by an unknown holder"
+        text = (
+            f"held by {holder}, granted at {local_time(holder.granted_ms)}" if holder else "held by an unknown holder"
+        )
         show(f"{printable(text)}\n".encode())
 
 

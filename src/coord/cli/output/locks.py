@@ -9,7 +9,7 @@ from typing import Any, Final
 from coord.cli.output.printer import text_lines
 from coord.cli.output.table import align, render
 from coord.client.locks import LeaseStatus, LockRequest, LocksResponse, LockStatus
-from coord.moments import rfc3339
+from coord.moments import age_text, rfc3339
 from coord.printable import printable
 from coord.types import Holder
 
@@ -99,7 +99,7 @@ def _rows(lock: LockStatus, now_ms: int) -> Iterator[list[str]]:
                 name,
                 f"{state} {one.mode}".rstrip(),
                 holder_text(one.lease),
-                f"{_age(now_ms - one.since_ms)} ago" if one.since_ms else "unknown",
+                f"{age_text(now_ms - one.since_ms)} ago" if one.since_ms else "unknown",
                 str(one.fence),
                 f"{one.lease.ttl_s}s",
                 f"{one.lease.id:016x}",
@@ -107,12 +107,3 @@ def _rows(lock: LockStatus, now_ms: int) -> Iterator[list[str]]:
             ]
         if count > len(contenders):
             yield [name, verb, f"and {count - len(contenders)} more", "", "", "", "", ""]
-
-
-def _age(age_ms: int) -> str:
-    minutes, seconds = divmod(max(age_ms, 0) // 1000, 60)
-    hours, minutes = divmod(minutes, 60)
-    days, hours = divmod(hours, 24)
-    if days or hours:
-        return f"{days}d{hours}h" if days else f"{hours}h{minutes:02}m"
-    return f"{minutes}m{seconds:02}s" if minutes else f"{seconds}s"

@@ -1,0 +1,27 @@
+"""Flags, settings and times read the same durations."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.cli.flags import days_value, duration_value
+from coord.cli.signals import TTL
+from coord.config.quantities import duration_ms, size_bytes
+from coord.moments import parse_time_ms
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("30s", 30), ("1d", 86_400), ("1.5w", 907_200), ("1 h 2 min", 3720)])
+def test_a_duration_means_the_same_everywhere(text: str, seconds: int) -> None:
+    assert duration_value(text) == TTL.read(text) == seconds
+    assert duration_ms(text, plain_ms=1) == 10**12 - parse_time_ms(text, 10**12) == seconds * 1000
+
+
+def test_a_count_keeps_its_unit_and_is_never_rounded() -> None:
+    assert (TTL.read("30"), TTL.read("0x1d"), days_value("30"), days_value("2w")) == (30, 29, 30, 14)
+    with pytest.raises(ValueError, match="no whole number of seconds"):
+        TTL.read("1500ms")
+
+
+def test_sizes_are_read_as_kubernetes_writes_them() -> None:
+    assert {size_bytes(text) for text in ("8Gi", "8GiB", "8 gib")} == {8 << 30}
+    assert {size_bytes(text) for text in ("8G", "8GB", "8000000k")} == {8 * 10**9}
