@@ -64,7 +64,7 @@ class Command(click.Command):
         """Run the command."""
         if not self.has_log:
             report_ignored(ctx.obj.ignored)
-        return self.run(ctx.obj, settings_of(ctx.obj))
+        return self.run(ctx.obj, settings_of(ctx.obj, has_profile=bool(self.global_flags)))
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write usage, meaning, examples and flags."""

@@ -14,6 +14,8 @@ from attrs import field, frozen
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
 from coord.cli.passwords import ask_password, clean_password
 from coord.cli.stdio import show, show_message
+from coord.client.endpoints import parse_endpoints
+from coord.client.profile import HOST_PROFILE, Profile, read_profile
 from coord.errors import ApiError, ClientError, PermissionDenied
 from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError, describe_error
 
@@ -30,6 +32,14 @@ GLOBAL_FLAGS: Final = (
         ("127.0.0.1:7379",),
         list_value,
         "HOST:PORT,…",
+    ),
+    Flag(
+        "profile",
+        f"File with endpoints, CA and credentials. Other flags and their variables win. By default {HOST_PROFILE}, "
+        "if it is readable and no other cluster is named.",
+        "",
+        text_value,
+        "FILE",
     ),
     Flag(
         "command-timeout",
@@ -94,7 +104,7 @@ _PRINTERS: Final[Mapping[str, tuple[str, str]]] = {
 
 @frozen
 class Settings:
-    """What the global flags and `COORD_…` say."""
+    """What the global flags, `COORD_…` and the profile say."""
 
     endpoints: tuple[str, ...]
     command_timeout_s: float
@@ -107,6 +117,8 @@ class Settings:
     """None if it was not given."""
     refused_timeout_s: float = math.inf
     """How long connecting may take if every endpoint refuses."""
+    profile: Profile = field(default=Profile(()), kw_only=True)
+    """The profile in effect, with the flags and variables that override it."""
     _asked: dict[str, str] = field(factory=dict, repr=False, eq=False, alias="asked")
     """Copies of the settings share this, so that a command asks for a password once."""
 
@@ -149,7 +161,7 @@ class Settings:
     def access(self) -> dict[str, Any]:
         """What a client needs for TLS and its login. Asks for a password that was not given."""
         user, password = self.credentials
-        return {"tls": self.tls, "user": user, "password": password}
+        return {"tls": self.tls, "user": user, "password": password, "profile": ""}
 
     @property
     def is_json(self) -> bool:
@@ -218,8 +230,8 @@ def _formats_with(method: str) -> list[str]:
     return [form for form, (module, name) in _PRINTERS.items() if hasattr(getattr(import_module(module), name), method)]
 
 
-def settings_of(line: Parsed, environ: Mapping[str, str] | None = None) -> Settings:
-    """Return the settings from the command line and then the environment. Raises `CommandError` for a bad variable."""
+def settings_of(line: Parsed, environ: Mapping[str, str] | None = None, *, has_profile: bool = True) -> Settings:
+    """Return the settings from the command line, then the environment, then the profile. Raises `CommandError`."""
     values: dict[str, Any] = {}
     environ = os.environ if environ is None else environ
     for flag in GLOBAL_FLAGS:
@@ -235,34 +247,63 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None) -> Setti
         except ValueError as error:
             hint = flag.hint(text) or f"unset {variable}"
             raise CommandError(f"invalid value in {variable}: {error}", hint=hint) from None
-    if values["debug"]:
-        for flag in GLOBAL_FLAGS:
-            shown = flag.shown(values[flag.name])
-            is_secret = values[flag.name] if flag.name in _SECRETS else flag.name == "endpoints" and "@" in shown
-            show_message(f"{_variable(flag)}={'…' if is_secret else shown}")
     user, colon, password = values["user"].partition(":")
     if "user" not in line.given:
         user = user.removeprefix("\ufeff").strip()
+    password = clean_password(password if colon else values["password"])
+    has_endpoints = "endpoints" in line.given or environ.get("COORD_ENDPOINTS", "").strip()
+    endpoints = values["endpoints"] if has_endpoints else ()
+    given = Profile(endpoints, values["cacert"], values["cert"], values["key"], user, password)
+    verify = not values["insecure-skip-tls-verify"]
+    found = None
+    if has_profile and values["profile"]:
+        found = _read(values["profile"])
+    elif has_profile and verify and "profile" not in line.given:
+        found = _host_profile_for(given)
+    profile = (found or Profile(GLOBAL_FLAGS[0].default)).overridden_by(given)
+    if values["debug"]:
+        _show_values(values | {"endpoints": profile.endpoints, "profile": profile.path})
     has_dial_timeout = "dial-timeout" in line.given or environ.get("COORD_DIAL_TIMEOUT")
     return Settings(
-        values["endpoints"] or GLOBAL_FLAGS[0].default,
+        profile.endpoints,
         values["command-timeout"],
         values["dial-timeout"],
         values["write-out"],
         values["hex"],
-        _tls_of(values["cacert"], values["cert"], values["key"], values["insecure-skip-tls-verify"]),
-        user,
-        clean_password(password) if colon else clean_password(values["password"]) or None,
+        profile.tls(verify=verify),
+        profile.user,
+        password if colon else profile.password or None,
         math.inf if has_dial_timeout else _REFUSED_TIMEOUT_S,
+        profile=profile,
     )
 
 
-def _tls_of(ca_file: str, cert_file: str, key_file: str, is_unchecked: bool) -> Tls | None:
-    if not (ca_file or cert_file or key_file or is_unchecked):
+def _host_profile_for(given: Profile) -> Profile | None:
+    """Return this host's profile, unless another cluster may be meant. That must not get root's credentials."""
+    if given.cacert or not os.access(HOST_PROFILE, os.R_OK):
         return None
-    from coord.transport.tls.context import Tls  # only here: it loads OpenSSL
+    if not given.endpoints:
+        return _read(HOST_PROFILE)
+    with suppress(ValueError):
+        found = read_profile(HOST_PROFILE)
+        own = {str(endpoint) for endpoint in parse_endpoints(found.endpoints)}
+        if all(str(endpoint) in own for endpoint in parse_endpoints(given.endpoints)):
+            return found
+    return None
 
-    return Tls(ca_file=ca_file, cert_file=cert_file, key_file=key_file, verify=not is_unchecked)
+
+def _read(path: str) -> Profile:
+    try:
+        return read_profile(path)
+    except ValueError as error:
+        raise CommandError(str(error), hint="--profile or COORD_PROFILE names another; --profile= means none") from None
+
+
+def _show_values(values: Mapping[str, Any]) -> None:
+    for flag in GLOBAL_FLAGS:
+        shown = flag.shown(values[flag.name])
+        is_secret = values[flag.name] if flag.name in _SECRETS else flag.name == "endpoints" and "@" in shown
+        show_message(f"{_variable(flag)}={'…' if is_secret else shown}")
 
 
 def _variable(flag: Flag) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
+from os import PathLike
 from random import Random
 from types import TracebackType
 from typing import TYPE_CHECKING
@@ -16,10 +17,11 @@ from coord.client.core.credentials import Credentials
 from coord.client.core.retry import TIMEOUT_DEFAULT_S, unreachable
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
-from coord.client.endpoints import Rotation, parse_endpoints
+from coord.client.endpoints import Rotation
 from coord.client.methods import Methods
 from coord.client.misuse import EnteredAsync
 from coord.client.pages import Cursor, Pages
+from coord.client.profile import with_profile
 from coord.client.recipes.barrier.aio import Barrier
 from coord.client.recipes.discovery.aio import Discovery
 from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT, KeepAlive
@@ -54,10 +56,12 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
     - `tls`: a `coord.Tls` with files for TLS. Then every endpoint is called by TLS, whatever its scheme. Without it,
       `https://` endpoints need a certificate that this system trusts.
     - `user` and `password`: who this client is, if [authentication](../users.md) is enabled.
+    - `profile`: the path of a [profile](../users.md#profiles), a file with endpoints, CA and credentials. By default it
+      is the one in `COORD_PROFILE`; `""` means none. The other arguments and `COORD_ENDPOINTS` win over it.
     - `random`, `dial` and `clock`: for tests.
 
-    Raises `ValueError` if an endpoint is malformed. Entering the block raises `ConnectionFailed` if no endpoint can be
-    reached. An exception in the block comes out as it is, not in an exception group.
+    Raises `ValueError` if an endpoint or the profile is malformed. Entering the block raises `ConnectionFailed` if no
+    endpoint can be reached. An exception in the block comes out as it is, not in an exception group.
     """
 
     usage = "async with coord.connect(…) as client:"
@@ -75,9 +79,10 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         tls: Tls | None = None,
         user: str = "",
         password: str = "",
+        profile: str | PathLike[str] | None = None,
     ) -> None:
-        rotation = Rotation(parse_endpoints(endpoints), random or Random())
-        self._core = ClientCore(rotation, exactly_once, credentials=Credentials(user, password))
+        parsed, tls, credentials = with_profile(profile, endpoints, tls, Credentials(user, password))
+        self._core = ClientCore(Rotation(parsed, random or Random()), exactly_once, credentials=credentials)
         self._timeout = timeout
         self._name = name
         self._dial = dial if tls is None else partial(dial_websocket, tls=tls)
@@ -259,6 +264,6 @@ class Client(Methods):
 
     def _probe(self, endpoint: str, timeout: float | None) -> connect:
         seconds = self._driver.seconds(timeout)
-        opened = connect(endpoint, timeout=seconds, name=self._name, dial=self._dial, clock=self.clock)
+        opened = connect(endpoint, timeout=seconds, name=self._name, dial=self._dial, clock=self.clock, profile="")
         opened._core.credentials = self._core.credentials
         return opened

@@ -33,6 +33,7 @@ _CLIENT_VARIABLES: Final = frozenset(
     ENVIRONMENT_PREFIX + name
     for name in (
         "ENDPOINTS",
+        "PROFILE",
         "COMMAND_TIMEOUT",
         "DIAL_TIMEOUT",
         "WRITE_OUT",

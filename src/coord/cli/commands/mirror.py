@@ -42,7 +42,7 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     if line.number("max-txn-ops") < 2:
         raise bad_arguments(f"--max-txn-ops={line.number('max-txn-ops')}", "it takes 2 or more")
-    source = cluster_of("source", line.words[0], settings)
+    source = cluster_of("source", line.words[0], _source_settings(line))
     there = settings_with("dest-", line, settings)
     target = cluster_of("target", line.words[1], there, "dest-")
     there = evolve(there, endpoints=tuple(line.words[1].split(",")), password=target.password)
@@ -58,6 +58,11 @@ def _mirror(line: Parsed, settings: Settings) -> None:
             return
         with served(line.text("metrics"), mirror):
             mirror.run()
+
+
+def _source_settings(line: Parsed) -> Settings:
+    """The source can be any cluster, so its endpoints decide whether this host's profile counts."""
+    return settings_of(evolve(line, given={**line.given, "endpoints": tuple(line.words[0].split(","))}))
 
 
 def resolve_batch_in(target: Settings, lease: int) -> None:
@@ -97,7 +102,7 @@ def started_mirror(
 def settings_with(prefix: str, line: Parsed, settings: Settings) -> Settings:
     """Return the settings of the other side, whose flags are the global ones with a prefix. Timeouts are shared."""
     given = {name.removeprefix(prefix): value for name, value in line.given.items() if name.startswith(prefix)}
-    other = settings_of(evolve(line, given=given), {})
+    other = settings_of(evolve(line, given=given), {}, has_profile="profile" in given)
     return evolve(
         other,
         command_timeout_s=settings.command_timeout_s,
@@ -181,6 +186,7 @@ mirror = Command(
         Flag("interval", "How often to show the state while it changes.", 10.0, duration_value, "DURATION"),
         Flag("metrics", "Serve metrics for Prometheus at this address, below /metrics.", "", text_value, "HOST:PORT"),
         Flag("max-txn-ops", "The most operations in a transaction of the target.", MAX_TXN_OPS_DEFAULT, int_value, "N"),
+        Flag("dest-profile", "A profile with the CA and the credentials for the target.", "", text_value, "FILE"),
         Flag("dest-user", "The user name for the target.", "", text_value, "NAME[:PASSWORD]"),
         Flag("dest-password", "The password of that user.", "", text_value, "PASSWORD"),
         Flag("dest-cacert", "As --cacert, for the target.", "", text_value, "FILE"),

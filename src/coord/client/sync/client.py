@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from os import PathLike
 from random import Random
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, Unpack
@@ -20,6 +21,7 @@ from coord.client.core.retry import TIMEOUT_DEFAULT_S
 from coord.client.core.watch_state import WatchState
 from coord.client.endpoints import Endpoint, Rotation, parse_endpoints
 from coord.client.pages import PAGE_KEYS_MAX, Cursor, pages
+from coord.client.profile import with_profile
 from coord.client.requests import RangeOptions
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.methods import BlockingMethods
@@ -51,6 +53,7 @@ def connect_sync(
     tls: Tls | None = None,
     user: str = "",
     password: str = "",
+    profile: str | PathLike[str] | None = None,
 ) -> BlockingClient:
     """Return a blocking client, which connects at its first call. Use it in a `with` block, or `close()` it.
 
@@ -65,12 +68,14 @@ def connect_sync(
     - `tls`: a `coord.Tls` with files for TLS. Then every endpoint is called by TLS, whatever its scheme. Without it,
       `https://` endpoints need a certificate that this system trusts.
     - `user` and `password`: who this client is, if [authentication](../users.md) is enabled.
+    - `profile`: the path of a [profile](../users.md#profiles), a file with endpoints, CA and credentials. By default it
+      is the one in `COORD_PROFILE`; `""` means none. The other arguments and `COORD_ENDPOINTS` win over it.
     - `random` and `clock`: for tests.
 
-    Raises `ValueError` if an endpoint is malformed.
+    Raises `ValueError` if an endpoint or the profile is malformed.
     """
-    parsed = parse_endpoints(endpoints)
-    random, credentials = random or Random(), Credentials(user, password)
+    parsed, tls, credentials = with_profile(profile, endpoints, tls, Credentials(user, password))
+    random = random or Random()
     return BlockingClient(parsed, timeout, connect_timeout, name, exactly_once, random, clock, tls, credentials)
 
 
@@ -115,7 +120,7 @@ class BlockingClient(BlockingMethods):
         like_this = partial(connect_sync, endpoints, timeout=driver.timeout, connect_timeout=driver.connect_timeout)
         user, password = driver.credentials.user, driver.credentials.password
         like_this = partial(like_this, name=driver.name, exactly_once=driver.exactly_once, clock=driver.clock)
-        return partial(like_this, tls=driver.tls, user=user, password=password), ()
+        return partial(like_this, tls=driver.tls, user=user, password=password, profile=""), ()
 
     def __enter__(self) -> Self:
         return self

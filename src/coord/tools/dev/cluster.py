@@ -252,7 +252,7 @@ class DevCluster:
         while True:
             try:
                 async with coord.connect(
-                    node.endpoint, timeout=_STATUS_TIMEOUT_S, name="coord dev", tls=node.tls
+                    node.endpoint, timeout=_STATUS_TIMEOUT_S, name="coord dev", tls=node.tls, profile=""
                 ) as client:
                     while True:
                         self._update(node, await client.status())

@@ -1,0 +1,162 @@
+"""Profiles: one TOML file with the endpoints of a cluster, its CA, and the credentials of a user."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from attrs import evolve, field, frozen
+
+from coord.client.core.credentials import Credentials
+from coord.client.endpoints import VARIABLE as ENDPOINTS_VARIABLE
+from coord.client.endpoints import Endpoint, parse_endpoints
+
+if TYPE_CHECKING:
+    from coord.transport.tls.context import Tls
+
+VARIABLE: Final = "COORD_PROFILE"
+HOST_PROFILE: Final = "/etc/coord/client.toml"
+"""The profile of root on a member. Only commands look for it: a program gets no rights that it did not ask for."""
+_FILE_BYTES_MAX: Final = 1 << 20
+_PEM_KEYS: Final = ("cacert", "cert", "key")
+_TEXT_KEYS: Final = ("user", "password", *_PEM_KEYS)
+_PEM_MARK: Final = "-----BEGIN "
+
+
+@frozen
+class Profile:
+    """How to reach a cluster. `cacert`, `cert` and `key` are each a text in PEM format, or the path of a file."""
+
+    endpoints: tuple[str, ...]
+    cacert: str = ""
+    cert: str = ""
+    key: str = field(default="", repr=False)
+    user: str = ""
+    password: str = field(default="", repr=False)
+    path: str = field(default="", eq=False)
+    """The file that it was read from, if any."""
+    requires_tls: bool = field(default=False, eq=False)
+    """True if the file has only `https://` endpoints. Other endpoints must not get its password in plain text."""
+
+    def overridden_by(self, given: Profile) -> Profile:
+        """Return this profile with all that `given` sets. Parts of two identities are never mixed."""
+        has_certificate = bool(given.cert or given.key)
+        # A login counts before a certificate, so the profile's user would hide a given certificate.
+        user = given.user or ("" if has_certificate else self.user)
+        return evolve(
+            self,
+            endpoints=given.endpoints or self.endpoints,
+            cacert=given.cacert or self.cacert,
+            cert=given.cert if has_certificate else self.cert,
+            key=given.key if has_certificate else self.key,
+            user=user,
+            password=given.password or (self.password if user == self.user else ""),
+        )
+
+    def tls(self, *, verify: bool = True) -> Tls | None:
+        """Return how the client uses TLS, or None if the scheme of each endpoint decides."""
+        if verify and not (self.cacert or self.cert or self.key or self.requires_tls):
+            return None
+        from coord.transport.tls.context import Tls  # only here: it loads OpenSSL
+        from coord.transport.tls.inline import InlineTls
+
+        values = {"cacert": self.cacert, "cert": self.cert, "key": self.key}
+        names = [f"{key} of {self.path}" if _PEM_MARK in value else value for key, value in values.items()]
+        texts = tuple((name, value) for name, value in zip(names, values.values(), strict=True) if name != value)
+        options: dict[str, Any] = {"ca_file": names[0], "cert_file": names[1], "key_file": names[2], "verify": verify}
+        return InlineTls(texts=texts, **options) if texts else Tls(**options)
+
+
+def read_profile(path: str | os.PathLike[str]) -> Profile:
+    """Read a profile. Raises `ValueError`, which names the file and what is wrong, and repeats no secret."""
+    import tomllib  # only here: most commands start faster without these
+    from pathlib import Path
+
+    try:
+        file = Path(path).expanduser().absolute()
+        with file.open("rb") as opened:
+            data = opened.read(_FILE_BYTES_MAX + 1)
+        if len(data) > _FILE_BYTES_MAX:
+            raise ValueError("it has more than 1 MiB: name a TOML file with endpoints and credentials")
+        table = tomllib.loads(data.decode("utf-8-sig"))
+        texts, endpoints = _texts_in(table), _endpoints_in(table)
+        requires_tls = all(endpoint.is_tls for endpoint in parse_endpoints(endpoints))
+    except OSError as error:
+        raise ValueError(f"profile {path}: {error.strerror}") from None
+    except UnicodeError:
+        raise ValueError(f"profile {path}: it is no text in UTF-8") from None
+    except tomllib.TOMLDecodeError as error:
+        raise ValueError(f"profile {path}: it is no TOML: {error}") from None
+    except (ValueError, RuntimeError) as error:
+        raise ValueError(f"profile {path}: {error}") from None
+    for key in _PEM_KEYS:
+        if texts[key] and _PEM_MARK not in texts[key]:
+            texts[key] = str(file.parent / texts[key])
+    return Profile(endpoints, **texts, path=str(file), requires_tls=requires_tls)
+
+
+def _texts_in(table: Mapping[str, Any]) -> dict[str, str]:
+    if unknown := sorted(table.keys() - {"endpoints", *_TEXT_KEYS}):
+        raise ValueError(f"{unknown[0]!r} is no key of a profile: it takes endpoints, {', '.join(_TEXT_KEYS)}")
+    texts = {key: table.get(key, "") for key in _TEXT_KEYS}
+    for key, text in texts.items():
+        if not isinstance(text, str):
+            raise ValueError(f"{key} must be a text in quotes")
+        # A damaged key must not be taken for a path, which messages repeat.
+        if key in _PEM_KEYS and _PEM_MARK not in text and not text.isprintable():
+            raise ValueError(f"{key} must be a path, or a text that begins with {_PEM_MARK.strip()}")
+    for key, needed in (("cert", "key"), ("key", "cert"), ("password", "user")):
+        if texts[key] and not texts[needed]:
+            raise ValueError(f"it has {key}, so it needs {needed} too")
+    return texts
+
+
+def _endpoints_in(table: Mapping[str, Any]) -> tuple[str, ...]:
+    found = table.get("endpoints")
+    found = found.split(",") if isinstance(found, str) else found
+    if not isinstance(found, list) or not all(isinstance(text, str) for text in found):
+        raise ValueError('it needs a line such as: endpoints = ["https://10.0.0.1:7379"]')
+    return tuple(filter(None, map(str.strip, found)))
+
+
+def render_profile(profile: Profile) -> str:
+    """Return the text of a profile's file. It has secrets, so only its owner should be able to read the file."""
+    lines = [
+        "# A profile of coord: name this file in COORD_PROFILE. Whoever can read it has its user's rights.",
+        f"endpoints = [{', '.join(map(_quoted, profile.endpoints))}]",
+        *(f"{key} = {_quoted(text)}" for key in _TEXT_KEYS if (text := getattr(profile, key))),
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def _quoted(text: str) -> str:
+    text = text.replace("\\", "\\\\").replace('"', '\\"')
+    text = "".join(one if one.isprintable() or one == "\n" else f"\\U{ord(one):08x}" for one in text)
+    return f'"""\n{text}"""' if "\n" in text else f'"{text}"'
+
+
+def pem_of(value: str) -> str:
+    """Return the text of a profile's `cacert`, `cert` or `key`, also if that is a path. Raises `OSError`."""
+    from coord.transport.tls.context import read_pem
+
+    return value if not value or _PEM_MARK in value else read_pem(value).decode("ascii", "ignore")
+
+
+def with_profile(
+    path: str | os.PathLike[str] | None,
+    endpoints: str | Sequence[str] | None,
+    tls: Tls | None,
+    credentials: Credentials,
+) -> tuple[list[Endpoint], Tls | None, Credentials]:
+    """Return the arguments of a client, completed by the profile that it or `COORD_PROFILE` names."""
+    path = os.environ.get(VARIABLE, "").strip() if path is None else path
+    if not path:
+        return parse_endpoints(endpoints), tls, credentials
+    files = ("", "", "") if tls is None else (tls.ca_file, tls.cert_file, tls.key_file)
+    cacert, cert, key = (os.fspath(file or "") for file in files)
+    profile = read_profile(path).overridden_by(Profile((), cacert, cert, key, credentials.user, credentials.password))
+    if endpoints is None and not os.environ.get(ENDPOINTS_VARIABLE, "").strip():
+        endpoints = profile.endpoints
+    tls = profile.tls(verify=tls is None or tls.verify) or tls
+    return parse_endpoints(endpoints), tls, Credentials(profile.user, profile.password)
