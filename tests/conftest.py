@@ -32,7 +32,7 @@ ENDING_LIMIT_S = 60.0
 def reset_environment() -> None:
     """Give tests, and the programs that they start, the same environment everywhere."""
     for name in tuple(os.environ):
-        if name.startswith(("COORD_", "_COORD_", "ETCD", "NOTIFY_SOCKET", "WATCHDOG_")):
+        if name.startswith(("COORD_", "_COORD_", "ETCD", "NOTIFY_SOCKET", "WATCHDOG_", "INVOCATION_ID", "JOURNAL_")):
             del os.environ[name]
     os.environ["no_proxy"] = os.environ["NO_PROXY"] = "*"
     # `coord snapshot` lowers its priority. Run in this process, it would starve all later tests and their nodes.

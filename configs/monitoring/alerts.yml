@@ -110,6 +110,20 @@ groups:
         annotations:
           summary: "A backup of {{ $labels.instance }} failed, or is late."
           description: "The node's log has the reason."
+      - alert: CoordArchiveFails
+        expr: coord_archive_failing == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its archive."
+          description: "The node's log has the reason. A restore cannot reach the writes since then."
+      - alert: CoordDirectoryUnusable
+        expr: coord_server_directory_unusable == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.setting }} of {{ $labels.instance }} cannot be written, or will be lost."
+          description: "'coord endpoint status' has the reason and the remedy."
       - alert: CoordArchiveHasGap
         expr: increase(coord_archive_missing_entries_total[1h]) > 0
         labels: {severity: warning}

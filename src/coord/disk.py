@@ -160,6 +160,19 @@ def disk_error(operation: str, path: Path, error: OSError) -> DiskError:
     return DiskError(f"{operation} {path}: {error.strerror or error}")
 
 
+def remedy_for(cause: BaseException | None) -> str:
+    """Return what to do about a directory that cannot be written, to append to the error. It may be nothing."""
+    match cause.errno if isinstance(cause, OSError) else None:
+        case errno.EACCES | errno.EPERM:
+            return f"; this node runs as user {os.geteuid()}: let it write there, and remove files of other users"
+        case errno.EROFS:
+            return "; mount it for writing, and name it in ReadWritePaths= of the systemd unit"
+        case errno.ENOENT | errno.ENOTDIR | errno.ELOOP:
+            return "; mount or create the directory, or choose another one"
+        case _:
+            return ""
+
+
 class RealFile:
     """A `File` of the operating system."""
 

@@ -498,6 +498,10 @@ class DataDirBusyError(DataDirError):
     """A command works on the data directory, and will end by itself."""
 
 
+class DataDirSettingError(DataDirError, ConfigError):
+    """The settings do not fit the data directory, so another start with them fails too."""
+
+
 class DamageError(NodeError):
     """Stored data is damaged (S5). The node refuses to start; the message says what to do."""
 

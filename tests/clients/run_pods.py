@@ -201,7 +201,9 @@ def run_default_command(image: Image, scratch: Path) -> None:
     assert run(*image.command(root, ["id", "-u"], {})).strip() != "0", "the image runs as root"
     run(*image.command(root, ["etcd", "--version"], {}))
     with started(*image.command(root, image.entrypoint + image.arguments, {}), stderr=subprocess.DEVNULL):
-        run(*image.command(root, [*image.entrypoint, "put", "key", "value", f"--dial-timeout={WAIT_S}s"], {}))
+        # A published port arrives at another address than 127.0.0.1.
+        put = ["put", "key", "value", "--endpoints=127.0.0.2:7379", f"--dial-timeout={WAIT_S}s"]
+        run(*image.command(root, [*image.entrypoint, *put], {}))
 
 
 def main(scratch: Path) -> None:

@@ -117,6 +117,8 @@ def service() -> configparser.SectionProxy:
         ("Type", "notify"),
         ("WatchdogSec", "10"),
         ("Restart", "on-failure"),
+        ("RestartPreventExitStatus", "78"),
+        ("RestartForceExitStatus", "SIGHUP"),
         ("KillMode", "mixed"),
         ("DynamicUser", "yes"),
         ("StateDirectory", "coord"),
@@ -145,6 +147,13 @@ def test_the_systemd_unit_restarts_without_limit() -> None:
     unit = configparser.ConfigParser(strict=False, interpolation=None)
     unit.read(ROOT / "configs" / "coord.service")
     assert unit["Unit"]["StartLimitIntervalSec"] == "0"
+
+
+def test_the_systemd_unit_waits_for_each_mount_that_the_manual_names() -> None:
+    unit = (ROOT / "configs" / "coord.service").read_text(encoding="utf-8").replace("%S", "/var/lib")
+    required = " ".join(re.findall(r"^RequiresMountsFor=(.*)", unit, re.MULTILINE)).split()
+    page = (ROOT / "docs" / "systemd.md").read_text(encoding="utf-8")
+    assert set(re.findall(r"`(/var/lib/[\w/]*coord[\w-]*)`", page)) == set(required)
 
 
 def test_an_installed_coord_has_what_the_page_installs() -> None:

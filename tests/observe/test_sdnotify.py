@@ -57,3 +57,8 @@ def test_a_missing_service_manager_is_ignored(tmp_path) -> None:
     notifier.ready("up")
     notifier.close()
     notifier.watchdog()
+
+
+def test_a_child_of_another_unit_is_no_service() -> None:
+    assert Notifier.from_environ({"INVOCATION_ID": "a", "SYSTEMD_EXEC_PID": str(os.getpid())}).is_service
+    assert not Notifier.from_environ({"INVOCATION_ID": "a", "SYSTEMD_EXEC_PID": str(os.getppid())}).is_service

@@ -46,8 +46,14 @@ _info("node.service.ready",
       "The node has replayed its log and opened its ports, and now serves clients. `auth` says whether "
       "authentication is enabled.",
       client_urls=TEXTS, peer_urls=TEXTS, revision=INT, auth=BOOL, ms=FLOAT)
-_error("node.process.failed", "The node ends because of an error. systemd starts it again.", actor=TEXT, error=TEXT)
+_error("node.process.failed",
+       "The node ends because of an error. systemd starts it again, unless a setting is wrong.",
+       actor=TEXT, error=TEXT)
 _warn("node.directory.busy", "A command works on the data directory. The node starts when it has ended.", reason=TEXT)
+_error("node.directory.unusable",
+       "The directory of a setting cannot be written, lacks its disk, or will be deleted. `reason` says what to do.",
+       setting=TEXT, reason=TEXT)
+_info("node.directory.usable", "The directory of this setting is good now.", setting=TEXT)
 _info("node.arrival.waiting",
       "The member has an empty data directory, and asks its peers until it can join or found a cluster.",
       urls=TEXTS, reasons=TEXTS)
@@ -99,6 +105,12 @@ _warn("config.variables.ignored",
 _info("config.settings.ignored", "These settings of etcd were accepted, and have no effect here.", names=TEXTS)
 _info("http.listener.opened", "The node serves health checks and metrics at this URL.", url=TEXT)
 _warn("config.flag.ignored", "A flag does not count, because something else overrides it.", reason=TEXT)
+_info("config.reload.finished", "After SIGHUP, the node has read its settings again, and checks its certificates.",
+      log_level=TEXT)
+_error("config.reload.failed",
+       "After SIGHUP, the node found wrong settings, and goes on with the old ones. Correct them before a restart.",
+       error=TEXT)
+_warn("config.restart.needed", "These settings have changed. Restart the node to apply them.", names=TEXTS)
 _warn("config.url.unserved",
       "The node advertises a URL that it does not serve. Unless a proxy passes it on, whoever finds the node by the "
       "list of members cannot reach it.",

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -29,6 +30,8 @@ from coord.observe.output import DescriptorOutput, MemoryOutput, Output
 from coord.observe.recent import RecentEvents
 
 _LEVEL_NAMES: Final = {level: level.name.lower() for level in Level}
+_PRIORITIES: Final = {Level.DEBUG: b"<7>", Level.INFO: b"<6>", Level.WARN: b"<4>", Level.ERROR: b"<3>"}
+"""journald takes these off a line, and files it with that priority of syslog."""
 _ENDED: Final = "log.condition.ended"
 _DROPPED: Final = "log.lines.dropped"
 
@@ -60,11 +63,13 @@ class Log:
         level: Level = Level.INFO,
         console: bool = False,
         colors: bool = False,
+        priorities: bool = False,
         now_ns: Callable[[], int] = time.time_ns,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._output = output
         self._level = level
+        self._has_priorities = priorities
         self._console = ConsoleRenderer(colors=colors, sort_keys=False, timestamp_key="ts") if console else None
         # The fields travel in a dict of their own, so that no name of theirs can clash with one of structlog's.
         admit: list[Processor] = [self._limit_rate, _show_fields, self._fold_condition]
@@ -174,6 +179,8 @@ class Log:
 
     def _write(self, event: str, level: Level, fields: Fields, text: bytes | str, **_: object) -> None:
         if level >= self._level:
+            if self._has_priorities:
+                text = _PRIORITIES[level] + (text.encode() if isinstance(text, str) else text)
             self._output.write(text)
         self._conditions.end_by(event, fields, self._clock())
 
@@ -247,11 +254,19 @@ def _to_json(line: dict[str, Any]) -> bytes:
         return json.dumps(line, separators=(",", ":")).encode()
 
 
+def is_journal(environ: Mapping[str, str]) -> bool:
+    """Return whether stderr is the journal. A process whose stderr was redirected still inherits the variable."""
+    if "JOURNAL_STREAM" not in environ:
+        return False
+    found = os.fstat(sys.stderr.fileno())
+    return environ["JOURNAL_STREAM"] == f"{found.st_dev}:{found.st_ino}"
+
+
 def open_log(level: Level, form: str, environ: Mapping[str, str]) -> Log:
     """Return the log of this process, on stderr, with what libraries warn about.
 
     `form` is `json`, `console`, or `auto`: console where stderr is a terminal. Colours only on a terminal,
-    and not if `NO_COLOR` is set.
+    and not if `NO_COLOR` is set. In the journal, lines have priorities.
     """
     terminal = sys.stderr.isatty()
     log = Log(
@@ -259,6 +274,7 @@ def open_log(level: Level, form: str, environ: Mapping[str, str]) -> Log:
         level=level,
         console=form == "console" or (form == "auto" and terminal),
         colors=terminal and not environ.get("NO_COLOR") and environ.get("TERM") != "dumb",
+        priorities=is_journal(environ),
     )
     logging.basicConfig(handlers=[_LibraryHandler(log)], level=logging.WARNING, force=True)
     return log

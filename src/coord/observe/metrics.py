@@ -102,6 +102,12 @@ class Metrics:
             "gauge", "When a certificate of the node, or a CA certificate, expires, in Unix time.", "used_for"
         ),
     )
+    server_directory_unusable: dict[str, int] = field(
+        factory=dict,
+        metadata=_describe(
+            "gauge", "1 if a directory has been unwritable, unmounted or temporary since the start.", "setting"
+        ),
+    )
     server_certificate_files_wrong: dict[str, int] = field(
         factory=dict,
         metadata=_describe(
@@ -169,6 +175,7 @@ class Metrics:
     disk_wal_batches_total: int = _counter("Batches written to the Raft log; each costs one sync.")
     disk_wal_entries_total: int = _counter("Entries written to the Raft log.")
     archive_pending_bytes: int = _gauge("Log entries that wait to be written to --archive-dir.")
+    archive_failing: int = _gauge("1 if the last write to --archive-dir failed, or if it hangs, else 0.")
     archive_missing_entries_total: int = _counter("Log entries that this member could not archive.")
 
     mvcc_db_total_size_in_bytes: int = _gauge("Size of the store's file. A repack or Defragment shrinks it.")

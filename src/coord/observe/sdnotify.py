@@ -5,6 +5,12 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import MutableMapping
+from typing import Final
+
+_TRY_S_MAX: Final = 300
+"""One try of a waiting node takes a few election timeouts, which can be longer than `WatchdogSec`."""
+_STATUS_CHARACTERS_MAX: Final = 1000
+"""systemd drops a message of over 4096 bytes."""
 
 
 class Notifier:
@@ -13,7 +19,10 @@ class Notifier:
     Nothing here waits or raises: a service manager that does not listen must not stop a node.
     """
 
-    def __init__(self, address: str = "", watchdog_us: int = 0) -> None:
+    def __init__(self, address: str = "", watchdog_us: int = 0, *, is_service: bool = False) -> None:
+        self.is_service = is_service or bool(address)
+        """True if this is the main process of a unit, of any `Type=`."""
+        self.is_ready_while_waiting = True
         self.watchdog_interval_s: float | None = watchdog_us / 2_000_000 if watchdog_us else None
         """How often `watchdog` has to be called, half of what systemd allows; None if it does not watch."""
         self._socket: socket.socket | None = None
@@ -33,11 +42,23 @@ class Notifier:
             watchdog_us = ""
         if not address.startswith(("/", "@")):
             address = ""
-        return Notifier(address, int(watchdog_us) if watchdog_us.isdigit() else 0)
+        # A terminal or a CI runner can be a unit too, and all its children inherit these two.
+        own = str(os.getpid())
+        is_service = "INVOCATION_ID" in environ and environ.get("SYSTEMD_EXEC_PID", own) == own
+        return Notifier(address, int(watchdog_us) if watchdog_us.isdigit() else 0, is_service=is_service)
 
     def ready(self, status: str) -> None:
         """Report that clients are served: the log is replayed and the ports are open."""
         self._send(f"READY=1\nSTATUS={_line(status)}")
+
+    def waiting(self, why: str) -> None:
+        """Report that the node cannot serve before somebody else acts. Call it before each new try.
+
+        That counts as started. Else a script that starts one host after the other would never reach the second.
+        """
+        (self.ready if self.is_ready_while_waiting else self.status)(f"waiting: {why}")
+        self.watchdog()
+        self.extend_timeout(_TRY_S_MAX)
 
     def status(self, text: str) -> None:
         """Set the status line of `systemctl status`."""
@@ -48,7 +69,7 @@ class Notifier:
         self._send("WATCHDOG=1")
 
     def extend_timeout(self, seconds: float) -> None:
-        """Ask for `seconds` more from now on, while starting or stopping."""
+        """Ask for `seconds` more from now on, for the start, the stop or the watchdog."""
         self._send(f"EXTEND_TIMEOUT_USEC={int(seconds * 1_000_000)}")
 
     def stopping(self, status: str) -> None:
@@ -65,10 +86,10 @@ class Notifier:
         if self._socket is None:
             return
         try:
-            self._socket.sendto(message.encode(), self._address)
+            self._socket.sendto(message.encode(errors="replace"), self._address)
         except OSError:
             return
 
 
 def _line(text: str) -> str:
-    return " ".join(text.split())
+    return " ".join(text.split())[:_STATUS_CHARACTERS_MAX]

@@ -37,7 +37,7 @@ class Arrival:
     tls: NodeTls
     log: Log
     metrics_listener: MetricsListener
-    on_wait: Callable[[], None]
+    on_wait: Callable[[str], None]
 
     async def run(self) -> bool:
         """Decide how this member enters its cluster. Return False if it was asked to stop meanwhile."""

@@ -42,6 +42,7 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.disk_wal_entries_total = node.log_writer.written_entries
     if node.archiver is not None:
         metrics.archive_pending_bytes = node.archiver.pending_bytes
+        metrics.archive_failing = int(node.archiver.is_failing)
         metrics.archive_missing_entries_total = node.archiver.missing
     metrics.mvcc_db_total_size_in_bytes = node.quota.size_bytes
     metrics.mvcc_db_total_size_in_use_in_bytes = node.quota.in_use_bytes

@@ -68,11 +68,12 @@ class Watchdog:
             self.notifier.watchdog()
 
     def status(self) -> str:
-        """Return one line for `systemctl status`: what this member does, and which members it misses."""
+        """Return one line for `systemctl status`: what this member does, whom it misses, and its warnings."""
         node = self.node
         role = node.raft.role.name.lower() if node.leader_id else "no leader"
         missing = node.readiness.missing()
         misses = f" misses={','.join(missing)}" if missing else ""
         if node.leader_id and (why := node.readiness.why_not_ready()) is not None:
             misses += f" ({why.text.removeprefix('etcdserver: ')})"
-        return f"{role} term={node.raft_term} commit={node.raft.log.committed} revision={node.revision}{misses}"
+        state = f"{role} term={node.raft_term} commit={node.raft.log.committed} revision={node.revision}{misses}"
+        return "; ".join([state, *node.warnings.values()])

@@ -17,7 +17,7 @@ from crc32c import crc32c
 
 from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
-from coord.errors import DamageError, DataDirError, DecodeError
+from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError
 from coord.observe.inline_syncs import INLINE_SYNCS
 from coord.observe.stalls import disk_wait
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
@@ -338,7 +338,7 @@ def _damage(path: Path) -> DamageError:
 
 def _check_owner(path: Path, found: Identity, token_sha256: bytes) -> None:
     if found.token_sha256 != token_sha256:
-        raise DataDirError(
+        raise DataDirSettingError(
             f"{path} belongs to a cluster with another token: set --initial-cluster-token as it was, or "
             "choose another --data-dir"
         )

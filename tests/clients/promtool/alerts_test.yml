@@ -195,6 +195,30 @@ tests:
               summary: "A backup of n1 failed, or is late."
               description: "The node's log has the reason."
   - input_series:
+      - {series: 'coord_archive_failing{instance="n1"}', values: 1x40}
+      - {series: 'coord_archive_failing{instance="n2"}', values: 0x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordArchiveFails
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "n1 cannot write its archive."
+              description: "The node's log has the reason. A restore cannot reach the writes since then."
+  - input_series:
+      - {series: 'coord_server_directory_unusable{instance="n1",setting="backup-dir"}', values: 1x40}
+      - {series: 'coord_server_directory_unusable{instance="n2",setting="backup-dir"}', values: 0x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordDirectoryUnusable
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1, setting: backup-dir}
+            exp_annotations:
+              summary: "The backup-dir of n1 cannot be written, or will be lost."
+              description: "'coord endpoint status' has the reason and the remedy."
+  - input_series:
       - {series: 'coord_archive_missing_entries_total{instance="n1"}', values: 0x10 7x30}
       - {series: 'coord_archive_missing_entries_total{instance="n2"}', values: 0x40}
     interval: 1m

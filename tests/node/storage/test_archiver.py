@@ -176,6 +176,21 @@ def test_a_broken_archive_disk_is_reported_and_does_not_stop_the_node() -> None:
     assert len(archived(host)) > 100
 
 
+def test_an_archive_that_hangs_is_failing_long_before_it_has_a_gap() -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        assert node.archiver is not None
+        await trio.sleep(2 * ARCHIVE_INTERVAL_S)
+        node.archiver.worker = HeldWorker()
+        await write(node, 1)
+        await trio.sleep(50)
+        assert not node.archiver.is_failing
+        await trio.sleep(20)
+        assert node.archiver.is_failing
+        assert "takes over 60 s; check its disk" in errors_of(node)[0]
+
+    play(scenario, SimHost(1, SimSettings(options=OPTIONS)))
+
+
 def segments_of(node: Node) -> int:
     return node.log_writer.wal.statistics().segments
 

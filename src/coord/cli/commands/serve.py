@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Sequence
+import signal
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
+
+import click
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, bool_text, text_value
@@ -15,25 +19,73 @@ from coord.errors import ConfigError
 from coord.printable import join_lines
 from coord.tools.errors import CommandError, bad_arguments
 
+_FALLBACK = Flag(
+    "fallback-client-urls",
+    "For an image's default command: listen here without TLS, unless listen-client-urls, a config file or a "
+    "certificate is set. It is only a flag.",
+    "",
+    text_value,
+    "URLS",
+)
+
+
+class _ServeCommand(Command):
+    """Under systemd, whatever is refused before the node starts is a wrong setting."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        with _reported_to_systemd():
+            return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> None:
+        with _reported_to_systemd():
+            super().invoke(ctx)
+
+
+@contextmanager
+def _reported_to_systemd() -> Iterator[None]:
+    try:
+        yield
+    except CommandError as failure:
+        from coord.server.failure import refuse_service
+
+        if failure.text and (status := refuse_service(failure.text, os.environ)):
+            raise CommandError("", status=status) from None
+        raise
+
 
 def _serve(line: Parsed, settings: Settings) -> None:
     if line.words:
         raise bad_arguments(f"coord serve takes no arguments, but got {' '.join(line.words)}")
-    flags = {option.name: line.given[option.name] for option in OPTIONS if option.name in line.given}
     try:
-        config = load(flags, os.environ, read_file)
+        config = load_settings(line.given, os.environ)
     except ConfigError as error:
         raise CommandError(str(error), hint="Run 'coord serve --help' for all options.") from None
-    run_node(config, line.ignored)
+    # A pipe can be read only once.
+    is_file = Path(config.config_file).is_file()
+    run_node(config, line.ignored, (lambda: load_settings(line.given, os.environ)) if is_file else None)
 
 
-def run_node(config: ServeConfig, ignored: Sequence[str]) -> None:
+def load_settings(given: Mapping[str, object], environ: Mapping[str, str]) -> ServeConfig:
+    """Return the settings of a node with these flags. Raises `ConfigError`."""
+    flags = {option.name: given[option.name] for option in OPTIONS if option.name in given}
+    config = load(flags, environ, read_file)
+    is_set_up = "listen-client-urls" in config.sources or config.config_file or config.cert_file or config.auto_tls
+    if is_set_up or _FALLBACK.name not in given:
+        return config
+    advertised = ",".join(map(str, config.advertise_client_urls))
+    flags |= {"listen-client-urls": given[_FALLBACK.name], "advertise-client-urls": advertised, "insecure": "true"}
+    return load(flags, environ, read_file)
+
+
+def run_node(config: ServeConfig, ignored: Sequence[str], load_again: Callable[[], ServeConfig] | None = None) -> None:
     """Run a node until it stops. `ignored` says what on the command line has no effect. Raises `CommandError`."""
     if lines := how_to_move(config):
         raise CommandError(join_lines(lines))
+    # A reload must not end a node that starts, waits or stops. The import takes most of a second.
+    signal.signal(signal.SIGHUP, lambda *_: None)
     from coord.server.main import run
 
-    status = run(config, make_certificate, ignored)
+    status = run(config, make_certificate, ignored, load_again)
     if status:
         # The log has the reason.
         raise CommandError("", status=status)
@@ -50,7 +102,7 @@ def make_certificate(directory: Path, hosts: Iterable[str], days: int) -> None:
         raise ConfigError(f"the node cannot make its certificate: {why}") from None
 
 
-serve = Command(
+serve = _ServeCommand(
     "serve",
     _serve,
     usage="[flags]",
@@ -59,7 +111,8 @@ serve = Command(
 
     Without flags it is a cluster of its own on 127.0.0.1:7379, with its data in ./coord.data. SIGTERM or Ctrl-C shuts
     it down gracefully. Each flag can also be a variable, such as COORD_DATA_DIR for --data-dir, or a line in the TOML
-    file of --config-file. A flag overrides a variable, and a variable overrides the file.
+    file of --config-file. A flag overrides a variable, and a variable overrides the file. SIGHUP reloads
+    certificates and log-level.
     """,
     examples="""
     coord serve
@@ -67,14 +120,17 @@ serve = Command(
     coord serve --config-file=/etc/coord/coord.toml
     """,
     flags=[
-        Flag(
-            option.name,
-            option.help,
-            option.default,
-            text_value if option.metavar else bool_text,
-            option.metavar,
-        )
-        for option in OPTIONS
+        *(
+            Flag(
+                option.name,
+                option.help,
+                option.default,
+                text_value if option.metavar else bool_text,
+                option.metavar,
+            )
+            for option in OPTIONS
+        ),
+        _FALLBACK,
     ],
     has_global_flags=False,
     has_log=True,

@@ -22,10 +22,10 @@ RETRY_S = 1.0
 """The pause between tries. The node waits for an operator."""
 
 
-async def wait_for_free_addresses(node: Node, on_wait: Callable[[], None]) -> None:
+async def wait_for_free_addresses(node: Node, on_wait: Callable[[str], None]) -> None:
     """Wait until no other cluster has the addresses of this one's members. This concerns its first start only.
 
-    `on_wait` is called before each new try.
+    `on_wait` gets the reason before each new try.
     """
     raft_log = node.raft.log
     others = {member.id: member for member in node.members.by_id().values() if member.id != node.member_id}
@@ -39,7 +39,7 @@ async def wait_for_free_addresses(node: Node, on_wait: Callable[[], None]) -> No
         if why != logged:
             node.env.log("node.addresses.taken", reason=why)
             logged = why
-        on_wait()
+        on_wait(why)
         await trio.sleep(RETRY_S)
 
 

@@ -98,7 +98,7 @@ class EmptyMember:
     """The peer URLs of members of a cluster that have called, and that the flags do not name."""
     _logged_at: float = float("-inf")
 
-    async def run(self, on_wait: Callable[[], None] = lambda: None) -> None:
+    async def run(self, on_wait: Callable[[str], None] = lambda _: None) -> None:
         """Ask until it is durable how this member enters the cluster. `on_wait` is called before each new try.
 
         No refusal ends this. Nothing is promised yet, and a name may lead to another process for a while.
@@ -109,7 +109,7 @@ class EmptyMember:
         # S34: members that were added later cannot be asked, but they dial.
         listens_until = trio.current_time() + self.timeouts.listen_s
         while not await self._try(may_found=trio.current_time() >= listens_until):
-            on_wait()
+            on_wait(self.why)
             left_s = listens_until - trio.current_time()
             await trio.sleep(left_s if 0 < left_s < RETRY_S else RETRY_S)
 

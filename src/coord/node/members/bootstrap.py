@@ -16,7 +16,7 @@ import trio
 from attrs import evolve, frozen
 
 from coord.codec import decode_trusted
-from coord.errors import DataDirError
+from coord.errors import DataDirError, DataDirSettingError
 from coord.mvcc.machine import StateMachine
 from coord.node.identity.clone_check import ask_all
 from coord.node.identity.hello_check import Introduction, LocalView, bootstrap_id
@@ -89,7 +89,7 @@ def founders(path: Path, flags: Flags, identity: Identity, machine: StateMachine
     known = tuple(machine.members.values()) or _first_members(log)
     if any(member.id == identity.member and member.name == flags.name for member in known):
         return known
-    raise DataDirError(
+    raise DataDirSettingError(
         f"{path} belongs to member {identity.member:x}, not to {flags.member_id:x}: set --name and the peer URLs as "
         "they were, or choose another --data-dir"
     )
@@ -236,7 +236,7 @@ async def found_or_join(
     randomness: random.Random,
     clock: Callable[[], float],
     timeouts: PeerTimeouts,
-    on_wait: Callable[[], None] = lambda: None,
+    on_wait: Callable[[str], None] = lambda _: None,
     release: Release = OWN,
 ) -> None:
     """Ask the peers, and make durable how this member enters the cluster and who it is.
@@ -262,11 +262,11 @@ async def found_or_join(
         if not flags.is_existing:
             directory.decide(JoinMode.BOOTSTRAPPED)
             return
+        reasons = sorted({refusal.text for refusal in refusals}) or ["nobody answers"]
         if not is_logged:
-            reasons = sorted({refusal.text for refusal in refusals})
-            log("node.arrival.waiting", urls=flags.other_urls, reasons=reasons or ["nobody answers"])
+            log("node.arrival.waiting", urls=flags.other_urls, reasons=reasons)
             is_logged = True
-        on_wait()
+        on_wait(f"it has no data, and asks {', '.join(flags.other_urls) or 'its peers'}: {'; '.join(reasons)}")
         await trio.sleep(RETRY_S)
 
 
@@ -278,7 +278,7 @@ async def _check_not_added(directory: DataDirectory, flags: Flags, peers: Peers,
     hello = hello_of(evolve(flags, is_existing=True), directory.identity, release)
     for answer in (await ask_all(peers.network.dial, flags.other_urls, hello, peers.timeouts.dial_s)).values():
         if isinstance(answer, Welcome) and answer.cluster_id and answer.your_member != flags.member_id:
-            raise DataDirError(
+            raise DataDirSettingError(
                 f"{flags.name} was added to cluster {answer.cluster_id:x} as member {answer.your_member:x}: start it "
                 "with --initial-cluster-state existing"
             )

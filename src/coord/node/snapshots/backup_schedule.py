@@ -5,8 +5,6 @@ No failure here does harm to clients: the files are written on a thread of their
 
 from __future__ import annotations
 
-import errno
-import os
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -14,7 +12,7 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.disk import Disk
+from coord.disk import Disk, remedy_for
 from coord.errors import DiskFullError, NodeError
 from coord.node.context import Part
 from coord.node.ports import Worker
@@ -29,7 +27,6 @@ GRACE_S_MAX: Final = 3_600.0
 _SILENT_S_MAX: Final = 600.0
 """Without progress for this long, the others no longer wait for this member's backup. To copy a large store takes some
 minutes."""
-_PERMISSION_ERRORS: Final = (errno.EACCES, errno.EPERM)
 
 
 CLAIM_TTL_S: Final = 5.0
@@ -263,8 +260,4 @@ def _with_remedy(error: BaseException, directory: Path | None) -> str:
         return f"{text}; or keep fewer backups (--backup-keep)"
     if not isinstance(cause, OSError):
         return text if isinstance(error, NodeError) else f"{type(error).__name__}: {text}"
-    if cause.errno in _PERMISSION_ERRORS:
-        return f"{text}; this node runs as user {os.geteuid()}: let it write there, and remove files of other users"
-    if cause.errno == errno.EROFS:
-        return f"{text}; mount it for writing, and name it in ReadWritePaths= of the systemd unit"
-    return text
+    return text + remedy_for(cause)

@@ -12,6 +12,7 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
+from coord.disk import remedy_for
 from coord.errors import NodeError
 from coord.limits import ARCHIVE_CHUNK_BYTES, ARCHIVE_INTERVAL_S, ARCHIVE_PENDING_BYTES_MAX
 from coord.node.context import Part
@@ -22,6 +23,8 @@ from coord.wal.archive.writer import ArchiveWriter, find_end
 
 _RETRY_S: Final = 5.0
 """The pause after a failed write. Entries wait meanwhile."""
+_STUCK_S: Final = 60.0
+"""A write that takes this long counts as failing. A lost network disk hangs, and returns no error."""
 _ENTRY_OVERHEAD_BYTES: Final = 128
 FAILING: Final = "archive"
 GAP: Final = "archive gap"
@@ -84,6 +87,7 @@ class Archiver(Part):
     """The log may drop entries up to here: they are in the archive, or were dropped."""
     _synced_index: int = 0
     _is_working: bool = False
+    _submitted_at: float = 0.0
     _next_at: float = 0.0
     _next_try_at: float = 0.0
     _gap_warning_until: float = 0.0
@@ -92,6 +96,11 @@ class Archiver(Part):
     def pending_bytes(self) -> int:
         """The size of the entries that wait for the archive."""
         return self._pending_bytes + self._open_bytes
+
+    @property
+    def is_failing(self) -> bool:
+        """True if the last write failed, or if this one hangs."""
+        return FAILING in self.warnings
 
     def load(self, before: tuple[int, int], entries: Sequence[Entry], log_end: int) -> None:
         """Queue the applied entries that the log has from before the start, since the archive may lack the last ones.
@@ -143,6 +152,8 @@ class Archiver(Part):
         if GAP in self.warnings and self.clock() >= self._gap_warning_until:
             del self.warnings[GAP]
         self._end_chunk()
+        if self._is_working and not self.is_failing and self.clock() - self._submitted_at >= _STUCK_S:
+            self._report_failure(f"a write to {self.writer.directory} takes over {_STUCK_S:.0f} s; check its disk")
         if self._is_working or self.clock() < self._next_try_at:
             if self._pending_bytes > self._pending_bytes_max:
                 self._drop_waiting()
@@ -220,7 +231,7 @@ class Archiver(Part):
         self._submit(run, done)
 
     def _submit(self, job: Callable[[], object], done: Callable[[BaseException | None], None]) -> None:
-        self._is_working = True
+        self._is_working, self._submitted_at = True, self.clock()
         self.worker.submit(job, done)
 
     def _has_succeeded(self, error: BaseException | None) -> bool:
@@ -232,9 +243,12 @@ class Archiver(Part):
         if not isinstance(error, NodeError):
             raise error
         self._next_try_at = self.clock() + _RETRY_S
-        self.log("archive.disk.failed", error=error)
-        self.warnings[FAILING] = f"the archive of the log is behind: {error}"
+        self._report_failure(f"{error}{remedy_for(error.__cause__)}")
         return False
+
+    def _report_failure(self, why: str) -> None:
+        self.log("archive.disk.failed", error=why)
+        self.warnings[FAILING] = f"the archive of the log is behind: {why}"
 
     def _drop_waiting(self) -> None:
         """Drop what waits, because the archive's disk has taken nothing for too long."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -117,25 +116,24 @@ async def monitor_certificates(
     metrics: Metrics,
     warnings: dict[str, str],
     log: Log,
+    reloads: trio.MemoryReceiveChannel[None],
 ) -> None:
-    """Poll the files, and renew the self-signed certificate. `warnings` are for `endpoint status`."""
+    """Poll the files, also at a reload, and renew the self-signed certificate. `warnings` are for `endpoint status`."""
     if not monitored:
         return
     renew_at = 0.0
-    # Operators and tools send SIGHUP after they have replaced certificates. It ends a node without any.
-    with trio.open_signal_receiver(signal.SIGHUP) as signals:
-        while True:
-            if self_signed.is_used and trio.current_time() >= renew_at:
-                renew_at = trio.current_time() + _EXPIRY_CHECK_S
-                try:
-                    # To load what makes certificates takes some tenths of a second.
-                    await trio.to_thread.run_sync(self_signed.renew)
-                except (ConfigError, RuntimeError) as error:
-                    log("tls.files.refused", reason=str(error))
-            for files in monitored:
-                await files.check(metrics, warnings, log)
-            with trio.move_on_after(POLL_S):
-                await anext(signals)
+    while True:
+        if self_signed.is_used and trio.current_time() >= renew_at:
+            renew_at = trio.current_time() + _EXPIRY_CHECK_S
+            try:
+                # To load what makes certificates takes some tenths of a second.
+                await trio.to_thread.run_sync(self_signed.renew)
+            except (ConfigError, RuntimeError) as error:
+                log("tls.files.refused", reason=str(error))
+        for files in monitored:
+            await files.check(metrics, warnings, log)
+        with trio.move_on_after(POLL_S):
+            await reloads.receive()
 
 
 def _content(file: str) -> bytes:
