@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from importlib import import_module
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -35,7 +37,7 @@ def test_history_shows_any_value_on_one_line(client: coord.BlockingClient) -> No
     assert status == 0
     assert len(new) < 200
     assert "(100000 bytes)" in new
-    assert deleted.endswith("Z  removed")
+    assert deleted.endswith("  removed")
     assert old.split()[0] == str(first)
     assert old.endswith(r'"\x1b[2J\n\xff"')
     page = json.loads(say(client, "history h --limit 2 -w json")[1])
@@ -110,3 +112,101 @@ def test_bad_input_gets_a_sentence(client: coord.BlockingClient, line: str, word
     status, text = say(client, line)
     assert status
     assert words in text
+
+
+def before_each(monkeypatch: pytest.MonkeyPatch, method: str, act: Callable[[], object]) -> None:
+    """Let another client write just before each such request of the command."""
+    original = getattr(coord.BlockingClient, method)
+
+    def late(*arguments: Any, **options: Any) -> Any:
+        act()
+        return original(*arguments, **options)
+
+    monkeypatch.setattr(coord.BlockingClient, method, late)
+
+
+@pytest.fixture
+def busy(client: coord.BlockingClient, monkeypatch: pytest.MonkeyPatch) -> int:
+    """Spoil 300 keys below `b/`, among which a lock is taken before each write. Return the good revision."""
+    client.delete("b/", prefix=True)
+    target = max(client.put_many({"b/same": b"1", **{f"b/{number:03}": b"1" for number in range(299)}}))
+    client.put_many({f"b/{number:03}": b"2" for number in range(300)})
+    client.delete("b/200")
+
+    def lock() -> None:
+        lease = client.lease_grant(600).id
+        client.delete("b/150/", prefix=True)
+        client.put(f"b/150/{lease:x}", b"", lease=lease)
+
+    lock()
+    for method in ("revert", "txn"):
+        before_each(monkeypatch, method, lock)
+    return target
+
+
+@pytest.mark.parametrize(("key", "value"), [("b/same", b"1"), ("b/007", b"2")])
+def test_writes_that_alter_no_plan_never_stop_a_revert(
+    client: coord.BlockingClient, busy: int, monkeypatch: pytest.MonkeyPatch, key: str, value: bytes
+) -> None:
+    before_each(monkeypatch, "txn", lambda: client.put(key, value))
+    status, text = say(client, f"revert --to {busy} b/ --yes")
+    assert (status, "Warning" in text) == (0, False)
+    found = client.range_response("b/", range_end="b/s")
+    pairs = [(pair.value, pair.mod_revision) for pair in found.kvs if not pair.lease]
+    assert (pairs, len(found.kvs)) == ([(b"1", found.header.revision)] * 299, 300)
+
+
+@pytest.mark.parametrize(
+    ("method", "key", "value"),
+    [("txn", "b/298", b"3"), ("txn", "b/298", None), ("txn", "b/200", b"3"), ("revert", "b/new", b"3")],
+)
+def test_a_write_that_alters_the_plan_at_the_last_moment_stops_all_of_it(
+    client: coord.BlockingClient, busy: int, monkeypatch: pytest.MonkeyPatch, method: str, key: str, value: bytes | None
+) -> None:
+    before_each(monkeypatch, method, lambda: client.put(key, value) if value else client.delete(key))
+    status, text = say(client, f"revert --to {busy} b/ --yes")
+    assert (status, f'somebody wrote "{key}"' in text) == (1, True)
+    assert [pair.key for pair in client.range_response("b/", prefix=True).kvs if pair.value == b"1"] == [b"b/same"]
+
+
+def test_a_write_that_no_compare_covers_stays_and_is_named(
+    client: coord.BlockingClient, busy: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before_each(monkeypatch, "txn", lambda: client.put("b/same", b"3"))
+    assert 'wrote "b/same" during the revert' in say(client, f"revert --to {busy} b/ --yes")[1]
+    assert client.get("b/same").value == b"3"
+
+
+def test_one_key_goes_back_with_its_lease_while_that_lives(client: coord.BlockingClient) -> None:
+    lease = client.lease_grant(600).id
+    target = client.put("one", b"1", lease=lease)
+    client.put_many({"one": b"2", "one more": b"2"})
+    assert "--one-key" in say(client, f"revert --to {target} one --dry-run")[1]
+    say(client, f"revert --to {target} one --one-key --yes")
+    assert (client.get("one").value, client.get("one").lease) == (b"1", lease)
+    client.lease_revoke(lease)
+    assert "has ended" in say(client, f"revert --to {target} one --one-key --yes")[1]
+    assert (client.get("one").value, client.get("one more").value) == (b"1", b"2")
+
+
+@pytest.mark.parametrize("line", ["revert --dry-run --to", "diff --from", "diff --from 1 --to"])
+def test_a_command_says_which_moment_it_has_read(client: coord.BlockingClient, line: str) -> None:
+    client.put("t", b"1")
+    listed = say(client, "history t")[1].split()[1]
+    assert f"{line.rpartition(' ')[2]} is {listed}, " in say(client, f"{line} {listed} t")[1]
+
+
+def test_a_version_that_a_compaction_has_kept_is_put_back(tmp_path: Path) -> None:
+    with node(tmp_path / "n1") as server, coord.connect_sync(server.endpoint) as client:
+        gone, first, last = client.put("c/a", b"0"), client.put("c/a", b"1"), client.put("c/ab", b"1")
+        client.compact(client.put("other", b""))
+        client.put_many({"c/a": b"2", "c/ab": b"2"})
+        for line, status, words, values in (
+            (f"{gone} c/a", 1, "is compacted", b"22"),
+            (f"{first} c/", 1, "name its whole key", b"22"),
+            (f"{first} c/a", 0, "only the key", b"12"),
+            (f"{last} c/", 0, "lacks any key that was deleted", b"11"),
+        ):
+            said = say(client, f"revert --yes --to {line}")
+            assert (said[0], words in said[1]) == (status, True), said
+            assert client.get("c/a").value + client.get("c/ab").value == values

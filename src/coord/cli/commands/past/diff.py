@@ -20,8 +20,8 @@ def _diff(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("diff needs --from, with a revision or a time", _USAGE)
     prefix, output, counts = prefix_of(line, _USAGE), Output(settings, "changes"), Counter[str]()
     with settings.client() as client:
-        before = revision_of(client, line.given["from"])
-        after = revision_of(client, line.given["to"]) if "to" in line.given else 0
+        before = revision_of(client, line, "from")
+        after = revision_of(client, line, "to") if "to" in line.given else 0
         for page in diff_pages(client, prefix, before, after):
             after = page.to_revision
             counts.update(map(kind_of, page.changes))

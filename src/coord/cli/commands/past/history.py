@@ -9,7 +9,7 @@ from coord.cli.commands.past.output import Output, lease_text, value_text
 from coord.cli.flags import Flag, Parsed, int_value
 from coord.cli.global_flags import Settings
 from coord.client.history import KeyVersion
-from coord.moments import rfc3339
+from coord.moments import local_time, rfc3339
 from coord.tools.errors import bad_arguments
 from coord.tools.quoting import quote
 
@@ -40,11 +40,12 @@ def _history(line: Parsed, settings: Settings) -> None:
 
 def _add(output: Output, version: KeyVersion, older: KeyVersion | None) -> None:
     time = None if version.time_ms is None else rfc3339(version.time_ms)
+    when = "time unknown" if version.time_ms is None else local_time(version.time_ms)
     change = {0: "removed", 1: "added"}.get(version.version, "changed")
     shown = "" if version.value is None else value_text(version.value, (older and older.value) or b"")
     shown += lease_text(version.lease)
     output.row(
-        f"{version.revision:>8}  {time or 'time unknown':<20}  {change:<7}  {shown}".rstrip(),
+        f"{version.revision:>8}  {when:<{len(local_time(version.time_ms or 0))}}  {change:<7}  {shown}".rstrip(),
         {
             "revision": version.revision,
             "time": time,

@@ -5,13 +5,15 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from coord.cli.flags import Parsed
+from coord.cli.stdio import show_message
 from coord.client.history import DiffResponse
 from coord.client.sync.client import BlockingClient
 from coord.errors import Compacted, OutOfRange
-from coord.moments import TIME_EXAMPLES, parse_time_ms
+from coord.moments import TIME_EXAMPLES, end_of_second_ms, parse_time_ms, understood
 from coord.tools.errors import CommandError, bad_arguments
 
 
@@ -31,8 +33,7 @@ def moment_value(text: str) -> Moment:
         time_ms = parse_time_ms(text, int(time.time() * 1000))
     except ValueError:
         raise ValueError(f"allowed are a revision from 1 on, and a time such as {TIME_EXAMPLES}") from None
-    # A whole second means its end. So a time that `coord history` has printed includes that version.
-    return Moment(text, time_ms=time_ms if time_ms % 1000 else time_ms + 999)
+    return Moment(text, time_ms=end_of_second_ms(time_ms))
 
 
 def prefix_of(line: Parsed, usage: str) -> bytes:
@@ -42,10 +43,12 @@ def prefix_of(line: Parsed, usage: str) -> bytes:
     return os.fsencode(line.words[0]) if line.words else b""
 
 
-def revision_of(client: BlockingClient, moment: Moment) -> int:
-    """Return the revision of a moment. Raises `CommandError` if it is not known."""
+def revision_of(client: BlockingClient, line: Parsed, flag: str) -> int:
+    """Return the revision that a flag names, and say how a time was read. Raises `CommandError` if it is not known."""
+    moment: Moment = line.given[flag]
     if moment.revision:
         return moment.revision
+    show_message(understood(flag, moment.time_ms, int(time.time() * 1000)))
     found = client.revision_at(moment.time_ms)
     if moment.text.strip().lower() == "now":
         return found.header.revision  # whatever the clocks say
@@ -62,10 +65,17 @@ def revision_of(client: BlockingClient, moment: Moment) -> int:
 
 def diff_pages(client: BlockingClient, prefix: bytes, before: int, after: int = 0) -> Iterator[DiffResponse]:
     """Yield all pages of a diff, at least one."""
-    try:
+    with revision_errors(before, after):
         yield (page := client.diff(prefix, before, after))
         while page.next_key:
             yield (page := client.diff(prefix, before, page.to_revision, start=page.next_key))
+
+
+@contextmanager
+def revision_errors(before: int, after: int = 0) -> Iterator[None]:
+    """Raise `CommandError` if the block cannot read these revisions."""
+    try:
+        yield
     except Compacted as error:
         raise _compacted(f"revision {min(before, after or before)}", error.compact_revision) from None
     except OutOfRange as error:
