@@ -41,7 +41,7 @@ async def _list(caller: Caller, client: Client, holders: dict[int, object]) -> N
                 if holders.setdefault(one.lease.id, holder) != holder:
                     world.wrong_lists.append(f"lease {one.lease.id:x} changed its holder")
     # The probes of progress must keep theirs.
-    locks = [lock for lock in locks if not lock.holders[0].key.startswith(b"p/")]
+    locks = [lock for lock in locks if lock.holders and not lock.holders[0].key.startswith(b"p/")]
     if locks and caller.randomness.random() < 0.1:
         shown = caller.randomness.choice(locks).holders[0]
         await trio.sleep(caller.randomness.choice((0.0, 0.0, 0.3)))
@@ -57,7 +57,7 @@ def _errors(world: World, lock: LockStatus, called_at: float) -> Iterator[str]:
         return [each.client for each in told if each.key == one.key and each.fence == one.fence]
 
     for one in lock.waiters:
-        if names := owners(one):
+        if not one.may_hold and (names := owners(one)):
             yield f"{names[0]} holds {one.key!r}, but is listed as a waiter"
     for one in lock.holders:
         holder = one.lease.holder

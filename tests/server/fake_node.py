@@ -58,6 +58,9 @@ class FakeNode:
         if not self.is_lazy:
             sink.flush()
 
+    def has_other_keys(self, prefix: bytes) -> bool:
+        return False
+
     def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:
         sink.reply(reply_value(request_id, wait.create_revision, list(wait)))
 

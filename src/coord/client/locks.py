@@ -40,6 +40,10 @@ class LockRequest:
     lease: LeaseStatus
     mode: str
     """`read` or `write` in a read-write lock, and otherwise empty."""
+    behind: bytes = b""
+    """For a waiter that only etcd's rule holds back: an older key below the name, if the user may read it."""
+    may_hold: bool = False
+    """True for such a waiter if its kind of client is not known. A client of coord would hold the lock."""
 
 
 @frozen
@@ -119,7 +123,7 @@ def _lease(wire: Any) -> LeaseStatus:
 
 
 def _requests(wire: Any) -> list[LockRequest]:
-    return [LockRequest(one[0], one[1], one[2], one[3], _lease(one[4]), one[5]) for one in wire]
+    return [LockRequest(one[0], one[1], one[2], one[3], _lease(one[4]), *one[5:8]) for one in wire]
 
 
 def _locks(header: Header, wire: Any) -> LocksResponse:

@@ -22,7 +22,7 @@ from coord.mvcc.key_index import CREATE, LEASE, KeyIndex
 from coord.mvcc.leases import LeaseTable, LiveNotes, LockNote
 from coord.mvcc.records import decode_record
 from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
-from coord.protocol.locks import READ, WRITE, contender_key, interval_of, prefix_of
+from coord.protocol.locks import READ, WRITE, LockKind, contender_key, interval_of, prefix_of
 
 INSTANCES: Final = b"/instance/"
 _NO_LOCKS: Final = (INSTANCES, b"/party/")
@@ -133,6 +133,13 @@ class Locks:
         held = next((place for place, one in enumerate(contenders) if place >= (own[one.key] or permits)), len(own))
         kind = "semaphore" if permits > 1 else "election" if is_election else "lock"
         return LockQueue(lock[0], kind, permits, contenders, held)
+
+    def has_other_keys(self, prefix: bytes) -> bool:
+        """Return True if a key below `prefix` is no contender there. Clients of etcd wait for such a key too."""
+        keys, count = self.index.keys, len(self.leases.named.get(prefix, ()))
+        start, end = interval_of(prefix, LockKind.ETCD)
+        # A short slice is several times as fast as a count.
+        return (len(keys.slice(start, end, count + 1)) if count < slice_keys() else keys.count(start, end)) > count
 
     def since_ms(self, queue: LockQueue, count: int, compacted: int, budget: SliceBudget) -> Steps[list[int]]:
         """Return since when each of the first `count` contenders holds the lock, or waits for it. 0 is unknown."""

@@ -168,6 +168,9 @@ class NodePort(Protocol):
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
         """Handle any other request. One reply follows, except for CANCEL."""
 
+    def has_other_keys(self, prefix: bytes) -> bool:
+        """Return True if a key below the prefix of a lock is none of its contenders."""
+
     def note_lock(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> None:
         """Note that a put which `writes` has just taken queues for a lock whose kind its key does not show."""
 

@@ -217,6 +217,7 @@ REVERTS: Final = Feature("reverts", 3, ("coord.cddl arguments", "coord.cddl op-c
 PEER_CHECKSUMS: Final = Feature(
     "peer-checksums", 1, ("peer.cddl checksum", "peer.cddl hello", "peer.cddl messages", "peer.cddl welcome")
 )
+NESTED_LOCKS: Final = Feature("nested-locks", 1, ("coord.cddl contender",))
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -254,6 +255,7 @@ FEATURES: Final = (
     REVISION_TIMES,
     REVERTS,
     PEER_CHECKSUMS,
+    NESTED_LOCKS,
 )
 
 

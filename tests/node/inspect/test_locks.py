@@ -227,3 +227,42 @@ def test_a_waiter_holds_since_the_release_also_after_a_compaction_and_a_restart(
         assert await ages_s() == [10, 30]
 
     play(scenario)
+
+
+def test_a_client_of_etcd_waits_for_older_keys_below_its_name_and_one_of_coord_does_not() -> None:
+    async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
+        async def states() -> dict[bytes, object]:
+            locks = (await ann.locks()).locks
+            assert all((len(one.holders), len(one.waiters)) == (one.holder_count, one.waiter_count) for one in locks)
+            return {one.name: (one.holder_count, *[(w.behind, w.may_hold) for w in one.waiters]) for one in locks}
+
+        await ann.put_many({"own/data": b"", "raw/data": b""})
+        async with cluster.client("grpc-go/1.59.0") as go, ann.session(60) as session, session.lock("own"):
+            inner, _, reader, _ = [await queue(go, name) for name in ("job/a", "job", "db/read", "db/read")]
+            await queue(bob, "raw")
+            await ann.put_many({f"job/0{number}": b"" for number in range(3000)})
+            for _ in range(2):
+                assert await states() == {
+                    b"db": (1, (reader.encode(), False)),
+                    b"job": (0, (inner.encode(), False)),
+                    b"job/a": (1,),
+                    b"own": (1,),
+                    b"raw": (0, (b"raw/data", True)),
+                }
+                await ann.compact(await ann.put("other", b""))
+            await ann.delete(inner)
+            assert (await states())[b"job"] == (1,)
+
+    play(scenario, 3)
+
+
+def test_the_expiry_of_a_waiter_behind_a_nested_lock_names_no_lost_lock() -> None:
+    async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
+        async with cluster.client("grpc-go/1.59.0") as go:
+            await queue(go, "job/a")
+            await queue(go, "job", ttl=2)
+        await trio.sleep(5)
+        [line] = logged(cluster, "lease.holder.expired")
+        assert not line["locks"]
+
+    play(scenario)

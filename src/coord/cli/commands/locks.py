@@ -12,7 +12,7 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, plain_int, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.json import document
-from coord.cli.output.locks import as_object, as_text, holder_text, layout, lock_object, share_of
+from coord.cli.output.locks import as_object, as_text, holder_text, layout, lock_object, share_of, why_no_holder
 from coord.cli.signals import Interrupted, interruptible
 from coord.cli.stdin import read_line
 from coord.cli.stdio import exit_when_reader_closes, show, show_message
@@ -94,8 +94,9 @@ def _break(client: BlockingClient, name: bytes, line: Parsed, settings: Settings
     others += [f"the key {as_text(key)}" for key in keys[:_KEYS_SHOWN]]
     if len(keys) > _KEYS_SHOWN:
         others.append(f"{len(keys) - _KEYS_SHOWN} more keys")
+    role = "held or awaited" if holder.may_hold else "held"
     plan = [
-        f"{as_text(name)} is held by {holder_text(holder.lease)}, with fence {holder.fence}.",
+        f"{as_text(name)} is {role} by {holder_text(holder.lease)}, with fence {holder.fence}.",
         f"Breaking it ends that session (lease {lease:016x})" + (", and with it:" if others else ", and nothing else."),
         *(f"  {one}" for one in others),
     ]
@@ -116,8 +117,16 @@ def _chosen_holder(client: BlockingClient, name: bytes, lease: str) -> LockReque
         chosen = plain_int(lease, 16) if lease else 0
     except ValueError:
         raise bad_arguments("--lease takes the id of a lease in hex", "'coord locks' prints the ids") from None
-    locks = client.locks(name, lease=chosen).locks
-    holders = [one for lock in locks if lock.name == name for one in lock.holders if chosen in (0, one.lease.id)]
+    locks = [lock for lock in client.locks(name, lease=chosen).locks if lock.name == name]
+    holders = [one for lock in locks for one in lock.holders if chosen in (0, one.lease.id)]
+    holders += [one for lock in locks for one in lock.waiters if one.may_hold and one.lease.id == chosen]
+    for lock in locks:
+        if not chosen and not lock.holders:
+            first = lock.waiters[0]
+            hint = "break the lock that the older key belongs to, or delete that key"
+            if first.may_hold:
+                hint = f"to end the session of {holder_text(first.lease)} anyway, add --lease={first.lease.id:016x}"
+            raise CommandError(f"nothing was ended. {why_no_holder(lock)}", hint=hint)
     if not holders:
         who = f"lease {chosen:016x} does not hold" if chosen else "nobody holds"
         raise CommandError(f"{who} the lock {as_text(name)}", hint="'coord locks' lists the locks that you may see")
@@ -151,7 +160,8 @@ locks = Command(
     again when it has changed.
 
     'coord locks break <name>' ends the session of the holder. It first says what else ends with that session, and
-    asks. If the lock changes hands meanwhile, nothing is ended.
+    asks. If the lock changes hands meanwhile, nothing is ended. If its state is unknown,
+    --lease must name the session.
     """,
     examples="""
     coord locks

@@ -46,6 +46,8 @@ def as_object(one: LockRequest) -> dict[str, Any]:
         "key": as_text(one.key),
         "value": as_text(one.value),
         "mode": one.mode,
+        "behind": as_text(one.behind) or None,
+        "may_hold": one.may_hold,
     }
 
 
@@ -64,6 +66,8 @@ def lock_object(lock: LockStatus) -> dict[str, Any]:
 
 def share_of(lock: LockStatus, lease: int, but: bytes) -> str:
     """Return what a lease has of a lock, apart from the key `but`, or an empty string."""
+    if any(one.may_hold and one.lease.id == lease and one.key != but for one in lock.waiters):
+        return f"its lock, or its place in the queue for {as_text(lock.name)}"
     held = "its leadership of" if lock.kind == "election" else "its lock"
     for contenders, what in ((lock.holders, held), (lock.waiters, "its place in the queue for")):
         if any(one.lease.id == lease and one.key != but for one in contenders):
@@ -71,11 +75,21 @@ def share_of(lock: LockStatus, lease: int, but: bytes) -> str:
     return ""
 
 
+def why_no_holder(lock: LockStatus) -> str:
+    """Return why a lock has only waiters."""
+    first, name = lock.waiters[0], as_text(lock.name)
+    older = f"the older key {as_text(first.behind)}" if first.behind else f"an older key below {name}/"
+    if first.may_hold:
+        return f"It is not known who has {name}: a client of etcd waits for {older}, and a client of coord does not."
+    return f"Nobody has {name}: a client of etcd waits for {older}."
+
+
 def layout(response: LocksResponse, prefix: bytes, *, as_table: bool, with_time: bool) -> bytes:
     """Return the locks for people: a line for each holder, and below it one for each waiter."""
     rows = [row for lock in response.locks for row in _rows(lock, response.now_ms)]
     before = f"{time.strftime('%H:%M:%S')}\n" if with_time else ""
-    after = "There are more locks: give a longer prefix.\n" * response.more + "\n" * with_time
+    after = "".join(f"{printable(why_no_holder(lock))}\n" for lock in response.locks if not lock.holders)
+    after += "There are more locks: give a longer prefix.\n" * response.more + "\n" * with_time
     if not rows:
         below = f" whose name begins with {printable(as_text(prefix))}" if prefix else ""
         return f"{before}Nobody holds a lock{below}.\n{after}".encode()
@@ -97,7 +111,7 @@ def _rows(lock: LockStatus, now_ms: int) -> Iterator[list[str]]:
             value = as_text(one.value)
             yield [
                 name,
-                f"{state} {one.mode}".rstrip(),
+                "unknown" if one.may_hold else f"{state} {one.mode}".rstrip(),
                 holder_text(one.lease),
                 f"{age_text(now_ms - one.since_ms)} ago" if one.since_ms else "unknown",
                 str(one.fence),

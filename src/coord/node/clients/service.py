@@ -77,6 +77,9 @@ class Service:
         else:
             self.node.loop.wake()
 
+    def has_other_keys(self, prefix: bytes) -> bool:
+        return self.machine.locks.has_other_keys(prefix)
+
     def note_lock(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> None:
         self.node.consensus.note_lock(sink, request_id, permits, is_election)
 

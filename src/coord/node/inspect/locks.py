@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterable
 from itertools import groupby, islice
 from typing import Any, Final
@@ -18,22 +17,23 @@ from coord.limits import (
     LOCKS_LISTED_MAX,
 )
 from coord.mvcc.key_index import LEASE
+from coord.mvcc.lock_rules import is_of_etcd_client, obstacles
 from coord.mvcc.locks import INSTANCES, Contender, LockQueue
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.records import VALUE, decode_record
 from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
 from coord.node.leader_proxy import LeaderProxy
 from coord.node.leases.lessor import Lessor
+from coord.node.locks.waits import LockWaits
 from coord.node.reads.reader import Reader
 from coord.node.request import Request
+from coord.protocol.locks import prefix_of
 from coord.protocol.ops import Method
 from coord.protocol.requests import Access
 from coord.protocol.services import decode_document
 
 _ITEM_BYTES_MAX: Final = LOCK_LIST_BYTES_MAX // 4
 """The holders of one lock take no more, and neither do its waiters. So others have room too."""
-_USER_AGENT: Final = re.compile(r"\w/\d+\.\d")
-"""As in `grpc-go/1.59.0` or `curl/8.5.0`."""
 
 
 def holder_for(machine: StateMachine, user: str, lease: int) -> list[Any] | None:
@@ -57,6 +57,7 @@ class LockLists:
     reader: Reader
     leases: Lessor
     leader_proxy: LeaderProxy
+    waits: LockWaits
     _since_ms: dict[tuple[int, bytes], int] = field(factory=dict)
     """For the holders of the last list. A page asks every second, and a search of history can be long."""
 
@@ -95,7 +96,7 @@ class LockLists:
             if 0 < limit <= len(listed.items):
                 listed.is_cut = True
                 break
-            if not listed.add((yield from self._lock(queue, known, budget))):
+            if not listed.add((yield from self._lock(user, queue, known, budget))):
                 break
         if not lease:
             self._since_ms = known
@@ -110,7 +111,9 @@ class LockLists:
                 yield
         return True
 
-    def _lock(self, queue: LockQueue, known: dict[tuple[int, bytes], int], budget: SliceBudget) -> Steps[list[Any]]:
+    def _lock(
+        self, user: str, queue: LockQueue, known: dict[tuple[int, bytes], int], budget: SliceBudget
+    ) -> Steps[list[Any]]:
         machine, held = self.machine, queue.held
         holders, waiters = queue.contenders[: min(held, LOCKS_LISTED_MAX)], queue.contenders[held:][:LOCKS_LISTED_MAX]
         # The rows come first: after a slice, a key or its lease may be gone.
@@ -120,18 +123,27 @@ class LockLists:
         times = [self._since_ms.get(one[:2], 0) for one in holders]
         if not all(times):
             times = yield from machine.locks.since_ms(queue, len(holders), machine.compact_revision, budget)
-        known.update(zip([one[:2] for one in holders], times, strict=True))
-        for row, since_ms in zip(holding, times, strict=False):
-            row[2] = since_ms
-        return [queue.name, kind, queue.permits, holding, waiting, held, len(queue.contenders) - held]
+        calls = self.waits.keys_of_etcd_calls(prefix_of(holders[0].key))
+        # No older key can appear. So a single holder of the last list needs no search.
+        is_settled = held == 1 and holders[0][:2] in self._since_ms
+        ahead = {} if is_settled else (yield from obstacles(machine.locks, queue, calls, budget))
+        sure, behind = [], []
+        for one, row, since_ms in zip(holders, holding, times, strict=False):
+            if obstacle := ahead.get(one):
+                shown = obstacle.key[:LOCK_VALUE_BYTES_LISTED] if self._may_read(user, obstacle.key) else b""
+                behind.append([*row, shown, not obstacle.is_certain])
+            else:
+                sure.append([*row[:2], since_ms, *row[3:]])
+        known.update((one[:2], since_ms) for one, since_ms in zip(holders, times, strict=True) if one not in ahead)
+        held -= len(ahead)
+        return [queue.name, kind, queue.permits, sure, behind + waiting, held, len(queue.contenders) - held]
 
     def _is_etcd_candidate(self, one: Contender) -> bool:
         """Go's `concurrency` package campaigns and locks by the same transaction, but only a candidate has a value.
 
         coord's own locks may have values too, so this holds only for a client that is named by a user agent.
         """
-        holder = self.machine.lease_holder(one.lease)
-        return bool(holder and _USER_AGENT.search(holder.name) and self._value(one.key))
+        return is_of_etcd_client(self.machine.locks, one) and bool(self._value(one.key))
 
     def _contender(self, one: Contender) -> list[Any]:
         since_ms = self.machine.locks.queued_ms(one)

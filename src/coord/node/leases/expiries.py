@@ -20,9 +20,10 @@ from coord.limits import (
     EXPIRY_CONTENDERS_EXAMINED,
     EXPIRY_LOCKS_EXAMINED,
 )
-from coord.mvcc.locks import LockId, Locks
+from coord.mvcc.lock_rules import is_of_etcd_client, obstacles
+from coord.mvcc.locks import LockId, LockQueue, Locks
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.slicing import SliceBudget, run
+from coord.mvcc.slicing import SliceBudget, run, slice_keys
 from coord.node.ports import Log
 from coord.observe.event_spec import KEY_BYTES_SHOWN
 from coord.types import Holder, program_of
@@ -55,7 +56,7 @@ class _Roles:
 
     locks: Locks
     _contenders_left: int
-    _known: dict[LockId, tuple[dict[int, bool], bool | None]] = field(factory=dict)
+    _known: dict[LockId, tuple[dict[int, bool | None], bool | None]] = field(factory=dict)
     """Whether each of the first contenders holds the lock, and the same for all later ones."""
 
     def holds(self, lock: LockId, lease: int) -> bool | None:
@@ -66,11 +67,23 @@ class _Roles:
             queue = run(self.locks.queue(lock, SliceBudget(), EXPIRY_CONTENDERS_EXAMINED // 10))
             self._contenders_left -= len(queue.contenders)
             waiting = {one.lease: False for one in queue.contenders[queue.held :]}
-            roles = waiting | {one.lease: True for one in queue.contenders[: queue.held]}
+            roles: dict[int, bool | None] = {**waiting, **{one.lease: True for one in queue.contenders[: queue.held]}}
+            roles |= self._by_etcds_rule(queue)
             # A reader that was not examined may be ahead of a writer that was.
             self._known[lock] = roles, False if waiting and not lock[1] else None
         roles, later = self._known[lock]
         return roles.get(lease, later)
+
+    def _by_etcds_rule(self, queue: LockQueue) -> dict[int, bool | None]:
+        """Return the first contenders that wait or may wait, as far as one slice of work finds them."""
+        budget = SliceBudget()
+        try:
+            next(obstacles(self.locks, queue, (), budget))
+        except StopIteration as done:
+            self._contenders_left -= budget.work
+            return {one.lease: False if ahead.is_certain else None for one, ahead in done.value.items()}
+        self._contenders_left -= slice_keys()
+        return {one.lease: None for one in queue.contenders[: queue.held] if is_of_etcd_client(self.locks, one)}
 
 
 @define

@@ -97,6 +97,11 @@ class LockWaits(Part):
             for waiter in queue.waiters if queue.key_count > LOCK_CONTENDERS_MAX else queue.ready():
                 self.due[waiter] = None
 
+    def keys_of_etcd_calls(self, prefix: bytes) -> set[bytes]:
+        """Return the keys below `prefix` with which etcd's `Lock` or `Campaign` waits at this member."""
+        queue = self.queues.get((prefix, LockKind.ETCD))
+        return {waiter.wait.key for waiter in queue.waiters} if queue else set()
+
     def restart(self) -> None:
         """Forget the queues, and examine all waiters again: anything may have changed."""
         for queue in self.queues.values():
