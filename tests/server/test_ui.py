@@ -88,7 +88,7 @@ def test_every_file_is_served_with_its_type_and_a_strict_policy() -> None:
 def test_the_page_names_only_files_that_are_there() -> None:
     for file in sorted([*FILES.rglob("*.js"), FILES / "index.html"]):
         for name in re.findall(r'(?:} from |\bsrc=|<link [^>]*href=)"([^"]+)"', file.read_text(encoding="utf-8")):
-            path = FILES / name.removeprefix("/ui/") if name.startswith("/ui/") else file.parent / name
+            path = file.parent / name
             assert path.is_file(), (file, name)
 
 
@@ -107,7 +107,7 @@ def test_nothing_but_the_page_is_served(path: str) -> None:
 
 def test_only_browsers_are_led_to_the_page() -> None:
     status, headers, _ = ask("GET /", {"Accept": BROWSER})
-    assert (status, headers["Location"]) == (302, "/ui")
+    assert (status, headers["Location"]) == (302, "./ui")
     assert ask("GET /")[0] == ask("GET /", {"Accept": "*/*"})[0] == 426
     assert ask("GET /", {"Accept": BROWSER, **UPGRADE})[0] == 101
     assert ask("POST /", {"Accept": BROWSER})[0] == ask("POST /ui")[0] == 405

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import select
 import shutil
+import socket
 import threading
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from importlib.resources import files
 from pathlib import Path
+from socketserver import BaseRequestHandler
 from typing import Any
 
 from playwright.sync_api import Browser, Page, expect, sync_playwright
@@ -51,13 +54,35 @@ def chromium() -> Iterator[Browser]:
         yield browser
 
 
-@contextmanager
-def users_site(directory: Path) -> Iterator[str]:
+def users_site(directory: Path) -> AbstractContextManager[str]:
     """Serve an empty page beside the files that docs/ui.md says to copy. Yield its origin."""
     for name in ("coord.js", "connection.js", "cbor.js"):
         (directory / name).write_bytes((files("coord") / "ui" / name).read_bytes())
     (directory / "index.html").write_text('<!doctype html><link rel="icon" href="data:,">')
-    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=directory)) as server:
+    return _serving(partial(SimpleHTTPRequestHandler, directory=directory))
+
+
+def proxy(node: NodeProcess, path: bytes) -> AbstractContextManager[str]:
+    """Pass on to a node what is below `path`, and nothing else. Yield the proxy's origin."""
+    host, _, port = node.endpoint.rpartition(":")
+
+    class Handler(BaseRequestHandler):
+        def handle(self) -> None:
+            with suppress(OSError), socket.create_connection((host, int(port))) as upstream:
+                other = {self.request: upstream, upstream: self.request}
+                while data := (source := select.select(list(other), [], [])[0][0]).recv(65_536):
+                    if source is self.request and data.startswith(b"GET "):
+                        if not data.startswith(b"GET %b/" % path):
+                            return
+                        data = data.replace(path, b"", 1)
+                    other[source].sendall(data)
+
+    return _serving(Handler)
+
+
+@contextmanager
+def _serving(handler: Callable[..., BaseRequestHandler]) -> Iterator[str]:
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.05,))
         thread.start()
         try:

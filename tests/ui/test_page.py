@@ -17,7 +17,7 @@ from playwright.sync_api import Browser, Page, expect
 import coord
 from bench.launcher import until
 from tests.integration.processes import ProcessCluster
-from tests.ui.harness import PATIENCE_S, page_of, show, three_nodes
+from tests.ui.harness import PATIENCE_S, page_at, page_of, proxy, show, three_nodes
 from tests.ui.scene import MARKUP
 
 VIEWS = ("cluster", "locks", "keys", "incidents", "clients")
@@ -335,3 +335,48 @@ def test_a_long_list_of_clients_takes_under_two_percent_of_the_time(page: Page) 
     page.evaluate("workMs = 0")
     page.clock.run_for(100_000)
     assert 1000 < page.evaluate("workMs") < 2000
+
+
+def test_the_page_and_its_client_work_below_the_path_of_a_proxy(browser: Browser, nodes: ProcessCluster) -> None:
+    with proxy(nodes["n1"], b"/ops/coord") as origin, page_at(browser, f"{origin}/ops/coord/") as page:
+        expect(page.locator(".verdict")).to_be_visible()
+        page.goto(f"{origin}/ops/coord/ui/")
+        expect(page.locator(".verdict")).to_be_visible()
+        read = """async (endpoints) =>
+          (await (await import("./coord.js")).connect({ endpoints, timeoutMs: 60000 }).range("k")).revision"""
+        assert page.evaluate(read, f"{origin}/ops/coord") > 0
+
+
+def test_the_page_asks_before_it_breaks_json_or_drops_an_edit(page: Page, client: coord.BlockingClient) -> None:
+    unloads = "dispatchEvent(new Event('beforeunload', { cancelable: true }))"
+    client.put("json", b'{"a": 1}')
+    show(page, "#/keys?key=json")
+    press(page, "Edit")
+    page.locator("textarea").fill("dropped")
+    press(page, "Cancel")
+    press(page, "Discard")
+    expect(page.locator("dialog")).to_have_count(0)
+    press(page, "Edit")
+    page.locator("textarea").fill('{"a": 2,}')
+    for _ in range(3):
+        page.keyboard.press("Escape")
+    press(page, "Keep editing")
+    show(page, "#/locks")
+    assert not page.evaluate(unloads)
+    press(page, "Review")
+    expect(page.locator("dialog")).to_contain_text("not valid JSON")
+    press(page, "Save anyway")
+    expect(page.locator("dialog")).to_have_count(0)
+    assert client.get("json").value == b'{"a": 2,}'
+    assert page.evaluate(unloads)
+    show(page, "#/keys")
+    expect(page.locator("dialog")).to_have_count(0)
+
+
+def test_a_contender_that_may_wait_is_not_shown_as_the_holder(page: Page, client: coord.BlockingClient) -> None:
+    lease = client.lease_grant(TTL_S).id
+    for key in ("nested/older", f"nested/{lease:x}"):
+        client.put(key, b"", lease=lease)
+    show(page, "#/locks?prefix=nested")
+    expect(page.locator("[aria-label=Locks]")).to_contain_text(re.compile(r"nested/older.*unknown"))
+    client.lease_revoke(lease)

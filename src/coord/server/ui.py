@@ -38,7 +38,7 @@ _CONTENT_TYPES: Final = {
     "js": "text/javascript; charset=utf-8",
     "svg": "image/svg+xml",
 }
-_TO_PAGE: Final = HttpResponse(302, b"the page is at /ui\n", headers=(("Location", PATH), ("Vary", "Accept")))
+_TO_PAGE: Final = HttpResponse(302, b"the page is at /ui\n", headers=(("Location", f".{PATH}"), ("Vary", "Accept")))
 _NO_FILE: Final = HttpResponse(404, b"no such file: the page is at /ui\n", headers=_HEADERS)
 _OFF: Final = HttpResponse(404, b"this node serves no page: see --ui\n")
 
@@ -102,7 +102,9 @@ def _responses(mode: str) -> Mapping[str, HttpResponse]:
     bodies = dict(_read(files("coord") / "ui", PATH))
     index = bodies.pop(f"{PATH}/index.html").replace(b'data-ui="on"', f'data-ui="{mode}"'.encode())
     page = HttpResponse(200, index, _CONTENT_TYPES["html"], _HEADERS)
-    return {PATH: page, f"{PATH}/": page, f"{PATH}/index.html": page} | {
+    # All links are relative, because a proxy may put a path in front. Without the last slash, they begin one level up.
+    above = HttpResponse(200, index.replace(b'="./', f'=".{PATH}/'.encode()), _CONTENT_TYPES["html"], _HEADERS)
+    return {PATH: above, f"{PATH}/": page, f"{PATH}/index.html": page} | {
         path: HttpResponse(200, body, _CONTENT_TYPES[path.rpartition(".")[2]], _HEADERS)
         for path, body in bodies.items()
     }

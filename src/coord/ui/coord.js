@@ -72,7 +72,7 @@ class Client {
 
   constructor({ endpoints, name = "web page", timeoutMs = 5000, user, password, token, onState, ...unknown } = {}) {
     refuse(unknown);
-    const urls = [endpoints ?? new URL(import.meta.url).origin].flat().map(socketUrl);
+    const urls = [endpoints ?? ownNode()].flat().map(socketUrl);
     if (!urls.length) throw new TypeError("endpoints is empty: name a node");
     this.#options = { name, timeoutMs, onState, hasChoice: urls.length > 1 };
     this.#login = user ? { user, password, token } : null;
@@ -313,9 +313,15 @@ function interval(key, isPrefix) {
   return [start.length ? start : Uint8Array.of(0), end.length ? end : Uint8Array.of(0)];
 }
 
+/** A node serves this file in `ui/`, and a proxy may put a path in front of that. */
+function ownNode() {
+  const url = new URL(import.meta.url);
+  return url.pathname.endsWith("/ui/coord.js") ? new URL(".", url).href : url.origin;
+}
+
 function socketUrl(endpoint) {
   const url = new URL(endpoint.includes("://") ? endpoint : `http://${endpoint}`);
-  return `${/^(https|wss):$/.test(url.protocol) ? "wss" : "ws"}://${url.host}/`;
+  return `${/^(https|wss):$/.test(url.protocol) ? "wss" : "ws"}://${url.host}${url.pathname.replace(/(\/ui)?\/?$/, "/")}`;
 }
 
 /** A misspelled `compares` must not make a transaction unconditional. */

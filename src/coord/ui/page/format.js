@@ -72,11 +72,11 @@ export function seconds(value) {
   return all ? shown.map(([amount, unit]) => `${Math.floor(amount)} ${unit}`).join(" ") : "0 s";
 }
 
-/** Returns the local time of day, with the date unless it is today. */
+/** Returns the local time of day, with the date unless it is today. Commands read both forms. */
 export function clock(timeMs, { hasSeconds = true, hasMs = false } = {}) {
   const time = new Date(timeMs);
   const isToday = time.toDateString() === new Date().toDateString();
-  const day = isToday ? "" : `${time.toLocaleDateString("en", { month: "short", day: "numeric" })} `;
+  const day = isToday ? "" : `${new Date(timeMs - time.getTimezoneOffset() * 60_000).toISOString().slice(0, 10)} `;
   const fraction = hasMs ? `.${String(time.getMilliseconds()).padStart(3, "0")}` : "";
   return day + time.toTimeString().slice(0, hasSeconds ? 8 : 5) + fraction;
 }

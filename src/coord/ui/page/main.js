@@ -1,5 +1,6 @@
 // The frame around the views: navigation, the state of the connection, and the keyboard.
 
+import { changeDialog, isEdited } from "../views/change.js";
 import { clientsView } from "../views/clients.js";
 import { clusterView } from "../views/cluster.js";
 import { incidentsView } from "../views/incidents.js";
@@ -36,6 +37,7 @@ function draw() {
     h(".banner", { role: "alert" }, session.lostAtMs > 0 && disconnected(members ?? [])),
     h("main", { key: route.view, tabindex: -1, class: session.lostAtMs > 0 && "old" },
       !session.needsLogin && h("h1.unseen", title), content(chosen, route)),
+    !session.needsLogin && (route.view === "keys" || isEdited()) && changeDialog(),
   ]);
 }
 
@@ -51,7 +53,7 @@ function topBar(chosen) {
     h("a", { href: link({ view: one.view }), "aria-current": one === chosen ? "page" : null, "aria-keyshortcuts": place + 1, title: `Press ${place + 1}` },
       icon(one.icon), h("span", one.title, one.more && h("span.more", one.more)));
   return h("header.top",
-    h("a.brand", { href: "#/cluster" }, h("img", { src: "/ui/icon.svg", alt: "", width: 22, height: 22 }), "coord"),
+    h("a.brand", { href: "#/cluster" }, h("img", { src: new URL("../icon.svg", import.meta.url).href, alt: "", width: 22, height: 22 }), "coord"),
     h("nav.tabs", { "aria-label": "Views" }, VIEWS.map(tab)),
     h(".status",
       session.isReadOnly && badge("Read-only", "", "lock"),
@@ -99,4 +101,5 @@ function onKey(event) {
 startSession();
 onDraw(draw);
 addEventListener("hashchange", redraw);
+addEventListener("beforeunload", (event) => isEdited() && event.preventDefault());
 addEventListener("keydown", onKey);

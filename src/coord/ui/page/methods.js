@@ -33,7 +33,7 @@ function lease(row) {
 
 export async function locks(prefix) {
   const [rows, more, nowMs] = await ask(LOCKS, [prefix, 0, 200], { timeoutMs: 2000 });
-  const contender = (row) => ({ ...named("key fence sinceMs value", row), lease: lease(row[4]), mode: row[5] });
+  const contender = (row) => ({ ...named("key fence sinceMs value", row), lease: lease(row[4]), mode: row[5], behind: row[6], mayHold: row[7] });
   const lock = (row) => ({ ...named("name kind permits holders waiters holderCount waiterCount", row),
     holders: row[3].map(contender), waiters: row[4].map(contender) });
   return { locks: rows.map(lock), more, nowMs };

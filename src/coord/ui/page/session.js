@@ -4,8 +4,8 @@ import { connect } from "../coord.js";
 import { forgetAll, redraw, setActive } from "./live.js";
 
 const AUTH_STATUS = 60;
-/** In `sessionStorage`, which ends with the tab. A cookie would go to every port of this host. */
-const LOGIN_ITEM = "coord.login";
+/** In `sessionStorage`, which ends with the tab. A cookie would go to every port of this host. Each path of a proxy has its own. */
+const LOGIN_ITEM = `coord.login${new URL("../..", import.meta.url).pathname.slice(0, -1)}`;
 
 export const session = {
   client: null,

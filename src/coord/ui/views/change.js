@@ -8,7 +8,7 @@ import { notice } from "../page/parts.js";
 import { linkToKey } from "../page/route.js";
 import { checked, session } from "../page/session.js";
 import { diff } from "./diff.js";
-import { editorFor } from "./value.js";
+import { brokenJson, editorFor } from "./value.js";
 
 const NOTHING = new Uint8Array();
 /** `pair` is the version that was shown, or null. `value` is null for a delete, and undefined while it is edited. */
@@ -31,26 +31,60 @@ export function revert(key, pair, version) {
 }
 
 function begin(chosen) {
-  change = { pair: null, problem: "", ...chosen };
+  change = { pair: null, problem: "", original: chosen.editor?.text, ...chosen };
   redraw();
+}
+
+/** Returns whether the user has typed something that is not saved. */
+export function isEdited() {
+  return Boolean(change && (change.name || change.editor?.text !== change.original));
+}
+
+function end() {
+  document.querySelector("dialog")?.close();
+  redraw((change = null));
+}
+
+function leave(event) {
+  event.preventDefault();
+  if (isEdited()) redraw((change.isLeaving = true));
+  else end();
+}
+
+/** A browser closes a dialog at the second Escape, whatever the page says. */
+function onclose({ target }) {
+  if (isEdited() && target.isConnected) target.showModal();
+}
+
+function discardQuestion() {
+  return h("div", { key: "discard", role: "alert" }, notice("warn", "Your edit is not saved. Discard it?"),
+    h(".actions",
+      h("button.danger", { type: "button", onclick: (event) => event.detail > 1 || end() }, "Discard"),
+      h("button.primary", { type: "button", mounted: (button) => button.focus(), onclick: keepEditing }, "Keep editing")));
+}
+
+function keepEditing() {
+  document.querySelector("dialog textarea")?.focus();
+  redraw((change.isLeaving = false));
 }
 
 export function changeDialog() {
   if (!change) return null;
   const { verb, key, pair, editor, value, problem, isBusy } = change, isEditing = value === undefined;
-  const close = () => document.querySelector("dialog").close();
-  return h("dialog", { mounted: (dialog) => dialog.showModal(), onclose: () => redraw((change = null)), "aria-labelledby": "change" },
+  const broken = pair && value && brokenJson(pair.value, value);
+  return h("dialog", { mounted: (dialog) => dialog.showModal(), oncancel: leave, onclose, "aria-labelledby": "change" },
     h("form", { onsubmit },
       h("h2", { id: "change" }, isEditing ? (pair ? "Edit " : "New key") : `${verb} `, (pair || !isEditing) && h("span.mono", printable(key)), !isEditing && "?"),
       isEditing ? fields() : diff(pair?.value ?? NOTHING, value ?? NOTHING),
       !isEditing && h("p.muted", pair ? `This happens only if the key is still at revision ${pair.modRevision}.` : "This happens only if the key does not exist.",
         pair?.lease > 0 && (value ? " It keeps its lease." : " It has a lease: a client may lose a lock with it.")),
-      h("div", { role: "alert" }, problem && notice("bad", problem)),
-      h(".actions",
-        h("button", { type: "button", onclick: close, autofocus: !editor }, "Cancel"),
+      h("div", { role: "alert" }, problem && notice("bad", problem),
+        broken && notice("warn", `The key has valid JSON, and the new value is not valid JSON. ${sentence(broken)}`)),
+      change.isLeaving ? discardQuestion() : h(".actions",
+        h("button", { type: "button", onclick: leave, autofocus: !editor }, "Cancel"),
         editor && !isEditing && h("button", { type: "button", onclick: () => redraw((change.value = undefined)) }, "Back"),
-        h("button.primary", { class: value === null && "danger", "aria-disabled": Boolean(isBusy), onclick: once, onkeydown: once },
-          isEditing ? "Review" : verb))));
+        h("button.primary", { class: (value === null || broken) && "danger", "aria-disabled": Boolean(isBusy), onclick: once, onkeydown: once },
+          isEditing ? "Review" : broken ? `${verb} anyway` : verb))));
 }
 
 /** A double click, or a key that is held, would confirm a question that was never read. */
@@ -69,8 +103,8 @@ function fields() {
 
 async function onsubmit(event) {
   event.preventDefault();
-  const mine = change, dialog = event.target.parentNode;
-  if (mine.isBusy) return;
+  const mine = change;
+  if (mine.isBusy || mine.isLeaving) return;
   Object.assign(mine, { problem: "", isBusy: true });
   redraw();
   try {
@@ -78,7 +112,7 @@ async function onsubmit(event) {
       if (mine.name !== undefined) mine.key = bytes(mine.name);
       mine.value = mine.editor.parse(mine.editor.text);
     } else if (await apply(mine)) {
-      dialog.close();
+      if (change === mine) end();
       if (mine.name !== undefined) location.hash = linkToKey(mine.key);
     }
   } catch (error) {

@@ -8,7 +8,7 @@ import { keyList } from "../page/methods.js";
 import { allowed, command, loaded, searchField, state } from "../page/parts.js";
 import { escapeKey, linkWith, replaceRoute, unescapeKey } from "../page/route.js";
 import { session } from "../page/session.js";
-import { changeDialog, create } from "./change.js";
+import { create } from "./change.js";
 import { keyPanel } from "./key.js";
 
 const PAGE = 100;
@@ -29,7 +29,6 @@ export function keysView(route) {
         h(".tree", { onkeydown }, level("", route.search ?? "", route.key))),
       h("section.card.chosen", { key: route.key ?? "", "aria-label": "Key" },
         route.key ? keyPanel(route) : state("key", "Choose a key", "Its value and its history appear here."))),
-    changeDialog(),
   ];
 }
 

@@ -33,7 +33,7 @@ function lockTable({ locks: all, nowMs }) {
   const role = ({ place, mode }) => (place ? badge(`waits #${place} ${mode}`, "", "clock") : badge(`holds ${mode}`, "good", "lock"));
   return h(".grouped", table([
     { title: "Name", cell: (row) => row.isFirst && [h("strong.mono", printable(row.lock.name)), h(".detail", describe(row.lock))] },
-    { title: "State", cell: role },
+    { title: "State", cell: (row) => (row.mayHold ? badge("unknown", "warn") : role(row)) },
     { title: "Client", cell: (row) => [client(row.lease), row.value.length > 0 && h(".detail.mono", printable(row.value))] },
     { title: "Since", class: "number", cell: ({ sinceMs }) => (sinceMs ? time(sinceMs, `${seconds((nowMs - sinceMs) / 1000)} ago`) : NONE) },
     { title: "Fence", class: "number", cell: (row) => h("a", { href: linkToKey(row.key), title: "Show its key" }, row.fence) },
@@ -41,7 +41,8 @@ function lockTable({ locks: all, nowMs }) {
   ], rows, (row) => `${escapeKey(row.lock.name)} ${escapeKey(row.key)}`));
 }
 
-function describe({ kind, permits, holderCount, waiterCount }) {
+function describe({ kind, permits, holderCount, waiterCount, waiters: [first] }) {
+  if (!holderCount) return `${kind}: a client of etcd waits for ${printable(first.behind) || "an older key"}${first.mayHold ? ", one of coord does not" : ""}`;
   const what = kind === "semaphore" ? `semaphore, ${holderCount} of ${permits} taken` : kind === "read_write" ? "read-write lock" : kind;
   return waiterCount ? `${what}, ${count(waiterCount, "waiter")}` : what;
 }

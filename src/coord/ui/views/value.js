@@ -38,6 +38,21 @@ export function indented(text) {
   }).join("");
 }
 
+/** Returns why `after` is no JSON, if `before` is an object, an array or a string of JSON. Else returns "". */
+export function brokenJson(before, after) {
+  const text = strict(before) ?? "";
+  return /^\s*[{["]/.test(text) && !jsonError(text) ? jsonError(strict(after) ?? "") : "";
+}
+
+function jsonError(text) {
+  try {
+    JSON.parse(text);
+    return "";
+  } catch (error) {
+    return error.message;
+  }
+}
+
 export function hexLines(value, line = (digits) => digits) {
   return Array.from({ length: Math.ceil(value.length / 16) }, (_, row) => {
     const some = [...value.subarray(16 * row, 16 * row + 16)];
