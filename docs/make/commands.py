@@ -24,7 +24,7 @@ Commands, flags, output and exit statuses are those of `etcdctl`, with additions
 
 - A command may be shortened while it is the only one that begins so: `coord ver`.
 - Flags may stand anywhere on the line, as `--flag value` or `--flag=value`. After `--` nothing is a flag.
-- A duration is `500ms`, `5s` or `1m30s`.
+- A duration is `500ms`, `1m30s` or `1d`.
 """
 
 GLOBAL: Final = """## Global flags

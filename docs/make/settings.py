@@ -23,7 +23,7 @@ COORD_ELECTION_TIMEOUT=3s coord serve
 echo 'election-timeout = "3s"' > coord.toml && coord serve --config-file=coord.toml
 ```
 
-- A duration is `150ms`, `10s` or `1h30m`. A size is `64MiB`, `10MB` or a number of bytes.
+- A duration is `150ms`, `1h30m` or `1d`. A size is `64MiB`, `8Gi`, `10MB` or a number of bytes.
 - A list is comma separated; in the file it may also be a TOML array.
 - An empty variable counts as not set. One that begins with `COORD_` but is no setting is only logged.
 - With a wrong value the node does not start. The error names the setting, the value, where it was set, and what is

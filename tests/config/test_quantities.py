@@ -6,8 +6,10 @@ import pytest
 
 from coord.cli.flags import days_value, duration_value
 from coord.cli.signals import TTL
+from coord.config import load
 from coord.config.quantities import duration_ms, size_bytes
 from coord.moments import parse_time_ms
+from coord.store.offline.replay import time_text
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("30s", 30), ("1d", 86_400), ("1.5w", 907_200), ("1 h 2 min", 3720)])
@@ -25,3 +27,24 @@ def test_a_count_keeps_its_unit_and_is_never_rounded() -> None:
 def test_sizes_are_read_as_kubernetes_writes_them() -> None:
     assert {size_bytes(text) for text in ("8Gi", "8GiB", "8 gib")} == {8 << 30}
     assert {size_bytes(text) for text in ("8G", "8GB", "8000000k")} == {8 * 10**9}
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "meanings"),
+    [
+        ("backup-interval", "86400", ["86.4s"]),
+        ("corrupt-check-time", "60000", ["1m"]),
+        ("auto-compaction-retention", "3600", ["3600h"]),
+        ("auto-compaction-retention", "1", []),
+        ("backup-interval", "1d", []),
+        ("corrupt-check-time", "0", []),
+        ("election-timeout", "1000", []),
+    ],
+)
+def test_a_bare_number_is_stated_unless_it_is_usual_in_etcd(name: str, text: str, meanings: list[str]) -> None:
+    config = load({name: text, "backup-dir": "backups"}, {}, str)
+    assert config.without_unit == tuple((name, text, meaning) for meaning in meanings)
+
+
+def test_the_time_that_a_restore_prints_is_exact() -> None:
+    assert parse_time_ms(time_text(1_800_000_000_123), 0) == 1_800_000_000_123

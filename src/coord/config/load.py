@@ -13,7 +13,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from coord.config.options import ENVIRONMENT_PREFIX, OPTIONS, Option
-from coord.config.quantities import duration_ms
+from coord.config.quantities import duration_ms, duration_text
 from coord.config.serve import ServeConfig, check
 from coord.config.text import decode_text, repetition_hint, typography_hint
 from coord.errors import ConfigError
@@ -22,6 +22,13 @@ from coord.printable import join_lines
 
 _BY_NAME: Final = {option.name: option for option in OPTIONS}
 _HOUR_MS: Final = 3_600_000
+_NUMBERS_IN_ETCD: Final = {
+    "heartbeat-interval": _HOUR_MS,
+    "election-timeout": _HOUR_MS,
+    "auth-token-ttl": 24 * _HOUR_MS,
+    "auto-compaction-retention": 168 * _HOUR_MS,
+}
+"""etcd's files have these durations as bare numbers. Up to so many milliseconds, they get no warning."""
 _FILE_BYTES_MAX: Final = 256 * KIB
 _NESTING_MARKS_MAX: Final = 200
 _PROBLEMS_MAX: Final = 50
@@ -105,11 +112,25 @@ def config_of(settings: Mapping[str, Setting], earlier_problems: Iterable[str] =
             problems.append(f"--{name} is {setting}; allowed is {error}")
     if problems:
         raise ConfigError(join_lines(problems))
-    config = ServeConfig(**values, **notes, sources={name: setting.kind for name, setting in settings.items()})
+    sources = {name: setting.kind for name, setting in settings.items()}
+    config = ServeConfig(**values, **notes, sources=sources, without_unit=_without_unit(settings, values))
     problems = [_explain(name, text, settings) for name, text in check(config)]
     if problems:
         raise ConfigError(join_lines(problems))
     return config
+
+
+def _without_unit(settings: Mapping[str, Setting], values: Mapping[str, Any]) -> tuple[tuple[str, str, str], ...]:
+    """Return the name, text and meaning of each duration that is a bare number."""
+    found = []
+    for name, setting in settings.items():
+        option = _BY_NAME[name]
+        is_periodic = name == "auto-compaction-retention" and values.get("auto_compaction_mode") != "revision"
+        if (option.unit == "_ms" or is_periodic) and setting.text.isdigit() and (ms := values[option.attribute]):
+            is_usual = name in _NUMBERS_IN_ETCD and ms <= _NUMBERS_IN_ETCD[name]
+            if not is_usual:
+                found.append((name, setting.text, f"{ms / 1000}s" if ms % 1000 else duration_text(ms)))
+    return tuple(found)
 
 
 def _gather(

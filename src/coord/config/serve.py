@@ -104,6 +104,8 @@ class ServeConfig:
     """Variables `ETCD_…` that were not read. Whoever set them expects another cluster than this node's."""
     without_effect: tuple[str, ...] = field(default=(), eq=False)
     """Settings of etcd that were accepted, and mean nothing here."""
+    without_unit: tuple[tuple[str, str, str], ...] = field(default=(), eq=False)
+    """The name, text and meaning of durations that are bare numbers. Their writer may have meant another unit."""
     is_restart: bool = field(default=False, eq=False)
     """True if `coord etcd` has found a member in the data directory. As in etcd, `--initial-…` may then differ."""
 

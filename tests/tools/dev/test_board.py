@@ -40,15 +40,15 @@ def test_an_event_is_shown_as_a_sentence_with_names_for_ids_and_its_other_fields
         is_colored=False,
     )
     assert line == (
-        "03:04:05.678 n2  asks for votes: the leader is silent  raft.election.started term=4 voters=n1,n2 last_index=7"
+        "03:04:05.678Z n2  asks for votes: the leader is silent  raft.election.started term=4 voters=n1,n2 last_index=7"
     )
     granted = format_event(record("raft.vote.granted", pre=True, candidate="a"), "36", {"a": "n1"}, is_colored=False)
-    assert granted == "03:04:05.678 n2  gives n1 its pre-vote  raft.vote.granted term=4"
+    assert granted == "03:04:05.678Z n2  gives n1 its pre-vote  raft.vote.granted term=4"
 
 
 def test_an_event_without_a_template_is_shown_by_its_name() -> None:
     line = format_event(record("wal.segment.rolled", segment=3, index=5), "36", {}, is_colored=False)
-    assert line == "03:04:05.678 n2  wal.segment.rolled  term=4 segment=3 index=5"
+    assert line == "03:04:05.678Z n2  wal.segment.rolled  term=4 segment=3 index=5"
 
 
 def test_the_text_of_users_stays_text() -> None:

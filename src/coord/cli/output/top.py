@@ -16,7 +16,7 @@ from coord.client.incidents import IncidentsResponse
 from coord.client.listings import ConnectionsResponse
 from coord.client.locks import LocksResponse, LockStatus
 from coord.client.overview import OverviewResponse
-from coord.moments import rfc3339
+from coord.moments import rfc3339, short_time
 from coord.printable import printable, width_of
 
 T = TypeVar("T")
@@ -152,7 +152,11 @@ def _awaited(response: LocksResponse) -> list[LockStatus]:
 def _locks(response: LocksResponse, columns: int) -> Iterator[Line]:
     locks = _awaited(response)
     rows = [
-        [as_text(lock.name), str(lock.waiter_count), ", ".join(holder_text(one.lease) for one in lock.holders)]
+        [
+            as_text(lock.name),
+            str(lock.waiter_count),
+            ", ".join(holder_text(one.lease) for one in lock.holders) or "see 'coord locks'",
+        ]
         for lock in locks[:ROWS_MAX]
     ]
     if rows:
@@ -165,7 +169,7 @@ def _locks(response: LocksResponse, columns: int) -> Iterator[Line]:
 
 def _incidents(response: IncidentsResponse, columns: int) -> Iterator[Line]:
     for one in reversed(response.incidents):
-        began = time.strftime("%H:%M:%S", time.localtime(one.began_ms / 1000))
+        began = short_time(one.began_ms, int(time.time() * 1000))
         yield from _wrapped(f"{began} {one.summary}", columns)
     if not response.incidents:
         yield "No incident.", ""

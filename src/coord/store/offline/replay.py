@@ -58,8 +58,9 @@ class ReplayResult:
 
 
 def time_text(time_ms: int) -> str:
-    """Return a time for people."""
-    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(" ", "seconds").replace("+00:00", "Z")
+    """Return a time for people. It is exact, because --at with a rounded one would stop before that entry."""
+    unit = "milliseconds" if time_ms % 1000 else "seconds"
+    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(" ", unit).replace("+00:00", "Z")
 
 
 def replay(

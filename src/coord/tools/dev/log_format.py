@@ -83,7 +83,7 @@ def format_event(record: Mapping[str, Any], color: str, names: Mapping[str, str]
     rest = " ".join(f"{name}={value}" for name, value in fields.items() if name not in used)
     if record["event"] == "log.condition.ended":
         words, rest = _ending(record, fields), ""
-    clock = record["ts"][11:23]
+    clock = record["ts"][11:23] + "Z"
     text = colorize(words or record["event"], _LEVEL_COLORS.get(record["level"], ""), is_colored)
     about = " ".join(part for part in (record["event"] if words else "", f"term={record['term']}", rest) if part)
     return f"{clock} {colorize(record['node'], color, is_colored)}  {text}  {colorize(about, _DIM, is_colored)}"

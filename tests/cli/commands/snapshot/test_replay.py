@@ -43,6 +43,7 @@ def restore(file: Path, path: Path, *flags: str) -> list[str]:
 @pytest.mark.parametrize(
     ("text", "moment"),
     [
+        ("2027-01-15 08:00 UTC", RestorePoint(time_ms=1_800_000_000_000)),
         ("17", RestorePoint(revision=17)),
         ("2027-01-15T08:00:20Z", RestorePoint(time_ms=1_800_000_020_000)),
         ("2027-01-15 09:00:20.5+01:00", RestorePoint(time_ms=1_800_000_020_500)),
@@ -52,9 +53,9 @@ def test_the_restore_point_is_a_revision_or_a_time(text: str, moment: RestorePoi
     assert parse(["--at", text], REPLAY_FLAGS).given["at"] == moment
 
 
-@pytest.mark.parametrize("text", ["", "yesterday", "-5", "5m", "08:00", "2027-13-01", "٣"])
+@pytest.mark.parametrize("text", ["", "yesterday", "-5", "5y", "08:60", "2027-13-01", "٣"])
 def test_an_invalid_restore_point_is_refused(text: str) -> None:
-    with pytest.raises(CommandError, match=r"--at.*allowed are a revision, and a time such as 2027-01-31T09:55:00Z"):
+    with pytest.raises(CommandError, match=r"--at.*allowed are a revision, and a time such as .*2027-01-31T09:55:00Z"):
         parse([f"--at={text}"], REPLAY_FLAGS)
 
 

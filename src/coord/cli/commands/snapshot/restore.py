@@ -6,9 +6,9 @@ import gc
 import os
 import random
 import shutil
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,10 +19,12 @@ from coord.cli.commands.snapshot.files import compare, file_of, open_snapshot
 from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.stdio import show, show_progress
+from coord.cli.stdio import show, show_message, show_progress
 from coord.config import load, read_file
+from coord.config.quantities import size_bytes
 from coord.disk import RealDisk
 from coord.errors import NodeError
+from coord.moments import TIME_EXAMPLES, parse_time_ms, understood
 from coord.mvcc.restore import JUMP
 from coord.store.offline.replay import RestorePoint, replay, time_text
 from coord.store.offline.restore import NewCluster, check_free
@@ -46,13 +48,20 @@ WAIT_FOR_HOLDERS: Final = (
 )
 
 
+def _size_value(text: str) -> int:
+    try:
+        return size_bytes(text)
+    except ValueError:
+        return int_value(text)
+
+
 def _moment_value(text: str) -> RestorePoint | None:
     if text.isascii() and text.isdigit():
         return RestorePoint(revision=int(text))
     try:
-        return RestorePoint(time_ms=int(datetime.fromisoformat(text).timestamp() * 1000))
-    except (ValueError, OverflowError):
-        raise ValueError("allowed are a revision, and a time such as 2027-01-31T09:55:00Z") from None
+        return RestorePoint(time_ms=parse_time_ms(text, int(time.time() * 1000)))
+    except ValueError:
+        raise ValueError(f"allowed are a revision, and a time such as {TIME_EXAMPLES}") from None
 
 
 REPLAY_FLAGS: Final = (
@@ -82,6 +91,8 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
             raise bad_arguments("--at needs an archive of the log", "add --archive, with what --archive-dir was")
         yield read, name, []
         return
+    if moment is not None and moment.time_ms:
+        show_message(understood("at", moment.time_ms, int(time.time() * 1000)))
     directory = Path(archive)
     if not directory.is_dir():
         raise NodeError(f"{archive} is no directory: --archive takes what --archive-dir of the nodes was")
@@ -195,7 +206,7 @@ restore = Command(
         Flag("skip-hash-check", "Take a file of etcd without a SHA-256: one copied from a data directory."),
         Flag("bump-revision", "How far the revision jumps, if that is more than 10⁹.", 0, int_value, "N"),
         Flag("mark-compacted", "For scripts of etcd. All before the new revision always counts as compacted."),
-        Flag("initial-memory-map-size", "For scripts of etcd. It changes nothing.", 0, int_value, "BYTES"),
+        Flag("initial-memory-map-size", "For scripts of etcd. It changes nothing.", 0, _size_value, "BYTES"),
         Flag("wal-dir", "For scripts of etcd. It has to be empty: the log is in --data-dir.", "", text_value, "DIR"),
     ),
 )
