@@ -6,7 +6,7 @@ plan still stands, and a transaction guards just the keys that it changes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeVar
 
@@ -31,9 +31,9 @@ _Item = TypeVar("_Item")
 def write_plan(client: BlockingClient, plan: Plan) -> int:
     """Make the changes, and return their revision. Raises `CommandError` if the plan no longer stands."""
     by_keys = [partial(_guarding_keys, guard) for guard in (_same_revision, _same_value)]
-    attempts: Sequence[Callable[[BlockingClient, Plan], int | None]]
-    attempts = by_keys if plan.is_one_key else [_guarding_prefix, _guarding_prefix, *by_keys]
-    for attempt in [*attempts] * _ROUNDS:
+    attempts: list[Callable[[BlockingClient, Plan], int | None]]
+    attempts = [*by_keys] if plan.is_one_key else [_guarding_prefix, _guarding_prefix, *by_keys]
+    for attempt in attempts * _ROUNDS:
         if revision := attempt(client, plan):
             return revision
         if key := plan.advance(client):
