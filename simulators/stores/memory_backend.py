@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 
 from coord.errors import DamageError
-from coord.mvcc.backend import Position, Table
+from coord.mvcc.backend import Position, Table, join_ends
 
 
 class MemoryBackend:
@@ -39,6 +39,10 @@ class MemoryBackend:
     def read_many(self, positions: Sequence[Position]) -> list[bytes]:
         """Return records. Raises `DamageError` if one is missing."""
         return [self.read(*position) for position in positions]
+
+    def join_ends(self, positions: Sequence[Position], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
+        """See `Backend`."""
+        return join_ends(self.read_many(positions), heads, sizes)
 
     def sizes(self, positions: Sequence[Position]) -> list[int]:
         """Return the sizes of records. Raises `DamageError` if one is missing."""

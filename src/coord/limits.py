@@ -372,6 +372,9 @@ RANGE_SLICE_KEYS: Final = 2_000
 RANGE_SLICE_BYTES: Final = 256 * KIB
 RANGE_PAGE_BYTES: Final = 4 * MIB
 """A page for coord's clients ends with the slice that reaches this size."""
+PAST_COUNTS_KEPT: Final = 256
+"""So many lists at past revisions get the count of a page from that of the page before."""
+PAST_COUNT_KEY_BYTES_MAX: Final = 8 * KIB
 PAST_PAGE_ITEMS: Final = 1_000
 PAST_PAGE_BYTES: Final = MIB
 """A page of a key's history, or of a diff, ends with the item that reaches this count or size."""

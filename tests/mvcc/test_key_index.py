@@ -31,13 +31,13 @@ def test_ordered_keys_are_a_sorted_set(script: list[tuple[str, Any]], start: int
     keys, model = SortedKeys(), set[bytes]()
     for number in range(start):
         name = (number * 7919 % 65536).to_bytes(2, "big")
-        keys.add(name)
+        keys.add(name, 1)
         model.add(name)
     for what, argument in script:
         if what == "add":
             for name in argument:
                 if name not in model:
-                    keys.add(name)
+                    keys.add(name, 1)
                     model.add(name)
         elif what == "discard":
             gone = [name for name in sorted(model) if hash((name[0], argument)) % 3 == 0]
@@ -57,7 +57,7 @@ def test_a_slice_is_full_wherever_it_starts() -> None:
     keys = SortedKeys()
     names = [b"%04d" % (number * 7919 % 1000) for number in range(1000)]
     for name in names:
-        keys.add(name)
+        keys.add(name, 1)
     names.sort()
     for start in range(0, 1000, 3):
         for count in (1, 100, BLOCK_KEYS_MAX, 700):
@@ -69,7 +69,7 @@ def test_blocks_stay_small_whatever_the_order() -> None:
     for order in (range(5000), range(5000, 0, -1), [number * 7919 % 10007 for number in range(5000)]):
         keys = SortedKeys()
         for number in order:
-            keys.add(b"%08d" % number)
+            keys.add(b"%08d" % number, 1)
         sizes = [len(block) for block in keys._blocks]
         assert max(sizes) <= BLOCK_KEYS_MAX
         assert len(sizes) < 5000 // (BLOCK_KEYS_MAX // 3)
@@ -81,7 +81,7 @@ def test_blocks_stay_small_whatever_the_order() -> None:
 def test_keys_in_order_fill_their_blocks() -> None:
     keys = SortedKeys()
     for number in range(5000):
-        keys.add(b"%08d" % number)
+        keys.add(b"%08d" % number, 1)
     assert len(keys._blocks) == -(-5000 // BLOCK_KEYS_MAX)
 
 
@@ -198,7 +198,8 @@ def test_only_reads_of_past_revisions_visit_deleted_keys() -> None:
         index.put(b"k%d" % number, 2 * number)
         index.delete(b"k%d" % number, 2 * number + 1)
     assert index.slice(b"", None, 5, 2001) == []
-    assert len(index.slice(b"", None, 5000, 2000)) == 1000
+    assert len(index.slice(b"", None, 5000, 2)) == 1000
+    assert len(index.slice(b"", None, 5000, 2000)) <= BLOCK_KEYS_MAX
     index.finish_load(2001)
     assert index.slice(b"", None, 5, 2001) == []
     assert index.slice(b"", None, 2, 2000) == [b"k1", b"k10"]

@@ -123,16 +123,3 @@ def test_keys_only_and_count_only_read_no_record_of_an_unchanged_key(monkeypatch
     rig.put(b"03", b"changed")
     rig.write(DELETE, b"20", b"25")
     assert most_bytes_read(), "only their records have the older states"
-
-
-def test_a_count_in_the_past_needs_no_scan_while_keys_are_only_updated() -> None:
-    rig = Rig()
-    rig.put(b"a")
-    rig.put(b"b")
-    index, revision = rig.machine.index, rig.machine.revision
-    rig.put(b"a", b"updated")
-    assert index.count(b"", None, revision) == 2
-    for change in (lambda: rig.write(DELETE, b"a"), lambda: rig.put(b"a"), lambda: rig.put(b"c")):
-        revision = rig.machine.revision
-        change()
-        assert index.count(b"", None, revision) is None

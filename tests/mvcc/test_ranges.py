@@ -13,6 +13,7 @@ from coord.mvcc import ranges
 from coord.mvcc.backend import Position
 from coord.mvcc.key_index import KeyIndex
 from coord.mvcc.ranges import RangeReader, encode_range
+from coord.protocol.ops import Op
 from coord.protocol.ranges import parse_range
 
 from .rig import ALL, COMPACT, DELETE, RANGE, Rig, run
@@ -56,7 +57,8 @@ def test_a_range_in_slices_stays_at_its_revision() -> None:
 def compaction_fails_the_whole_range(options: list[Any], slices: int = 1) -> None:
     rig = fill()
     steps = rig.machine.range(parse_range([*ALL, *options]))
-    rig.put(b"later", b"1")
+    # A count takes steps only for keys near changes.
+    rig.txn([], [[Op.PUT, [b"%06d-later" % number, b"1"]] for number in range(0, MANY, 100)], [])
     for _ in range(slices):
         next(steps)
     rig.put(b"000000", b"2")
@@ -84,7 +86,7 @@ def test_planted_reading_on_after_compaction_is_caught(monkeypatch: pytest.Monke
 
 
 def test_a_page_reads_no_key_beyond_its_limit(filled: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The count of a large interval need not visit each key, if nothing has changed since the revision."""
+    """The count of a large interval need not visit each key."""
     visited = 0
     positions_at = KeyIndex.positions_at
 
@@ -95,9 +97,9 @@ def test_a_page_reads_no_key_beyond_its_limit(filled: Rig, monkeypatch: pytest.M
 
     monkeypatch.setattr(KeyIndex, "positions_at", counted)
     assert filled.range(*ALL, 10)[1:] == [True, MANY]
-    assert visited == RANGE_SLICE_KEYS
+    assert visited == 19
     assert filled.range(*ALL, 0, 0, 0, 0, False, False, True) == [[], False, MANY]
-    assert visited == RANGE_SLICE_KEYS
+    assert visited == 19
     assert filled.range(b"000010", b"000030", 5)[1:] == [True, 20]
 
 

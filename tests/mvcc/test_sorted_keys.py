@@ -15,7 +15,7 @@ def test_slice_is_full_wherever_it_starts(start: int, count: int) -> None:
     names = [b"%05d" % number for number in range(6 * BLOCK_KEYS_MAX)]
     keys = SortedKeys()
     for name in names:
-        keys.add(name)
+        keys.add(name, 1)
 
     assert keys.slice(names[start], None, count) == names[start : start + count]
     assert keys.slice(names[start] + b"0", None, count) == names[start + 1 : start + 1 + count]
@@ -25,7 +25,7 @@ def test_slice_is_full_wherever_it_starts(start: int, count: int) -> None:
 @given(st.integers(0, 1_000), st.lists(st.binary(min_size=1, max_size=2), max_size=100))
 def test_bulk_loaded_keys_behave_like_inserted_ones(count: int, more: list[bytes]) -> None:
     names = sorted({(number * 7919 % 65536).to_bytes(2, "big") for number in range(count)})
-    keys = SortedKeys.of(names)
+    keys = SortedKeys.of(names, lambda _: 1)
     assert len(keys) == len(names)
     assert keys.slice(b"", None, 2**40) == names
     for place, name in enumerate(names):
@@ -36,7 +36,7 @@ def test_bulk_loaded_keys_behave_like_inserted_ones(count: int, more: list[bytes
         if name in expected:
             keys.remove(name)
         else:
-            keys.add(name)
+            keys.add(name, 1)
         expected ^= {name}
     assert keys.slice(b"", None, 2**40) == sorted(expected)
     for start in more:
@@ -50,7 +50,7 @@ def test_bulk_loaded_keys_behave_like_inserted_ones(count: int, more: list[bytes
 def test_count_matches_the_keys_in_the_interval(names: set[bytes], intervals: list[tuple[bytes, bytes | None]]) -> None:
     keys = SortedKeys()
     for name in names:
-        keys.add(name)
+        keys.add(name, 1)
     for start, end in intervals:
         assert keys.count(start, end) == sum(start <= name and (end is None or name < end) for name in names)
 
@@ -63,13 +63,13 @@ def test_slices_stay_correct_between_changes(names: set[int], steps: list[tuple[
     """This covers blocks that are still sorted, and the shortcut for a block whose keys are all below the start."""
     keys, expected = SortedKeys(), set()
     for name in sorted(names):
-        keys.add(b"%03d" % name)
+        keys.add(b"%03d" % name, 1)
         expected.add(b"%03d" % name)
     for name, start, count in steps:
         if (changed := b"%03d" % name) in expected:
             keys.remove(changed)
         else:
-            keys.add(changed)
+            keys.add(changed, 1)
         expected ^= {changed}
         wanted = [one for one in sorted(expected) if one >= b"%03d" % start]
         assert keys.slice(b"%03d" % start, None, count) == wanted[:count]

@@ -27,6 +27,14 @@ class Table(StrEnum):
     TIMES = "times"
 
 
+def join_ends(records: Sequence[bytes | memoryview], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
+    """See `Backend.join_ends`."""
+    parts: list[bytes | memoryview] = [b""] * (2 * len(heads))
+    parts[0::2] = heads
+    parts[1::2] = [record[-size:] if size else b"" for record, size in zip(records, sizes, strict=True)]
+    return b"".join(parts)
+
+
 class Backend(Protocol):
     """Records by position, and rows by table.
 
@@ -45,6 +53,9 @@ class Backend(Protocol):
 
     def read_many(self, positions: Sequence[Position]) -> list[bytes]:
         """Return records that exist. This is faster than `read` for each."""
+
+    def join_ends(self, positions: Sequence[Position], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
+        """Return each head, followed by so many last bytes of a record that exists. They are copied only once."""
 
     def sizes(self, positions: Sequence[Position]) -> list[int]:
         """Return the sizes of records that exist. This copies no value, and leaves the cache as it is."""

@@ -302,7 +302,7 @@ class Locks:
         arrivals = sorted({max(one.fence, compacted) for one in holders})
         for mode, prefix in prefixes_of((queue.name, queue.kind == "read_write")).items():
             start, end = interval_of(prefix)
-            while keys := self.index.slice(start, end, slice_keys(), 0):
+            while keys := self.index.slice(start, end, slice_keys(), arrivals[0]):
                 start = keys[-1] + b"\0"
                 for key in keys:
                     if key.find(b"/", len(prefix)) >= 0:

@@ -10,9 +10,10 @@ from typing import Any, Final, TypeVar
 from attrs import evolve
 
 from coord import errors
-from coord.codec import array_head, encode, uint
+from coord.codec import array_head, uint
 from coord.limits import RANGE_PAGE_BYTES, RANGE_SLICE_BYTES, RANGE_SLICE_KEYS, REPLY_BYTES_MAX
 from coord.mvcc.backend import Position
+from coord.mvcc.counts import count_keys
 from coord.mvcc.key_index import Found, KeyIndex, KeyStates, pack_state
 from coord.mvcc.records import VALUE, decode_record, encode_record
 from coord.mvcc.slicing import Steps
@@ -31,6 +32,7 @@ Batch = list[bytes] | KeyStates
 RangeSlices = Generator[Batch, None, tuple[bool, int]]
 """Yields the records of a range in order, some at a time, and returns `(more, count)`. An empty list is a pause."""
 _Result = TypeVar("_Result")
+_Pause = TypeVar("_Pause")
 _Pauses = Generator[list[bytes], None, _Result]
 """A part of `RangeSlices` that yields no records."""
 
@@ -43,7 +45,7 @@ def is_in_key_order(request: RangeRequest) -> bool:
 def encode_range(result: RangeResult) -> bytes:
     """Return the encoded result of a range."""
     records, more, count = result
-    tail = (b"\xf5" if more else b"\xf4", uint(count) if count >= 0 else encode(count))
+    tail = (b"\xf5" if more else b"\xf4", uint(count))
     return b"".join((b"\x83", array_head(len(records)), *records, *tail))
 
 
@@ -75,7 +77,7 @@ class RangeReader:
         raises `compacted`, and never ends as if it were whole (S7).
         """
         if request.count_only:
-            return self._count(request, revision)
+            return self._only_count(request, revision)
         return self._in_key_order(request, revision) if is_in_key_order(request) else self._sorted(request, revision)
 
     def steps(self, request: RangeRequest, revision: int) -> RangeSteps:
@@ -98,11 +100,8 @@ class RangeReader:
                 yield
 
     def page(self, request: RangeRequest, revision: int) -> RangeSteps:
-        """Collect the first slices of a range in key order. `more` is True if the page or the limit left keys out.
-
-        The count is -1 unless the index has it. A scan for each page would make a long read quadratic.
-        """
-        count, limit = self._known_count(request, revision), max(request.limit, 0)
+        """Collect the first slices of a range in key order. `more` is True if the page or the limit left keys out."""
+        count, limit = (yield from self._count(request, revision, None)), max(request.limit, 0)
         records: list[bytes] = []
         size_bytes, more = 0, False
         # One more key shows whether there are more. The slices are left there, before they count the rest.
@@ -116,22 +115,25 @@ class RangeReader:
             size_bytes += sum(map(len, batch))
             if more := 0 < limit < len(records):
                 break
-        return records[: limit or None], more, -1 if count is None else count
+        return records[: limit or None], more, count
 
     def _check_compacted(self, revision: int) -> None:
         if revision < self._compacted():
             raise errors.compacted(self._compacted())
 
-    def _keys(self, request: RangeRequest, revision: int) -> Iterator[list[bytes]]:
+    def _keys(self, request: RangeRequest, revision: int, wanted: int = 0) -> Iterator[list[bytes]]:
+        """Yield slices of keys, with all that exist at the revision. The caller expects to need `wanted`, or all."""
         if not request.range_end:
             yield [request.key]
             return
         start, end = request.interval
-        while keys := self._index.slice(start, end, RANGE_SLICE_KEYS, revision):
+        # A few more make up for keys that were created later.
+        count = min(wanted + wanted // 8 + 8, RANGE_SLICE_KEYS) if wanted > 0 else RANGE_SLICE_KEYS
+        while keys := self._index.slice(start, end, count, revision):
             yield keys
-            if len(keys) < RANGE_SLICE_KEYS:
+            if len(keys) < count:
                 return
-            start = keys[-1] + b"\0"
+            start, count = keys[-1] + b"\0", min(2 * count, RANGE_SLICE_KEYS)
 
     def _found(self, keys: list[bytes], revision: int) -> list[Found]:
         """Return the keys that exist at the revision, with their positions. S7: each step checks for compaction."""
@@ -149,53 +151,42 @@ class RangeReader:
         is_known = request.range_end and self._index.has_same_keys(revision)
         return keys if is_known else self._index.keys_at(keys, revision)
 
-    def _known_count(self, request: RangeRequest, revision: int) -> int | None:
-        """Return the count if the index has it for this interval at the current revision, or None.
+    def _count(self, request: RangeRequest, revision: int, pause: _Pause) -> Generator[_Pause, None, int]:
+        if not request.range_end:
+            return len(self._living(request, [request.key], revision))
+        steps = count_keys(self._index, *request.interval, revision)
+        while True:
+            self._check_compacted(revision)
+            try:
+                next(steps)
+            except StopIteration as stop:
+                return int(stop.value)
+            yield pause
 
-        Counting all keys behind the limit would cost more than a page of a large interval itself.
-        """
-        return self._index.count(*request.interval, revision) if request.range_end else None
-
-    def _count(self, request: RangeRequest, revision: int) -> RangeSlices:
-        count = self._known_count(request, revision)
-        if count is not None:
-            return False, count
-        count = 0
-        for number, keys in enumerate(self._keys(request, revision)):
-            if number:
-                yield []
-            count += len(self._living(request, keys, revision))
-        return False, count
+    def _only_count(self, request: RangeRequest, revision: int) -> RangeSlices:
+        return False, (yield from self._count(request, revision, list[bytes]()))
 
     def _in_key_order(self, request: RangeRequest, revision: int) -> RangeSlices:
-        known_count = self._known_count(request, revision)
-        count, taken, more = 0, 0, False
+        count = taken = 0
         # The chosen items are keys if only those are wanted, or else positions.
         read: Callable[[list[Any], int], Iterator[Batch]] = self._states if request.keys_only else self._records
-        for number, keys in enumerate(self._keys(request, revision)):
+        for number, keys in enumerate(self._keys(request, revision, 0 if request.has_filter else request.limit)):
             if number:
                 yield []
-            if request.has_filter and not more:
+            if request.has_filter:
                 found = self._found(keys, revision)
                 count += len(found)
                 found = yield from self._filtered(request, found, revision)
                 chosen: list[Any] = [key if request.keys_only else position for key, position, _, _ in found]
             else:
-                chosen = (
-                    self._living(request, keys, revision)
-                    if request.keys_only or more
-                    else self._positions(keys, revision)
-                )
+                chosen = self._living(request, keys, revision) if request.keys_only else self._positions(keys, revision)
                 count += len(chosen)
-            if more:
-                continue
             left = request.limit - taken if request.limit > 0 else len(chosen)
-            more = left < len(chosen)
-            taken += min(left, len(chosen))
+            taken += len(chosen)
             yield from read(chosen[:left], revision)
-            if more and known_count is not None:
-                return more, known_count
-        return more, count
+            if left < len(chosen):
+                return True, (yield from self._count(request, revision, list[bytes]()))
+        return False, count
 
     def _sorted(self, request: RangeRequest, revision: int) -> RangeSlices:
         count = passed = 0
@@ -266,10 +257,12 @@ class RangeReader:
             some, keys = keys[:count], keys[count:]
             self._check_compacted(revision)
             states, changed = self._index.states_at(some, revision)
-            places = iter(changed)
-            for batch in self._records(self._positions([some[place] for place in changed], revision), revision):
-                for _, create, mod, version, lease, _ in map(decode_record, batch):
-                    states[next(places)] = pack_state((mod, 0, create, version, lease))
+            positions = self._positions([some[place] for place in changed], revision)
+            places = zip(changed, positions, strict=True)
+            for batch in self._records(positions, revision):
+                for _, create, _, version, lease, _ in map(decode_record, batch):
+                    place, position = next(places)
+                    states[place] = pack_state((*position, create, version, lease))
                 if not batch:
                     yield []
             yield KeyStates(some, b"".join(states))

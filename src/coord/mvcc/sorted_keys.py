@@ -3,12 +3,14 @@
 A put adds a key to its block, and a range sorts the blocks that it reads. So neither pays for many other keys. A block
 is a dict used as a list, because the garbage collector skips a dict of bytes. With lists or tuples, a million keys
 would stop the event loop for 50 ms.
+
+Each block knows when its last key was added. So a read of the past skips the blocks that have not changed since.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 BLOCK_KEYS_MAX: Final = 170
@@ -20,17 +22,19 @@ Block = dict[bytes, None]
 class SortedKeys:
     """A sorted set of keys."""
 
-    __slots__ = ("_blocks", "_firsts", "_is_sorted")
+    __slots__ = ("_added_at", "_blocks", "_firsts", "_is_sorted")
 
     def __init__(self) -> None:
         self._firsts: list[bytes] = [b""]
         """For each block, a bound that is at or below its keys, and above those of the block before."""
         self._blocks: list[Block] = [{}]
         self._is_sorted: list[bool] = [True]
+        self._added_at: list[int] = [0]
+        """For each block, a revision after which it has got no key."""
 
     @classmethod
-    def of(cls, names: Sequence[bytes]) -> SortedKeys:
-        """Return a set of these keys, which must be sorted and distinct."""
+    def of(cls, names: Sequence[bytes], added_at: Callable[[Block], int]) -> SortedKeys:
+        """Return a set of these keys, which must be sorted and distinct. `added_at` returns a block's revision."""
         keys = cls()
         if names:
             # Leave free slots in each block, so that the next puts do not split all of them.
@@ -38,14 +42,16 @@ class SortedKeys:
             keys._firsts = [b"", *[names[start] for start in starts[1:]]]
             keys._blocks = [dict.fromkeys(names[start : start + starts.step]) for start in starts]
             keys._is_sorted = [True] * len(starts)
+            keys._added_at = list(map(added_at, keys._blocks))
         return keys
 
     def __len__(self) -> int:
         return sum(map(len, self._blocks))
 
-    def add(self, key: bytes) -> None:
-        """Add a key."""
+    def add(self, key: bytes, revision: int) -> None:
+        """Add a key. No earlier call had a higher revision."""
         number = bisect_right(self._firsts, key) - 1
+        self._added_at[number] = revision
         block = self._blocks[number]
         if block and next(reversed(block)) > key:
             self._is_sorted[number] = False
@@ -76,12 +82,17 @@ class SortedKeys:
         number = bisect_right(self._firsts, key) - 1
         return number, sum([other < key for other in self._blocks[number]])
 
-    def slice(self, start: bytes, end: bytes | None, count: int) -> list[bytes]:
-        """Return up to `count` keys of `[start, end)` in order. An end of None is the end of the keyspace."""
+    def slice(self, start: bytes, end: bytes | None, count: int, added_after: int = -1) -> list[bytes]:
+        """Return up to `count` keys of `[start, end)` in order. An end of None is the end of the keyspace.
+
+        Keys that were added up to the revision `added_after` may be left out.
+        """
         found: list[bytes] = []
         first = bisect_right(self._firsts, start) - 1
-        for number in range(first, len(self._blocks)):
-            if len(found) >= count or (end is not None and self._firsts[number] >= end):
+        for number in range(first, len(self._blocks) if end is None else bisect_left(self._firsts, end)):
+            if self._added_at[number] <= added_after:
+                continue
+            if len(found) >= count:
                 break
             block = self._blocks[number]
             if not self._is_sorted[number]:
@@ -108,6 +119,7 @@ class SortedKeys:
         self._blocks[number : number + 1] = [dict.fromkeys(keys[:cut]), dict.fromkeys(keys[cut:])]
         self._is_sorted[number : number + 1] = [True, True]
         self._firsts.insert(number + 1, keys[cut])
+        self._added_at.insert(number, self._added_at[number])
 
     def _join(self, number: int) -> None:
         """Merge a small block into the one before it, if both fit."""
@@ -115,4 +127,5 @@ class SortedKeys:
         if not block or len(before) + len(block) <= BLOCK_KEYS_MAX // 2:
             before.update(block)
             self._is_sorted[number - 1] &= self._is_sorted[number]
-            del self._blocks[number], self._is_sorted[number], self._firsts[number]
+            self._added_at[number - 1] = max(self._added_at[number - 1 : number + 1])
+            del self._blocks[number], self._is_sorted[number], self._firsts[number], self._added_at[number]

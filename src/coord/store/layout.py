@@ -54,20 +54,26 @@ def open_value(name: str, key: bytes, stored: bytes) -> bytes:
     return value
 
 
-def check_values(name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-    """Raise `DamageError` for the first damaged value. This is faster than calling `open_value` for each."""
-    open_values(name, keys, values)
+def check_values(name: str, keys: Sequence[bytes], stored: Sequence[bytes | memoryview]) -> None:
+    """Raise `DamageError` for the first damaged value. This takes a third of the time of `open_value` for each."""
+    _check(name, keys, stored, [one[CHECKSUM_BYTES:] for one in stored])
 
 
 def open_values(name: str, keys: Sequence[bytes], stored: Sequence[bytes | memoryview]) -> list[bytes]:
-    """Do what `open_value` does for many values, in a third of the time. From views, each is copied only once."""
+    """Check values, and return them. From views, each is copied only once."""
     values = [bytes(one[CHECKSUM_BYTES:]) for one in stored]
+    _check(name, keys, stored, values)
+    return values
+
+
+def _check(
+    name: str, keys: Sequence[bytes], stored: Sequence[bytes | memoryview], values: Sequence[bytes | memoryview]
+) -> None:
     sums = struct_pack(f">{len(keys)}I", *map(crc32c, values, map(crc32c, keys)))
     # One comparison for all checksums. A value that is too short for a checksum makes the joined bytes shorter.
     if sums != b"".join([one[:CHECKSUM_BYTES] for one in stored]):
         for key, one in zip(keys, stored, strict=True):
             open_value(name, key, bytes(one))
-    return values
 
 
 def damage(name: str, key: bytes) -> DamageError:

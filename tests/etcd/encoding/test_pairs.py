@@ -8,9 +8,11 @@ import pytest
 from google.protobuf.message_factory import GetMessageClass
 
 from coord.codec import encode
-from coord.etcd.encoding.pairs import write_pairs
+from coord.etcd.encoding.pairs import unread_pairs, write_pairs
 from coord.etcd.encoding.protobuf import write
 from coord.mvcc.key_index import KeyStates, pack_state
+from coord.mvcc.records import encode_record
+from simulators.stores.memory_backend import MemoryBackend
 
 from .test_protobuf import POOL
 
@@ -38,3 +40,19 @@ def test_pairs_with_numbers_and_keys_of_every_width(has_leases: bool) -> None:
         plain = write("RangeResponse", [None, [[*row[:4], b"", row[4]] for row in rows], False, 0])
         assert RESPONSE.FromString(write_pairs(keys)) == RESPONSE.FromString(plain)
         assert RESPONSE.FromString(write_pairs(keys[:2]) + write_pairs(keys[2:])) == RESPONSE.FromString(plain)
+
+
+def test_pairs_that_are_encoded_from_the_sizes_of_their_records():
+    rng = random.Random(1)
+    lengths = (0, 1, 23, 24, 127, 128, 255, 256, 16_384, 65_535, 65_536, 300_000)
+    for bits in range(1, 64):
+        backend, keys, states, records = MemoryBackend(), [], [], []
+        for sub, mod in enumerate(sorted(rng.getrandbits(bits) or 1 for _ in range(rng.choice((1, 9))))):
+            numbers = [rng.randint(1, mod), rng.getrandbits(bits) or 1, rng.getrandbits(rng.choice((0, bits)))]
+            keys.append(rng.randbytes(rng.choice(lengths[1:])))
+            states.append(pack_state((mod, sub, *numbers)))
+            records.append(encode_record(keys[-1], numbers[0], mod, *numbers[1:], rng.randbytes(rng.choice(lengths))))
+            backend.append(mod, sub, records[-1])
+        parts = list(unread_pairs(KeyStates(keys, b"".join(states)), backend))
+        assert [len(bytes(part)) for part in parts] == list(map(len, parts))
+        assert RESPONSE.FromString(b"".join(map(bytes, parts))).SerializeToString() == write_pairs(records)

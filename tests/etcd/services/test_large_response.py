@@ -15,7 +15,7 @@ from coord.codec import encode
 from coord.etcd.encoding.base import Encoding
 from coord.etcd.encoding.chunked import ChunkedEncoder, values_of_reply, values_of_view
 from coord.etcd.encoding.json import JsonEncoding
-from coord.etcd.encoding.pairs import write_pairs
+from coord.etcd.encoding.pairs import UnreadPairs, write_pairs
 from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
 from coord.etcd.services.unary import UNARY_CALLS
 from coord.limits import MIB, REPLY_BYTES_MAX
@@ -23,6 +23,7 @@ from coord.mvcc.slicing import run
 from coord.node.node import Node
 from coord.node.reads.views import Views
 from coord.protocol.ops import Op
+from coord.protocol.ranges import RangeRequest
 from coord.testing.sim.node import SimClient, SimHost
 from tests.etcd.conftest import Ask
 from tests.etcd.in_memory import GrpcClient
@@ -85,7 +86,7 @@ def test_nested_reads_from_a_view_are_the_same_as_through_the_log(encoding: Enco
     plan, ranges = run(rig.machine.read_branch(arguments))
     view = Views(rig.machine, float).open(revision, ranges, plan)
     rig.put(b"b", b"later")
-    encoder = ChunkedEncoder(encoding, "TxnResponse", header, lambda: values_of_view(view))
+    encoder = ChunkedEncoder(encoding, "TxnResponse", header, lambda: values_of_view(view, is_measured=False))
     assert b"".join(filter(None, list(encoder.chunks()))) == whole
 
 
@@ -104,7 +105,7 @@ def test_only_what_the_cache_has_dropped_is_read_again(kept_bytes: int, monkeypa
 
     async def scenario(host: SimHost, node: Node) -> None:
         await fill(SimClient(node), keys)
-        client, ranged = GrpcClient(node), [[b"k", b"l"]]
+        client, ranged = GrpcClient(node), [[b"k", b"l", 0, 0, 1, 1]]  # a sorted range
         stream = client.open("/etcdserverpb.KV/Txn", "TxnRequest", [], [ranged, ranged], end=True)
         await client.run(0.1)
         ((_, _, responses),) = client.messages(stream, "TxnResponse")
@@ -112,6 +113,47 @@ def test_only_what_the_cache_has_dropped_is_read_again(kept_bytes: int, monkeypa
             [(key, key * 250) for key in keys]
         ] * 2
         assert sum(encoded) - 50 in {0: [50], 20_000: range(30, 36), MIB: [0]}[kept_bytes]
+        assert not node.reader.views.open_views
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("keys_only", [False, True])
+def test_a_second_run_has_the_bytes_of_the_first_whatever_was_written(keys_only, monkeypatch):
+    for module in ("mvcc.ranges", "etcd.encoding.chunked"):
+        monkeypatch.setattr(f"coord.{module}.RANGE_SLICE_KEYS", 7)
+    rig, encoding = Rig(), ProtobufEncoding(FakeNode())
+    rig.write(Op.LEASE_GRANT, 60, 1 << 60)
+    rig.txn([], [[Op.PUT, [b"k%02d" % number, bytes(number * 9), (number == 5) << 60]] for number in range(40)], [])
+    view = Views(rig.machine, float).open(rig.machine.revision, [RangeRequest(b"k", b"l", keys_only=keys_only)])
+    encoder = ChunkedEncoder(encoding, "RangeResponse", None, lambda: values_of_view(view, is_measured=True))
+    first = b"".join(map(bytes, filter(None, encoder.chunks())))
+    assert len(first) == encoder.size_bytes
+    assert [len(pair[4]) for pair in read("RangeResponse", first)[1]] == [n * 9 * (not keys_only) for n in range(40)]
+    for key in b"k00a", b"k00b", b"k09":
+        rig.put(key, b"later")
+    rig.write(Op.DELETE_RANGE, b"k20", b"k25")
+    assert b"".join(map(bytes, filter(None, encoder.chunks()))) == first
+
+
+@pytest.mark.parametrize("kept_bytes", [0, 3_000, MIB])
+def test_the_values_of_a_range_in_key_order_are_read_once(kept_bytes, monkeypatch):
+    monkeypatch.setattr("coord.etcd.services.large_response.LARGE_ANSWERS_KEPT_BYTES", kept_bytes)
+    for module in ("etcd.encoding.pairs", "etcd.services.large_response"):
+        monkeypatch.setattr(f"coord.{module}.RANGE_SLICE_BYTES", 2000)
+    positions, join = [], UnreadPairs.__bytes__
+    monkeypatch.setattr(UnreadPairs, "__bytes__", lambda pairs: positions.extend(pairs.positions) or join(pairs))
+    monkeypatch.setattr("coord.node.dispatch._VIEW_KEYS", 5)
+    keys = [b"k%03d" % number for number in range(25)]
+
+    async def scenario(host, node):
+        await fill(SimClient(node), keys)
+        client = GrpcClient(node)
+        stream = client.open("/etcdserverpb.KV/Range", "RangeRequest", b"k", b"l", end=True)
+        await client.run(0.1)
+        ((_, found, _, count),) = client.messages(stream, "RangeResponse")
+        assert [(pair[0], pair[4]) for pair in found] == [(key, key * 250) for key in keys]
+        assert len(positions) == count == len(keys)
         assert not node.reader.views.open_views
 
     play(scenario)

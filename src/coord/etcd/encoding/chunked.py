@@ -6,22 +6,27 @@ written, so neither the pairs nor their encoding are ever in memory as a whole.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import accumulate
 from typing import Any, Final
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from coord.codec import head_at
 from coord.etcd.encoding.base import Encoding
+from coord.etcd.encoding.pairs import UnreadPairs, unread_pairs
 from coord.etcd.encoding.schema import MESSAGES, Field
 from coord.etcd.services.unary import key_value
-from coord.limits import RANGE_SLICE_BYTES
-from coord.mvcc.ranges import Batch, RangeSlices
+from coord.limits import RANGE_SLICE_BYTES, RANGE_SLICE_KEYS
+from coord.mvcc.key_index import KeyStates
+from coord.mvcc.ranges import Batch, is_in_key_order
 from coord.mvcc.txn import Plan
 from coord.node.reads.views import View
 from coord.protocol.ops import Op
+from coord.protocol.ranges import RangeRequest
 
-Chunk = bytes | bytearray | None
+Chunk = bytes | bytearray | UnreadPairs | None
 """None is a pause."""
 Values = Iterator[Any]
 
@@ -39,7 +44,7 @@ class _Nested:
 class _Repeated:
     """A repeated field, as lists of items and as single messages. An empty list is a pause."""
 
-    batches: Iterable[list[Any] | Batch | _Nested]
+    batches: Iterable[list[Any] | Batch | UnreadPairs | _Nested]
     are_records: bool = False
     """True if the items are records as they are stored."""
 
@@ -117,6 +122,9 @@ class ChunkedEncoder:
             before, after = encoding.separator, closing
             if isinstance(batch, _Nested):
                 yield from self._nested(spec, batch)
+            elif isinstance(batch, UnreadPairs):
+                self.size_bytes += len(batch)
+                yield batch
             elif value.are_records:
                 yield self._counted(encoding.pairs(batch))
             else:
@@ -156,8 +164,8 @@ _RESPONSE_OPS: Final = (Op.RANGE, Op.PUT, Op.DELETE_RANGE, Op.TXN)
 # ---- from a view
 
 
-def values_of_view(view: View) -> Values:
-    """Return the values of a `RangeResponse` or a `TxnResponse`."""
+def values_of_view(view: View, *, is_measured: bool) -> Values:
+    """Return the values of a `RangeResponse` or a `TxnResponse`. Protobuf `is_measured` before it is sent."""
     ranges = iter(view.ranges)
 
     def txn(plan: Plan) -> Values:
@@ -172,21 +180,50 @@ def values_of_view(view: View) -> Values:
                 yield _operation(op, 0, txn(inner))
                 continue
             request, revision = next(ranges)
-            yield _operation(op, view.revision, _range_of(view.slices(request, revision)))
+            yield _operation(op, view.revision, _range_of(view, request, revision, is_measured))
             if request.range_end:
                 yield []  # it may have scanned many keys without a pause, and found none
 
-    return _range_of(view.slices(*next(ranges))) if view.plan is None else txn(view.plan)
+    return _range_of(view, *next(ranges), is_measured) if view.plan is None else txn(view.plan)
 
 
-def _range_of(slices: RangeSlices) -> Values:
+def _range_of(view: View, request: RangeRequest, revision: int, is_measured: bool) -> Values:
     ending: list[Any] = []
 
-    def records() -> Iterator[Batch]:
-        ending.extend((yield from slices))
+    def batches(asked: RangeRequest) -> Iterator[Batch]:
+        ending.extend((yield from view.slices(asked, revision)))
 
-    yield _Repeated(records(), are_records=True)
+    def unread() -> Iterator[Batch | UnreadPairs]:
+        for batch in _regrouped(batches(evolve(request, keys_only=True))):
+            yield from (
+                list(unread_pairs(batch, view.views.machine.backend)) if isinstance(batch, KeyStates) else [batch]
+            )
+
+    reads_late = is_measured and request.range_end and is_in_key_order(request) and not request.keys_only
+    yield _Repeated(unread() if reads_late else _regrouped(batches(request)), are_records=True)
     yield from ending
+
+
+def _regrouped(batches: Iterable[Batch]) -> Iterator[Batch]:
+    """Cut keys into groups that depend on nothing but these keys.
+
+    The numbers of a group are encoded with one width, and a second run must have the size of the first. But the slices
+    of a range move with later writes.
+    """
+    held = KeyStates([], b"")
+    for batch in batches:
+        if not isinstance(batch, KeyStates):
+            yield batch
+            continue
+        held = held + batch if held else batch
+        while (is_large := sum(map(len, held.keys)) > RANGE_SLICE_BYTES) or len(held) >= RANGE_SLICE_KEYS:
+            count = RANGE_SLICE_KEYS
+            if is_large:
+                count = min(count, bisect_left(list(accumulate(map(len, held.keys))), RANGE_SLICE_BYTES + 1) + 1)
+            yield held[:count]
+            held = held[count:]
+    if held:
+        yield held
 
 
 # ---- from a reply

@@ -133,7 +133,7 @@ class Survivor:
     @property
     def keys(self) -> int:
         """How many keys exist."""
-        return self.machine.index.count(b"", None, self.machine.revision) or 0
+        return self.machine.index.keys.count(b"", None)
 
     def pairs(self, name: str) -> Iterator[Pair]:
         """See `View`."""

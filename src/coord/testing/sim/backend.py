@@ -22,7 +22,7 @@ from attrs import define, field
 from coord.disk import Disk
 from coord.errors import DamageError, DiskError, DiskFullError
 from coord.limits import GIB
-from coord.mvcc.backend import Table
+from coord.mvcc.backend import Table, join_ends
 from coord.store.engine import Pair, Switch
 from coord.store.layout import RECORD_KEY, RECORDS, REMEDY, missing, open_value, seal_value, stored_records
 from coord.store.overlay import Segment
@@ -196,6 +196,9 @@ class SimEngine:
             if key not in records:
                 raise missing(key)
         return [records[key] for key in keys]
+
+    def join_ends(self, keys: Sequence[int], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
+        return join_ends(self.get_many(keys), heads, sizes)
 
     def sizes(self, keys: Sequence[int]) -> list[int]:
         return list(map(len, self.get_many(keys)))
