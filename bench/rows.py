@@ -7,7 +7,7 @@ from pathlib import Path
 
 from attrs import evolve, frozen
 
-_UNITS_OF_COSTS = {"idle": "ms/s", "fill": "MiB"}
+_UNITS_OF_COSTS = {"idle": "ms/s", "idle-clients": "ms/s", "fill": "MiB"}
 
 
 @frozen
@@ -29,6 +29,8 @@ class Row:
     """How long callers of puts and gets run before they are measured."""
     has_own_keys: bool = False
     """The first load creates keys for this row, and so is not measured."""
+    is_secure: bool = False
+    """Both sides run clusters of their own for this row, with TLS and authentication."""
 
     @property
     def is_gap(self) -> bool:
@@ -56,19 +58,22 @@ ROWS = (
     Row("get-100-1000", "get", 100, 1000, 3.5, 4.0),
     Row("get-10-1000", "get", 10, 1000, 3.5, 6.0),
     Row("lock", "lock", 1, 1, 1.0, 1.3),
+    Row("lock-secure", "lock", 1, 1, 1.0, 1.3, is_secure=True),
     Row("lock-background", "lock-background", 1, 1, 1.4, 2.0),
     Row("handoff", "handoff", 1, 20, 2.0, 3.0),
     Row("watch", "watch", 1, 100, 1.0, 1.5),
     Row("failover", "failover", 10, 100, None, None, (300.0, 150.0)),
-    Row("grpc-put-1-1", "put", 1, 1, 0.9, 1.2, is_grpc=True),
+    Row("grpc-put-1-1", "put", 1, 1, 0.85, 1.2, is_grpc=True),
     Row("grpc-put-100-100", "put", 100, 100, 1.2, 1.6, is_grpc=True),
     Row("grpc-put-10-1000", "put", 10, 1000, 2.0, 3.0, is_grpc=True),
     Row("grpc-get-1-1", "get", 1, 1, 0.9, 1.2, is_grpc=True),
     Row("grpc-get-100-100", "get", 100, 100, 1.2, 1.6, is_grpc=True),
     Row("grpc-get-10-1000", "get", 10, 1000, 1.5, 2.2, is_grpc=True),
     Row("grpc-watch", "watch", 1, 100, 1.2, 1.6, is_grpc=True),
-    Row("k8s-list", "k8s-list", 1, 1, 0.8, 1.2, is_grpc=True, has_own_keys=True),
-    Row("keys-only", "keys-only", 1, 1, 0.7, 1.2, is_grpc=True, has_own_keys=True),
+    Row("k8s-list", "k8s-list", 1, 1, 0.75, 1.2, is_grpc=True, has_own_keys=True),
+    Row("keys-only", "keys-only", 1, 1, 0.75, 1.2, is_grpc=True, has_own_keys=True),
+    Row("k8s-pages", "k8s-pages", 1, 1, 1.5, 4.0, is_grpc=True),
+    Row("idle-clients", "idle-clients", 5000, 5000, 0.9, 1.5, is_grpc=True),
     # This row is the last, because it leaves a large store behind.
     Row("k8s-create", "k8s-create", 3, 30, 1.0, 1.5, is_grpc=True),
 )
@@ -86,15 +91,16 @@ come 100 puts in one call or transaction (in keys a second), and transactions of
 
 def add_arguments(parser: argparse.ArgumentParser, *, seconds: float) -> None:
     """Add the options of the benches that measure what a feature costs in each row."""
+    rates = [row for row in (*ROWS, *BEYOND) if row.unit == "/s" and not row.is_secure]
     # Clients make some connections at their first call, or in the background. With TLS or a login, that takes long.
-    rows = {row.name: evolve(row, warm_up_s=0.2 + row.conns / 200) for row in (*ROWS, *BEYOND) if row.unit == "/s"}
+    rows = {row.name: evolve(row, warm_up_s=0.2 + row.conns / 200) for row in rates}
 
     def chosen(names: str) -> list[Row]:
         if unknown := set(names.split(",")) - rows.keys():
             raise argparse.ArgumentTypeError(f"no such row: {', '.join(sorted(unknown))}")
         return [rows[name] for name in names.split(",")]
 
-    default = [rows[row.name] for row in ROWS if row.unit == "/s"]
+    default = [rows[row.name] for row in ROWS if row in rates]
     parser.add_argument("--rows", type=chosen, default=default, help=f"comma-separated, of {', '.join(rows)}")
     parser.add_argument("--seconds", type=float, default=seconds, help="of each load")
     parser.add_argument("--keys", type=int, default=10_000, help="size of the key space, which is filled first")

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 import ssl
+import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -27,6 +29,26 @@ def with_tls(directory: Path) -> Iterator[None]:
     finally:
         for name in (CA, CERTIFICATE, KEY):
             del os.environ[name]
+
+
+@contextmanager
+def with_users(*endpoints: str) -> Iterator[None]:
+    """Enable authentication in these clusters of coord or etcd. In the block, loads log in as an ordinary user."""
+    all_keys = {"permType": "READWRITE", "key": "AA==", "range_end": "AA=="}
+    calls: list[tuple[str, dict[str, Any]]] = []
+    for name in ("root", "app"):
+        calls += [("user/add", {"name": name, "password": "secret"}), ("role/add", {"name": name})]
+        calls += [("user/grant", {"user": name, "role": name})]
+    for endpoint in endpoints:
+        for path, body in (*calls, ("role/grant", {"name": "app", "perm": all_keys}), ("enable", {})):
+            url, headers = f"{scheme()}://{endpoint}/v3/auth/{path}", {"Content-Type": "application/json"}
+            request = urllib.request.Request(url, json.dumps(body).encode(), headers)
+            urllib.request.urlopen(request, timeout=30, context=for_pages()).close()
+    os.environ |= {USER: "app", PASSWORD: "secret"}
+    try:
+        yield
+    finally:
+        del os.environ[USER], os.environ[PASSWORD]
 
 
 def scheme() -> str:

@@ -34,6 +34,7 @@ from typing import Any
 
 from attrs import asdict, define, evolve, field
 
+import secured
 import sides
 from context import CONTEXTS, Context
 from rows import BEYOND, ROWS, Row
@@ -46,6 +47,10 @@ PUTS_PER_S = 1_000
 FILLING = Row("fill", "fill", 10, 1000, None, None)
 FAILOVER_S = 6.0
 SETTLE_S = 1.0
+RENEWAL_S = 10.0
+"""Each idle client renews its session once in this time."""
+CROWD_PAIRS_MAX = 3
+"""A pair with thousands of connections takes a minute."""
 
 
 @define
@@ -102,7 +107,7 @@ def measure_beside(side: Context, results: Sequence[Result], options: argparse.N
     """Measure another system alone on the machine, in the rows that it supports."""
     with running(side):
         for result in results:
-            if side.has(result.row):
+            if side.has(result.row) and not result.row.is_secure:
                 reports = result.context[side.name] = []
                 for _ in range(options.pairs):
                     reports.append(side.load(result.row, options.seconds))
@@ -116,6 +121,20 @@ def idle(side: ClusterSide, _: Row, options: argparse.Namespace) -> Sample:
     usage = Usage(side.pids)
     time.sleep(options.seconds)
     return Sample(1000 * usage.cpu_s() / options.seconds, 0, 0.0, 0.0, 0, None, 0.0, usage.peak_mib())
+
+
+def idle_clients(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sample:
+    """Measure the same while many clients only keep their sessions and watches."""
+    with subprocess.Popen(command_of(side, row, options, RENEWAL_S), stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout is not None
+        process.stdout.readline()
+        usage, began = Usage(side.pids), time.monotonic()
+        process.stdout.readline()
+        sample = Sample(1000 * usage.cpu_s() / (time.monotonic() - began), 0, 0.0, 0.0, 0, None, 0.0, usage.peak_mib())
+        process.stdout.read()
+    if process.returncode:
+        raise RuntimeError(f"{side.name}: the load ended with status {process.returncode}")
+    return sample
 
 
 def fill(side: ClusterSide, options: argparse.Namespace) -> Sample:
@@ -223,20 +242,29 @@ def percentile(values: Iterable[float], part: float) -> float:
 
 def measure(row: Row, coord: ClusterSide, etcd: ClusterSide, options: argparse.Namespace) -> Result:
     result = Result(row, [], [])
-    run = fail_over if row.is_gap else idle if row.mode == "idle" else load
+    run = fail_over if row.is_gap else {"idle": idle, "idle-clients": idle_clients}.get(row.mode, load)
+    pairs = min(options.pairs, CROWD_PAIRS_MAX) if run is idle_clients else options.pairs
     for side in (etcd, coord) if row.has_own_keys else ():
         load(side, row, options)
-    for pair in range(options.pairs):
+    for pair in range(pairs):
         for side, samples in ((etcd, result.theirs), (coord, result.ours)):
             sample = run(side, row, options)
             samples.append(sample)
             print(
-                f"{row.name}, pair {pair + 1} of {options.pairs}: {side.name} {sample.value:.1f} {row.unit}"
+                f"{row.name}, pair {pair + 1} of {pairs}: {side.name} {sample.value:.1f} {row.unit}"
                 + (f", {sample.errors} errors" if sample.errors else ""),
                 file=sys.stderr,
                 flush=True,
             )
     return result
+
+
+def measure_secure(row: Row, directory: Path, options: argparse.Namespace) -> Result:
+    """Measure a row on new clusters with TLS and authentication."""
+    with secured.with_tls(directory / "certificates"):
+        coord, etcd = sides.coord_side(directory, options.python), sides.etcd_side(directory)
+        with running(etcd, coord), secured.with_users(etcd.leader().endpoint, coord.leader().endpoint):
+            return measure(row, coord, etcd, options)
 
 
 # -- output
@@ -377,7 +405,9 @@ def main() -> int:
             results = [
                 Result(row, *filled) if row.mode == "fill" else measure(row, coord, etcd, options)
                 for row in options.rows
+                if not row.is_secure
             ]
+        results += [measure_secure(row, directory / row.name, options) for row in options.rows if row.is_secure]
         about["load_average_after"] = sides.machine(directory)["load_average"]
         print_all(results)
         keep(results, about, options)

@@ -17,6 +17,8 @@ const (
 	objectBytesMax = 10000
 	listedPrefix   = "k8s/registry/configmaps/listed/"
 	fillers        = 100
+	pageKeys       = 500
+	churnInterval  = 20 * time.Millisecond
 )
 
 var objectBytes = func() []byte {
@@ -75,4 +77,46 @@ func createListed() {
 			check(create(client, listedPrefix, int64(number)))
 		}
 	})
+}
+
+// pagedLists reads the filled key space in pages at one revision, as the apiserver does, beside a writer.
+func pagedLists(length time.Duration) report {
+	stop, stopped := make(chan struct{}), make(chan struct{})
+	go churn(connect(1)[0], stop, stopped)
+	defer func() { close(stop); <-stopped }()
+	return closedLoop(length, func(client *clientv3.Client, _ string) error {
+		start, revision, left := key(0), int64(0), int64(0)
+		for {
+			page, err := client.Get(context.Background(), start,
+				clientv3.WithRange(key(*keys)), clientv3.WithLimit(pageKeys), clientv3.WithRev(revision))
+			check(err)
+			if revision == 0 {
+				revision, left = page.Header.Revision, page.Count
+			}
+			if page.Count != left || page.More != (left > pageKeys) {
+				check(fmt.Errorf("a page counts %d keys, and %d are left", page.Count, left))
+			}
+			if !page.More {
+				return nil
+			}
+			start, left = string(page.Kvs[len(page.Kvs)-1].Key)+"\x00", left-int64(len(page.Kvs))
+		}
+	})
+}
+
+// churn creates keys among the listed ones, and deletes each again.
+func churn(client *clientv3.Client, stop <-chan struct{}, stopped chan<- struct{}) {
+	defer close(stopped)
+	for ticks := time.Tick(churnInterval); ; {
+		select {
+		case <-stop:
+			return
+		case <-ticks:
+			name := key(rand.Intn(*keys)) + "-new"
+			_, err := client.Put(context.Background(), name, value())
+			check(err)
+			_, err = client.Delete(context.Background(), name)
+			check(err)
+		}
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,6 +15,7 @@ import (
 
 const (
 	lockTTL      = 30
+	idleSettle   = time.Second
 	watchPrefix  = "bench/watch/"
 	watchPutters = 10
 	watchGiveUp  = 60 * time.Second
@@ -122,4 +124,32 @@ func follow(events clientv3.WatchChan, sent []int64, own *load, ready, seen *syn
 			return
 		}
 	}
+}
+
+// idleClients keeps connections with a session and a watch each. It says when they are idle, and when they leave.
+func idleClients(length time.Duration) report {
+	nodes := strings.Split(*endpoints, ",")
+	sessions := make([]*concurrency.Session, *conns)
+	began, renewal := time.Now(), lockTTL*time.Second/3
+	each(*conns, func(number int, _ *load) {
+		// Real clients do not renew all at the same moment.
+		time.Sleep(time.Until(began.Add(renewal * time.Duration(number) / time.Duration(*conns))))
+		client := open(nodes[number%len(nodes)])
+		sessions[number] = session(client)
+		created := <-client.Watch(context.Background(), key(number), clientv3.WithCreatedNotify())
+		check(created.Err())
+	})
+	time.Sleep(idleSettle)
+	fmt.Println("ready")
+	time.Sleep(length)
+	fmt.Println("done")
+	time.Sleep(idleSettle)
+	return summary(each(*conns, func(number int, own *load) {
+		select {
+		case <-sessions[number].Done():
+			check(fmt.Errorf("session %d was lost", number))
+		default:
+			own.done(time.Now(), sessions[number].Close())
+		}
+	}))
 }
