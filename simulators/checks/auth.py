@@ -29,6 +29,8 @@ class Access:
     applied: int
     called_at: float
     ended_at: float = float("inf")
+    empty_at: float = 0.0
+    """When the member last began empty. S44: it may use no state that was the past by then."""
 
 
 def check_users(accesses: Sequence[Access], passwords: Mapping[str, str], played: Replay, ledger: Ledger) -> list[str]:
@@ -39,7 +41,8 @@ def check_users(accesses: Sequence[Access], passwords: Mapping[str, str], played
 def _check(access: Access, passwords: Mapping[str, str], played: Replay, ledger: Ledger) -> Iterator[str]:
     def states(first: int) -> list[Users]:
         """Return the states from an index to the end of the access."""
-        begin = max(index for index in played.users if index <= first)
+        known = ledger.committed_at
+        begin = max(index for index in played.users if index <= first or known[index] < access.empty_at)
         later = [index for index in played.users if index > begin and ledger.committed_at[index] <= access.ended_at]
         return [played.users[index] for index in (begin, *later)]
 

@@ -139,7 +139,7 @@ class Caller:
     def _access(self, password: str | None, what: Operation | WatchRecord | None) -> Access:
         node = self.member.node
         applied = 0 if node is None else node.machine.applied_index
-        return Access(self.user, password, what, applied, trio.current_time())
+        return Access(self.user, password, what, applied, trio.current_time(), empty_at=self.member.host._empty_at)
 
     def tag(self) -> bytes:
         """Return a unique value."""

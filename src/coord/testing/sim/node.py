@@ -132,6 +132,8 @@ class SimHost:
     listener: ClientListener = field(init=False)
     release: Release = OWN
     """The release of its next process. An old one does not start on a directory that needs a newer one."""
+    _empty_at: float = 0.0
+    """When a node last began without a log on this disk."""
     _metrics: Metrics = field(init=False)
     _workers: tuple[SimWorker, ...] = ()
 
@@ -259,6 +261,8 @@ class SimHost:
         self.open_directory()
         await self._arrive()
         node = self.recover_node(workers)
+        if not node.raft.log.last_index:
+            self._empty_at = trio.current_time()
         self.log.context = lambda: LogContext(node.name, node.cluster_id, node.raft_term, node.raft.role.name.lower())
         async with trio.open_nursery() as nursery:
             for worker in workers:
@@ -324,7 +328,7 @@ class SimHost:
         The copy does not change, and can be used again.
         """
         again = copy.image()
-        self.disk, self.medium = again.disk, again.medium
+        self.disk, self.medium, self._empty_at = again.disk, again.medium, 0.0
 
     async def _accept(self, serve: Callable[[Link], Awaitable[None]], port: Port) -> None:
         async with trio.open_nursery() as nursery:
