@@ -12,12 +12,14 @@ from coord.codec import decode
 from coord.errors import Unavailable
 from coord.mvcc import slicing
 from coord.mvcc.apply_result import ApplyResult, Changes
-from coord.mvcc.auth.store import ANONYMOUS
+from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.node.clients.outbox import Outbox
 from coord.node.locks import queue, waits
 from coord.node.locks.waits import LockWaits
+from coord.protocol.entries import encode_version
 from coord.protocol.locks import LockKind, LockState, LockWait, prefix_of, rivals_of
 from coord.protocol.ops import Op
+from tests.mvcc.auth.test_store import BOTH, change, must
 from tests.mvcc.rig import Rig, run
 from tests.node.fake_context import fake_context
 
@@ -257,3 +259,28 @@ def test_a_key_without_a_lease_owns_nothing():
     member.waits.add(member, 9, wait)
     member.settled()
     assert member.states[9] == ABSENT
+
+
+def test_a_free_lock_is_answered_without_a_turn_only_to_a_user_with_permission():
+    member = Member()
+    member.apply(encode_version(3))
+    member.contend(1, b"a/")
+    member.contend(2, b"b/")
+    for step in (
+        (Op.USER_ADD, "root", ""),
+        (Op.USER_GRANT, "root", "root"),
+        (Op.USER_ADD, "app", ""),
+        (Op.ROLE_ADD, "app"),
+        (Op.ROLE_GRANT, "app", BOTH, b"a/", b"a0"),
+        (Op.USER_GRANT, "app", "app"),
+        (Op.AUTH_ENABLE,),
+    ):
+        must(change(member, *step))
+    while not member.machine.auth.merge_slice("app"):
+        pass
+    for member.login, at_once in ((Login("app"), {1: OWNED}), (Login("app", 1), {}), (ANONYMOUS, {})):
+        member.states.clear()
+        for lease, wait in member.asked.items():
+            member.waits.add(member, lease, wait)
+        assert member.states == at_once
+        assert member.settled().count(OWNED) == len(at_once)

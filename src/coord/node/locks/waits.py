@@ -58,7 +58,7 @@ class LockWaits(Part):
         """Begin a checked wait. Call it earlier in a pass than `turn`, because it does not wake the loop."""
         if sink in self._waiters and request_id in self._waiters[sink]:
             self._remove(self._waiters[sink][request_id])  # the client uses the id again, so it has given that one up
-        if self._is_alone(wait):
+        if self._is_alone(wait) and (not self.machine.auth.is_enabled or self._is_permitted(sink, wait)):
             self._reply(sink, request_id, wait, _OWNED)
             return
         waiter = LockWaiter(sink, request_id, wait, rivals_of(prefix_of(wait.key), wait.kind))
@@ -68,11 +68,22 @@ class LockWaits(Part):
     def _is_alone(self, wait: LockWait) -> bool:
         """Return True if a key is the only contender of its lock, and nothing else is left to examine."""
         machine, key = self.machine, wait.key
-        if wait.kind or self.is_paused or machine.is_applying or machine.auth.is_enabled:
+        if wait.kind or self.is_paused or machine.is_applying:
             return False
         state = machine.index.state(key)
         is_own = state is not None and state[CREATE] == wait.create_revision
         return is_own and machine.locks.leases.named.get(prefix_of(key)) == {key: None}
+
+    def _is_permitted(self, sink: Sink, wait: LockWait) -> bool:
+        """Return False if the wait is refused, or its check takes slices. Both are left to the turn."""
+        auth, login = self.machine.auth, sink.login
+        try:
+            auth.check_login(login)
+            if is_merged := login.name in auth.merged:
+                auth.check(login.name, Method.LOCK_WAIT, list(wait))
+        except ApiError:
+            return False
+        return is_merged
 
     def follow(self, applied: ApplyResult) -> Steps[None]:
         """Find the waiters that an entry concerns. Run it as the last slices of each entry while there are `queues`.
