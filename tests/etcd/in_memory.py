@@ -57,6 +57,8 @@ class Socket:
         text = f"{request.headers['host']} {request.path} {request.query}"
         return None if is_api(request.path) else HttpResponse(200, text.encode())
 
+    def wake(self) -> None: ...
+
     def count_waiting(self, size_bytes: int) -> None: ...
 
     def read(self) -> bytes:

@@ -50,7 +50,7 @@ def test_rounds_of_every_fault(make_cluster: MakeCluster) -> None:
 def test_soak(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """All features together, under the same faults. It causes each fault once, however few the minutes are."""
     # Tests that run beside it would take the ports of its nodes while these are down.
-    monkeypatch.setattr("tests.integration.cluster._PORTS", iter(random.sample(range(9_100, 10_000), 900)))
+    monkeypatch.setattr("bench.launcher._PORTS", iter(random.sample(range(9_100, 10_000), 900)))
     soak(tmp_path, SEED, MINUTES)
 
 

@@ -161,10 +161,8 @@ class Http2Connection(EtcdConnection):
         self._on_cancel(event)
         return None if self._json is None else self._json.take(event)
 
-    def _tick(self) -> None:
-        if self._json is not None:
-            self._json._tick()
-        super()._tick()
+    def _tick(self) -> bool:
+        return (self._json is not None and self._json._tick()) | super()._tick()
 
     def _close(self) -> None:
         if self._json is not None:

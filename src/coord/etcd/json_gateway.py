@@ -133,6 +133,10 @@ class JsonGateway(ABC):
     def go_away(self, reason: str) -> None:
         return
 
+    @property
+    def needs_tick(self) -> bool:
+        return False
+
     def tick(self) -> bool:
         return False
 

@@ -22,11 +22,11 @@ _KEEP_ALIVE: Final = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
 class ByteLink(SocketStream):
     """Carries HTTP/2 over `sock`, which must be non-blocking. A message is the data of one read or one call of `send`.
 
-    `each_tick` is called twice a second. `incomplete_bytes` returns the size of the requests that have begun to arrive.
-    `plain` answers the requests that are no calls.
+    `each_tick` is called at the tick after input or `wake`, and again while it returns True. `incomplete_bytes` returns
+    the size of the requests that have begun to arrive. `plain` answers the requests that are no calls.
     """
 
-    __slots__ = ("each_tick", "incomplete_bytes", "plain")
+    __slots__ = ("_is_waiting", "each_tick", "incomplete_bytes", "plain")
 
     def __init__(
         self,
@@ -37,7 +37,8 @@ class ByteLink(SocketStream):
         ping_timeouts: PingTimeouts = CLIENT_PING_TIMEOUTS,
     ) -> None:
         self.plain = plain
-        self.each_tick: Callable[[], None] = lambda: None
+        self.each_tick: Callable[[], bool] = lambda: False
+        self._is_waiting = False
         self.incomplete_bytes: Callable[[], int] = lambda: 0
         super().__init__(sock, protocol, SEND_BUFFER_HARD_BYTES, ping_timeouts)
         if received:
@@ -48,8 +49,11 @@ class ByteLink(SocketStream):
             self._push(message)
 
     def on_tick(self, tick: int) -> None:
-        self.each_tick()
+        self._is_waiting = self.each_tick()
         super().on_tick(tick)
+
+    def _needs_tick(self) -> bool:
+        return self._is_waiting
 
     def _feed(self, data: bytes) -> None:
         self._inbox.append(data)
@@ -81,8 +85,7 @@ class JsonLink(ByteLink):
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
     def on_tick(self, tick: int) -> None:
-        if self.is_busy():
-            self._heard_at = tick
+        self._heard_at = tick if self.is_busy() else max(self._heard_at, self._sent_at)
         super().on_tick(tick)
 
     def _ping(self) -> None:

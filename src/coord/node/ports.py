@@ -82,6 +82,10 @@ class ConnectedClient(Protocol):
 class LoginsPort(Protocol):
     """What the server may know of users."""
 
+    @property
+    def connection_count(self) -> int:
+        """The open connections of all clients."""
+
     def admit(self, login: Login) -> None:
         """Raise `ApiError` if authentication is enabled and this login is invalid. Called before decoding."""
 

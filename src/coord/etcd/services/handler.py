@@ -32,6 +32,9 @@ class Connection(Protocol):
     def fail(self, error: Exception) -> None:
         """See `Output`."""
 
+    def at_next_tick(self, call: Callable[[], None]) -> None:
+        """Run `call` at the next tick of the timer that all links share."""
+
     def requester_for(self, metadata: Mapping[str, str]) -> Requester:
         """Return the requester for the user of a call's token. Raises `ApiError` if the token is not valid.
 

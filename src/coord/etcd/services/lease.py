@@ -3,16 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
+
+import trio
 
 from coord.errors import ApiError
 from coord.etcd.services.handler import Connection, StreamHandler
 from coord.etcd.status import OK, status_of
 from coord.protocol.ops import Method
 
+CROWD_CONNECTIONS: Final = 256
+_PAUSE_S_MIN: Final = 2.0
+"""A client that renews more often may be waiting for each answer."""
+_LEFT_S_MIN: Final = 5.0
+"""A lease with less time left needs all of it for a failover."""
+
 
 class KeepAlive(StreamHandler):
-    """Renews leases: one response for each request, in order."""
+    """Renews leases: one response for each request, in order.
+
+    A lone renewal wakes all members for a ReadIndex round. So in a crowd, periodic renewals with time to spare wait for
+    the links' next tick, and share a round.
+    """
 
     request_type, response_type = "LeaseKeepAliveRequest", "LeaseKeepAliveResponse"
     is_client_streaming = is_server_streaming = True
@@ -21,15 +33,40 @@ class KeepAlive(StreamHandler):
         super().__init__(connection, stream, metadata)
         self._waiting = 0
         self._is_half_closed = False
+        self._last_lease: int | None = None
+        self._last_ttl_s = 0
+        self._last_at = 0.0
+        self._held: list[Any] | None = None
 
     def on_request(self, request: list[Any]) -> None:
+        self._send_held()
+        self._waiting += 1
+        if request == [self._last_lease] and self._waiting == 1 and self._may_wait():
+            self._held = request
+            self.connection.at_next_tick(self._send_held)
+        else:
+            self._renew(request)
+
+    def end(self) -> None:
+        self._held = None
+
+    def _may_wait(self) -> bool:
+        has_time = _PAUSE_S_MIN <= trio.current_time() - self._last_at <= self._last_ttl_s - _LEFT_S_MIN
+        return has_time and self.connection.node.logins.connection_count >= CROWD_CONNECTIONS
+
+    def _send_held(self) -> None:
+        if (request := self._held) is not None:
+            self._held = None
+            self._renew(request)
+            self.connection.flush()
+
+    def _renew(self, request: list[Any]) -> None:
         try:
             # Each renewal is a use of the token.
             requester = self.connection.requester_for(self.metadata)
         except ApiError as error:
             self.connection.finish(self.stream, *status_of(error))
             return
-        self._waiting += 1
         requester.request(int(Method.LEASE_KEEP_ALIVE), [request], self._on_reply)
 
     def _on_reply(self, revision: int, result: Any, error: ApiError | None) -> None:
@@ -38,6 +75,7 @@ class KeepAlive(StreamHandler):
             self.connection.finish(self.stream, *status_of(error))
             return
         ((lease, ttl_s),) = result
+        self._last_lease, self._last_ttl_s, self._last_at = lease, ttl_s, trio.current_time()
         self.send(self.response_type, revision, lease, ttl_s)
         self._end_if_done()
 

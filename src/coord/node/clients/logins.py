@@ -104,6 +104,11 @@ class Logins(Part):
             return False
         return True
 
+    @property
+    def connection_count(self) -> int:
+        """See `LoginsPort`."""
+        return self.connected.count
+
     def admit(self, login: Login) -> None:
         """Raise `ApiError` if authentication is enabled and this login is not valid."""
         self._check_current()

@@ -44,6 +44,8 @@ class Progress:
     """Connections that must get a progress notification."""
     _notified_revision: int = 0
     _notified_at: float = 0.0
+    _idle_at: float = 0.0
+    """No watch becomes idle before this time."""
 
     def forget(self, sink: Sink) -> None:
         """Send nothing more to a connection."""
@@ -69,12 +71,15 @@ class Progress:
         now = self.clock()
         if now - self._notified_at >= _NOTIFY_INTERVAL_S and sent_revision > self._notified_revision:
             self.schedule_all(sent_revision)
+        if now < self._idle_at:
+            return
+        oldest = now
         for sink, watch_set in list(self.watch_sets.items()):
+            asking = [watch for watch in watch_set.watches.values() if watch.progress_notify]
             idle = [
                 watch
-                for watch in watch_set.watches.values()
-                if watch.progress_notify
-                and not watch.is_unsynced
+                for watch in asking
+                if not watch.is_unsynced
                 and now - (watch.group or watch).last_sent_at >= self.interval_s
                 # S40: a watch from a future revision must not be promised anything below its start.
                 and watch.next_revision <= sent_revision + 1
@@ -83,6 +88,8 @@ class Progress:
                 (watch.group or watch).last_sent_at = now
             if idle:
                 self.delivery.send_progress(sink, idle, sent_revision)
+            oldest = min([oldest, *[(watch.group or watch).last_sent_at for watch in asking]])
+        self._idle_at = oldest + self.interval_s
 
     def notify(self, sink: Sink, sent_revision: int) -> None:
         """Send a client the progress of all of its watches.

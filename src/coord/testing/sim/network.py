@@ -77,6 +77,9 @@ class _SimLink(MemoryLink):
 class _SimByteLink(_SimLink):
     """One end of a link with HTTP/2. The gateway takes it for a `ByteLink`, and so serves etcd's API on it."""
 
+    def wake(self) -> None:
+        """A simulated link never sleeps."""
+
     def each_tick(self) -> None:
         """There is nothing to do in a simulation."""
 

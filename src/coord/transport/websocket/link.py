@@ -309,6 +309,9 @@ class WebSocketLink(SocketStream):
             self._protocol.send_pong(b"")
             self._push_protocol()
 
+    def _needs_tick(self) -> bool:
+        return self._partial_since is not None or self._observe_round_trip is not None
+
     def on_tick(self, tick: int) -> None:
         """End the link if a message makes no progress, and check the other timeouts."""
         self._control_frames = 0
