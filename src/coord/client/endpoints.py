@@ -93,6 +93,11 @@ def parse_endpoint(text: str) -> Endpoint:
     return Endpoint(host, int(port_text) if port_text else PORT_DEFAULT, _SCHEMES.get(scheme.lower(), False))
 
 
+def over_tcp(urls: Sequence[str]) -> list[str]:
+    """Return the client URLs of a member without its Unix sockets, which only etcd's clients dial."""
+    return [url for url in urls if not url.startswith(("unix:/", "unixs:/"))]
+
+
 def _refuse_login(text: str) -> None:
     """Refuse an endpoint with a user, and do not repeat it: it may have a password."""
     if "@" in text:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from urllib.parse import urlsplit
 
@@ -22,8 +22,12 @@ class Url:
     is_tls: bool = False
     given: str = field(default="", eq=False, repr=False)
     """As its author wrote it, with the scheme of etcd's URLs. Tools look for this text in the list of members."""
+    path: str = ""
+    """The file of a Unix socket. Then the host is `localhost`, and the port is 0."""
 
     def __str__(self) -> str:
+        if self.path:
+            return f"{'unixs' if self.is_tls else 'unix'}://{self.path}"
         return f"{'https' if self.is_tls else 'http'}://{self.authority}"
 
     @property
@@ -89,17 +93,32 @@ def parse_url(text: str) -> Url:
     return evolve(url, given=text if text.startswith(("http://", "https://")) else str(url))
 
 
-def parse_urls(text: str) -> tuple[Url, ...]:
+def parse_client_url(text: str) -> Url:
+    """Do as `parse_url`, and take `unix://PATH` and `unixs://PATH` too. As in etcd, `unix://a:1` is the file `a:1`."""
+    scheme, _, rest = text.partition(":")
+    if scheme not in ("unix", "unixs") or not rest.startswith("/"):
+        return parse_url(text)
+    if not (path := rest.removeprefix("//")) or not path.isprintable():
+        raise ValueError("URLs such as unix:///run/coord/client.sock")
+    return Url("localhost", 0, scheme == "unixs", text, path)
+
+
+def parse_client_urls(text: str) -> tuple[Url, ...]:
+    """Do as `parse_urls`, and take Unix sockets too."""
+    return parse_urls(text, parse_client_url)
+
+
+def parse_urls(text: str, parse: Callable[[str], Url] = parse_url) -> tuple[Url, ...]:
     """Return the URLs of a comma-separated list; raise ValueError if there is none, or one twice."""
-    urls = tuple(parse_url(item.strip()) for item in text.split(","))
+    urls = tuple(parse(item.strip()) for item in text.split(","))
     if len(set(urls)) != len(urls):
         raise ValueError("each URL once")
     return urls
 
 
 def parse_optional_urls(text: str) -> tuple[Url, ...]:
-    """Return no URL for an empty text; otherwise as `parse_urls`."""
-    return parse_urls(text) if text else ()
+    """Return no URL for an empty text; otherwise as `parse_client_urls`."""
+    return parse_client_urls(text) if text else ()
 
 
 def parse_peer_urls(text: str) -> tuple[Url, ...]:

@@ -27,7 +27,9 @@ def unserved_urls(config: ServeConfig, certified: Collection[str] | None) -> Ite
 
 
 def _listeners(url: Url, listening: Sequence[Url]) -> list[Url]:
-    return [one for one in listening if one.port in (url.port, 0) and _may_be_same_host(url, one)]
+    return [
+        one for one in listening if one.path == url.path and one.port in (url.port, 0) and _may_be_same_host(url, one)
+    ]
 
 
 def _may_be_same_host(url: Url, listener: Url) -> bool:

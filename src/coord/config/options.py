@@ -13,6 +13,7 @@ from attrs import frozen
 
 from coord.config.addresses import (
     Url,
+    parse_client_urls,
     parse_cluster,
     parse_hosts,
     parse_optional_urls,
@@ -196,11 +197,12 @@ _MEMBER: Final = (
     ),
     Option(
         "listen-client-urls", "Member", "URLS", str(CLIENT_URL_DEFAULT),
-        "Addresses to listen on for clients: IP addresses or localhost, comma separated.", parse_urls,
+        "Addresses to listen on for clients: IP addresses, localhost or unix://PATH, comma separated.",
+        parse_client_urls,
     ),
     Option(
         "advertise-client-urls", "Member", "URLS", "as --listen-client-urls",
-        "URLs that clients use to reach this member.", parse_urls,
+        "URLs that clients use to reach this member.", parse_client_urls,
     ),
     Option(
         "listen-peer-urls", "Member", "URLS", str(PEER_URL_DEFAULT),

@@ -108,10 +108,15 @@ class ServeConfig:
     """The name, text and meaning of durations that are bare numbers. Their writer may have meant another unit."""
     is_restart: bool = field(default=False, eq=False)
     """True if `coord etcd` has found a member in the data directory. As in etcd, `--initial-…` may then differ."""
+    is_etcd: bool = field(default=False, eq=False)
+    """True under `coord etcd`. Readiness, CRLs and the data directory then follow etcd's rules."""
+    force_new_cluster: bool = field(default=False, eq=False)
+    etcd_wal_dir: str = field(default="", eq=False)
+    """etcd's `--wal-dir`. It is only read, to recognize a restore."""
 
     @advertise_client_urls.default
     def _default_client_urls(self) -> tuple[Url, ...]:
-        return self.listen_client_urls
+        return tuple(url for url in self.listen_client_urls if not url.path) or self.listen_client_urls
 
     @initial_advertise_peer_urls.default
     def _default_peer_urls(self) -> tuple[Url, ...]:

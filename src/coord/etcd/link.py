@@ -81,7 +81,7 @@ class JsonLink(ByteLink):
         super().__init__(sock, received, plain, "http/1.1", _NO_PING)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for name, value in _KEEP_ALIVE.items():
-            if hasattr(socket, name):
+            if hasattr(socket, name) and sock.family != socket.AF_UNIX:
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
     def on_tick(self, tick: int) -> None:

@@ -40,13 +40,14 @@ def foreign_meta(meta: Meta) -> bytes:
     return encode([1, 1, meta.revision, meta.revision, meta.cluster_id, meta.cluster_version, CLIENT_RECORDS_MAX])
 
 
-def restored_meta(row: bytes, randomness: int, jump: int = JUMP) -> bytes:
-    """Return the row for the new cluster, whose id follows from `randomness`.
+def restored_meta(row: bytes, randomness: int | None, jump: int = JUMP) -> bytes:
+    """Return the row for the new cluster, whose id follows from `randomness`. With None, it has no id yet.
 
     S27: the revision goes ahead by `jump`, and all before it counts as compacted.
     """
     index, term, revision, _, cluster_id, *rest = decode_trusted(row)
-    return encode([index + JUMP, term, revision + jump, revision + jump, restored_id(cluster_id, randomness), *rest])
+    cluster_id = 0 if randomness is None else restored_id(cluster_id, randomness)
+    return encode([index + JUMP, term, revision + jump, revision + jump, cluster_id, *rest])
 
 
 def restored_lease(row: bytes) -> bytes:

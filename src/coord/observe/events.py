@@ -93,6 +93,16 @@ _warn("node.directory.full",
       "The disk is full, and the node cannot record which releases may start on its data directory. Free some "
       "space: until then 'coord upgrade finish' and 'coord upgrade lower' do not complete on this member.",
       error=TEXT)
+_info("node.service.available",
+      "Under `coord etcd`: the node serves linearizable reads. The line has the words that etcd logs then.", msg=TEXT)
+_info("node.conversion.started", "`coord etcd` converts what `etcdutl snapshot restore` has made.", file=TEXT)
+_info("node.conversion.finished",
+      "The restored data are converted. They are served when most of these members run with the same `backup`.",
+      backup=TEXT, keys=INT, revision=INT, members=TEXTS)
+_warn("node.cluster.forced",
+      "--force-new-cluster has made this member a cluster of its own. Writes that only the dropped members had are "
+      "lost. Take the flag out, and add members with empty data directories.",
+      dropped=TEXTS, notes=TEXTS)
 _info("config.options.loaded",
       "Which settings were set by flags, by the environment and by the file. All others have their defaults.",
       flags=TEXTS, environment=TEXTS, file=TEXTS)

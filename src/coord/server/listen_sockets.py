@@ -5,14 +5,16 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 import trio
 from attrs import define, evolve, field
 
 from coord.config import Url
 from coord.errors import ConfigError
-from coord.transport.listener import accept_all, listen
+from coord.transport.listener import accept_all, listen, listen_unix
 
 
 @define(eq=False)
@@ -35,7 +37,7 @@ class ListenSockets:
             except OSError as error:
                 self.close()
                 raise ConfigError(f"cannot listen on {url}: {error.strerror or error}") from error
-            actual = evolve(url, port=sockets[0].getsockname()[1])
+            actual = url if url.path else evolve(url, port=sockets[0].getsockname()[1])
             bound.append(actual)
             self._sockets.extend((actual, sock) for sock in sockets)
         return bound
@@ -55,13 +57,18 @@ class ListenSockets:
 
     def close(self) -> None:
         """Close all sockets. Accepted connections go on."""
-        for _, sock in self._sockets:
+        for url, sock in self._sockets:
+            if url.path:
+                with suppress(OSError):
+                    Path(url.path).unlink()
             sock.close()
         self._sockets.clear()
 
 
 def _listen(url: Url, host: str | None) -> list[socket.socket]:
     """Listen at `host`. A wildcard leaves the other address family to a program that has the port there."""
+    if url.path:
+        return [listen_unix(url.path)]
     try:
         return listen(host, url.port)
     except OSError as error:

@@ -45,7 +45,12 @@ LOG_NAME: Final = "wal"
 STORE_NAME: Final = "store"
 RESTORED_PART: Final = "restore.part"
 """Holds what a restore has made, until it is whole."""
-_ETCD_DATABASE: Final = Path("member", "snap", "db")
+_SNAPSHOTS: Final = "snapshots"
+OWN_NAMES: Final = frozenset(
+    (IDENTITY_NAME, LOCK_NAME, LOG_NAME, STORE_NAME, RESTORED_PART, _PEERS, _HISTORY, _REPLAYING, _SNAPSHOTS)
+)
+"""A member's data."""
+ETCD_DATABASE: Final = Path("member", "snap", "db")
 """Where etcd keeps its data in a data directory."""
 
 REJOIN_REMEDY: Final = (
@@ -82,6 +87,11 @@ class Identity:
     is_id_assigned: bool = False
     needs: int = 1
     """The cluster version that a release must know to start with this directory."""
+
+    @property
+    def is_restored_founder(self) -> bool:
+        """True if this member founded its cluster on a backup that each member restored, and not by its flags."""
+        return self.is_id_assigned and self.join_mode is JoinMode.BOOTSTRAPPED
 
 
 @define
@@ -192,7 +202,7 @@ class DataDirectory:
     @property
     def snapshots(self) -> Path:
         """The snapshot files."""
-        return self.path / "snapshots"
+        return self.path / _SNAPSHOTS
 
     def close(self) -> None:
         """Unlock the directory."""
@@ -209,12 +219,13 @@ def open_data_directory(
     log: Path | None = None,
     knows: int = NEWEST,
     may_change_token: bool = False,
+    ignores_others: bool = False,
 ) -> DataDirectory:
     """Lock a data directory, and begin a new boot of it. Create it if needed. All is durable on return.
 
     `member` is the id from the flags, or 0: then the cluster assigns it, see `adopt`. `random64` returns random numbers
     from 1 to 2⁶⁴−1. `log` is the member's log. While it is empty, the member can still start with other flags. `knows`
-    is the newest cluster version that this release reads.
+    is the newest cluster version that this release reads. With `ignores_others`, foreign files count as nothing.
 
     Raises `DataDirError` if another process uses the directory, if it belongs to another member or cluster, or if it
     needs another release. Raises `DamageError` if it holds data but no identity.
@@ -225,7 +236,7 @@ def open_data_directory(
     lock = disk.lock(path / LOCK_NAME)
     try:
         token_sha256 = hashlib.sha256(token.encode()).digest()
-        found = _read_identity(disk, path, knows)
+        found = _read_identity(disk, path, knows, ignores_others=ignores_others)
         if found is None:
             identity = Identity(member, token_sha256, incarnation=random64(), boot=1, nonce=random64())
         else:
@@ -256,15 +267,21 @@ def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
     identity = _read_identity(disk, path, NEWEST) if disk.exists(path / IDENTITY_NAME) else None
     if identity is None:
         why = f"it has no {IDENTITY_NAME} file" if disk.exists(path) else "it is missing"
-        if disk.exists(path / _ETCD_DATABASE):
-            why = f"it is etcd's. 'coord snapshot restore --skip-hash-check {path / _ETCD_DATABASE}' takes its data"
+        if disk.exists(path / ETCD_DATABASE):
+            why = f"it is etcd's. 'coord snapshot restore --skip-hash-check {path / ETCD_DATABASE}' takes its data"
         raise DataDirError(f"{path} is no data directory of coord: {why}")
     return identity, _read_history(disk, path)
 
 
-def _read_identity(disk: Disk, path: Path, knows: int) -> Identity | None:
+def names_in(disk: Disk, path: Path, *, ignores_others: bool) -> list[str]:
+    """Return what keeps a directory from counting as empty."""
+    return [name for name in disk.list(path) if (name in OWN_NAMES if ignores_others else name not in OF_OTHERS)]
+
+
+def _read_identity(disk: Disk, path: Path, knows: int, *, ignores_others: bool = False) -> Identity | None:
     if not disk.exists(path / IDENTITY_NAME):
-        others = [name for name in disk.list(path) if name not in (LOCK_NAME, IDENTITY_NAME + _PART, *OF_OTHERS)]
+        names = names_in(disk, path, ignores_others=ignores_others)
+        others = [name for name in names if name not in (LOCK_NAME, IDENTITY_NAME + _PART)]
         if RESTORED_PART in others:
             raise DataDirError(f"a restore to {path} still runs, or was interrupted: wait for it, or run it again")
         if others:

@@ -11,6 +11,7 @@ import socket
 import struct
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -59,7 +60,17 @@ def listen(host: str | None, port: int) -> list[socket.socket]:
     return sockets
 
 
-def _listen_at(family: int, address: tuple[object, ...]) -> socket.socket:
+def listen_unix(path: str) -> socket.socket:
+    """Return a listening Unix socket. It replaces that of a dead process, and no other file. Raises `OSError`."""
+    if Path(path).is_socket():
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)
+            if probe.connect_ex(path) == errno.ECONNREFUSED:
+                Path(path).unlink()
+    return _listen_at(socket.AF_UNIX, path)
+
+
+def _listen_at(family: int, address: tuple[object, ...] | str) -> socket.socket:
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -144,7 +155,7 @@ class AcceptThrottle:
 
 def _queue_length(listener: socket.socket) -> int:
     """Return how many connections wait, or 0 if the system does not say."""
-    if sys.platform != "linux":
+    if sys.platform != "linux" or listener.family == socket.AF_UNIX:
         return 0
     (waiting,) = _QUEUE_LENGTH.unpack(listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _QUEUE_LENGTH.size))
     return int(waiting)
@@ -154,7 +165,8 @@ def _prepare(sock: socket.socket) -> bool:
     """Set the options of a connection. Return False if it is closed already."""
     try:
         sock.setblocking(False)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if sock.family != socket.AF_UNIX:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     except OSError:
         sock.close()
         return False

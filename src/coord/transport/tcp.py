@@ -157,7 +157,8 @@ def peer_name(sock: socket.socket) -> str:
         name = sock.getpeername()
     except OSError:
         return "?"
-    return host_and_port(*name[:2]) if isinstance(name, tuple) else "unix"
+    # The callers of a Unix socket have no names, but tables of connections need one for each.
+    return host_and_port(*name[:2]) if isinstance(name, tuple) else f"unix:{sock.fileno()}"
 
 
 def host_and_port(host: str, port: int) -> str:

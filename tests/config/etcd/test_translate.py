@@ -171,7 +171,6 @@ def test_flags(line: str, attribute: str, value: object) -> None:
 @pytest.mark.parametrize(
     ("line", "why"),
     [
-        ("--force-new-cluster", "coord recover"),
         ("--discovery-srv example.org", "name all members in --initial-cluster"),
         ("--discovery=https://example.org/1", "name all members in --initial-cluster"),
         ("--proxy=on", "no proxy"),
@@ -278,7 +277,6 @@ def test_values_in_a_file(content: str, attribute: str, value: object) -> None:
         ("name: {a: b}", "name takes a text"),
         ("discovery-config: {endpoints: [a]}", "discovery-config.endpoints in etcd.yaml. is refused"),
         ("client-transport-security: {trusted-ca-file: a, allowed-cn: [b]}", "would let in all"),
-        ("force-new-cluster: true", "coord recover"),
         pytest.param("- " * 2_000, "nested too deeply", id="deep"),
     ],
 )

@@ -17,7 +17,7 @@ from coord.cli.output.printer import EndpointHash, EndpointStatus, Report
 from coord.cli.output.rows import STATUS_HEADER, status_rows
 from coord.cli.public_pages import public_status
 from coord.cli.stdio import show, show_message
-from coord.client.endpoints import parse_endpoint
+from coord.client.endpoints import over_tcp, parse_endpoint
 from coord.client.responses import Health
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ClientError
@@ -38,7 +38,9 @@ def _endpoints(line: Parsed, settings: Settings) -> tuple[Sequence[str], Command
     try:
         with settings.client() as client, cluster_errors(template=_NO_MEMBERS):
             return [
-                url for member in _members(client, settings.command_timeout_s / 2) for url in member.client_urls
+                url
+                for member in _members(client, settings.command_timeout_s / 2)
+                for url in over_tcp(member.client_urls) or member.client_urls
             ], None
     except CommandError as failure:
         if _NO_LOGIN not in failure.text:

@@ -75,8 +75,8 @@ etcd = _GoCommand(
 
     A link named etcd to the program coord does the same. Without flags it is a cluster of its own on localhost:2379,
     with its data in ./default.etcd. Flags that mean nothing here are accepted, and one line of the log lists them.
-    Those that cannot be ignored safely are refused. A data directory of etcd is never changed: the message gives the
-    commands that move its data.
+    Those that cannot be ignored safely are refused. A directory that 'etcdutl snapshot restore' has just made is
+    converted. For one that etcd has used, a message gives the commands that move its data. etcd's files never change.
 
     Settings that only coord has can be added as flags, or as variables such as COORD_BACKUP_DIR: see
     'coord serve --help'.

@@ -78,10 +78,13 @@ def _describe(survivor: Survivor) -> str:
 
 def _possible_losses(survivor: Survivor) -> Iterator[str]:
     names = _others(survivor)
-    yield (
-        f"Writes that only {names} had are lost. If enough of them can start again for a majority, start them instead. "
-        "'coord recover --show' shows for each data directory how new it is"
-    )
+    if survivor.is_ahead_of_log:
+        yield "The log ends before the store, as in a copy of a running member. It may be torn: a backup is safer"
+    if names:
+        yield (
+            f"Writes that only {names} had are lost. If enough of them can start again for a majority, start them "
+            "instead. 'coord recover --show' shows for each data directory how new it is"
+        )
     term, index = survivor.history.committed
     if (term, index) > survivor.place:
         yield f"Missing is at least entry {index} of term {term}: another member had it"

@@ -14,7 +14,6 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, bool_text, text_value
 from coord.cli.global_flags import Settings
 from coord.config import OPTIONS, ServeConfig, load, read_file
-from coord.config.etcd.data_directory import how_to_move
 from coord.errors import ConfigError
 from coord.printable import join_lines
 from coord.tools.errors import CommandError, bad_arguments
@@ -79,12 +78,13 @@ def load_settings(given: Mapping[str, object], environ: Mapping[str, str]) -> Se
 
 def run_node(config: ServeConfig, ignored: Sequence[str], load_again: Callable[[], ServeConfig] | None = None) -> None:
     """Run a node until it stops. `ignored` says what on the command line has no effect. Raises `CommandError`."""
-    if lines := how_to_move(config):
-        raise CommandError(join_lines(lines))
     # A reload must not end a node that starts, waits or stops. The import takes most of a second.
     signal.signal(signal.SIGHUP, lambda *_: None)
+    from coord.server.etcd_runbooks import why_refused
     from coord.server.main import run
 
+    if lines := why_refused(config):
+        raise CommandError(join_lines(lines))
     status = run(config, make_certificate, ignored, load_again)
     if status:
         # The log has the reason.

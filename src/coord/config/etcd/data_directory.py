@@ -1,24 +1,47 @@
-"""Keeps a node out of a data directory of etcd, and says how to move the data."""
+"""Finds etcd's data in a data directory, and says what to do with it."""
 
 from __future__ import annotations
 
 import os
 import shlex
+from collections.abc import Iterable
 from itertools import count
 from pathlib import Path
 
 from coord.config.serve import ServeConfig
 
 
+def has_etcd_data(path: Path) -> bool:
+    """Return whether a data directory has a database or a log of etcd. Raises `OSError` if `member` is unreadable."""
+    # This does not raise if the whole directory belongs to another user. The node then says so.
+    return (
+        os.path.lexists(member := path / "member")
+        and member.is_dir()
+        and any(one.name in ("snap", "wal") for one in member.iterdir())
+    )
+
+
+def how_to_choose(path: Path, own: Iterable[str]) -> list[str]:
+    """Return the lines for a directory with both kinds of data. `own` are the names of coord's files there."""
+    kept = str(_free_place(path, "replaced"))
+    return [
+        f"{path} holds data of coord, and in member/ other data of etcd. It is unclear which is meant.",
+        "If you have restored a backup there, move coord's data away, on each member, and start again:",
+        f"  {shlex.join(('mkdir', kept))} && {shlex.join(('mv', *(str(path / name) for name in own), kept))}",
+        "To go on with coord's data instead, as after a copy of this directory, move etcd's away:",
+        f"  {shlex.join(('mv', str(path / 'member'), str(_free_place(path, 'member'))))}",
+    ]
+
+
+def _free_place(path: Path, suffix: str) -> Path:
+    names = (f"{path.name}.{suffix}{f'.{number}' if number else ''}" for number in count())
+    return next(place for name in names if not os.path.lexists(place := path.parent / name))
+
+
 def how_to_move(config: ServeConfig) -> list[str]:
-    """Return the lines that say how to move etcd's data out of `--data-dir`; none if there is no such data."""
+    """Return the lines that say how to move etcd's data out of `--data-dir`."""
     path = Path(config.data_dir).absolute()
-    member = path / "member"
-    # These do not raise if the directory belongs to another user. The node then says so.
-    if os.path.lexists(path / "identity") or not any(os.path.lexists(member / name) for name in ("snap", "wal")):
-        return []
-    names = (f"{path.name}.member{f'.{number}' if number else ''}" for number in count())
-    kept = next(place for name in names if not os.path.lexists(place := path.parent / name))
+    member, kept = path / "member", _free_place(path, "member")
     move = shlex.join(("mv", str(member), str(kept)))
     # With --wal-dir, etcd's log may be beside `member`. The restore takes no directory that holds it.
     for log in sorted({file.parent for file in path.glob("*/*.wal")}):

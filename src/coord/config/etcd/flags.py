@@ -84,6 +84,8 @@ DURATIONS: Final = ("corrupt-check-time", "watch-progress-notify-interval")
 TRANSLATED: Final = {
     "config-file": "etcd's YAML file. Other flags and variables of etcd are then ignored, as by etcd",
     "listen-client-http-urls": "more URLs for --listen-client-urls: each URL serves gRPC and HTTP",
+    "force-new-cluster": "'coord recover' before the start, which here drops the other members. If the flag stays, it "
+    "counts only once",
     "debug": "--log-level=debug",
     "auth-token": "the `ttl` of `jwt` is --auth-token-ttl. Tokens are always coord's own, and valid at every member, "
     "so `jwt` without `priv-key` is refused",
@@ -156,9 +158,6 @@ _NO_DISCOVERY: Final = Refusal(
     "coord has no discovery, and this node would found a cluster of its own: name all members in --initial-cluster"
 )
 REFUSED: Final = {
-    "force-new-cluster": Refusal(
-        "it would drop the other members again at each start: take it out, and run 'coord recover' once", ("false",)
-    ),
     "proxy": Refusal(
         "coord is no proxy, and this node would keep data of its own: give clients the URLs of the members",
         ("off", "false"),

@@ -11,12 +11,14 @@ from typing import Final
 
 from attrs import evolve
 
-from coord.config.addresses import Url, parse_cluster, parse_url, parse_urls
+from coord.config.addresses import Url, parse_client_url, parse_client_urls, parse_cluster, parse_url, parse_urls
 from coord.config.etcd.flags import REFUSED, SAME, SWITCHES, WITHOUT_EFFECT, boolean
 from coord.config.etcd.sources import OWN_OPTIONS, Given, gather
 from coord.config.load import Setting, config_of, unrecognized_variables
+from coord.config.quantities import size_bytes
 from coord.config.serve import ServeConfig
 from coord.errors import ConfigError
+from coord.limits import MAX_REQUEST_BYTES_MAX
 from coord.printable import join_lines
 
 DEFAULTS: Final = {
@@ -49,9 +51,11 @@ def load_etcd(
             settings[name] = Setting(text, "environment", f"from {option.variable}")
     settings |= _converted(given)
     _translate_others(settings)
+    ignored = [*given.ignored, *_limit_requests(settings)]
+    is_forced = settings.pop("force-new-cluster", _default("")).text == "true"
     settings.setdefault("data-dir", _default(f"{settings['name'].text}.etcd"))
     # This does not raise if the directory belongs to another user. The node then says so.
-    is_restart = os.path.lexists(Path(settings["data-dir"].text, "identity"))
+    is_restart = any(os.path.lexists(Path(settings["data-dir"].text, name)) for name in ("identity", "member/snap"))
     unused = [name for name in given.settings if name in WITHOUT_EFFECT or name in ("feature-gates", "auth-token")]
     # `config_of` reports a URL that is none, with its place.
     with suppress(ValueError):
@@ -64,8 +68,21 @@ def load_etcd(
         etcd_variables=tuple(given.unread_variables),
         without_effect=tuple(sorted(given.written[name] for name in unused)),
         is_restart=is_restart,
+        is_etcd=True,
+        force_new_cluster=is_forced,
+        etcd_wal_dir=given.settings.get("wal-dir", _default("")).text,
     )
-    return config, given.ignored
+    return config, ignored
+
+
+def _limit_requests(settings: Settings) -> list[str]:
+    """Lower `--max-request-bytes` to coord's limit, and return the warning. etcd starts with any size."""
+    with suppress(KeyError, ValueError):
+        given = settings["max-request-bytes"]
+        if (int(given.text) if given.text.isdigit() else size_bytes(given.text)) > MAX_REQUEST_BYTES_MAX:
+            settings["max-request-bytes"] = evolve(given, text=str(MAX_REQUEST_BYTES_MAX))
+            return [f"--max-request-bytes is {given.text}, but coord refuses requests above {MAX_REQUEST_BYTES_MAX}"]
+    return []
 
 
 def _default(text: str) -> Setting:
@@ -138,14 +155,15 @@ def _advertise(settings: Settings) -> None:
     for advertised, listened in (("advertise-client-urls", "listen-client-urls"), (_ADVERTISED, "listen-peer-urls")):
         if advertised not in settings:
             # k3s names its peer URL at the first start only, and listens on a loopback address beside it.
-            urls = parse_urls(settings[listened].text)
+            urls = parse_client_urls(settings[listened].text)
+            urls = tuple(url for url in urls if not url.path) or urls
             settings[advertised] = _default(_joined([url for url in urls if not url.is_loopback] or urls))
         texts = dict.fromkeys(map(_dialable, settings[advertised].text.split(",")))
         settings[advertised] = evolve(settings[advertised], text=",".join(texts))
 
 
 def _dialable(text: str) -> str:
-    url = parse_url(text)
+    url = parse_client_url(text)
     return str(evolve(url, host="localhost")) if url.is_unspecified else text
 
 

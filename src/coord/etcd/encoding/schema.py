@@ -103,6 +103,12 @@ MoveLeaderResponse header:ResponseHeader
 SnapshotRequest
 SnapshotResponse header:ResponseHeader remaining_bytes:uint64 blob:bytes version:string
 
+WalRecord type:int64 crc:uint32 data:bytes
+WalMetadata NodeID:uint64 ClusterID:uint64
+WalSnapshot index:uint64
+RaftEntry Type:uint32 Term:uint64 Index:uint64 Data:bytes
+RaftConfChange id:uint64 type:uint32 node_id:uint64 context:bytes
+
 AuthStatusRequest
 AuthStatusResponse header:ResponseHeader enabled:bool authRevision:uint64
 AuthEnableRequest

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -75,6 +76,14 @@ class EtcdView:
                 yield _sealed(lease.to_bytes(8, "big"), encode([ttl_s, _GRANTED]))
         elif name == Table.AUTH:
             yield from (_sealed(key, row) for key, row in self.auth().rows())
+
+    def sha256(self) -> bytes:
+        """Return a hash of all that a restore takes. Unlike that of the file, it is equal for each restored member."""
+        digest = hashlib.sha256(dict(self._rows(b"meta")).get(FINISHED, b""))
+        for bucket in (b"key", b"lease", b"auth", b"authUsers", b"authRoles"):
+            for key, value in self._rows(bucket):
+                digest.update(b"%s %d %d %s%s" % (bucket, len(key), len(value), key, value))
+        return digest.digest()
 
     def _records(self) -> Iterator[Pair]:
         with self._decoding("keys"):

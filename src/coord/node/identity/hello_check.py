@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
+from typing import Final
 
 from attrs import evolve, field, frozen
 
@@ -27,6 +28,8 @@ _REJOINS = "it recovers by itself once the other members have a leader"
 _CANNOT_REJOIN = (
     "it cannot come back by itself: if its release of coord is older than the others', start it with theirs; else {}"
 )
+RESTORED_BOOTSTRAP_ID: Final = 1
+"""That of members which found a cluster on a backup. Their member ids show whether it is the same one."""
 
 
 @frozen
@@ -256,6 +259,13 @@ def _check_cluster(cluster_id: int, bootstrap: int, local: LocalView) -> Refusal
 
 def check_flags(theirs: int, own: int, *, is_member: bool) -> Refusal | None:
     """Return the refusal for another bootstrap id than this node's `own`. `is_member` is true if it has a cluster."""
+    if theirs and theirs != own == RESTORED_BOOTSTRAP_ID:
+        # The refusal is final, because empty members would else found an empty cluster beside the restored one.
+        why = "the member that was called starts from a backup of etcd: restore the same backup on all members"
+        return None if is_member else Refusal(RefusalCode.OTHER_FLAGS, why)
+    if own and own != theirs == RESTORED_BOOTSTRAP_ID:
+        why = "the member that was called was not restored: stop it, and restore the same backup there"
+        return Refusal(RefusalCode.FLAGS_DIFFER, why)
     if theirs and own and theirs != own:
         # Without a cluster, nobody knows which of the two has the right flags. One member with wrong flags must not
         # keep out the others.
@@ -282,6 +292,9 @@ def _check_receiver(to: int, local: LocalView) -> Refusal | None:
         return None
     if not local.member_id:
         return Refusal(RefusalCode.NOT_READY, "this member has not been told its id yet: try again")
+    if local.bootstrap_id == RESTORED_BOOTSTRAP_ID and to not in (*local.members, *local.removed):
+        why = "the two members come from different restores: give all the same backup, --initial-cluster and token"
+        return Refusal(RefusalCode.OTHER_NAME, why)
     return Refusal(
         RefusalCode.OTHER_NAME,
         f"member {to:x} was called, but this is member {local.member_id:x}: correct the peer URLs, see "

@@ -19,7 +19,7 @@ from coord.codec import decode_trusted
 from coord.errors import DataDirError, DataDirSettingError
 from coord.mvcc.machine import StateMachine
 from coord.node.identity.clone_check import ask_all
-from coord.node.identity.hello_check import Introduction, LocalView, bootstrap_id
+from coord.node.identity.hello_check import RESTORED_BOOTSTRAP_ID, Introduction, LocalView, bootstrap_id
 from coord.node.members.membership import initial_members
 from coord.node.options import Options
 from coord.node.peers.links import Peers
@@ -83,6 +83,8 @@ def founders(path: Path, flags: Flags, identity: Identity, machine: StateMachine
     The flags name them, until a founding member moves: its id follows from its first URLs. After that, the data
     directory says who it is, and its name must be the same. Raises `DataDirError` if the data are another member's.
     """
+    if identity.is_restored_founder:
+        return tuple(machine.members.values())
     if flags.is_of(identity):
         # A replaced member would dial its own former id.
         return flags.members if flags.member_id == identity.member else ()
@@ -119,6 +121,7 @@ def _first_members(log: Recovery) -> tuple[Member, ...]:
 def options_of(flags: Flags, identity: Identity, members: tuple[Member, ...], **settings: Any) -> Options:
     """Return the options of a bootstrapped member. `settings` are those that `flags` do not have."""
     is_joining = identity.join_mode is JoinMode.JOINED
+    of_flags = flags.bootstrap_id if flags.is_of(identity) and not is_joining else 0
     return Options(
         name=flags.name,
         member_id=identity.member,
@@ -128,7 +131,7 @@ def options_of(flags: Flags, identity: Identity, members: tuple[Member, ...], **
         incarnation=identity.incarnation,
         boot=identity.boot,
         nonce=identity.nonce,
-        bootstrap_id=flags.bootstrap_id if flags.is_of(identity) and not is_joining else 0,
+        bootstrap_id=RESTORED_BOOTSTRAP_ID if identity.is_restored_founder else of_flags,
         is_joining=is_joining,
         auto_rejoin=flags.auto_rejoin,
         needs=identity.needs,

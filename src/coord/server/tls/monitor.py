@@ -106,7 +106,7 @@ class MonitoredFiles:
             # The last one counts. A file may well keep an old CA beside its successor.
             last = max(ssl.cert_time_to_seconds(str(one["notAfter"])) for one in cas)
             yield f"authority of {self.used_for}", "CA", settings.trusted_ca_file, last, WARN_DAYS
-        if expires_at := crl_expires_at(_content(settings.crl_file)):
+        if not settings.reads_serials_only and (expires_at := crl_expires_at(_content(settings.crl_file))):
             yield f"list of revoked {self.used_for}", "CRL", settings.crl_file, expires_at, _CRL_WARN_DAYS
 
 

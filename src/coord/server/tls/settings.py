@@ -80,6 +80,7 @@ def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[s
             key_file=key_file,
             trusted_ca_file=config.trusted_ca_file,
             crl_file=config.client_crl_file,
+            reads_serials_only=config.is_etcd,
             cipher_suites=config.cipher_suites,
             requires_tls_1_3=requires_tls_1_3,
         )
@@ -93,6 +94,7 @@ def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[s
             trusted_ca_file="" if is_self_signed else config.peer_trusted_ca_file,
             requires_certificate=True,
             crl_file=config.peer_crl_file,
+            reads_serials_only=config.is_etcd,
             cipher_suites=config.cipher_suites,
             requires_tls_1_3=requires_tls_1_3,
         )
@@ -123,7 +125,7 @@ def _for_members(
     dialing = Tls(cert_file=calling.cert_file, key_file=calling.key_file, ca_file=ca_file, verify=bool(ca_file))
 
     def make() -> ssl.SSLContext:
-        return load_crl(dialing.context(), calling.crl_file)
+        return load_crl(dialing.context(), calling)
 
     return PeerTls(
         _reloading(accepting.context, accepting, on_error),

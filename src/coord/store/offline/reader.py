@@ -100,7 +100,12 @@ class Survivor:
     def applied(self) -> tuple[int, int]:
         """See `View`."""
         entries = self.log.entries
-        return entries[-1][:2] if entries else self.engine.applied()
+        return entries[-1][:2] if entries and not self.is_ahead_of_log else self.engine.applied()
+
+    @property
+    def is_ahead_of_log(self) -> bool:
+        """True if the store is newer than the log, as in a copy of a running member. No node starts on it (S3)."""
+        return self.engine.applied()[0] > self.log.last_index
 
     @property
     def place(self) -> tuple[int, int]:
@@ -123,7 +128,7 @@ class Survivor:
         """True if this member needs no other one, so that there is nothing to recover."""
         machine = self.machine
         voters = {member.id for member in machine.members.values() if not member.is_learner} - machine.removed
-        return voters | machine.outgoing == {self.identity.member}
+        return voters | machine.outgoing == {self.identity.member} and not self.is_ahead_of_log
 
     @property
     def last_write_ms(self) -> int:
@@ -175,11 +180,12 @@ def _opened(disk: Disk, path: Path) -> Iterator[Survivor]:
             machine = StateMachine(store)
             for _ in machine.load():
                 pass
-            log.check_store(store.applied_index)
+            if not 0 < log.last_index < store.applied_index:
+                log.check_store(store.applied_index)
             for entry in log.entries[store.applied_index - log.start_index :]:
                 machine.apply(*entry, is_awaited=False)
             machine.flush_rows()
-            if not machine.cluster_id:
+            if not machine.cluster_id and not machine.members:
                 raise DataDirError(f"{path} holds nothing yet: its member never came into a cluster")
             yield Survivor(path, identity, history, log, engine, store, machine)
         finally:

@@ -23,9 +23,9 @@ from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import recover as recover_log
 
 
-def check_recoverable(survivor: Survivor) -> None:
+def check_recoverable(survivor: Survivor, *, keeps_others: bool = True) -> None:
     """Raise `DataDirError` if there is nothing to recover, or if the cluster had removed this member."""
-    if survivor.is_alone:
+    if survivor.is_alone and keeps_others:
         raise DataDirError(
             f"{survivor.path} needs no other member, because it was recovered or restored already, or always was "
             "alone: start its node"
@@ -34,21 +34,23 @@ def check_recoverable(survivor: Survivor) -> None:
         raise DataDirError(f"{survivor.path} is of a member that its cluster has removed: take that of another member")
 
 
-def force_new_cluster(disk: Disk, survivor: Survivor, random64: Callable[[], int]) -> list[str]:
+def force_new_cluster(
+    disk: Disk, survivor: Survivor, random64: Callable[[], int], *, keeps_others: bool = True
+) -> list[str]:
     """Make the survivor the only voter of a new cluster. All is durable on return. This blocks.
 
     The other members stay in the list, and join with empty data directories. `random64` returns random numbers from 1
     to 2⁶⁴−1. Raises as `check_recoverable`, and `DiskError`. Then the directory still belongs to the old cluster.
-    Returns what to tell the operator.
+    Returns what to tell the operator. Without `keeps_others`, the list has only the survivor, as in etcd.
     """
-    check_recoverable(survivor)
+    check_recoverable(survivor, keeps_others=keeps_others)
     survivor.engine.finish_install()
     index, term = survivor.applied
     stage = survivor.engine.stage()
     try:
         writer = NewClusterWriter.begin(stage, random64)
         copy_pairs(survivor, writer)
-        index = writer.finish(_membership(survivor), index, term)
+        index = writer.finish(_membership(survivor, keeps_others), index, term)
     finally:
         stage.close()
     wal, log = recover_log(
@@ -59,7 +61,7 @@ def force_new_cluster(disk: Disk, survivor: Survivor, random64: Callable[[], int
             spare.run()
         # The next step may put the spare file to use. From then on, the node must be able to read everything.
         chown_to_owner(survivor.path)
-        state = HardState(log.hard_state.term, log.hard_state.vote, index)
+        state = HardState(max(log.hard_state.term, term), log.hard_state.vote, index)
         wal.plan((), state, SnapshotMark(index, term, b"")).run()
     finally:
         wal.close()
@@ -67,7 +69,7 @@ def force_new_cluster(disk: Disk, survivor: Survivor, random64: Callable[[], int
     return writer.imports.notes
 
 
-def _membership(survivor: Survivor) -> Membership:
+def _membership(survivor: Survivor, keeps_others: bool) -> Membership:
     """Return the members. S1: no incarnation is known, so that the others can come with empty data directories."""
     members = [evolve(member, incarnation=0) for member in survivor.machine.members.values()]
     return Membership(
@@ -78,5 +80,6 @@ def _membership(survivor: Survivor) -> Membership:
                 member, client_urls=(), is_learner=True, becomes_voter=member.becomes_voter or not member.is_learner
             )
             for member in members
+            if keeps_others or member.id == survivor.identity.member
         )
     )

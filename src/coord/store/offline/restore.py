@@ -27,12 +27,12 @@ from coord.store.data_directory import (
     IDENTITY_NAME,
     LOCK_NAME,
     LOG_NAME,
-    LOST_AND_FOUND,
-    OF_OTHERS,
+    OWN_NAMES,
     RESTORED_PART,
     STORE_NAME,
     DataDirectory,
     JoinMode,
+    names_in,
     open_data_directory,
 )
 from coord.store.engine import Stage
@@ -63,9 +63,14 @@ class NewCluster:
     own: Member
     others: Sequence[Member] = ()
     jump: int = JUMP
+    shared_key: bytes = b""
+    """Set if each member restores the backup itself. All must get the same store, so this key signs the auth tokens,
+    and the first leader chooses the cluster's id."""
 
     def membership(self, incarnation: int) -> Membership:
         """Return the members. Only `own` votes at first. The others get a vote when they have caught up (S1)."""
+        if self.shared_key:
+            return Membership((self.own, *self.others))
         others = [evolve(member, is_learner=True, becomes_voter=True) for member in self.others]
         return Membership((evolve(self.own, incarnation=incarnation), *others))
 
@@ -74,11 +79,11 @@ class NewCluster:
 class NewClusterWriter:
     """Passes pairs to a new store, as those of a new cluster. Tables that it does not know stay.
 
-    The id of the new cluster follows from the number `random`. `token_key` signs its auth tokens.
+    The id of the new cluster follows from the number `random`, if there is one. `token_key` signs its auth tokens.
     """
 
     stage: Stage
-    random: int
+    random: int | None
     token_key: bytes
     jump: int = JUMP
     imports: UnfinishedImports = field(factory=UnfinishedImports)
@@ -118,15 +123,22 @@ class NewClusterWriter:
 
 
 def restore(
-    disk: Disk, read: Read, name: str, path: Path, cluster: NewCluster, random64: Callable[[], int]
+    disk: Disk,
+    read: Read,
+    name: str,
+    path: Path,
+    cluster: NewCluster,
+    random64: Callable[[], int],
+    *,
+    ignores_others: bool = False,
 ) -> Contents:
     """Make the data directory `path` from a snapshot. This blocks.
 
     `random64` returns random numbers from 1 to 2⁶⁴−1. Raises `DataDirError` if `path` is not free, and errors as
-    `scan_snapshot`. Then nothing has changed.
+    `scan_snapshot`. Then nothing has changed. With `ignores_others`, foreign files may be there.
     """
     path = path.resolve()
-    check_free(disk, path)
+    check_free(disk, path, ignores_others=ignores_others)
     is_new = not disk.exists(path)
     if is_new:
         disk.make_directory(path)
@@ -134,7 +146,8 @@ def restore(
     part = path / RESTORED_PART
     _clear(disk, path)
     try:
-        directory = open_data_directory(disk, part, member=cluster.own.id, token=cluster.token, random64=random64)
+        member = 0 if cluster.shared_key else cluster.own.id
+        directory = open_data_directory(disk, part, member=member, token=cluster.token, random64=random64)
         try:
             contents = _fill(disk, read, name, directory, cluster, random64)
             chown_to_owner(path)
@@ -150,12 +163,12 @@ def restore(
     return contents
 
 
-def check_free(disk: Disk, path: Path) -> None:
+def check_free(disk: Disk, path: Path, *, ignores_others: bool = False) -> None:
     """Raise `DataDirError` if a restore cannot make the directory `path`."""
     if not disk.exists(path):
         return
-    names = set(disk.list(path)) - OF_OTHERS if path.is_dir() else {path.name}
-    if names and not (RESTORED_PART in names and names <= _LEFTOVERS):
+    names = set(names_in(disk, path, ignores_others=ignores_others)) if path.is_dir() else {path.name}
+    if names - {LOCK_NAME} and not (RESTORED_PART in names and names <= _LEFTOVERS):
         raise DataDirError(
             f"{path} is not empty, and a restore makes a new data directory: choose another --data-dir. To replace one "
             "member of a running cluster, use 'coord member remove' and 'coord member add' instead"
@@ -193,6 +206,8 @@ def _fill(
         stage = engine.stage()
         try:
             writer = NewClusterWriter.begin(stage, random64, cluster.jump)
+            if cluster.shared_key:
+                writer = evolve(writer, random=None, token_key=cluster.shared_key)
             collector = ContentsCollector(name, writer)
             head = scan_snapshot(read, name, collector)
             contents = evolve(collector.result(head), notes=writer.imports.notes)
@@ -208,15 +223,16 @@ def _fill(
         wal.plan((), HardState(head.term, 0, index), SnapshotMark(index, head.term, b"")).run()
     finally:
         wal.close()
+    directory.adopt(cluster.own.id)
     directory.decide(JoinMode.BOOTSTRAPPED)
     directory.need(contents.meta.cluster_version)
     return contents
 
 
 def chown_to_owner(path: Path) -> None:
-    """Give all files in a directory to its owner. Root often works for another user."""
+    """Give a member's data in a directory to its owner. Root often works for another user."""
     owner = path.stat()
     if os.geteuid() == 0:
-        for each in path.rglob("*"):
-            if LOST_AND_FOUND not in each.parts:
+        for own in (one for one in path.iterdir() if one.name in OWN_NAMES):
+            for each in (own, *(() if own.is_symlink() else own.rglob("*"))):
                 os.chown(each, owner.st_uid, owner.st_gid, follow_symlinks=False)

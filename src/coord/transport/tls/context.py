@@ -14,6 +14,7 @@ from attrs import define, field, frozen
 
 from coord.limits import MIB
 from coord.transport.tls.pem import pem_flaw
+from coord.transport.tls.revocation import revoked_serials
 
 _FILE_BYTES_MAX: Final = 16 * MIB
 _ALPN_OF_SERVERS: Final = ["h2", "http/1.1"]
@@ -70,6 +71,8 @@ class ServerTls:
 
     crl_file: str = ""
     """Lists the revoked certificates of callers. An expired CRL refuses everybody."""
+    reads_serials_only: bool = False
+    """If True, the dates, the issuer and the signature of the CRL do not count, as in etcd."""
     requires_tls_1_3: bool = False
     """If True, TLS 1.2 is refused. Older versions always are."""
     cipher_suites: tuple[str, ...] = ()
@@ -91,13 +94,16 @@ class ServerTls:
         if self.trusted_ca_file:
             _load_ca(context, self.trusted_ca_file)
             context.verify_mode = ssl.CERT_REQUIRED if self.requires_certificate else ssl.CERT_OPTIONAL
-        load_crl(context, self.crl_file)
+        load_crl(context, self)
         context.minimum_version = ssl.TLSVersion.TLSv1_3 if self.requires_tls_1_3 else ssl.TLSVersion.TLSv1_2
         return context
 
 
 class _Context(ssl.SSLContext):
     """Drops the final dot of a server's name. It is for the resolver: neither certificates nor SNI have it."""
+
+    revoked: frozenset[int] = frozenset()
+    """Serial numbers that `TlsSocket` refuses."""
 
     def wrap_bio(self, *arguments: Any, server_hostname: Any = None, **options: Any) -> ssl.SSLObject:
         options["server_hostname"] = server_hostname and server_hostname.removesuffix(".")
@@ -116,9 +122,18 @@ def _new_context(protocol: int) -> ssl.SSLContext:
     return context
 
 
-def load_crl(context: ssl.SSLContext, crl_file: str) -> ssl.SSLContext:
-    """Add a CRL, if there is one. Raises `ValueError`."""
-    if crl_file:
+def load_crl(context: ssl.SSLContext, settings: ServerTls) -> ssl.SSLContext:
+    """Add the CRL of the settings, if there is one. Raises `ValueError`."""
+    crl_file = settings.crl_file
+    if crl_file and settings.reads_serials_only:
+        assert isinstance(context, _Context)
+        try:
+            context.revoked = revoked_serials(read_pem(crl_file))
+        except (OSError, ValueError) as error:
+            raise ValueError(f"{crl_file}: {_why(error, '')}") from None
+        # A ticket of TLS 1.2 lacks the chain, in which a CA may be revoked.
+        context.options |= ssl.OP_NO_TICKET
+    elif crl_file:
         _load_ca(context, crl_file, "it holds no CRL")
         context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
     return context

@@ -11,12 +11,15 @@ from binascii import a2b_base64
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import dropwhile
 from typing import Final
 
 from attrs import frozen
 
 _BLOCK: Final = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
 _INTEGER: Final = b"\x02"
+_SEQUENCE: Final = 0x30
+_NO_CRL: Final = "it holds no whole CRL, in DER or PEM"
 _TIMES: Final = {0x17: "%y%m%d%H%M%SZ", 0x18: "%Y%m%d%H%M%SZ"}
 """The tags of DER for a time, and their forms."""
 
@@ -37,8 +40,30 @@ class Trust:
 
 
 def read_trust(cas: bytes, crls: bytes) -> Trust:
-    """Read the contents of PEM files."""
-    return Trust(frozenset(_blocks(cas, b"CERTIFICATE")), b"".join(_blocks(crls, b"X509 CRL")))
+    """Read the contents of the two files."""
+    return Trust(frozenset(_blocks(cas, b"CERTIFICATE")), b"".join(_crls(crls)))
+
+
+def revoked_serials(crls: bytes) -> frozenset[int]:
+    """Return the serial numbers in a file of CRLs, in PEM or DER. Raises `ValueError` if it is no such file."""
+    found: set[int] = set()
+    blocks = _crls(crls)
+    if not blocks or len(blocks) < crls.count(b"-----BEGIN X509 CRL"):
+        raise ValueError(_NO_CRL)
+    try:
+        for _, crl in (item for block in blocks for item in _items(block)):
+            (_, signed), _, _ = _items(crl)
+            # RFC 5280 §5.1: the list is the only sequence after thisUpdate. A certificate has no time at this level.
+            _, *after = dropwhile(lambda item: item[0] not in _TIMES, _items(signed))
+            for _, entry in _items(b"".join(content for tag, content in after if tag == _SEQUENCE)):
+                found.add(int.from_bytes(next(_items(entry))[1], "big", signed=True))
+    except (ValueError, IndexError, StopIteration):
+        raise ValueError(_NO_CRL) from None
+    return frozenset(found)
+
+
+def _crls(data: bytes) -> list[bytes]:
+    return list(_blocks(data, b"X509 CRL")) or ([data] if data and data[0] == _SEQUENCE else [])
 
 
 def crl_expires_at(crls: bytes) -> float | None:
@@ -60,6 +85,8 @@ def _items(der: bytes) -> Iterator[tuple[int, bytes]]:
         tag, size, at = der[at], der[at + 1], at + 2
         if digits := size & 0x80 and size & 0x7F:
             size, at = int.from_bytes(der[at : at + digits], "big"), at + digits
+        if at + size > len(der):
+            raise ValueError("an item is cut off")
         yield tag, der[at : at + size]
         at += size
 

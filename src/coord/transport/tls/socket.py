@@ -130,6 +130,7 @@ class TlsSocket(socket.socket):
             else:
                 self._push()
                 self._check_expiry()
+                self._check_serials()
                 return self._decrypt() or b""
             await loop.wait_readable(self.fileno())
             with suppress(BlockingIOError):
@@ -144,6 +145,16 @@ class TlsSocket(socket.socket):
         certificate: Any = self._tls.getpeercert()
         if certificate and ssl.cert_time_to_seconds(certificate["notAfter"]) < time.time():
             raise CertificateRefused(f"the certificate of the other side {_VERIFY_ERRORS[10]}")
+
+    def _check_serials(self) -> None:
+        """Refuse the other side if a certificate that it has sent is among those that the context lists as revoked."""
+        tls: Any = self._tls
+        if revoked := getattr(tls.context, "revoked", None):
+            # The method is public only from Python 3.13 on.
+            chain = [int(one.get_info()["serialNumber"], 16) for one in tls._sslobj.get_unverified_chain() or ()]
+            if not revoked.isdisjoint((self.serial(), *chain)):
+                why = _VERIFY_ERRORS[23] + _describe_certificate(tls)
+                raise CertificateRefused(f"the certificate of the other side {why}")
 
     @property
     def has_chosen_http2(self) -> bool:

@@ -16,6 +16,7 @@ from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message
+from coord.client.endpoints import over_tcp
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ConfigError, OutcomeUnknown
 from coord.protocol.features import LARGE_WRITES, OLDEST, RELEASES
@@ -140,7 +141,7 @@ def _large_values(settings: Settings, view: ClusterView, release: str) -> Findin
     """Search the data, unless all members run a release before 0.3 already."""
     newer = [found.member for found, status in view.answers if LARGE_WRITES.is_on(status.known_version)]
     # The command's own endpoints may run 0.1, which sends no backup.
-    endpoints = (*settings.endpoints, *(url for member in newer for url in member.client_urls))
+    endpoints = (*settings.endpoints, *(url for member in newer for url in over_tcp(member.client_urls)))
     return find_large_values(evolve(settings, endpoints=endpoints), release) if newer else None
 
 

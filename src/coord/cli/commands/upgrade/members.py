@@ -11,7 +11,7 @@ from typing import Final
 
 from attrs import frozen
 
-from coord.client.endpoints import parse_endpoint
+from coord.client.endpoints import over_tcp, parse_endpoint
 from coord.client.responses import HashKVResponse, StatusResponse
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ClientError, DeadlineExceeded, Unavailable
@@ -75,7 +75,7 @@ class ClusterView:
 def query_members(client: BlockingClient) -> ClusterView:
     """Ask each member, by its client URLs and, where these lead elsewhere, by the endpoints of the command."""
     members = sorted(_members(client), key=lambda member: (not member.name, member.name, member.id))
-    own = {member.id: [str(parse_endpoint(url)) for url in member.client_urls] for member in members}
+    own = {member.id: [str(parse_endpoint(url)) for url in over_tcp(member.client_urls)] for member in members}
     endpoints = list(dict.fromkeys([*chain.from_iterable(own.values()), *client.endpoints]))
     # All at once: those that are down take as long as one of them.
     with ThreadPoolExecutor(len(endpoints)) as pool:

@@ -1,0 +1,74 @@
+"""Recognizes the log that `etcdutl snapshot restore` writes, and reads the members of the new cluster from it.
+
+That log has one entry for each member, and a snapshot after them. etcd appends to it before it changes its database.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from attrs import frozen
+
+from coord.errors import DecodeError
+from coord.etcd.encoding.protobuf import read
+from coord.limits import MIB
+
+FIRST_SEGMENT: Final = "0000000000000000-0000000000000000.wal"
+_METADATA, _ENTRY, _SNAPSHOT = 1, 2, 5
+_CONF_CHANGE: Final = 1
+
+
+@frozen
+class RestoredLog:
+    """What the flags of the restore said."""
+
+    cluster_id: int
+    """etcd makes it of the token and the peer URLs."""
+    name: str
+    members: tuple[tuple[str, tuple[str, ...]], ...]
+    """The name and the peer URLs of each member."""
+
+
+def read_restored_log(directory: Path) -> RestoredLog | None:
+    """Return what a log says, or None if no restore made it or etcd has used it since. Raises `OSError`."""
+    if not directory.is_dir() or [one.name for one in directory.iterdir() if one.suffix == ".wal"] != [FIRST_SEGMENT]:
+        return None
+    with (directory / FIRST_SEGMENT).open("rb") as file:
+        start = file.read(MIB)
+    try:
+        return _parse(start)
+    except (DecodeError, ValueError, KeyError, TypeError):
+        return None
+
+
+def _parse(data: bytes) -> RestoredLog | None:
+    own = cluster_id = snapshot_index = 0
+    members: dict[int, tuple[str, tuple[str, ...]]] = {}
+    for record in _records(data):
+        kind, _, content = read("WalRecord", record)
+        if kind == _METADATA:
+            own, cluster_id = read("WalMetadata", content)
+        elif kind == _SNAPSHOT:
+            (snapshot_index,) = read("WalSnapshot", content)
+        elif kind == _ENTRY:
+            entry_kind, term, _, change = read("RaftEntry", content)
+            if (entry_kind, term) != (_CONF_CHANGE, 1):
+                return None
+            member = json.loads(read("RaftConfChange", change)[3])
+            members[member["id"]] = str(member["name"]), tuple(map(str, member["peerURLs"]))
+    if snapshot_index != len(members):
+        return None
+    return RestoredLog(cluster_id, members[own][0], tuple(sorted(members.values())))
+
+
+def _records(data: bytes) -> Iterator[bytes]:
+    """Yield the records up to the zeros that fill a segment. Each follows its size, and is padded to 8 bytes."""
+    at = 0
+    while size := int.from_bytes(data[at : at + 7], "little"):
+        if at + 8 + size > len(data):
+            raise DecodeError("a record is cut off")
+        yield data[at + 8 : at + 8 + size]
+        at += 8 + size + -size % 8

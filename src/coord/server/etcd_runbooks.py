@@ -1,0 +1,180 @@
+"""What etcd's runbooks expect of a start: it serves a restored directory, and obeys `--force-new-cluster`.
+
+Each member converts its own copy of a backup to the same store, which has no cluster id yet. The members then found a
+cluster as empty ones do (S1). Their ids follow from the backup's content, so members with other data stay out.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import secrets
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+
+from coord.config import ServeConfig
+from coord.config.addresses import parse_peer_urls
+from coord.config.etcd.data_directory import has_etcd_data, how_to_choose, how_to_move
+from coord.disk import Disk, remove_if_there
+from coord.errors import DamageError, DataDirError
+from coord.etcd.files.bolt_reader import open_bolt
+from coord.etcd.files.from_etcd import EtcdSnapshot, EtcdView
+from coord.etcd.files.restored_log import RestoredLog, read_restored_log
+from coord.node.members.membership import initial_members
+from coord.observe.log import Log
+from coord.store.data_directory import ETCD_DATABASE, IDENTITY_NAME, OWN_NAMES
+from coord.store.offline.reader import open_survivor
+from coord.store.offline.recover import force_new_cluster
+from coord.store.offline.restore import NewCluster, restore
+
+_CONVERTED: Final = "coord-converted"
+"""Says which database of etcd was converted."""
+_CONVERTED_LINK: Final = "coord-converted.db"
+"""A hard link to it. A second restore can have the same bytes and times, and would reuse a free inode."""
+_FORCED: Final = "coord-forced"
+"""Exists while `--force-new-cluster` stays after it was obeyed."""
+_REPORT_INTERVAL_S: Final = 10.0
+
+
+def why_refused(config: ServeConfig) -> list[str]:
+    """Return the lines that say why etcd's files keep this node from starting, and what to do; or none."""
+    path = Path(config.data_dir).absolute()
+    try:
+        if not has_etcd_data(path):
+            return []
+        if (path / IDENTITY_NAME).exists():
+            own = sorted(name for name in OWN_NAMES if (path / name).exists())
+            return [] if _is_converted(path) else how_to_choose(path, own)
+        return [] if config.is_etcd and _restored_log(config, path) else how_to_move(config)
+    except OSError as error:
+        return [
+            f"{error.filename}: {error.strerror}: give all files in {path} to this user, whose id is {os.geteuid()}"
+        ]
+
+
+def prepare(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress: Callable[[], None]) -> None:
+    """Convert or recover the data directory, if that is due. Raises `NodeError`.
+
+    After a crash at any step, the next start finishes the job.
+    """
+    if not disk.exists(path):
+        disk.make_directory(path)
+        disk.sync_directory(path.parent)
+    has_member = disk.exists(path / IDENTITY_NAME)
+    try:
+        if not has_etcd_data(path):
+            _remove(disk, path / _CONVERTED)
+            _remove(disk, path / _CONVERTED_LINK)
+        elif not has_member:
+            _convert(disk, path, config, log, on_progress)
+    except OSError as error:
+        raise DataDirError(f"etcd's data in {path} cannot be converted: {error}") from error
+    if not config.force_new_cluster:
+        _remove(disk, path / _FORCED)
+    elif has_member and disk.exists(path / _FORCED):
+        log("config.flag.ignored", reason="--force-new-cluster counts again only after a start without it: take it out")
+    else:
+        if has_member:
+            on_progress()
+            _force(disk, path, log)
+        _write(disk, path / _FORCED, b"")
+
+
+def _restored_log(config: ServeConfig, path: Path) -> RestoredLog | None:
+    has_own_place = config.etcd_wal_dir and any(Path(config.etcd_wal_dir).glob("*.wal"))
+    return read_restored_log(Path(config.etcd_wal_dir) if has_own_place else path / "member" / "wal")
+
+
+def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress: Callable[[], None]) -> None:
+    database, restored = path / ETCD_DATABASE, _restored_log(config, path)
+    with database.open("rb") as file:
+        if restored is None or (bolt := open_bolt(file, str(database))) is None:
+            raise DamageError(f"{path / 'member'} is damaged: remove it, and restore the backup again")
+        log("node.conversion.started", file=str(database))
+        on_progress()
+        snapshot, reported_at = EtcdSnapshot(EtcdView(bolt, 0)), time.monotonic()
+
+        def read(length: int) -> bytes:
+            nonlocal reported_at
+            if time.monotonic() - reported_at > _REPORT_INTERVAL_S:
+                reported_at = time.monotonic()
+                on_progress()
+            return snapshot(length)
+
+        digest = snapshot.view.sha256()
+        cluster = _cluster_of(config, restored, digest)
+        # Before the identity: a crash must not leave both kinds of data without these.
+        _remove(disk, path / _CONVERTED_LINK)
+        with suppress(OSError):  # some file systems have no links
+            (path / _CONVERTED_LINK).hardlink_to(database)
+        _write(disk, path / _CONVERTED, _stamp(path))
+        contents = restore(disk, read, str(database), path, cluster, _random64, ignores_others=True)
+    log(
+        "node.conversion.finished",
+        backup=hashlib.sha256(digest).hexdigest()[:16],
+        keys=contents.keys,
+        revision=contents.meta.revision + cluster.jump,
+        members=sorted(member.name for member in (cluster.own, *cluster.others)),
+    )
+
+
+def _cluster_of(config: ServeConfig, restored: RestoredLog, digest: bytes) -> NewCluster:
+    """Return the new cluster. As in etcd, the restore has named its members, whatever `--initial-cluster` says now."""
+    if len(restored.members) == 1 or config.force_new_cluster:
+        # Many runbooks give the restore no flags, and so name a member `default` at localhost.
+        name, secret = config.name, secrets.token_bytes(32)
+        listed = [(name, config.initial_advertise_peer_urls)]
+    else:
+        name = restored.name
+        secret = hashlib.sha256(digest + repr((restored.cluster_id, restored.members)).encode()).digest()
+        try:
+            listed = [(member, parse_peer_urls(",".join(urls))) for member, urls in restored.members]
+        except ValueError as error:
+            raise DataDirError(f"restore again with another --initial-cluster: coord needs {error}") from None
+    members = initial_members(secret.hex(), [(member, tuple(map(str, urls))) for member, urls in listed])
+    (own,) = (member for member in members if member.name == name)
+    others = [member for member in members if member is not own]
+    return NewCluster(config.initial_cluster_token, own, others, shared_key=secret)
+
+
+def _force(disk: Disk, path: Path, log: Log) -> None:
+    with open_survivor(disk, path) as survivor:
+        others = [member for member in survivor.machine.members.values() if member != survivor.member]
+        if others or survivor.is_ahead_of_log:
+            notes = force_new_cluster(disk, survivor, _random64, keeps_others=False)
+            log("node.cluster.forced", dropped=sorted(one.name or f"{one.id:x}" for one in others), notes=notes)
+
+
+def _stamp(path: Path) -> bytes:
+    """Return what tells etcd's database from that of another restore. It survives `chown -R`, `cp -a` and `tar`."""
+    database, link = path / ETCD_DATABASE, path / _CONVERTED_LINK
+    found = database.stat()
+    return f"{found.st_size} {int(found.st_mtime)} {link.exists() and link.samefile(database)}\n".encode()
+
+
+def _is_converted(path: Path) -> bool:
+    try:
+        return (path / _CONVERTED).read_bytes() == _stamp(path)
+    except FileNotFoundError:
+        return False
+
+
+def _write(disk: Disk, file: Path, content: bytes) -> None:
+    remove_if_there(disk, file)
+    with closing(disk.create(file)) as opened:
+        if content:
+            opened.write_synced(0, [content])
+    disk.sync_directory(file.parent)
+
+
+def _remove(disk: Disk, file: Path) -> None:
+    if disk.exists(file):
+        disk.remove(file)
+        disk.sync_directory(file.parent)
+
+
+def _random64() -> int:
+    return secrets.randbelow(2**64 - 1) + 1
