@@ -186,6 +186,8 @@ def test_a_copy_whose_store_is_ahead_of_its_log_is_recovered(tmp_path: Path) -> 
         node.start("--force-new-cluster")
         with coord.connect_sync(node.endpoint, timeout=START_TIMEOUT_S) as client:
             assert [pair.value for pair in client.range("k")] == [b"v"]
+            client.delete("k")
+        assert "\netcd_debugging_mvcc_keys_total 0\n" in node.http("/metrics")[1]
 
 
 def old_crl(*serials: int, encoding: serialization.Encoding = serialization.Encoding.DER) -> bytes:

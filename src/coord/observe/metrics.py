@@ -183,7 +183,7 @@ class Metrics:
     mvcc_overlay_bytes: int = _gauge("Applied changes in memory that are not written to the store yet.")
     mvcc_current_revision: int = _gauge("Revision of the store on this member.")
     mvcc_compact_revision: int = _gauge("Revision of the last compaction.")
-    mvcc_keys_total: int = _gauge("Keys in the store, with deleted ones that are not compacted yet.")
+    mvcc_keys_total: int = _gauge("Keys that exist.")
     mvcc_put_total: int = _counter("Puts applied, with those in transactions.")
     mvcc_delete_total: int = _counter("Deletes applied, with those in transactions.")
     mvcc_txn_total: int = _counter("Transactions applied. Those that only read are not counted.")

@@ -48,7 +48,7 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.mvcc_db_total_size_in_use_in_bytes = node.quota.in_use_bytes
     metrics.mvcc_current_revision = machine.revision
     metrics.mvcc_compact_revision = machine.compact_revision
-    metrics.mvcc_keys_total = machine.key_count
+    metrics.mvcc_keys_total = len(machine.index.keys)
     metrics.mvcc_put_total = machine.applied_by_op[Op.PUT]
     metrics.mvcc_delete_total = machine.applied_by_op[Op.DELETE_RANGE]
     metrics.mvcc_txn_total = machine.applied_by_op[Op.TXN]
