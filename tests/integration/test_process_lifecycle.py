@@ -67,8 +67,9 @@ def test_a_data_directory_of_another_member_cluster_or_release_is_refused(node: 
     node.start()
 
 
-def test_an_overridden_flag_is_reported_as_an_event_of_the_log(node: NodeProcess) -> None:
-    node.start("--log-level=info")
+def test_an_overridden_flag_and_a_missing_unit_are_reported_as_events_of_the_log(node: NodeProcess) -> None:
+    node.start("--log-level=info", "--corrupt-check-time=86400")
+    assert [event["means"] for event in node.events("config.unit.assumed")] == ["86.4s"]
     (event,) = node.events("config.flag.ignored")
     assert event["reason"].startswith("--log-level has several values")
 

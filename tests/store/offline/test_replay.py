@@ -294,7 +294,7 @@ def test_an_unreachable_restore_point_is_refused_with_a_reachable_one(
     )
     for number, files in enumerate((made[1], archive(history, tmp_path / "archive", (5, END)))):
         message = refusal(made[0], files, RestorePoint(time_ms=history.times[3] + 500), tmp_path / f"4{number}")
-        assert message == "the backup is from after 2027-01-15 08:00:02Z: take an older backup"
+        assert message == "the backup is from after 2027-01-15 08:00:02.500Z: take an older backup"
 
 
 @pytest.mark.parametrize("terms", [0, 1])
