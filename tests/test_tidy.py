@@ -33,7 +33,8 @@ LAYERS = (
     {"protocol", "observe"},
     {"transport"},
     {"runtime"},
-    {"_version", "types", "errors", "limits", "printable", "durations", "moments", "codec", "config", "disk", "moved"},
+    {"_version", "types", "errors", "limits", "printable", "durations", "moments", "codec", "config", "disk", "moved"}
+    | {"atomic_file", "members_file"},
 )
 """A package imports only from the layers below its own. The lowest layer may import from itself."""
 
@@ -50,11 +51,19 @@ OF_CLIENTS = {
     "moments",
     "codec",
     "moved",
+    "atomic_file",
+    "members_file",
 }
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {
     "cli.commands.serve",
     "cli.commands.etcd",
+    "cli.commands.setup",
+    "tools.setup.checks",
+    "tools.setup.exchange",
+    "tools.setup.layout",
+    "tools.setup.membership",
+    "tools.setup.steps",
     "tools.mirror.grpc_client",
     "cli.output.dev_screen",
     "cli.commands.upgrade.command",

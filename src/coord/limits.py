@@ -353,6 +353,9 @@ LOGINS_PENDING_MAX: Final = 4_096
 LOGIN_PASSWORD_LENGTH_MAX: Final = 1_024
 """Only 72 bytes count, but an older etcd took longer passwords."""
 LOGIN_FAILURES_KEPT: Final = 10_000
+JOIN_FAILURES_FREE: Final = 5
+JOIN_FAILURE_PAUSE_S: Final = 10.0
+"""After the free ones, an address may try one join token in this time."""
 RECENT_CLIENTS_KEPT: Final = 1_000
 """Clients that have disconnected, and are remembered for an hour."""
 PROGRAM_NAME_CHARACTERS_MAX: Final = 128

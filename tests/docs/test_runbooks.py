@@ -54,7 +54,7 @@ def on_all(hosts: list[Host], block: str) -> list[str]:
 
 def operate(page: Page, hosts: list[Host]) -> None:
     first, _, last = hosts
-    install, start = page["Run three hosts"]
+    install, start = page["Set up by hand"]
     on_all(hosts, install)
     for host in hosts:
         host.settings.write_text(host.local(host.settings.read_text()))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from attrs import evolve, field, frozen
@@ -20,7 +21,7 @@ HOST_PROFILE: Final = "/etc/coord/client.toml"
 """The profile of root on a member. Only commands look for it: a program gets no rights that it did not ask for."""
 _FILE_BYTES_MAX: Final = 1 << 20
 _PEM_KEYS: Final = ("cacert", "cert", "key")
-_TEXT_KEYS: Final = ("user", "password", *_PEM_KEYS)
+_TEXT_KEYS: Final = ("user", "password", "members-file", *_PEM_KEYS)
 _PEM_MARK: Final = "-----BEGIN "
 
 
@@ -34,6 +35,8 @@ class Profile:
     key: str = field(default="", repr=False)
     user: str = ""
     password: str = field(default="", repr=False)
+    members_file: str = ""
+    """The `--members-file` of a node on this host. `read_profile` adds its members to the endpoints."""
     path: str = field(default="", eq=False)
     """The file that it was read from, if any."""
     requires_tls: bool = field(default=False, eq=False)
@@ -93,7 +96,14 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
     for key in _PEM_KEYS:
         if texts[key] and _PEM_MARK not in texts[key]:
             texts[key] = str(file.parent / texts[key])
-    return Profile(endpoints, **texts, path=str(file), requires_tls=requires_tls)
+    if members_file := texts.pop("members-file"):
+        from coord.members_file import read_members
+
+        # A copy of the profile works where that file cannot be read.
+        with suppress(ValueError):
+            listed = [url for member in read_members(file.parent / members_file).values() for url in member.client_urls]
+            endpoints = tuple(dict.fromkeys((*endpoints, *listed)))
+    return Profile(endpoints, **texts, members_file=members_file, path=str(file), requires_tls=requires_tls)
 
 
 def _texts_in(table: Mapping[str, Any]) -> dict[str, str]:
@@ -125,7 +135,7 @@ def render_profile(profile: Profile) -> str:
     lines = [
         "# A profile of coord: name this file in COORD_PROFILE. Whoever can read it has its user's rights.",
         f"endpoints = [{', '.join(map(_quoted, profile.endpoints))}]",
-        *(f"{key} = {_quoted(text)}" for key in _TEXT_KEYS if (text := getattr(profile, key))),
+        *(f"{key} = {_quoted(text)}" for key in _TEXT_KEYS if (text := getattr(profile, key.replace("-", "_")))),
     ]
     return "\n".join(lines) + "\n"
 

@@ -16,7 +16,7 @@ def unserved_urls(config: ServeConfig, certified: Collection[str] | None) -> Ite
             yield url, "listen-client-urls has no such address"
         elif not url.is_tls and all(one.is_tls for one in listeners):
             yield url, "the node takes only TLS there: write https:// in advertise-client-urls"
-        elif url.is_tls and not (config.cert_file or config.auto_tls):
+        elif url.is_tls and not (config.cert_file or config.has_own_client_certificate):
             yield url, "the node has no certificate: set cert-file and key-file, or advertise http://"
         elif url.is_tls and certified is not None and not is_certified(url.host, certified):
             yield url, f"the certificate in {config.cert_file} does not name {url.host}"

@@ -241,6 +241,11 @@ _CLUSTER: Final = (
         _choice("new", "existing"),
     ),
     Option(
+        "members-file", "Cluster", "FILE", "none",
+        "The node lists the cluster's members in this file, outside --data-dir. Without --initial-cluster, a restore "
+        "and a node with an empty data directory take the members from it.", _path,
+    ),
+    Option(
         "auto-rejoin", "Cluster", "", "false",
         "A member that has lost its data directory rejoins by itself, as a learner. A new cluster begins only when "
         "every member of --initial-cluster answers as empty. Set it on all members.", _bool,
@@ -396,9 +401,19 @@ _SECURITY: Final = (
     ),
     Option("peer-crl-file", "Security", "FILE", "none", "Revocation list (CRL) for peer certificates.", _path),
     Option(
+        "ca-key-file", "Security", "FILE", "none",
+        "The key of the CA in --peer-trusted-ca-file. The node signs and renews its own certificate with it, and gives "
+        "it to hosts that have a token of 'coord invite'.", _path,
+    ),
+    Option(
+        "client-cert-optional", "Security", "", "false",
+        "While authentication is enabled, clients need no certificate despite --trusted-ca-file. They log in with a "
+        "password.", _bool,
+    ),
+    Option(
         "auto-tls", "Security", "", "false",
         "Without --cert-file, the node makes its own certificate for clients. They can trust the CA "
-        "certificates/ca.crt in its data directory. This needs coord's extra 'tls'.", _bool,
+        "certificates/ca.crt in its data directory.", _bool,
     ),
     Option(
         "peer-auto-tls", "Security", "", "false",

@@ -47,6 +47,7 @@ class ServeConfig:
     initial_cluster: tuple[tuple[str, tuple[Url, ...]], ...] = field()
     initial_cluster_token: str = "coord-cluster"
     initial_cluster_state: str = "new"
+    members_file: str = ""
     auto_rejoin: bool = False
     heartbeat_interval_ms: int = 100
     election_timeout_ms: int = 1_000
@@ -79,6 +80,8 @@ class ServeConfig:
     peer_cert_allowed_cn: tuple[str, ...] = ()
     peer_cert_allowed_hostname: tuple[str, ...] = ()
     peer_crl_file: str = ""
+    ca_key_file: str = ""
+    client_cert_optional: bool = False
     auto_tls: bool = False
     peer_auto_tls: bool = False
     self_signed_cert_validity_years: int = 1
@@ -129,17 +132,17 @@ class ServeConfig:
     @property
     def has_own_client_certificate(self) -> bool:
         """True if the node makes its own certificate for clients. Given files take precedence, as in etcd."""
-        return self.auto_tls and not self.cert_file
+        return bool(self.auto_tls or self.ca_key_file) and not self.cert_file
 
     @property
     def has_own_peer_certificate(self) -> bool:
         """True if the node makes its own certificate for other members."""
-        return self.peer_auto_tls and not self.peer_cert_file
+        return bool(self.peer_auto_tls or self.ca_key_file) and not self.peer_cert_file
 
     @property
     def is_peer_tls_required(self) -> bool:
         """True if members speak only TLS with each other."""
-        return bool(self.peer_cert_file or self.peer_auto_tls) and self.peer_tls == "require"
+        return bool(self.peer_cert_file or self.has_own_peer_certificate) and self.peer_tls == "require"
 
 
 def check(config: ServeConfig) -> Iterator[tuple[str, str]]:
@@ -154,6 +157,8 @@ def check(config: ServeConfig) -> Iterator[tuple[str, str]]:
         yield "archive-dir", f"allowed are directories outside --data-dir {config.data_dir}, which a restore replaces"
     if config.backup_dir and Path(config.backup_dir).absolute().is_relative_to(Path(config.data_dir).absolute()):
         yield "backup-dir", f"allowed are directories outside --data-dir {config.data_dir}, best on another disk"
+    if config.members_file and Path(config.members_file).absolute().is_relative_to(Path(config.data_dir).absolute()):
+        yield "members-file", f"allowed are files outside --data-dir {config.data_dir}, which a restore replaces"
     if config.audit and config.log_level not in ("debug", "info"):
         yield "audit", "it needs --log-level info or debug, because its lines have the level info"
     if config.audit_strict and not config.audit:
@@ -213,7 +218,11 @@ def _check_cluster(config: ServeConfig) -> Iterator[tuple[str, str]]:
     urls = [url for _, member_urls in config.initial_cluster for url in member_urls]
     if len(urls) != len(set(urls)):
         yield "initial-cluster", "each peer URL belongs to one member"
-    if config.initial_cluster_state == "existing" and len(members) < 2 and not config.is_restart:
+    if (
+        config.initial_cluster_state == "existing"
+        and len(members) < 2
+        and not (config.is_restart or config.members_file)
+    ):
         yield "initial-cluster-state", "existing needs --initial-cluster with the other members"
 
 
@@ -229,7 +238,7 @@ def _check_tls(config: ServeConfig) -> Iterator[tuple[str, str]]:
     if bool(config.cert_file) != bool(config.key_file):
         yield "cert-file", "a certificate needs its key: give both --cert-file and --key-file"
     files = (config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
-    if any(files) and not all(files):
+    if any(files[:2] if config.ca_key_file else files) and not all(files):
         yield (
             "peer-cert-file",
             "TLS between members needs all of --peer-cert-file, --peer-key-file and --peer-trusted-ca-file; "
@@ -250,6 +259,7 @@ def _check_tls(config: ServeConfig) -> Iterator[tuple[str, str]]:
 def _check_ca_files(config: ServeConfig) -> Iterator[tuple[str, str]]:
     """Without a CA, nobody is asked for a certificate. These settings would then keep nobody out."""
     for option, is_set in (
+        ("client-cert-optional", config.client_cert_optional),
         ("client-cert-auth", config.client_cert_auth),
         ("client-cert-allowed-hostname", config.client_cert_allowed_hostname),
         ("client-crl-file", config.client_crl_file),
@@ -257,6 +267,7 @@ def _check_ca_files(config: ServeConfig) -> Iterator[tuple[str, str]]:
         if is_set and not config.trusted_ca_file:
             yield option, "it needs --trusted-ca-file, the CA that signs the certificates of clients"
     for option, is_set in (
+        ("ca-key-file", config.ca_key_file),
         ("peer-cert-allowed-cn", config.peer_cert_allowed_cn),
         ("peer-cert-allowed-hostname", config.peer_cert_allowed_hostname),
         ("peer-crl-file", config.peer_crl_file),

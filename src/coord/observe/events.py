@@ -67,6 +67,11 @@ _error("node.addresses.taken",
 _info("node.shutdown.started", "The node was asked to stop, and accepts no new requests.", reason=TEXT)
 _warn("node.shutdown.forced", "The shutdown was cut short. No acknowledged write is lost.", reason=TEXT)
 _info("node.shutdown.finished", "All acknowledged writes are on disk, and the process ends.", ms=FLOAT)
+_info("cluster.token.used", "A host has shown a valid join token, and gets the CA's key.",
+      name=TEXT, url=TEXT, peer=TEXT)
+_warn("cluster.members.unsaved",
+      "The node cannot write --members-file, so a restore would take old members. Let it write to that directory.",
+      file=TEXT, reason=TEXT)
 _warn("node.root.reset",
       "Somebody on this host ran 'coord auth reset-root'. `reason` says why root has no new password yet, if so.",
       reason=TEXT)
@@ -538,6 +543,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "client.call.failed": Condition(("peer", "error", "reason"), is_decision=True),
     "http.check.failed": Condition(("check",), quiet_s=35),
     # These two outlast the intervals at which `server/tls/` checks again.
+    "cluster.members.unsaved": Condition(quiet_s=125),
     "tls.files.refused": Condition(quiet_s=660, is_decision=True),
     "tls.setting.weak": Condition(quiet_s=3_660, is_decision=True),
 }

@@ -44,7 +44,7 @@ from coord.server.listen_sockets import ListenSockets
 from coord.server.pages import Pages
 from coord.server.ui import ReadOnlyConnection, Ui
 from coord.transport.budget import BufferBudget
-from coord.transport.http import AllowedNames, PageLink, Router
+from coord.transport.http import AllowedNames, Handler, PageLink, Router
 from coord.transport.http2.server import Http2Server
 from coord.transport.link import CLOSE_INTERNAL, CLOSE_RESTART, CLOSE_TRY_LATER, Link, LinkClosed, LinkEnd
 from coord.transport.tcp import peer_name
@@ -82,6 +82,9 @@ class ClientListener:
     """Returns the names in the node's certificate. Clients may call it by these too."""
     requires_certificate: bool = False
     """True if clients need a certificate at `https://` URLs."""
+    is_login_enough: bool = False
+    """True if they need none while authentication is enabled."""
+    handlers: Mapping[str, Handler] = field(factory=dict)
     has_certificate_users: bool = False
     """True if the common name in a certificate is that of a user."""
     allowed_hosts: Iterable[str] = ()
@@ -213,6 +216,8 @@ class ClientListener:
             certified_hosts=self.certified_hosts,
             allows_plain=not is_tls,
             requires_certificate=self.requires_certificate and is_tls,
+            waives_certificate=lambda: self.is_login_enough and self.node.is_auth_on,
+            handlers=self.handlers,
             allowed=AllowedNames(self.allowed_hosts, flags="--client-cert-allowed"),
             http2=ByteLink,
             api=JsonLink,

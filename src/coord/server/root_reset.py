@@ -19,24 +19,13 @@ from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import Op
 from coord.protocol.passwords import RESET_FILE
+from coord.server.own_requests import NoConnection
 
 _CHARACTERS_MAX: Final = 1_000
 _POLL_S: Final = 1.0
 """An operator waits for the file to be noticed."""
 _TIMEOUT_S: Final = 10.0
 """Twice a request's default. It ends only the wait, and not the write."""
-
-
-class _NoConnection:
-    """The node itself is the client, so nothing is sent."""
-
-    def flush(self) -> None: ...
-
-    def is_slow(self) -> bool:
-        return False
-
-    def fail(self, error: Exception) -> None:
-        raise error
 
 
 async def poll_reset_file(data_dir: str, node: NodePort, metrics: Metrics, log: Log) -> None:
@@ -72,7 +61,7 @@ async def _set_password(hashed: str, node: NodePort, metrics: Metrics) -> str:
         if op is Op.USER_GRANT:
             is_done.set()
 
-    requester = Requester(node, metrics, _NoConnection(), login=SYSTEM)
+    requester = Requester(node, metrics, NoConnection(), login=SYSTEM)
     # The first one fails if there is a root, which is the usual case.
     for op, second in ((Op.USER_ADD, hashed), (Op.USER_PASSWORD, hashed), (Op.USER_GRANT, ROOT)):
         requester.request(int(op), [ROOT, second], partial(on_reply, op))

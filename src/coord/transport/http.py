@@ -6,10 +6,11 @@ allowed.
 
 from __future__ import annotations
 
+import math
 import re
 import socket
 import ssl
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from email.utils import formatdate
 from functools import lru_cache, partial
@@ -70,6 +71,8 @@ class HttpResponse:
     headers: tuple[tuple[str, str], ...] = ()
 
 
+Handler = Callable[[HttpRequest, str], Awaitable[HttpResponse]]
+"""Answers the request of a peer within a timeout of its own, or raises `RefusedError`."""
 AnswerPlain = Callable[[HttpRequest], HttpResponse | None]
 """Answers a request on a link, or returns None if it is a call of the API."""
 
@@ -182,6 +185,10 @@ class Router:
     """If False, connections without TLS are refused."""
     requires_certificate: bool = False
     """If True, a client without a certificate gets only the pages for health checks."""
+    waives_certificate: Callable[[], bool] = lambda: False
+    """Returns True while `requires_certificate` does not apply."""
+    handlers: Mapping[str, Handler] = field(factory=dict)
+    """By path, for requests whose answers take time. They are served only by TLS, as a connection's first request."""
     allowed: AllowedNames = field(factory=AllowedNames)
     why_full: Callable[[str, bool], str] = lambda peer, is_native: ""
     """Why a peer gets no link, or an empty string. `is_native` means `subprotocol`. Pages are still answered."""
@@ -242,7 +249,7 @@ class Router:
                 self._check_upgrade(request)
                 self._check_capacity(sock, is_native=True)
                 return self._upgrade(sock, request, received)
-            response = self.answer(request)
+            response = await self._answer_first(sock, request, scope)
             self.on_answered(peer_name(sock), request.path, response.status)
             await self._send_page(sock, _encode(response, head), scope)
         except HeadTooLargeError:
@@ -250,6 +257,15 @@ class Router:
         except RefusedError as error:
             await self._refuse(sock, head, error)
         return None
+
+    async def _answer_first(self, sock: socket.socket, request: HttpRequest, scope: trio.CancelScope) -> HttpResponse:
+        if request.path not in self.handlers or not isinstance(sock, TlsSocket):
+            return self.answer(request)
+        scope.deadline = math.inf
+        try:
+            return await self.handlers[request.path](request, peer_name(sock))
+        finally:
+            scope.deadline = trio.current_time() + self.timeout_s
 
     async def _send_page(self, sock: socket.socket, data: bytes, scope: trio.CancelScope) -> None:
         for start in range(0, len(data), PROGRESS_BYTES):
@@ -331,7 +347,7 @@ class Router:
     def _check_certificate(self, sock: socket.socket) -> None:
         if isinstance(sock, TlsSocket) and (names := sock.names()) is not None:
             self.allowed.check(names, sock.common_name())
-        elif self.requires_certificate:
+        elif self.requires_certificate and not self.waives_certificate():
             raise RefusedError(403, "this node wants a certificate from each client: give one, with --cert and --key")
 
     def _check_host_and_origin(self, request: HttpRequest, sock: socket.socket) -> None:

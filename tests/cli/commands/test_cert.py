@@ -297,7 +297,7 @@ def test_without_cryptography_the_error_says_how_to_install_it(monkeypatch: pyte
         status, _, stderr = coord(line)
         assert status == 1
         assert stderr == (
-            "Error: certificates need coord's extra 'tls', which is the package cryptography from release 42 on\n"
+            "Error: certificates need the package cryptography from release 42 on\n"
             f"install it with: {sys.executable} -m pip install '{needed}'\n"
         )
 

@@ -123,7 +123,7 @@ cert = Group(
 
     A CA signs the certificates of nodes and clients. Whoever has its file ca.crt can verify them.
 
-    These commands need the Python package 'cryptography', which comes with coord's extra 'tls'.
+    A cluster from 'coord init' makes its certificates by itself.
     """,
     commands=(
         Command(

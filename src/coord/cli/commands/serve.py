@@ -6,6 +6,7 @@ import os
 import signal
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import click
@@ -85,18 +86,23 @@ def run_node(config: ServeConfig, ignored: Sequence[str], load_again: Callable[[
 
     if lines := why_refused(config):
         raise CommandError(join_lines(lines))
-    status = run(config, make_certificate, ignored, load_again)
+    ca = (Path(config.peer_trusted_ca_file), Path(config.ca_key_file)) if config.ca_key_file else None
+    status = run(config, partial(make_certificate, ca=ca), ignored, load_again)
     if status:
         # The log has the reason.
         raise CommandError("", status=status)
 
 
-def make_certificate(directory: Path, hosts: Iterable[str], days: int) -> None:
-    """Make the node's own certificate. Raises `ConfigError`, for example if `cryptography` is not installed."""
+def make_certificate(directory: Path, hosts: Iterable[str], days: int, ca: tuple[Path, Path] | None = None) -> None:
+    """Make the node's own certificate. `ca` has the files of the cluster's CA. Raises `ConfigError`."""
     try:
+        from coord.tools.certs.cluster_ca import sign_node
         from coord.tools.certs.files import make_self_signed
 
-        make_self_signed(directory, hosts, days)
+        if ca is None:
+            make_self_signed(directory, hosts, days)
+        else:
+            sign_node(*ca, directory, hosts, days)
     except CommandError as failure:
         why = f"{failure.text}; {failure.hint}" if failure.hint else failure.text
         raise ConfigError(f"the node cannot make its certificate: {why}") from None

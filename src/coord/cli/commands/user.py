@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from coord.cli.command import Command, Group
-from coord.cli.flags import Flag, Parsed, text_value
+from coord.cli.flags import Flag, Parsed, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import text_lines
 from coord.cli.passwords import ask_password, clean_password, read_password
 from coord.cli.recent_logins import recent_logins
 from coord.cli.stdio import show
+from coord.cli.user_profile import add_user
 from coord.client.sync.client import BlockingClient
 from coord.errors import Unimplemented
 from coord.tools.errors import bad_arguments
+
+_GRANTS = {"prefix": "readwrite", "read-prefix": "read"}
 
 
 def _words(line: Parsed, name: str, count: int) -> tuple[str, ...]:
@@ -41,15 +44,28 @@ def _add(line: Parsed, settings: Settings) -> None:
     password = clean_password(password)
     if bool(password) + bool(line.text("new-user-password")) + line.on("no-password") > 1:
         raise bad_arguments("<name>:<password>, --new-user-password and --no-password exclude each other")
+    file = line.text("save-profile")
+    grants = [(allows, prefix) for flag, allows in _GRANTS.items() for prefix in line.texts(flag)]
+    for flag in ("save-profile", *_GRANTS):
+        if flag in line.given and not (line.given[flag] and all(line.given[flag])):
+            raise bad_arguments(f"--{flag} is empty", "for example: --prefix app/ --save-profile app.toml")
+    if file and line.on("no-password"):
+        raise bad_arguments("a profile needs a password", "leave out --no-password, and the user gets a random one")
     if line.on("no-password"):
         password = ""
     elif not colon:
-        password = clean_password(line.text("new-user-password")) or new_password(line, name)
+        password = clean_password(line.text("new-user-password"))
+        if not password and not (file and line.on("interactive")):
+            password = new_password(line, name)
     elif not password:
         raise bad_arguments("empty password")
     if not name:
         raise bad_arguments("empty user name is not allowed")
-    settings.change_auth(lambda client: client.user_add(name, password), f"User {name} created")
+    text = f"User {name} created" + f", with its profile in {file}" * bool(file)
+    if file or grants:
+        settings.change_auth(lambda client: add_user(client, settings, name, password, grants, file), text)
+    else:
+        settings.change_auth(lambda client: client.user_add(name, password), text)
 
 
 def _password(line: Parsed, settings: Settings) -> None:
@@ -127,6 +143,7 @@ user = Group(
             """,
             examples="""
             coord user add alice
+            coord user add shop --prefix shop/ --save-profile shop.toml
             echo "$SECRET" | coord user add alice --interactive=false
             coord user add alice --no-password           # by certificate
             """,
@@ -134,6 +151,9 @@ user = Group(
                 INTERACTIVE,
                 Flag("new-user-password", "The password of the new user.", "", text_value, "PASSWORD"),
                 Flag("no-password", "The user has no password."),
+                Flag("prefix", "Let it read and write these keys, by a role of its name.", (), list_value, "PREFIX,…"),
+                Flag("read-prefix", "Let it read these keys, by the same role.", (), list_value, "PREFIX,…"),
+                Flag("save-profile", "Write its profile. The password is random unless given.", "", text_value, "FILE"),
             ),
         ),
         Command(

@@ -1,4 +1,4 @@
-"""The certificate that a node makes for itself, for `--auto-tls` and `--peer-auto-tls`."""
+"""The certificate that a node makes for itself, for `--ca-key-file`, `--auto-tls` and `--peer-auto-tls`."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from coord.errors import ConfigError
 from coord.transport.tls.certificate import normalize_host, read_certificate
 
 RENEW_DAYS: Final = 30
+_RENEW_DAYS_WITH_CA: Final = 90
+"""Well before the first warning, so that an alert means a renewal that fails."""
 _DAY_S: Final = 86_400.0
 
 MakeCertificate = Callable[[Path, Iterable[str], int], None]
@@ -27,7 +29,7 @@ def make_none(directory: Path, hosts: Iterable[str], days: int) -> None:
 
 @frozen
 class SelfSignedCertificate:
-    """A certificate in the node's data directory. The CA beside it stays, so clients trust later ones too."""
+    """A certificate in the node's data directory. Its CA stays, so clients trust later ones too."""
 
     config: ServeConfig
     make: MakeCertificate
@@ -42,25 +44,36 @@ class SelfSignedCertificate:
         """True if the node needs it."""
         return self.config.has_own_client_certificate or self.config.has_own_peer_certificate
 
+    @property
+    def can_serve(self) -> bool:
+        """True if there is one that is valid now, so that a full disk need not prevent a start."""
+        return self._is_valid(self._hosts(), 0)
+
     def prepare(self) -> None:
         """Make one for the start of the node, unless there is one for its hosts. Raises `ConfigError`."""
-        self.renew(self._hosts())
+        if self.is_used and self.config.ca_key_file:
+            self._make()  # the CA may have been replaced
+        else:
+            self.renew(self._hosts())
 
     def renew(self, hosts: frozenset[str] = frozenset()) -> None:
         """Make another if it is used, and expires soon or lacks one of these hosts. Raises `ConfigError`."""
-        if self.is_used and not self._is_valid(hosts):
-            self.make(self._directory, sorted(self._hosts()), 365 * self.config.self_signed_cert_validity_years)
+        if self.is_used and not self._is_valid(hosts, _RENEW_DAYS_WITH_CA if self.config.ca_key_file else RENEW_DAYS):
+            self._make()
+
+    def _make(self) -> None:
+        self.make(self._directory, sorted(self._hosts()), 365 * self.config.self_signed_cert_validity_years)
 
     @property
     def _directory(self) -> Path:
         return Path(self.config.data_dir).absolute() / "certificates"
 
-    def _is_valid(self, hosts: frozenset[str]) -> bool:
+    def _is_valid(self, hosts: frozenset[str], days: int) -> bool:
         try:
             found = read_certificate(*self.files)
         except OSError:
             return False
-        return found is not None and found.expires_at > time.time() + RENEW_DAYS * _DAY_S and hosts <= found.hosts
+        return found is not None and found.expires_at > time.time() + days * _DAY_S and hosts <= found.hosts
 
     def _hosts(self) -> frozenset[str]:
         """Return by which hosts clients and members call this node."""

@@ -54,7 +54,12 @@ def open_tls(config: ServeConfig, self_signed: SelfSignedCertificate, log: Log) 
     def on_error(why: str) -> None:
         log("tls.files.refused", reason=why)
 
-    self_signed.prepare()
+    try:
+        self_signed.prepare()
+    except ConfigError as error:
+        if not self_signed.can_serve:
+            raise
+        on_error(str(error))
     settings = _settings(config, self_signed)
     clients = settings.get("clients")
     try:
@@ -85,13 +90,13 @@ def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[s
             requires_tls_1_3=requires_tls_1_3,
         )
     if config.peer_cert_file or config.has_own_peer_certificate:
-        is_self_signed = config.has_own_peer_certificate
-        cert_file, key_file = self_signed.files if is_self_signed else (config.peer_cert_file, config.peer_key_file)
+        is_own = config.has_own_peer_certificate
+        cert_file, key_file = self_signed.files if is_own else (config.peer_cert_file, config.peer_key_file)
         found["members"] = ServerTls(
             cert_file=cert_file,
             key_file=key_file,
-            # Nobody signed the certificates that members make for themselves: there is nothing to check them against.
-            trusted_ca_file="" if is_self_signed else config.peer_trusted_ca_file,
+            # With --peer-auto-tls, each member has a CA of its own: there is nothing to check the others against.
+            trusted_ca_file="" if is_own and not config.ca_key_file else config.peer_trusted_ca_file,
             requires_certificate=True,
             crl_file=config.peer_crl_file,
             reads_serials_only=config.is_etcd,

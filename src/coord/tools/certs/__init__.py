@@ -1,6 +1,6 @@
 """TLS certificates: `issue.py` makes them, `files.py` keeps them in a directory, `describe.py` checks them.
 
-Only this package uses `cryptography`. It comes with the extra `tls` and takes 0.1 s to load, so a command imports from
+Only this package uses `cryptography`. It takes 0.1 s to load, so a command imports from
 here only when it runs. If it is missing, this import ends the command and says what to do.
 """
 
@@ -10,7 +10,7 @@ from typing import Final
 from coord.tools.errors import CommandError
 
 _OLDEST: Final = 42
-"""The major release that the extra asks for: systems often bring an older one of their own."""
+"""The major release that coord asks for: systems often bring an older one of their own."""
 
 try:
     import cryptography
@@ -20,6 +20,6 @@ except ImportError:
     _release = 0
 if _release < _OLDEST:
     raise CommandError(
-        f"certificates need coord's extra 'tls', which is the package cryptography from release {_OLDEST} on",
+        f"certificates need the package cryptography from release {_OLDEST} on",
         hint=f"install it with: {sys.executable} -m pip install 'cryptography>={_OLDEST}'",
     )

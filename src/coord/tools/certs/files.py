@@ -107,7 +107,12 @@ def read_or_make_ca(directory: Path, now: datetime) -> tuple[KeyPair, dict[str, 
 
 def read_ca(directory: Path, now: datetime) -> KeyPair:
     """Return the CA of `directory`. Raises `CommandError` if it cannot sign."""
-    path, key_path = pair_paths(directory, CA)
+    return read_ca_files(*pair_paths(directory, CA), now)
+
+
+def read_ca_files(path: Path, key_path: Path, now: datetime) -> KeyPair:
+    """Return the CA with this certificate and key. Raises `CommandError` if it cannot sign."""
+    directory = path.parent
     if not _exists(path):
         raise CommandError(f"{directory} has no CA", hint=f"'coord cert ca --dir {directory}' makes one")
     certificates = read_certificates(path)

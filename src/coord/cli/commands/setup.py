@@ -1,0 +1,268 @@
+"""`coord init`, `coord join` and `coord invite`."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from coord.cli.command import Command
+from coord.cli.commands.serve import run_node
+from coord.cli.flags import Flag, Parsed, duration_value, int_value, list_value, refuse_extra_arguments, text_value
+from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.passwords import ask_password, read_password
+from coord.cli.stdio import report_ignored, show, show_message
+from coord.client.profile import render_profile
+from coord.config import OPTIONS, ServeConfig, Url, load, read_file
+from coord.config.options import CLIENT_URL_DEFAULT
+from coord.protocol.invites import Token, parse_token
+from coord.tools.cert_subjects import read_host
+from coord.tools.errors import CommandError, bad_arguments, file_errors
+from coord.tools.setup import checks, membership
+from coord.tools.setup.exchange import members_in
+from coord.tools.setup.layout import Layout, render_settings
+from coord.tools.setup.systemd import Systemd
+from coord.transport.tls.context import Tls
+
+if TYPE_CHECKING:
+    from coord.tools.setup.steps import Setup
+
+SYSTEMD: Final = Systemd(Path("/"))
+_TTL_S_MAX: Final = 86_400
+_PORT_MAX: Final = 65_534
+_FIXED: Final = frozenset((
+    "auto-rejoin", "ca-key-file", "cert-file", "client-cert-auth", "client-cert-optional", "initial-cluster",
+    "initial-cluster-state", "insecure", "peer-cert-file", "peer-tls", "peer-trusted-ca-file", "trusted-ca-file",
+))  # fmt: skip
+"""The commands' promises rest on these settings."""
+
+
+def _init(line: Parsed, settings: Settings) -> None:
+    refuse_extra_arguments(line)
+    with file_errors(), cluster_errors():
+        setup = _setup(line, "n1", [])
+        if line.on("dry-run"):
+            _show_files(setup)
+        else:
+            setup.init(_show_tokens)
+
+
+def _join(line: Parsed, settings: Settings) -> None:
+    with file_errors(), cluster_errors():
+        token = _token(line)
+        setup = _setup(line, token.name, members_in(token)) if token else _setup(line, "", [])
+        if line.on("dry-run"):
+            _show_files(setup)
+        else:
+            setup.join(token)
+
+
+def _invite(line: Parsed, settings: Settings) -> None:
+    refuse_extra_arguments(line)
+    ttl_s, replace = line.seconds("ttl"), line.text("replace")
+    if not 1 <= ttl_s <= _TTL_S_MAX:
+        raise bad_arguments("--ttl takes 1s to 24h")
+    if "replace" in line.given and not replace:
+        raise bad_arguments("--replace needs the name of a member", "'coord member list' has the names")
+    with settings.client(exactly_once=True) as client:
+        token = membership.invite(client, (settings.tls or Tls()).context(), ttl_s, replace)
+    if settings.is_json:
+        show(json.dumps({"name": token.name, "token": token.text(), "expires_at": token.expires_at}).encode() + b"\n")
+        return
+    within = "an hour" if ttl_s == membership.TOKEN_TTL_S else f"{ttl_s:g} s"
+    show_message(f"Run this on the host that will be {token.name}. It works once, within {within}:")
+    _show_tokens([token])
+
+
+def _show_tokens(tokens: Sequence[Token]) -> None:
+    show("".join(f"coord join {token.text()}\n" for token in tokens).encode())
+
+
+def _show_files(setup: Setup) -> None:
+    files = {
+        **setup.public_files(),
+        setup.layout.profile: render_profile(setup.profile("(the CA)", "(root's certificate)", "(its key)")),
+        setup.layout.ca: "(the certificate of the cluster's CA)\n",
+        setup.layout.ca_key: "(its key)\n",
+        setup.layout.progress: "(how far this command has come)\n",
+    }
+    show("\n".join(f"# ==== {path}\n{text}" for path, text in files.items()).encode())
+    show_message("Nothing was checked or changed.")
+
+
+def _token(line: Parsed) -> Token | None:
+    """Return the token of the line or of standard input. A member with its data needs none."""
+    layout, hint = _layout(line), "'coord invite' on a member prints one"
+    if len(line.words) > 1:
+        raise bad_arguments("coord join takes one token", "the address comes after --address")
+    if not line.words and _has_settings(layout) and checks.has_data(_load(layout, read_file(str(layout.settings)))):
+        return None
+    text = line.words[0] if line.words else "-"
+    if text == "-":
+        text = ask_password("Token: ", hint) if sys.stdin.isatty() else read_password() or ""
+    if not (text := text.strip().removeprefix("coord join ")):
+        raise bad_arguments("coord join needs a token, as its argument or on standard input", hint)
+    if (token := parse_token(text)) is None:
+        raise bad_arguments("the join token is not valid: it was cut or changed", f"copy it again; {hint}")
+    return token
+
+
+def _layout(line: Parsed) -> Layout:
+    if "dir" not in line.given:
+        return Layout.of_system(SYSTEMD.root)
+    if not line.text("dir"):
+        raise bad_arguments("--dir needs a directory")
+    return Layout.within(Path(line.text("dir")).expanduser().resolve())
+
+
+def _has_settings(layout: Layout) -> bool:
+    """Return True if an earlier run has written the settings."""
+    return all(map(Path.exists, (layout.progress, layout.ca, layout.settings)))
+
+
+def _load(layout: Layout, text: str, flags: dict[str, str] | None = None) -> ServeConfig:
+    return load({**(flags or {}), "config-file": str(layout.settings)}, {}, lambda _: text)
+
+
+def _setup(line: Parsed, name: str, members: Sequence[Url]) -> Setup:
+    from coord.tools.setup.steps import Setup  # only here: it loads `cryptography`
+
+    layout, systemd = _layout(line), None if "dir" in line.given else SYSTEMD
+    text = _kept_settings(line, layout) if _has_settings(layout) else _new_settings(line, layout, name, members)
+    config = _load(layout, text)
+    if systemd and not line.on("dry-run"):
+        systemd.check(checks.places_of(config))
+    ignored = [option for option in OPTIONS if os.environ.get(option.variable)]
+    report_ignored(f"{option.variable} has no effect here: use --set {option.name}=VALUE" for option in ignored)
+
+    def run(node: ServeConfig) -> None:
+        run_node(node, (), lambda: load({"config-file": str(layout.settings)}, {}, read_file))
+
+    return Setup(layout, text, config, systemd, line.seconds("wait"), run, show_message)
+
+
+def _new_settings(line: Parsed, layout: Layout, name: str, members: Sequence[Url]) -> str:
+    host, port = _address(line) or checks.own_address(members), line.number("port")
+    if not 1 <= port <= _PORT_MAX:
+        raise bad_arguments(f"--port takes 1 to {_PORT_MAX}")
+    listen = [checks.resolve(host)]
+    if "dir" not in line.given and not Url(host, port).is_loopback:
+        listen.append(CLIENT_URL_DEFAULT.host)
+    url, peer_port = Url(host, port, is_tls=True), line.number("peer-port") or port + 1
+    text = render_settings(layout, line.text("name") or name, url, peer_port, listen, _more(line))
+    if not all(url.is_tls for url in _load(layout, text).listen_client_urls):
+        raise bad_arguments("listen-client-urls takes only https:// here")
+    if not line.on("dry-run") and layout.settings.exists() and read_file(str(layout.settings)) != text:
+        hint = "it is never overwritten: move it away, and give your own settings with --set"
+        raise CommandError(f"{layout.settings} exists, and differs from what --dry-run shows", hint=hint)
+    return text
+
+
+def _kept_settings(line: Parsed, layout: Layout) -> str:
+    text = read_file(str(layout.settings))
+    config = _load(layout, text)
+    url, peer = config.advertise_client_urls[0], config.initial_advertise_peer_urls[0]
+    given = {**line.given, "address": _address(line)}
+    for flag, value in (("address", url.host), ("port", url.port), ("peer-port", peer.port), ("name", config.name)):
+        if (given.get(flag) or value) != value:
+            hint = f"leave out --{flag}; 'coord member update' moves a member"
+            raise CommandError(f"{layout.settings} has the {flag} {value}, and is never overwritten", hint=hint)
+    if _load(layout, text, _more(line)) != config:
+        report_ignored([f"--set has no effect, because {layout.settings} exists: edit that file"])
+    return text
+
+
+def _address(line: Parsed) -> str:
+    return line.text("address") and str(read_host(line.text("address"))).lower()
+
+
+def _more(line: Parsed) -> dict[str, str]:
+    """Return the settings of `--set`. A comma may also be part of a value."""
+    found = {}
+    for item in filter(None, re.split(r",(?=[a-z-]+=)", ",".join(line.texts("set")))):
+        name, equals, value = item.partition("=")
+        if not equals or not re.fullmatch("[a-z-]+", name):
+            raise bad_arguments(f"--set takes NAME=VALUE, not {item}", "for example: --set election-timeout=5s")
+        if name in _FIXED:
+            raise bad_arguments(f"--set cannot change {name}", "the setup depends on it; edit coord.toml afterwards")
+        found[name] = value
+    return found
+
+
+_FLAGS: Final = (
+    Flag("address", "Where the other hosts reach this one. Needed if that is not clear.", "", text_value, "HOST"),
+    Flag("port", "The port for clients.", CLIENT_URL_DEFAULT.port, int_value, "PORT"),
+    Flag("peer-port", "The port for members. By default, it is the next one.", 0, int_value, "PORT"),
+    Flag("name", "The name of this member, instead of n1, n2 and so on.", "", text_value, "NAME"),
+    Flag(
+        "dir",
+        "Keep everything in this directory, and run the node in the foreground. It needs neither root nor systemd.",
+        "",
+        text_value,
+        "DIR",
+    ),
+    Flag("set", "A setting of 'coord serve' for this host. Repeat it for several.", (), list_value, "NAME=VALUE"),
+    Flag("wait", "How long each step may wait for the node or the cluster.", 300.0, duration_value, "DURATION"),
+    Flag("dry-run", "Print the files, and change nothing."),
+)
+
+init = Command(
+    "init",
+    _init,
+    usage="[flags]",
+    text="""
+    Found a cluster on this host, and print the commands for two more.
+
+    The node runs under systemd, with TLS, authentication, daily backups and compaction. Its files are in /etc/coord.
+    After a failure or Ctrl-C, the same command finishes the job. It overwrites no data and no edited file.
+    """,
+    examples="""
+    coord init --address 10.0.0.1
+    coord init --address 10.0.0.1 --set backup-dir=/mnt/backups --dry-run
+    coord init --address 127.0.0.1 --dir n1      # in the foreground; the profile is n1/client.toml
+    """,
+    flags=_FLAGS,
+    has_global_flags=False,
+)
+join = Command(
+    "join",
+    _join,
+    usage="[<token> | -] [flags]",
+    text="""
+    Make this host a member, with a token of 'coord init' or 'coord invite'.
+
+    The host is set up as by 'coord init'. It copies the data, and then gets its vote. After a failure or Ctrl-C, the
+    same command finishes the job. Without an argument, the token comes from standard input, where the host's other
+    users cannot see it.
+    """,
+    examples="""
+    coord join TOKEN --address 10.0.0.2
+    ssh root@10.0.0.1 coord invite | coord join
+    coord join TOKEN --address 127.0.0.2 --dir n2
+    """,
+    flags=_FLAGS,
+    has_global_flags=False,
+)
+invite = Command(
+    "invite",
+    _invite,
+    usage="[flags]",
+    text="""
+    Print the command by which one more host joins the cluster.
+
+    It needs the role root, and a majority of the members. The token works once. Whoever has it can become a member, and
+    so read and change everything.
+    """,
+    examples="""
+    coord invite
+    coord invite --replace n2      # n2 is removed when the new host joins
+    """,
+    flags=(
+        Flag("replace", "The dead member whose place and name the new host takes.", "", text_value, "NAME"),
+        Flag("ttl", "How long the token is valid.", membership.TOKEN_TTL_S, duration_value, "DURATION"),
+    ),
+)

@@ -1,0 +1,39 @@
+"""The file in which a node lists the members of its cluster, for the time when its data directory is empty."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final, NamedTuple
+
+_CHARACTERS_MAX: Final = 1 << 20
+
+
+class MemberUrls(NamedTuple):
+    """Where a member is reached."""
+
+    peer_urls: tuple[str, ...]
+    client_urls: tuple[str, ...]
+
+
+def render_members(members: Mapping[str, MemberUrls]) -> str:
+    """Return the text of the file."""
+    return json.dumps({name: members[name]._asdict() for name in sorted(members)}, indent=2) + "\n"
+
+
+def read_members(path: Path) -> dict[str, MemberUrls]:
+    """Return the members by name, and none if the file is missing. Raises `ValueError`."""
+    try:
+        with path.open(encoding="utf-8") as file:
+            found = json.loads(file.read(_CHARACTERS_MAX))
+        return {
+            name: MemberUrls(*(tuple(map(str, urls[key])) for key in MemberUrls._fields))
+            for name, urls in found.items()
+        }
+    except FileNotFoundError:
+        return {}
+    except OSError as error:
+        raise ValueError(f"{path}: {error.strerror}") from None
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        raise ValueError(f"{path} is no list of members: copy it from another member, or delete it") from None

@@ -1,0 +1,73 @@
+"""Join tokens, and how a cluster records them. docs/internals/joining.md has the exchange.
+
+An open token is a role without permissions, whose name has the token's hash. Only root can make or list roles, and
+every release stores them. A used token also has a user of that name.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b32decode, b32encode
+from hashlib import sha256
+from typing import Final
+
+from attrs import astuple, field, frozen
+
+from coord.codec import decode, encode
+from coord.errors import DecodeError
+
+JOIN_PATH: Final = "/join"
+TOKEN_PREFIX: Final = "coord1"
+_CHECKSUM_BYTES: Final = 4
+_RECORD: Final = re.compile(r"invite:(.+):([0-9]{1,12}):[0-9a-f]{32}")
+
+
+@frozen
+class Token:
+    """Lets one host become the member `name`, in place of the member `replaces` unless that is 0."""
+
+    name: str
+    expires_at: int
+    secret: bytes = field(repr=False)
+    ca_pin: bytes
+    endpoints: list[str]
+    replaces: int
+
+    def text(self) -> str:
+        """Return the token as one word of letters and digits."""
+        body = encode(list(astuple(self)))
+        return TOKEN_PREFIX + b32encode(body + sha256(body).digest()[:_CHECKSUM_BYTES]).decode().rstrip("=").lower()
+
+    def record(self, cluster_id: int) -> str:
+        """Return the name of its role. A restored cluster has another id, so a backup revives no used token."""
+        digest = sha256(f"{cluster_id} {self.text()}".encode()).hexdigest()
+        return f"invite:{self.name}:{self.expires_at}:{digest[:32]}"
+
+
+def parse_token(text: str) -> Token | None:
+    """Return the token, or None if the text is cut or changed."""
+    digits = text.removeprefix(TOKEN_PREFIX).upper()
+    try:
+        items = decode(b32decode(digits + "=" * (-len(digits) % 8))[:-_CHECKSUM_BYTES])
+    except (ValueError, DecodeError):
+        return None
+    if type(items) is not list or list(map(type, items)) != [str, int, bytes, bytes, list, int]:
+        return None
+    token = Token(*items)
+    return token if {type(one) for one in token.endpoints} == {str} and token.text() == text else None
+
+
+def parse_record(role: str) -> tuple[str, int] | None:
+    """Return the member's name and the expiry in the name of a token's role or user. Other names give None."""
+    found = _RECORD.fullmatch(role)
+    return None if found is None else (found[1], int(found[2]))
+
+
+def ca_pin(pem: str) -> bytes:
+    """Return the hash of a whole CA file. A pin of one certificate would let an impostor add its own to the file."""
+    return sha256("".join(pem.split()).encode()).digest()
+
+
+def claim_hash(claim: str) -> str:
+    """Return what a used token's user has in place of a password hash. It has that form, and fits no password."""
+    return "$2a$10$" + "." * 22 + sha256(claim.encode()).hexdigest()[:31]

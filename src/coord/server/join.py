@@ -1,0 +1,140 @@
+"""Answers `coord join`: anybody gets the CA's certificate, and the first host with a valid token gets its key."""
+
+from __future__ import annotations
+
+import hmac
+import json
+import time
+from collections import OrderedDict
+from typing import Final
+from urllib.parse import unquote
+
+import trio
+from attrs import define, field
+
+from coord.config import ServeConfig, Url
+from coord.config.addresses import parse_url
+from coord.limits import JOIN_FAILURE_PAUSE_S, JOIN_FAILURES_FREE, LOGIN_FAILURES_KEPT
+from coord.node.node import Node
+from coord.observe.metrics import Metrics
+from coord.protocol.invites import Token, claim_hash, parse_token
+from coord.protocol.ops import Method, Op
+from coord.server.admission import address_of
+from coord.server.own_requests import ask_own_node
+from coord.transport.http import HttpRequest, HttpResponse, RefusedError
+from coord.transport.tls.context import read_pem
+
+_TIMEOUT_S: Final = 20.0
+_DIAL_S: Final = 5.0
+_ANOTHER: Final = "'coord invite' on a member makes another"
+
+
+@define
+class AttemptLimit:
+    """A leaky bucket for each address. An attempt counts before it is judged, so parallel ones gain nothing."""
+
+    _empty_at: OrderedDict[str, float] = field(factory=OrderedDict)
+
+    def admit(self, address: str, now: float) -> bool:
+        """Count an attempt, or return False if the address has to wait."""
+        empty_at = max(self._empty_at.get(address, now), now) + JOIN_FAILURE_PAUSE_S
+        if empty_at - now > JOIN_FAILURES_FREE * JOIN_FAILURE_PAUSE_S:
+            return False
+        self._empty_at[address] = empty_at
+        self._empty_at.move_to_end(address)
+        if len(self._empty_at) > LOGIN_FAILURES_KEPT:
+            self._empty_at.popitem(last=False)
+        return True
+
+    def refund(self, address: str) -> None:
+        """Take back an attempt whose token was right."""
+        if address in self._empty_at:
+            self._empty_at[address] -= JOIN_FAILURE_PAUSE_S
+
+
+@define(eq=False)
+class JoinService:
+    """Serves `JOIN_PATH`. The router logs each refusal, so no text here repeats a token."""
+
+    config: ServeConfig
+    node: Node
+    metrics: Metrics
+    _attempts: AttemptLimit = field(factory=AttemptLimit)
+
+    async def answer(self, request: HttpRequest, peer: str) -> HttpResponse:
+        """Answer a request that came by TLS. Raises `RefusedError`."""
+        if request.method == "GET":
+            peer_url = str(self.config.initial_advertise_peer_urls[0])
+            return _json(ca=_read(self.config.peer_trusted_ca_file), time=time.time(), peer_url=peer_url)
+        if request.method != "POST":
+            raise RefusedError(405, "this path is for 'coord join'", ("Allow", "GET, POST"))
+        if not self._attempts.admit(address_of(peer), trio.current_time()):
+            pause = "Retry-After", f"{JOIN_FAILURE_PAUSE_S:.0f}"
+            raise RefusedError(429, "too many wrong join tokens came from this address: try again later", pause)
+        with trio.move_on_after(_TIMEOUT_S):
+            return await self._redeem(request.headers, peer)
+        raise RefusedError(503, "the cluster does not answer")
+
+    async def _redeem(self, headers: dict[str, str], peer: str) -> HttpResponse:
+        node = self.node
+        try:
+            token = parse_token(headers["authorization"].removeprefix("Bearer "))
+            claim, name = claim_hash(headers["coord-claim"]), unquote(headers["coord-name"])
+            url = parse_url(headers["coord-peer-url"]).plain
+        except (KeyError, ValueError):
+            token = None
+        if token is None:
+            raise RefusedError(400, "this is no request of 'coord join'")
+        # After a linearizable read, this member knows of each token that was made, used or revoked before.
+        if error := await ask_own_node(node.service, self.metrics, Method.MEMBER_LIST, True):
+            raise RefusedError(503, error.text)
+        self._is_claimed(token, claim)
+        self._attempts.refund(address_of(peer))
+        self._check_free(token, name, url)
+        await self._dial(url)
+        key = _read(self.config.ca_key_file)
+        # A user is added once, so the log decides a race. Its hash tells the winner's second try from another host.
+        error = await ask_own_node(node.service, self.metrics, Op.USER_ADD, token.record(node.cluster_id), claim)
+        if not self._is_claimed(token, claim):
+            raise RefusedError(503, "the token's use was not recorded" if error is None else error.text)
+        node.log("cluster.token.used", name=name, url=str(url), peer=peer)
+        return _json(ca_key=key)
+
+    def _is_claimed(self, token: Token, claim: str) -> bool:
+        """Return whether this claim has the token already. Raises `RefusedError` if it cannot get the token."""
+        auth, record = self.node.machine.auth, token.record(self.node.cluster_id)
+        if not auth.is_enabled:  # any client could have made the role
+            raise RefusedError(403, "join tokens need authentication: run 'coord auth enable' on a member")
+        if token.expires_at <= time.time():
+            raise RefusedError(403, f"the join token has expired: {_ANOTHER}")
+        user = auth.users.get(record)
+        if record not in auth.roles or (user is not None and not hmac.compare_digest(user.password, claim)):
+            raise RefusedError(403, f"the join token was used already, revoked, or never made: {_ANOTHER}")
+        return user is not None
+
+    def _check_free(self, token: Token, name: str, url: Url) -> None:
+        for member in self.node.machine.members.values():
+            is_in_the_way = member.incarnation if str(url) in member.peer_urls else member.name == name
+            if is_in_the_way and member.id != token.replaces:
+                remedy = f"choose another, or take a token from 'coord invite --replace {member.name}'"
+                raise RefusedError(409, f"the member {member.name} has this address or name: {remedy}")
+
+    async def _dial(self, url: Url) -> None:
+        """Find a firewall or a wrong address before the token is spent. The command listens there meanwhile."""
+        try:
+            with trio.fail_after(_DIAL_S):
+                await (await trio.open_tcp_stream(url.host, url.port)).aclose()
+        except (OSError, trio.TooSlowError):
+            remedy = "check --address, and open that port in the firewall"
+            raise RefusedError(409, f"{self.node.name} cannot reach {url.authority}: {remedy}") from None
+
+
+def _read(file: str) -> str:
+    try:
+        return read_pem(file).decode("ascii", "ignore")
+    except OSError as error:
+        raise RefusedError(503, f"the node cannot read {file}: {error.strerror}") from None
+
+
+def _json(**items: object) -> HttpResponse:
+    return HttpResponse(200, json.dumps(items).encode(), "application/json", (("Cache-Control", "no-store"),))

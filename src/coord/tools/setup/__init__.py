@@ -1,0 +1,1 @@
+"""`coord init`, `join` and `invite`. docs/internals/joining.md explains the design."""

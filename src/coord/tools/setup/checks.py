@@ -1,0 +1,129 @@
+"""What is checked before a host is changed. Each check raises `CommandError`, which names the remedy."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import shutil
+import socket
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from coord.config import ServeConfig, Url
+from coord.limits import MIB, SPACE_RESERVE_BYTES, WAL_SEGMENT_BYTES
+from coord.store.data_directory import IDENTITY_NAME, LOCK_NAME, LOST_AND_FOUND
+from coord.tools.errors import CommandError, bad_arguments
+
+_FREE_BYTES_MIN: Final = 3 * WAL_SEGMENT_BYTES + SPACE_RESERVE_BYTES
+_OF_WAITING_NODE: Final = frozenset((IDENTITY_NAME, LOCK_NAME, LOST_AND_FOUND, "certificates"))
+_CLOCK_SKEW_S_MAX: Final = 60.0
+"""Logins allow for as much."""
+_YEAR_MIN: Final = 2025
+_DIAL_S: Final = 5.0
+_SIOCGIFADDR: Final = 0x8915
+_LOCAL_INTERFACES: Final = ("lo", "docker", "br-", "virbr", "cni", "podman", "lxcbr", "lxdbr")
+
+
+def has_data(config: ServeConfig) -> bool:
+    """Return whether the data directory has more than a node leaves that only waited for its cluster."""
+    path = Path(config.data_dir)
+    return path.exists() and any(one.name not in _OF_WAITING_NODE for one in path.iterdir())
+
+
+def places_of(config: ServeConfig) -> list[Path]:
+    """Return the directories that the node writes to."""
+    members = config.members_file and Path(config.members_file).parent
+    return [Path(one) for one in (config.data_dir, config.backup_dir, config.archive_dir, members) if one]
+
+
+def check_disks(config: ServeConfig) -> None:
+    """Check that the node's directories can be made, and that the log has room."""
+    for place in places_of(config):
+        if not place.is_absolute():
+            raise bad_arguments(f"{place} is a relative path", "give the whole path")
+        nearest = next(one for one in (place, *place.parents) if one.exists())
+        if not nearest.is_dir() or not os.access(nearest, os.W_OK | os.X_OK):
+            raise CommandError(f"{nearest} is no directory that can be written", hint="check its owner and its mount")
+        if place == Path(config.data_dir) and (free := shutil.disk_usage(nearest).free) < _FREE_BYTES_MIN:
+            text = f"the disk of {place} has {free // MIB} MiB free, and a node needs {_FREE_BYTES_MIN // MIB} MiB"
+            raise CommandError(text, hint="make room, or choose another place with --set data-dir=DIR")
+
+
+def check_clock(ahead_s: float = 0.0) -> None:
+    """Check that the clock is set. `ahead_s` is how far it is ahead of the cluster's."""
+    hint = "certificates and logins need the right time: 'timedatectl set-ntp true' sets it"
+    if time.gmtime().tm_year < _YEAR_MIN:
+        raise CommandError(f"the clock of this host says {time.strftime('%Y-%m-%d')}", hint=hint)
+    if abs(ahead_s) > _CLOCK_SKEW_S_MAX:
+        how = "ahead of" if ahead_s > 0 else "behind"
+        raise CommandError(f"the clock of this host is {abs(ahead_s):.0f} s {how} the cluster's", hint=hint)
+
+
+@contextmanager
+def holding_ports(config: ServeConfig) -> Iterator[None]:
+    """Listen where the node will. So the ports are free, and a member can try to reach them."""
+    with ExitStack() as sockets:
+        for url in (*config.listen_client_urls, *config.listen_peer_urls, *config.listen_metrics_urls):
+            family = socket.AF_INET6 if ":" in url.host else socket.AF_INET
+            try:
+                sockets.enter_context(socket.create_server((url.host, url.port), family=family))
+            except OSError as error:
+                if error.errno == errno.EADDRNOTAVAIL:
+                    hint = "give --address one that 'ip address' lists"
+                    raise CommandError(f"{url.host} is no address of this host", hint=hint) from None
+                text = f"cannot listen on port {url.port} of {url.host}: {os.strerror(error.errno or 0)}"
+                raise CommandError(text, hint="stop what uses it ('ss -ltnp'), or choose another --port") from None
+        yield
+
+
+def check_reachable(url: Url) -> None:
+    """Check the peer port of a member whose client port has answered."""
+    try:
+        socket.create_connection((url.host, url.port), _DIAL_S).close()
+    except OSError as error:
+        text = f"cannot reach the peer port {url.authority}: {error.strerror or error}"
+        raise CommandError(text, hint="open that port in the firewall") from None
+
+
+def resolve(host: str) -> str:
+    """Return the IP address to listen on."""
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except OSError as error:
+        raise CommandError(f"{host} has no address: {error.strerror}", hint="give --address an IP address") from None
+    addresses = [str(one[4][0]) for one in sorted(found)]
+    address = min(addresses, key=lambda one: Url(one, 0).is_loopback)
+    if Url(address, 0).is_loopback and not Url(host, 0).is_loopback:
+        hint = "give --address an IP address, or correct /etc/hosts"
+        raise CommandError(f"{host} is {address} here, which no other host can reach", hint=hint)
+    return address
+
+
+def own_address(members: Sequence[Url]) -> str:
+    """Return the address with the route to these members. Without members, return the host's only address."""
+    found = sorted(set(_sources_for(members) if members else _interface_addresses()))
+    if len(found) != 1:
+        text = f"this host has several addresses: {', '.join(found)}" if found else "this host's address is not clear"
+        raise bad_arguments(text, "say with --address where the other hosts reach this one")
+    return found[0]
+
+
+def _sources_for(members: Sequence[Url]) -> Iterator[str]:
+    for url in members:
+        with suppress(OSError):
+            family, kind, _, _, target = socket.getaddrinfo(url.host, url.port, type=socket.SOCK_DGRAM)[0]
+            with socket.socket(family, kind) as sock:
+                sock.connect(target)  # chooses a route, and sends nothing
+                yield sock.getsockname()[0]
+
+
+def _interface_addresses() -> Iterator[str]:
+    for _, name in socket.if_nameindex() if sys.platform == "linux" else ():
+        if not name.startswith(_LOCAL_INTERFACES):
+            with suppress(OSError), socket.socket() as sock:
+                yield socket.inet_ntoa(fcntl.ioctl(sock, _SIOCGIFADDR, name.encode().ljust(40, b"\0"))[20:24])

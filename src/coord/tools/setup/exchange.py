@@ -1,0 +1,113 @@
+"""The requests over HTTPS by which a new host gets the CA. `server/join.py` answers them."""
+
+from __future__ import annotations
+
+import json
+import ssl
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+from http import HTTPStatus
+from http.client import HTTPException, HTTPSConnection
+from typing import Final
+from urllib.parse import quote
+
+from attrs import frozen
+
+from coord.config import Url
+from coord.config.addresses import parse_url
+from coord.limits import MIB
+from coord.protocol.invites import JOIN_PATH, Token, ca_pin
+from coord.tools.errors import CommandError
+from coord.transport.tls.context import Tls
+
+_DIAL_S: Final = 10.0
+_ANSWER_S: Final = 30.0
+
+
+class NotYetError(CommandError):
+    """A step has failed for a reason that may pass."""
+
+
+@frozen
+class Contact:
+    """What a member tells everybody. `ahead_s` is how far this host's clock is ahead of the member's."""
+
+    url: Url
+    peer_url: Url
+    ca: str
+    ahead_s: float
+
+
+def request(url: Url, context: ssl.SSLContext, path: str, headers: Mapping[str, str] | None = None) -> bytes:
+    """Return the body of a GET, or of a POST if there are headers. Raises `CommandError`."""
+    try:
+        with closing(HTTPSConnection(url.host, url.port, timeout=_DIAL_S, context=context)) as connection:
+            connection.connect()
+            connection.sock.settimeout(_ANSWER_S if headers else _DIAL_S)
+            connection.request("POST" if headers else "GET", path, headers=headers or {})
+            with connection.getresponse() as response:
+                status, body = response.status, response.read(MIB)
+    except ssl.SSLCertVerificationError as error:
+        raise CommandError(f"{url.authority} has no certificate of the cluster's CA: {error.verify_message}") from None
+    except (OSError, HTTPException) as error:
+        raise NotYetError(f"cannot reach {url.authority}: {getattr(error, 'strerror', None) or error}") from None
+    if status == HTTPStatus.OK:
+        return body
+    lines = [line for line in body.decode(errors="replace").splitlines() if not line.startswith("[+]")]
+    may_pass = status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE)
+    raise (NotYetError if may_pass else CommandError)(f"{url.authority} says: {'; '.join(lines)[:500]}")
+
+
+def contact(url: Url, context: ssl.SSLContext) -> Contact:
+    """Ask a member for its CA and its time. Raises `CommandError`."""
+    try:
+        page = json.loads(request(url, context, JOIN_PATH))
+        ca = page["ca"].encode("ascii").decode()
+        return Contact(url, parse_url(page["peer_url"]), ca, time.time() - page["time"])
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        raise CommandError(f"{url.authority} is no node of coord") from None
+
+
+def members_in(token: Token) -> list[Url]:
+    """Return the client URLs in a token."""
+    return [parse_url(f"https://{endpoint}") for endpoint in token.endpoints]
+
+
+def find_members(token: Token, say: Callable[[str], None]) -> list[Contact]:
+    """Return the members that answer with the token's CA, at least one. Nothing of the token is sent."""
+    found, problems = [], []
+    for url in members_in(token):
+        try:
+            member = contact(url, Tls(verify=False).context())
+            if ca_pin(member.ca) != token.ca_pin:
+                raise CommandError(f"{url.authority} has another CA than the token names, so it does not get the token")
+            found.append(member)
+        except CommandError as error:
+            problems.append(error.text)
+    if not found:
+        hint = "check that the cluster runs and that its ports are open, or run 'coord invite' on a member that runs"
+        raise CommandError("; ".join(problems), hint=hint)
+    for problem in problems:
+        say(f"Warning: {problem}")
+    return found
+
+
+def redeem(token: Token, members: Sequence[Contact], claim: str, name: str, peer_url: Url) -> str:
+    """Spend the token, and return the CA's key. The same `claim` gets the key again. Raises `CommandError`."""
+    headers = {
+        "Authorization": f"Bearer {token.text()}",
+        "Coord-Claim": claim,
+        "Coord-Name": quote(name),
+        "Coord-Peer-URL": str(peer_url),
+    }
+    problems = []
+    for member in members:
+        # Anybody can show the CA's certificate. Only this handshake proves that the server is a member.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(cadata=member.ca)
+        try:
+            return str(json.loads(request(member.url, context, JOIN_PATH, headers))["ca_key"])
+        except NotYetError as error:
+            problems.append(error.text)
+    raise NotYetError("; ".join(problems))

@@ -1,0 +1,45 @@
+"""Runs a node in the command's own process, so that no way of ending the command leaves a node behind."""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+from collections.abc import Callable
+
+from coord.tools.errors import CommandError
+
+_STOPPED = "the node has stopped before its setup was finished"
+
+
+def run_beside(node: Callable[[], None], steps: Callable[[], None], *, keeps_running: bool) -> None:
+    """Run `steps` in a thread while the node runs. The node stops if they fail, and else unless `keeps_running`."""
+    outcomes: list[Exception | None] = []
+
+    def work() -> None:
+        try:
+            steps()
+        except Exception as error:
+            outcomes.append(error)
+        else:
+            outcomes.append(None)
+        if outcomes[0] is not None or not keeps_running:
+            os.kill(os.getpid(), signal.SIGTERM)
+
+    def end_early(number: int, frame: object) -> None:
+        """End a node that does not handle signals yet, as the signal would, but say why."""
+        os.write(2, f"Error: {next(filter(None, outcomes), _STOPPED)}\n".encode(errors="replace"))
+        os._exit(1)
+
+    before = signal.signal(signal.SIGTERM, end_early)
+    threading.Thread(target=work, name="setup", daemon=True).start()
+    try:
+        node()
+    except SystemExit:
+        pass  # it was stopped while it waited for its cluster
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    if not outcomes:
+        raise CommandError(_STOPPED, hint="the same command finishes it")
+    if outcomes[0] is not None:
+        raise outcomes[0]

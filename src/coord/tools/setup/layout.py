@@ -1,0 +1,99 @@
+"""Where a host keeps its files, and the text of its settings."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+
+from attrs import frozen
+
+from coord.config import Url
+
+
+@frozen
+class Layout:
+    """The places of one member. `home` has the files for the operator, and the node writes only to the others."""
+
+    home: Path
+    data: Path
+    backups: Path
+    members: Path
+
+    @classmethod
+    def of_system(cls, root: Path) -> Layout:
+        """Return the places of a systemd service."""
+        lib = root / "var/lib"
+        return cls(root / "etc/coord", lib / "coord", lib / "coord-backups", lib / "coord-members/members.json")
+
+    @classmethod
+    def within(cls, directory: Path) -> Layout:
+        """Return the places for `--dir`."""
+        return cls(directory, directory / "data", directory / "backups", directory / "members.json")
+
+    @property
+    def settings(self) -> Path:
+        """The node's settings."""
+        return self.home / "coord.toml"
+
+    @property
+    def profile(self) -> Path:
+        """The profile of root."""
+        return self.home / "client.toml"
+
+    @property
+    def ca(self) -> Path:
+        """The CA's certificate."""
+        return self.home / "ca.crt"
+
+    @property
+    def ca_key(self) -> Path:
+        """The CA's key."""
+        return self.home / "ca.key"
+
+    @property
+    def progress(self) -> Path:
+        """How far the command has come."""
+        return self.home / "setup.json"
+
+
+def render_settings(
+    layout: Layout, name: str, url: Url, peer_port: int, listen: list[str], more: Mapping[str, str]
+) -> str:
+    """Return `coord.toml`. Clients are served at all addresses of `listen`, and members at the first."""
+    sections: dict[str, dict[str, object]] = {
+        "This member.": {
+            "name": name,
+            "data-dir": layout.data,
+            "listen-client-urls": [Url(host, url.port, is_tls=True) for host in listen],
+            "listen-peer-urls": [Url(listen[0], peer_port, is_tls=True)],
+            "advertise-client-urls": [url],
+            "initial-advertise-peer-urls": [Url(url.host, peer_port, is_tls=True)],
+        },
+        "With an empty data-dir, the node asks the members that it last knew. It never founds a cluster.": {
+            "initial-cluster-state": "existing",
+            "members-file": layout.members,
+        },
+        "The node signs and renews its own certificate. A client needs a password or a certificate.": {
+            "ca-key-file": layout.ca_key,
+            "peer-trusted-ca-file": layout.ca,
+            "trusted-ca-file": layout.ca,
+            "client-cert-auth": True,
+            "client-cert-optional": True,
+        },
+        "History and backups.": {
+            "auto-compaction-retention": "24h",
+            "auto-compaction-before-quota": True,
+            "backup-dir": layout.backups,
+            "backup-interval": "24h",
+            "backup-keep": 7,
+        },
+    }
+    if rest := {key: value for key, value in more.items() if not any(key in one for one in sections.values())}:
+        sections["From --set."] = dict(rest)
+    lines = ["# The settings of this node. 'coord serve --help' explains each. Restart the node after a change."]
+    for comment, settings in sections.items():
+        lines += ["", f"# {comment}"]
+        for key, value in settings.items():
+            lines.append(f"{key} = {json.dumps(more.get(key, value), default=str, ensure_ascii=False)}")
+    return "\n".join(lines) + "\n"

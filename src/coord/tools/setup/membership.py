@@ -1,0 +1,123 @@
+"""What the commands ask of the cluster, as root. Each function can be repeated after a failure at any point."""
+
+from __future__ import annotations
+
+import secrets
+import ssl
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from itertools import count
+from typing import TYPE_CHECKING, Final
+
+from coord.config import Url
+from coord.config.addresses import parse_url
+from coord.errors import FailedPrecondition
+from coord.protocol.entries import Member
+from coord.protocol.invites import Token, ca_pin, parse_record
+from coord.tools.errors import CommandError
+from coord.tools.setup.exchange import Contact, NotYetError, contact
+
+if TYPE_CHECKING:
+    from coord.client.sync.client import BlockingClient
+
+TOKEN_TTL_S: Final = 3600.0
+_SECRET_BYTES: Final = 16
+
+
+@contextmanager
+def unless_done() -> Iterator[None]:
+    """Accept that a user or a role has been added or deleted already."""
+    try:
+        yield
+    except FailedPrecondition as error:
+        if not error.text.endswith(("name already exists", "name not found")):
+            raise
+
+
+def enable_authentication(client: BlockingClient) -> None:
+    """Add root, who has a certificate and no password, and enable authentication."""
+    with unless_done():
+        client.user_add("root")
+    client.user_grant("root", "root")
+    client.auth_enable()
+
+
+def invite(client: BlockingClient, context: ssl.SSLContext, ttl_s: float, replace: str = "") -> Token:
+    """Make a token. `replace` is the name or the id of a dead member. `context` verifies the members."""
+    if not client.auth_status().enabled:
+        hint = "they are for clusters from 'coord init', with 'coord auth enable'; others use 'coord member add'"
+        raise CommandError("join tokens need authentication", hint=hint)
+    roles, listed = client.role_list().names, client.member_list()
+    dead = _find_dead(client, listed.members, replace) if replace else None
+    # The member that has just answered comes first.
+    members = sorted(listed.members, key=lambda one: one.id != listed.header.member_id)
+    urls = [parse_url(one.client_urls[0]) for one in members if one.client_urls and one is not dead]
+    member = _first_contact(urls, context)
+    now, taken = time.time() - member.ahead_s, {one.name for one in members}
+    for record in {*roles, *client.user_list().names}:
+        if (found := parse_record(record)) is not None:
+            if found[1] <= now:
+                revoke(client, record)
+            else:
+                taken.add(found[0])
+    name = (dead and dead.name) or next(f"n{number}" for number in count(1) if f"n{number}" not in taken)
+    secret, endpoints = secrets.token_bytes(_SECRET_BYTES), [url.authority for url in urls]
+    token = Token(name, int(now + ttl_s), secret, ca_pin(member.ca), endpoints, dead.id if dead else 0)
+    client.role_add(token.record(listed.header.cluster_id))
+    return token
+
+
+def _first_contact(urls: Sequence[Url], context: ssl.SSLContext) -> Contact:
+    problems = []
+    for url in urls:
+        try:
+            return contact(url, context)
+        except CommandError as error:
+            problems.append(error.text)
+    hint = "only nodes with ca-key-file do, as 'coord init' makes them; for others, use 'coord member add'"
+    raise NotYetError(f"no member takes join tokens: {'; '.join(problems)}", hint=hint)
+
+
+def _find_dead(client: BlockingClient, members: Sequence[Member], word: str) -> Member:
+    found = [one for one in members if word in (one.name, f"{one.id:x}")]
+    if len(found) != 1:
+        names = ", ".join(sorted(f"{one.name} ({one.id:x})".lstrip() for one in members))
+        raise CommandError(f"{len(found) or 'no'} members are called {word}", hint=f"name one of: {names}")
+    if any(one.id == found[0].id and one.is_reachable for one in client.overview().members):
+        raise CommandError(f"{found[0].name} is running", hint="only a dead member is replaced: stop its node first")
+    return found[0]
+
+
+def revoke(client: BlockingClient, record: str) -> None:
+    """Delete what the cluster has of a token. The role goes first: without the user, it would be an unused token."""
+    with unless_done():
+        client.role_delete(record)
+    with unless_done():
+        client.user_delete(record)
+
+
+def add_learner(client: BlockingClient, peer_url: Url, replaces: int) -> None:
+    """Add this host without a vote, so that it costs no quorum if it never starts."""
+    members = client.member_list().members
+    if any(one.id == replaces for one in members):
+        client.member_remove(_find_dead(client, members, f"{replaces:x}").id)
+    if _member_at(client, peer_url) is None:
+        client.member_add([f"https://{peer_url.authority}"], is_learner=True)
+
+
+def promote(client: BlockingClient, peer_url: Url) -> None:
+    """Give this host its vote."""
+    member = _member_at(client, peer_url)
+    if member is None:
+        raise CommandError("the cluster has removed this member", hint="empty its data-dir, and join with a new token")
+    if member.is_learner:
+        try:
+            client.member_promote(member.id)
+        except FailedPrecondition as error:
+            raise NotYetError(error.text) from None
+
+
+def _member_at(client: BlockingClient, peer_url: Url) -> Member | None:
+    members = client.member_list().members
+    return next((one for one in members if any(parse_url(url).plain == peer_url for url in one.peer_urls)), None)

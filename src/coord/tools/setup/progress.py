@@ -1,0 +1,51 @@
+"""How far the setup of a host has come. It is on the disk, so that the same command can go on."""
+
+from __future__ import annotations
+
+import json
+import secrets
+from enum import StrEnum
+from pathlib import Path
+
+from attrs import asdict, field, frozen
+
+from coord.atomic_file import write_atomically
+from coord.tools.errors import CommandError
+
+
+class Stage(StrEnum):
+    """The stages, in their order. All steps between two of them can be repeated."""
+
+    BEGUN = "begun"
+    WRITTEN = "written"
+    """The host has the CA and its files, so it needs no token any more."""
+    MEMBER = "member"
+    """The cluster is founded, or has added this member. From here on, nothing founds one."""
+    DONE = "done"
+
+
+@frozen
+class Progress:
+    """`command` is `init` or `join`. `claim` proves that it was this host that used a token."""
+
+    command: str
+    stage: Stage = field(default=Stage.BEGUN, converter=Stage)
+    token_sha256: str = ""
+    claim: str = field(factory=secrets.token_hex, repr=False)
+    record: str = ""
+    """The role of the token, until it is deleted."""
+
+    def save(self, path: Path) -> None:
+        """Write the file."""
+        write_atomically(path, json.dumps(asdict(self), indent=2) + "\n", 0o600)
+
+
+def read_progress(path: Path) -> Progress | None:
+    """Return what an earlier command has saved, if there was one."""
+    try:
+        return Progress(**json.loads(path.read_bytes()))
+    except FileNotFoundError:
+        return None
+    except (ValueError, TypeError):
+        hint = "restore it; a node that is set up already runs without it"
+        raise CommandError(f"{path} is damaged", hint=hint) from None

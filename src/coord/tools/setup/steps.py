@@ -1,0 +1,333 @@
+"""The steps of `coord init` and `coord join`, in their order. No step replaces a file that an operator may edit."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import ssl
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from hashlib import sha256
+from pathlib import Path
+from typing import Final, TypeVar
+
+from attrs import define, evolve, field
+
+from coord.atomic_file import write_atomically
+from coord.client.profile import Profile, render_profile
+from coord.client.sync.client import BlockingClient, connect_sync
+from coord.config import ServeConfig, Url, read_file
+from coord.errors import ConnectionFailed, DeadlineExceeded, Unavailable
+from coord.members_file import MemberUrls, render_members
+from coord.protocol.invites import Token, ca_pin, parse_record
+from coord.store.offline.restore import chown_to_owner
+from coord.tools.certs.cluster_ca import new_ca, sign_root
+from coord.tools.errors import CommandError
+from coord.tools.setup import checks, exchange, membership
+from coord.tools.setup.foreground import run_beside
+from coord.tools.setup.layout import Layout
+from coord.tools.setup.progress import Progress, Stage, read_progress
+from coord.tools.setup.systemd import Systemd
+from coord.transport.tls.context import Tls
+
+Result = TypeVar("Result")
+_VOTERS: Final = 3
+_PAUSE_S_MAX: Final = 2.0
+_REPORT_S: Final = 5.0
+_REQUEST_S: Final = 15.0
+
+
+@define(eq=False)
+class Setup:
+    """One run of a command. `config` is what the text `settings` means. Without `systemd`, the node runs here."""
+
+    layout: Layout
+    settings: str
+    config: ServeConfig
+    systemd: Systemd | None
+    wait_s: float
+    run_node: Callable[[ServeConfig], None]
+    say: Callable[[str], None]
+    _progress: Progress = field(init=False)
+
+    def public_files(self) -> dict[Path, str]:
+        """Return the files that have no keys."""
+        units = self.systemd.files(self.layout.settings, checks.places_of(self.config)) if self.systemd else {}
+        return {self.layout.settings: self.settings, **units}
+
+    def profile(self, ca: str, certificate: str, key: str) -> Profile:
+        """Return the profile of root."""
+        return Profile((str(self._url),), ca, certificate, key, members_file=self.config.members_file)
+
+    # ---- init
+
+    def init(self, show: Callable[[Sequence[Token]], None]) -> None:
+        """Found a cluster, and show tokens for two more hosts."""
+        with self._begin("init"):
+            if self._progress.stage is Stage.DONE:
+                self._start_again()
+                return
+            if self._progress.stage is Stage.MEMBER:
+                self._start(lambda: self._invite(show))
+                return
+            with self._checked():
+                if self._progress.stage is Stage.BEGUN:
+                    self._reach(Stage.BEGUN)
+                    self._write_ca(*new_ca())
+                self._write_files()
+                self._reach(Stage.WRITTEN)
+            self.say("Founding the cluster, with TLS and authentication")
+            # No file ever says "new", so only this process can found a cluster. Until authentication is enabled, the
+            # node wants a certificate from each client.
+            founder = evolve(self.config, initial_cluster_state="new", members_file="")
+            quiet = evolve(founder, backup_dir="", archive_dir="", audit=False, audit_strict=False, log_level="error")
+            run_beside(lambda: self.run_node(quiet), self._secure, keeps_running=False)
+            if self.systemd:
+                chown_to_owner(Path(self.config.data_dir))
+            self._reach(Stage.MEMBER)
+            self._start(lambda: self._invite(show))
+
+    def _secure(self) -> None:
+        self._retry(self._check_ready)
+        with self._client([self._url]) as client:
+            self._retry(lambda: membership.enable_authentication(client))
+
+    def _invite(self, show: Callable[[Sequence[Token]], None]) -> None:
+        def make() -> list[Token]:
+            # An interrupted run may have made tokens that nobody has seen.
+            for record in filter(parse_record, client.role_list().names):
+                membership.revoke(client, record)
+            missing = _VOTERS - len(client.member_list().members)
+            return [membership.invite(client, self._context(), membership.TOKEN_TTL_S) for _ in range(missing)]
+
+        with self._client([self._url]) as client:
+            tokens = self._retry(make)
+        self.say(f"{self.config.name} serves at {self._url}. {self._how_to_use}")
+        self.say("Run one of these lines on each other host. Each works once, within an hour:")
+        show(tokens)
+        self._reach(Stage.DONE)
+
+    # ---- join
+
+    def join(self, token: Token | None) -> None:
+        """Become a voter of the token's cluster. A host that has its data needs no token."""
+        with self._begin("join"):
+            if token is not None:
+                self._take(token)
+                if self._progress.stage is Stage.BEGUN:
+                    self._redeem(token)
+                if self._progress.stage is Stage.WRITTEN:
+                    self._add(token)
+            if self._progress.stage is Stage.DONE:
+                self._start_again()
+            else:
+                self._start(self._promote)
+
+    def _take(self, token: Token) -> None:
+        """Begin anew if the token is new, and the host has no data: the last token has expired, or a disk is lost."""
+        layout, digest = self.layout, sha256(token.text().encode()).hexdigest()
+        if digest == self._progress.token_sha256:
+            return
+        if layout.ca.exists() and ca_pin(read_file(str(layout.ca))) != token.ca_pin:
+            hint = f"to leave that cluster, stop the node, and move {layout.home} and {self.config.data_dir} away"
+            raise CommandError(f"{layout.ca} is the CA of another cluster than the token's", hint=hint)
+        if not checks.has_data(self.config):
+            self._progress = Progress("join", token_sha256=digest, claim=self._progress.claim)
+        elif self._progress.stage is not Stage.MEMBER or self._progress.command != "join":
+            hint = "'coord join' without a token starts it; to join anew, stop the node, and move its data away"
+            raise CommandError(f"this host is {self.config.name}, with data in {self.config.data_dir}", hint=hint)
+
+    def _redeem(self, token: Token) -> None:
+        with self._checked():
+            members = exchange.find_members(token, self.say)
+            checks.check_clock(min((member.ahead_s for member in members), key=abs))
+            for member in members:
+                checks.check_reachable(member.peer_url)
+            self.say("Showing the token to the cluster")
+            # The claim is on the disk first, because the answer may be lost.
+            self._reach(Stage.BEGUN)
+            who = self._progress.claim, self.config.name, self._peer_url
+            key = self._retry(lambda: exchange.redeem(token, members, *who))
+        self._write_ca(members[0].ca, key)
+        self._write_files()
+        self._reach(Stage.WRITTEN)
+
+    def _add(self, token: Token) -> None:
+        self.say(f"Adding {self.config.name} to the cluster" + ", in place of the dead member" * bool(token.replaces))
+        with self._client(exchange.members_in(token)) as client:
+            self._retry(lambda: membership.add_learner(client, self._peer_url, token.replaces))
+            listed = self._retry(client.member_list)
+        members = {one.name: MemberUrls(one.peer_urls, one.client_urls) for one in listed.members if one.name}
+        write_atomically(Path(self.config.members_file), render_members(members), 0o644, self._owner())
+        self._progress = evolve(self._progress, record=token.record(listed.header.cluster_id))
+        self._reach(Stage.MEMBER)
+
+    def _promote(self) -> None:
+        with self._client([self._url]) as client:
+            self._retry(lambda: membership.promote(client, self._peer_url))
+            if self._progress.record:
+                self._retry(lambda: membership.revoke(client, self._progress.record))
+            voters = sum(not one.is_learner for one in self._retry(client.member_list).members)
+        self._reach(Stage.DONE)
+        self.say(f"{self.config.name} serves at {self._url}, as one of {voters} voters. {self._how_to_use}")
+        if voters < _VOTERS:
+            self.say("Join a third host: two voters do not survive the loss of one.")
+
+    # ---- both
+
+    @contextmanager
+    def _begin(self, command: str) -> Iterator[None]:
+        """Keep other runs out, and read how far the last one came."""
+        _make_directory(self.layout.home, 0o755 if self.systemd else 0o700)
+        lock = os.open(self.layout.home, os.O_RDONLY)
+        try:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                text = f"another 'coord init' or 'coord join' runs in {self.layout.home}"
+                raise CommandError(text, hint="let it run, or stop it; 'coord invite' makes more tokens") from None
+            self._progress = self._resumed(command)
+            yield
+        finally:
+            os.close(lock)
+
+    def _resumed(self, command: str) -> Progress:
+        layout, found = self.layout, read_progress(self.layout.progress)
+        if found is None or (found.stage is Stage.BEGUN and not layout.ca.exists()):
+            taken = [Path(self.config.data_dir)] if checks.has_data(self.config) else []
+            if found is None:
+                taken += filter(Path.exists, (layout.ca, layout.ca_key, layout.profile))
+                taken += self.systemd.earlier_data() if self.systemd else []
+            if taken:
+                hint = f"'coord {command}' overwrites nothing: move that away, if no node needs it"
+                raise CommandError(f"this host has data or keys already: {', '.join(map(str, taken))}", hint=hint)
+            return found if found is not None and found.command == command else Progress(command)
+        if found.command != command and (command == "init" or found.stage is not Stage.DONE):
+            hint = f"'coord {found.command}' finishes that, and starts the node"
+            raise CommandError(f"this host was set up by 'coord {found.command}'", hint=hint)
+        return found
+
+    @contextmanager
+    def _checked(self) -> Iterator[None]:
+        self.say(f"Checking ports, disk and clock for {self.config.name} at {self._url.host}")
+        checks.check_disks(self.config)
+        checks.check_clock()
+        # A node that runs before its host has a CA is somebody else's.
+        if self.systemd and self.layout.ca.exists():
+            self.systemd.stop()
+        with checks.holding_ports(self.config):
+            yield
+
+    def _write_ca(self, certificate: str, key: str) -> None:
+        # The certificate comes last. A key without one is from an interrupted run, and has signed nothing.
+        if not self.layout.ca.exists():
+            mode = 0o640 if self.systemd else 0o600
+            write_atomically(self.layout.ca_key, key, mode, (-1, self._owner()[1]))
+            write_atomically(self.layout.ca, certificate, 0o644)
+            self.say(f"Wrote {self.layout.ca} and {self.layout.ca_key}")
+
+    def _write_files(self) -> None:
+        for place in checks.places_of(self.config):
+            _make_directory(place, 0o700)
+            # A directory with the files of others stays theirs.
+            if self.systemd and all(one.name == "lost+found" for one in place.iterdir()):
+                os.chown(place, *self._owner())
+        for path, text in self.public_files().items():
+            if not path.exists():
+                _make_directory(path.parent, 0o755)
+                write_atomically(path, text, 0o644)
+                self.say(f"Wrote {path}")
+            elif read_file(str(path)) != text:
+                self.say(f"Kept {path}, which differs from what --dry-run shows")
+        if not self.layout.profile.exists():
+            write_atomically(self.layout.profile, render_profile(self._root()), 0o600)
+            self.say(f"Wrote {self.layout.profile}")
+
+    def _start(self, then: Callable[[], None]) -> None:
+        def check_started() -> None:
+            if self.systemd:
+                self.systemd.check_running()
+            self._check_ready()
+
+        def finish() -> None:
+            self._retry(check_started)
+            then()
+
+        self.say("Starting the node, and waiting until it has all data")
+        if self.systemd:
+            self.systemd.start()
+            finish()
+        else:
+            run_beside(lambda: self.run_node(self.config), finish, keeps_running=True)
+
+    def _start_again(self) -> None:
+        config = self.config
+        if not checks.has_data(config):
+            remedy = (
+                f"mount its disk, restore a backup, or join with a token of 'coord invite --replace {config.name}'; "
+                "if another member was restored, this node gets the data from it"
+            )
+            self.say(f"Warning: {config.data_dir} is empty, and this host founds no other cluster: {remedy}")
+        self.say(f"{config.name} is set up already. 'coord invite' makes a token for another host.")
+        self._write_files()
+        if self.systemd:
+            self._start(lambda: self.say(f"{config.name} serves at {self._url}."))
+        else:
+            self.run_node(config)
+
+    def _check_ready(self) -> None:
+        exchange.request(self._url, self._context(), "/readyz?exclude=non_learner")
+
+    def _retry(self, step: Callable[[], Result]) -> Result:
+        """Repeat a step while its failure may pass, and say what it waits for."""
+        began = reported = time.monotonic()
+        while True:
+            try:
+                return step()
+            except (exchange.NotYetError, Unavailable, DeadlineExceeded, ConnectionFailed) as error:
+                now = time.monotonic()
+                if now - began >= self.wait_s:
+                    log = "'journalctl -u coord'" if self.systemd else "the node's log"
+                    hint = f"{log} may say more; the same command goes on from here, and --wait gives it more time"
+                    raise CommandError(f"gave up after {self.wait_s:g} s: {error}", hint=hint) from None
+                if now - reported >= _REPORT_S:
+                    self.say(f"Waiting: {error}")
+                    reported = now
+            time.sleep(min(0.1 + (now - began) / 4, _PAUSE_S_MAX))
+
+    def _reach(self, stage: Stage) -> None:
+        self._progress = evolve(self._progress, stage=stage)
+        self._progress.save(self.layout.progress)
+
+    def _root(self) -> Profile:
+        return self.profile(read_file(str(self.layout.ca)), *sign_root(self.layout.ca, self.layout.ca_key))
+
+    def _client(self, urls: Sequence[Url]) -> BlockingClient:
+        return connect_sync(list(map(str, urls)), timeout=_REQUEST_S, tls=self._root().tls(), profile="")
+
+    def _context(self) -> ssl.SSLContext:
+        return Tls(ca_file=str(self.layout.ca)).context()
+
+    def _owner(self) -> tuple[int, int]:
+        return self.systemd.owner() if self.systemd else (-1, -1)
+
+    @property
+    def _url(self) -> Url:
+        return self.config.advertise_client_urls[0]
+
+    @property
+    def _peer_url(self) -> Url:
+        return self.config.initial_advertise_peer_urls[0]
+
+    @property
+    def _how_to_use(self) -> str:
+        return "root needs no flags here." if self.systemd else f"Use it with COORD_PROFILE={self.layout.profile}"
+
+
+def _make_directory(path: Path, mode: int) -> None:
+    """Make a missing directory. Root's umask must not hide it from the node's user."""
+    if not path.exists():
+        _make_directory(path.parent, 0o755)
+        path.mkdir(mode, exist_ok=True)
+        path.chmod(mode)
