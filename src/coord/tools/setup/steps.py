@@ -21,7 +21,6 @@ from coord.config import ServeConfig, Url, read_file
 from coord.errors import ConnectionFailed, DeadlineExceeded, Unavailable
 from coord.members_file import MemberUrls, render_members
 from coord.protocol.invites import Token, ca_pin, parse_record
-from coord.store.offline.restore import chown_to_owner
 from coord.tools.certs.cluster_ca import new_ca, sign_root
 from coord.tools.errors import CommandError
 from coord.tools.setup import checks, exchange, membership
@@ -84,7 +83,7 @@ class Setup:
             quiet = evolve(founder, backup_dir="", archive_dir="", audit=False, audit_strict=False, log_level="error")
             run_beside(lambda: self.run_node(quiet), self._secure, keeps_running=False)
             if self.systemd:
-                chown_to_owner(Path(self.config.data_dir))
+                _give(Path(self.config.data_dir), self._owner())
             self._reach(Stage.MEMBER)
             self._start(lambda: self._invite(show))
 
@@ -323,6 +322,12 @@ class Setup:
     @property
     def _how_to_use(self) -> str:
         return "root needs no flags here." if self.systemd else f"Use it with COORD_PROFILE={self.layout.profile}"
+
+
+def _give(directory: Path, owner: tuple[int, int]) -> None:
+    """Give the node's user all that the founding node has written as root, also its certificate."""
+    for path in (directory.resolve(), *directory.rglob("*")):
+        os.chown(path, *owner, follow_symlinks=False)
 
 
 def _make_directory(path: Path, mode: int) -> None:
