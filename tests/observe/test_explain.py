@@ -10,20 +10,25 @@ from coord.observe.event_spec import RENDER, Kind
 from coord.observe.events import CATALOGUE
 from coord.observe.explain import explainer as module
 from coord.observe.explain.event import show_time
-from coord.observe.explain.explainer import MATTERS, Explainer
+from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
 
 Line = dict[str, Any]
 
 
 def line(at_s: float, node: str, event: str, **fields: Any) -> Line:
-    return {"ts": show_time(1000 + at_s), "node": node, "event": event, "seq": round(at_s * 1000), "term": 6, **fields}
+    return {"ts": show_time(1000 + at_s), "node": node, "event": event, "term": 6, **fields}
 
 
 def explain(lines: list[Line], **narrowing: Any) -> list[Incident]:
+    """Number the lines as whole logs have them."""
     explainer = Explainer(**narrowing)
+    times = sorted({(one["ts"], one["node"]) for one in lines})
     for one in lines:
-        explainer.feed(one)
+        own = [ts for ts, node in times if node == one["node"]]
+        starts = [e["ts"] for e in lines if (e["node"], e["event"]) == (one["node"], "node.identity.loaded")]
+        start = max((ts for ts in starts if ts <= one["ts"]), default="")
+        explainer.feed({"seq": sum(start <= ts <= one["ts"] for ts in own), **one})
     return explainer.incidents()
 
 
@@ -65,7 +70,8 @@ def test_a_new_leader_without_a_cause_is_not_guessed_at() -> None:
 def test_a_port_that_refuses_is_no_death_if_the_same_process_answers_again() -> None:
     up = {"name": "n2", "member": "b", "boot": 1}
     lines = [line(0, "n1", "peer.link.opened", **up), line(5, "n1", "peer.process.gone", name="n2")]
-    assert [(one.kind, one.ended_s) for one in explain(lines)] == [("member_died", None), ("quorum_lost", None)]
+    lines.append(line(4.99, "n1", "peer.link.lost", name="n2", direction="in", end="broken"))
+    assert [(one.kind, one.ended_s) for one in explain(lines)] == [("member_died", None)]
     assert explain([*lines, line(5.5, "n1", "peer.link.opened", **up)]) == []
 
 
@@ -108,6 +114,7 @@ def test_a_slow_disk_costs_the_quorum_only_if_somebody_missed_it() -> None:
 def test_a_link_that_one_side_gives_up_proves_the_direction_in_which_that_news_came() -> None:
     lines = [
         line(0, "n1", "raft.state.restored", voters=["n1", "n2"]),
+        line(0, "n2", "raft.state.restored"),
         line(11, "n1", "raft.quorum.lost"),
         line(11.1, "n2", "raft.leader.lost", leader="n1", reason="no leader was heard"),
         line(13, "n2", "peer.link.lost", name="n1", direction="out", end="silent"),
@@ -125,7 +132,7 @@ def test_a_member_without_a_log_is_not_back_because_another_leads() -> None:
         line(11, "n2", "raft.leader.lost", leader="n1", reason="no leader was heard"),
         line(11.1, "n2", "raft.election.won", term=7),
     ]
-    assert explain(lines)[0].summary.startswith("n1 stopped answering.")
+    assert explain(lines)[0].summary.startswith("n1 did not answer n2. Cause unknown")
 
 
 def test_a_lock_narrows_to_its_loss_and_the_outage_that_caused_it() -> None:
@@ -178,6 +185,7 @@ def test_a_leader_that_died_long_ago_costs_no_lock_after_a_later_handover() -> N
         line(10, "n2", "peer.process.gone", name="n1"),
         line(10.1, "n2", "raft.election.won", term=7),
         line(900, "n2", "raft.transfer.started", to="n3", term=7),
+        line(0, "n3", "raft.state.restored"),
         line(900.1, "n3", "raft.election.won", term=8),
         line(905.1, "n3", "lease.holder.expired", term=8, **expired),
     ]
@@ -228,7 +236,7 @@ def test_locks_that_a_mass_expiry_does_not_name_are_counted_and_noted() -> None:
     explainer = Explainer(lock="job899")
     explainer.feed(mass)
     assert explainer.incidents() == []
-    assert "more locks than the log names" in explainer.notes[0]
+    assert "more locks than the log names" in explainer.unseen[0]
 
 
 @pytest.mark.parametrize("wrong", [None, "x\n", -1, 1e308, 10**30, float("nan"), True, [[1], "a"], {"a": 1}])
@@ -236,7 +244,7 @@ def test_fields_of_wrong_types_do_no_harm(wrong: object) -> None:
     fields = dict.fromkeys({name for spec in CATALOGUE.values() for name in spec.fields} | {"term", "seq"}, wrong)
     lines = [
         line(at_s, "n1", event, **{name: fields[name] for name in ("term", "seq", *CATALOGUE[event].fields)})
-        for at_s, event in enumerate(sorted(MATTERS & CATALOGUE.keys()))
+        for at_s, event in enumerate(sorted(CATALOGUE))
     ]
     assert all("\n" not in one.as_json()["summary"] for one in explain(lines))
 
@@ -249,4 +257,4 @@ def test_a_flood_is_bounded_and_hides_no_other_incident(monkeypatch: pytest.Monk
     disk, reader = explainer.incidents()
     assert (disk.kind, reader.kind) == ("slow_disk", "slow_reader")
     assert len(reader.evidence) <= 40
-    assert "too many events" in explainer.notes[-1]
+    assert "too many events" in explainer.unseen[0]

@@ -329,6 +329,9 @@ _info("alarm.state.cleared", "The leader cleared an alarm.", alarm=TEXT, member=
 _info("alarm.space.applied",
       "The NOSPACE alarms have changed, by the leader or by a client. They are on for these `members` now.",
       members=IDS)
+_warn("alarm.corruption.applied",
+      "The CORRUPT alarms have changed, by the leader or by a client. They are on for these `members` now.",
+      members=IDS)
 _info("state.check.passed",
       "All members that reported have the same data at this index. `silent` members did not report: they were down, "
       "or run a release that cannot.",

@@ -124,11 +124,12 @@ def test_the_command_prints_incidents_and_counts(tmp_path: Path, capsys: pytest.
         return tuple(capsys.readouterr())
 
     out, err = run("-w", "json")
-    ((name, incidents),) = json.loads(out).items()
-    assert name == "incidents"
-    assert list(incidents[0]) == ["kind", "node", "began", "ended", "summary", "advice", "evidence"]
+    assert list(json.loads(out)) == ["unseen", "incidents", "changes", "warnings", "now"]
+    incidents = json.loads(out)["incidents"]
+    assert list(incidents[0]) == ["kind", "node", "began", "ended", "summary", "advice", "evidence", "cluster"]
     assert "Skipped 1 foreign line." in err
     out, _ = run("--verbose")
+    assert out.startswith("There is no log of")
     assert "│ n 1" in out
     assert "n\\x1b2" in out
     assert "\x1b" not in out

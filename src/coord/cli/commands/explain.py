@@ -9,7 +9,6 @@ import shutil
 import stat
 import sys
 import time
-from collections.abc import Sequence
 from functools import partial
 from typing import Final, cast
 
@@ -19,9 +18,10 @@ from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.json import document
 from coord.cli.output.printer import text_lines
 from coord.cli.stdio import show, show_message
-from coord.moments import TIME_EXAMPLES, parse_time_ms
+from coord.moments import TIME_EXAMPLES, end_of_second_ms, parse_time_ms, understood
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
+from coord.printable import printable
 from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments
 from coord.tools.logs.files import STANDARD_INPUT, read_logs
 from coord.tools.logs.lines import LineReader
@@ -36,18 +36,22 @@ def _explain(line: Parsed, settings: Settings) -> None:
         hint = "--write-out takes one of simple, json, jsonl here"
         raise CommandError(f"{settings.format} not supported as output format", status=EXIT_FEATURE, hint=hint)
     explainer = _explainer(line)
-    reader = LineReader(explainer.feed)
-    notes = _read(line, settings, reader)
+    reader = LineReader(explainer.feed, time.time())
+    unseen, now = _read(line, settings, reader, explainer)
     incidents = explainer.incidents()
-    notes = [*_counts(reader), *notes, *explainer.notes]
-    if not settings.is_json:
-        width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
-        found = list(report(incidents, width, has_evidence=line.on("verbose"))) or _nothing(line, reader)
-        show(text_lines([*found, *notes]))
+    unseen, notes = [*unseen, *explainer.unseen], [*now, *_counts(reader), *explainer.notes]
+    if settings.is_json:
+        _show_json(settings.format, incidents, explainer, unseen, now)
+        for note in (*unseen, *notes):
+            show_message(note)
         return
-    show(_as_json(incidents, settings.format))
-    for note in notes:
-        show_message(note)
+    width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
+    paragraphs = partial(report, width=width, has_evidence=line.on("verbose"))
+    lines = [*map(printable, unseen), ""] if unseen else []
+    lines += list(paragraphs(incidents)) or [_nothing(line, reader, explainer, bool(unseen)), ""]
+    for title, found in (("Changes:", explainer.changes), ("Warnings:", explainer.warnings)):
+        lines += [title, *paragraphs(found)] if found else []
+    show(text_lines([*lines, *map(printable, notes)]))
 
 
 def _explainer(line: Parsed) -> Explainer:
@@ -56,6 +60,11 @@ def _explainer(line: Parsed) -> Explainer:
         raise bad_arguments("--since is later than --until", "swap them")
     if line.given.get("lock") == "":
         raise bad_arguments("--lock needs the name of a lock", "'coord locks' lists them")
+    for flag, at_s in (("since", since_s), ("until", until_s)):
+        if at_s is not None:
+            show_message(understood(flag, round(at_s * 1000), time.time_ns() // 1_000_000))
+    if until_s is not None:
+        until_s = end_of_second_ms(round(until_s * 1000)) / 1000
     return Explainer(since_s=since_s, until_s=until_s, lock=line.given.get("lock"))
 
 
@@ -63,14 +72,15 @@ def _time_value(text: str) -> float:
     return parse_time_ms(text, time.time_ns() // 1_000_000) / 1000
 
 
-def _read(line: Parsed, settings: Settings, reader: LineReader) -> list[str]:
+def _read(line: Parsed, settings: Settings, reader: LineReader, explainer: Explainer) -> tuple[list[str], list[str]]:
+    """Return sentences about what could not be read, and about how the cluster is now."""
     if line.words:
         if "endpoints" in line.given:
             show_message("Warning: --endpoints has no effect, because logs were named")
-        return read_logs(line.words, reader)
+        return read_logs(line.words, reader), []
     if "endpoints" not in line.given and _has_input():
-        return read_logs([STANDARD_INPUT], reader)
-    return _ask(settings, reader)
+        return read_logs([STANDARD_INPUT], reader), []
+    return _ask(settings, reader, explainer)
 
 
 def _has_input() -> bool:
@@ -87,7 +97,7 @@ def _has_input() -> bool:
     return bool(cast(io.BufferedReader, sys.stdin.buffer).peek(1))
 
 
-def _ask(settings: Settings, reader: LineReader) -> list[str]:
+def _ask(settings: Settings, reader: LineReader, explainer: Explainer) -> tuple[list[str], list[str]]:
     import trio  # only here: reading files needs no event loop
 
     import coord
@@ -95,7 +105,9 @@ def _ask(settings: Settings, reader: LineReader) -> list[str]:
 
     connect = partial(coord.connect, timeout=settings.dial_timeout_s, exactly_once=False, **settings.access)
     with cluster_errors():
-        return trio.run(ask_nodes, settings.endpoints, connect, settings.command_timeout_s, reader)
+        asked = trio.run(ask_nodes, settings.endpoints, connect, settings.command_timeout_s, reader)
+    explainer.present = asked.present
+    return asked.unseen, asked.now
 
 
 def _counts(reader: LineReader) -> list[str]:
@@ -105,16 +117,25 @@ def _counts(reader: LineReader) -> list[str]:
     return [f"{read} Skipped {skipped}." if skipped else read]
 
 
-def _nothing(line: Parsed, reader: LineReader) -> list[str]:
+def _nothing(line: Parsed, reader: LineReader, explainer: Explainer, has_gaps: bool) -> str:
     if not reader.events:
-        return ["There is nothing to explain: the input has no log event of coord. A node logs to standard error."]
-    narrowed = [f"--{name}" for name in ("since", "until", "lock") if name in line.given]
-    return [f"No incidents match {' and '.join(narrowed)}." if narrowed else "No incidents."]
+        return "There is nothing to explain: the input has no log event of coord. A node logs to standard error."
+    if explainer.warnings:
+        return "The logs show only the warnings below."
+    if narrowed := [f"--{name}" for name in ("since", "until", "lock") if name in line.given]:
+        return f"No incidents match {' and '.join(narrowed)}."
+    return "No incidents in the lines that are there." if has_gaps or reader.cut else "No incidents."
 
 
-def _as_json(incidents: Sequence[Incident], form: str) -> bytes:
-    objects = [incident.as_json() for incident in incidents]
-    return b"".join(map(document, objects if form == "jsonl" else [{"incidents": objects}]))
+def _show_json(form: str, incidents: list[Incident], explainer: Explainer, unseen: list[str], now: list[str]) -> None:
+    if form == "jsonl":
+        show(b"".join(document(incident.as_json()) for incident in incidents))
+        for one in (*explainer.changes, *explainer.warnings):
+            show_message(one.summary)
+        return
+    lists = {"incidents": incidents, "changes": explainer.changes, "warnings": explainer.warnings}
+    objects = {name: [one.as_json() for one in found] for name, found in lists.items()}
+    show(document({"unseen": unseen, **objects, "now": now}))
 
 
 explain = Command(
@@ -124,11 +145,14 @@ explain = Command(
     text="""
     Say what went wrong in a cluster and why, with the cost and the next step.
 
-    Without a FILE, it asks all nodes for their recent events. That needs no quorum, but with authentication the role
-    root. A node forgets its events when it restarts.
+    The report begins with what the logs do not cover. Incidents follow, then planned changes, then other warnings.
+
+    Without a FILE, it asks all nodes for their recent events, and how they are now. That needs no quorum, but with
+    authentication the role root. A node forgets its events when it restarts.
 
     A FILE is a log, a directory of logs, or - for standard input. Logs may be compressed and in any order, and one may
-    be missing. Lines may have what journald, Docker or Kubernetes put around them. Other lines are counted and skipped.
+    be missing. Lines may have what journald, Docker or Kubernetes put around them. What systemd says about the end
+    of a node counts too. Other lines are counted and skipped.
     """,
     examples="""
     coord explain

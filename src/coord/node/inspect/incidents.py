@@ -26,6 +26,7 @@ from coord.node.request import Request, Serve
 from coord.observe.explain.event import parse_time
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
+from coord.observe.explain.present import Present
 from coord.protocol.ops import Method
 
 FRESH_S: Final = 0.5
@@ -64,6 +65,8 @@ class Incidents:
     fan_out: FanOut
     reader: Reader
     clock: Callable[[], float]
+    judge: Callable[[list[Answer]], tuple[str, Present]]
+    _present: dict[str, Present] = field(factory=dict)
     _events: dict[int, _Events] = field(factory=dict)
     _silent: dict[int, list[str]] = field(factory=dict)
     _waiting: dict[Request, Serve] = field(factory=dict)
@@ -76,6 +79,8 @@ class Incidents:
     _encoded: dict[bool, list[bytes]] = field(factory=dict)
     """The newest incidents on the wire, with and without evidence."""
     _count: int = 0
+    _besides: bytes = encode([]) * 3
+    """What the events do not cover, the changes and the warnings, on the wire."""
 
     def handle(self, request: Request, limit: int = 0, has_evidence: bool = False) -> None:
         """Answer a request, whose arguments and permissions have been checked."""
@@ -95,18 +100,28 @@ class Incidents:
         self._silent = {}
         for member in self._events:
             self._fetch(login, member, _PAGES_MAX)
+        self.fan_out.ask(login, Method.MEMBER_REPORT, [], partial(self._on_answers, self._take_reports))
+        self._awaited += 1
 
     def _fetch(self, login: Login, member: int, pages_left: int) -> None:
         known = self._events[member]
-        done = partial(self._on_answers, login, pages_left - 1)
+        done = partial(self._on_answers, partial(self._take_pages, login, pages_left - 1))
         self.fan_out.ask(login, Method.EVENTS, [known.seq, known.boot], done, members=[member])
         self._awaited += 1
 
-    def _on_answers(self, login: Login, pages_left: int, answers: list[Answer]) -> None:
+    def _take_reports(self, answers: list[Answer]) -> None:
+        present = dict([self.judge(answers)])
+        self._has_news |= present != self._present
+        self._present = present
+
+    def _take_pages(self, login: Login, pages_left: int, answers: list[Answer]) -> None:
+        for page in answers:
+            if problem := page.problem or self._take(login, page, pages_left):
+                self._silent[page.member] = [page.name, problem]
+
+    def _on_answers(self, take: Callable[[list[Answer]], None], answers: list[Answer]) -> None:
         try:
-            for page in answers:
-                if problem := page.problem or self._take(login, page, pages_left):
-                    self._silent[page.member] = [page.name, problem]
+            take(answers)
         except Exception as error:
             self._silent |= {page.member: [page.name, "its answer cannot be read"] for page in answers}
             while self._waiting:
@@ -139,8 +154,8 @@ class Incidents:
             self._step(self._search)
             yield
         rows = self._encoded.get(has_evidence, [])[-limit:]
-        tail = encode(self._count > len(rows)) + encode(sorted(self._silent.values()))
-        return array_head(3) + array_head(len(rows)) + b"".join(rows) + tail
+        tail = encode(self._count > len(rows)) + encode(sorted(self._silent.values())) + self._besides
+        return array_head(6) + array_head(len(rows)) + b"".join(rows) + tail
 
     def _step(self, search: Steps[None]) -> None:
         began = self.clock()
@@ -154,6 +169,7 @@ class Incidents:
 
     def _find(self) -> Steps[None]:
         explainer, budget = Explainer(), SliceBudget()
+        explainer.present = self._present
         for name, line in [(events.name, line) for events in self._events.values() for line in events.lines]:
             explainer.feed(orjson.loads(line) | {"node": name})
             if budget.should_yield(_LINE_WORK):
@@ -165,6 +181,10 @@ class Incidents:
                 rows.append(encode(_to_wire(incident, has_evidence)))
             yield
         self._encoded, self._count = encoded, len(found)
+        self._besides = encode(explainer.unseen) + b"".join(
+            encode([_to_wire(one, False) for one in others[-INCIDENTS_MAX:]])
+            for others in (explainer.changes, explainer.warnings)
+        )
 
 
 def _to_wire(incident: Incident, has_evidence: bool) -> list[Any]:

@@ -14,12 +14,14 @@ from attrs import define, field
 
 from coord.errors import ApiError, DecodeError
 from coord.node.inspect.fan_out import NO_ANSWER, NO_LINK, Answer
-from coord.node.inspect.health import Heard, MemberHealth, judge
+from coord.node.inspect.health import LEADER, Health, Heard, MemberHealth, judge
 from coord.node.inspect.report import Follower, Report, read_report
 from coord.node.inspect.samples import Reading, Sampler, Series
 from coord.node.node import Node
 from coord.node.ports import Sink
 from coord.node.request import Request
+from coord.observe.explain.present import Present, problem_of
+from coord.observe.log import Log
 from coord.protocol.ops import Method
 from coord.types import AlarmType, Role
 
@@ -98,17 +100,38 @@ class Overview:
         done = partial(self.node.reader.responder.answer_with, request, merge)
         self.node.fan_out.ask(request.sink.login, Method.MEMBER_REPORT, request.arguments, done)
 
-    def _merge(self, sink: Sink, with_series: bool, asked_ms: int, answers: list[Answer]) -> list[Any]:
-        node, sees_load = self.node, self._sees_load(sink)
-        members = list(map(_heard, answers))
+    def present(self, answers: list[Answer]) -> tuple[str, Present]:
+        """Return the cluster's id, and the same judgement for the rules of `coord explain`."""
+        members, alarms, health = self._judge(answers)
+        rows, cluster = self.node.members.by_id(), self.node.cluster_id
+        # A learner that was never started is a change under way.
+        awaited = {member for member, row in rows.items() if row.is_learner and not row.client_urls}
+        problems = {
+            one.name: problem_of(health.members[one.member].problem, one.report.problem if one.report else one.silence)
+            for one in members
+            if one.member not in awaited
+        }
+        has_quorum = health.may_fail >= 0 and any(one.role == LEADER for one in health.members.values())
+        answering = frozenset(one.name for one in members if one.is_reachable)
+        log = self.node.env.log
+        assert isinstance(log, Log)  # its clock is that of the events
+        now = Present(log.now_ms / 1000, health.summary, has_quorum, problems, frozenset(alarms), answering)
+        return f"{cluster:x}" if cluster else "", now
+
+    def _judge(self, answers: list[Answer]) -> tuple[list[Heard], set[tuple[str, str]], Health]:
+        node, members = self.node, list(map(_heard, answers))
         names = {one.member: one.name for one in members}
-        reports = [(one, one.report) for one in members if one.report is not None]
         alarms = {
             (names.get(member, f"{member:x}"), _ALARMS.get(alarm, str(alarm)))
-            for _, report in reports
-            for member, alarm in report.alarms
+            for one in members
+            for member, alarm in (one.report.alarms if one.report else ())
         }
-        health = judge(node.name, members, node.raft.configuration, {alarm for _, alarm in alarms})
+        return members, alarms, judge(node.name, members, node.raft.configuration, {alarm for _, alarm in alarms})
+
+    def _merge(self, sink: Sink, with_series: bool, asked_ms: int, answers: list[Answer]) -> list[Any]:
+        node, sees_load = self.node, self._sees_load(sink)
+        members, alarms, health = self._judge(answers)
+        reports = [(one, one.report) for one in members if one.report is not None]
         for one, report in reports:
             self._series.add(one.member, report.samples, self._sampler.last_step)
         return [

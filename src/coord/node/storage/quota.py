@@ -57,12 +57,14 @@ class QuotaMonitor(Part):
     _has_refused: bool = False
     _is_full: bool = False
     """Whether this member's disk was full at the last check."""
+    _logged_corrupt: list[int] = field(init=False)
     _logged_raised: list[int] | None = None
     _known_full: Set[int] = frozenset()
     _lacks_quorum: bool = False
     """True if the members with free space on their disks are no quorum."""
 
     def __attrs_post_init__(self) -> None:
+        self._logged_corrupt = self._corrupt()
         self.schedule.second.add(self.check)
 
     def has_space(self, growth_bytes: int) -> bool:
@@ -147,6 +149,12 @@ class QuotaMonitor(Part):
         if (raised := self._raised()) != self._logged_raised:
             self._logged_raised = raised
             self.log("alarm.space.applied", members=raised)
+        if (corrupt := self._corrupt()) != self._logged_corrupt:
+            self._logged_corrupt = corrupt
+            self.log("alarm.corruption.applied", members=corrupt)
+
+    def _corrupt(self) -> list[int]:
+        return sorted(member for member, alarm in self.machine.alarms if alarm == AlarmType.CORRUPT)
 
     def is_raised(self) -> bool:
         """Return whether a NOSPACE alarm is on, for any member."""

@@ -8,9 +8,14 @@ from typing import Final
 
 from attrs import define
 
+from coord.observe.events import CATALOGUE
 from coord.printable import printable
 
 CONDITION_ENDED: Final = "log.condition.ended"
+HOST_ENDED: Final = "host.process.ended"
+"""Stands for a line of systemd or the kernel about the end of a node's process."""
+_LEVELS: Final = {"warn": "warning", "warning": "warning", "error": "error"}
+_KNOWN_LEVELS: Final = {name: _LEVELS.get(spec.level.name.lower(), "") for name, spec in CATALOGUE.items()}
 _LISTED_MAX: Final = 5
 _NUMBER_MAX: Final = 10**12
 _YEAR_3000_S: Final = 32_503_680_000
@@ -20,7 +25,7 @@ _YEAR_3000_S: Final = 32_503_680_000
 class Event:
     """`logged_s` is the time by the clock of `node`. `at_s` is the same moment by the clock that all nodes share.
 
-    The end of a condition has the name of the condition, and the time of its last repeat.
+    The end of a condition has the name of the condition, and `at_s` is the time of its last repeat.
     """
 
     name: str
@@ -28,6 +33,8 @@ class Event:
     logged_s: float
     at_s: float
     line: Mapping[str, object]
+    cluster: str
+    seq: int
 
     def text(self, field: str) -> str:
         """Return a field that is text, or an empty text."""
@@ -57,6 +64,17 @@ class Event:
     def is_end(self) -> bool:
         """True if this line ends a condition."""
         return self.line.get("event") == CONDITION_ENDED
+
+
+def level_of(name: str, line: Mapping[str, object]) -> str:
+    """Return `warning`, `error`, or an empty text for a lower level. A newer release may have logged the event."""
+    known = _KNOWN_LEVELS.get(str(line.get("condition")) if name == CONDITION_ENDED else name)
+    return _LEVELS.get(str(line.get("level")).lower(), "") if known is None else known
+
+
+def counted(count: int, noun: str) -> str:
+    """Return "1 line" or "2 lines"."""
+    return f"{count} {noun}{'s' * (count != 1)}"
 
 
 def span(seconds: float) -> str:
@@ -91,3 +109,8 @@ def parse_time(text: object) -> float | None:
 def show_time(at_s: float) -> str:
     """Return a time as the log writes it."""
     return datetime.fromtimestamp(max(at_s, 0), UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+
+
+def show_second(at_s: float) -> str:
+    """Return a time for a sentence."""
+    return f"{show_time(at_s)[:19]}Z"

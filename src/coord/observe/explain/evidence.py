@@ -5,14 +5,36 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Any, Final
 
-from coord.observe.explain.event import Event, show_time, span
+from coord.observe.explain.event import HOST_ENDED, Event, show_time, span
 from coord.observe.explain.logs import Logs
+from coord.printable import printable
 
 EVIDENCE_MAX: Final = 120
 _SKEW_S: Final = 0.06
 """Clocks may still differ by so much, which is longer than an election."""
 
+_FRAME: Final = frozenset({
+    "ts", "level", "event", "node", "cluster", "term", "role", "seq", "began", "suppressed",
+    "condition", "began_seq", "count", "lasted_ms", "total_ms", "quiet_ms", "ended_by",
+})  # fmt: skip
+
 SAYS: Final = {
+    HOST_ENDED: "its host says: {text}",
+    "node.process.started": "runs coord {version}",
+    "node.identity.created": "finds its data directory empty",
+    "node.arrival.waiting": "waits for its peers: {reasons}",
+    "node.arrival.founding": "founds a cluster",
+    "node.arrival.joined": "joins the cluster",
+    "node.disk.stuck": "has waited {ms} for a write to the {file}",
+    "cluster.identity.created": "founds the cluster",
+    "cluster.member.added": "adds {member}",
+    "cluster.member.promoted": "gives {member} a vote",
+    "cluster.member.updated": "changes the peer URLs of {member}",
+    "cluster.member.emptied": "finds the data directory of {member} empty",
+    "cluster.version.changed": "has the cluster version {version}",
+    "snapshot.state.installed": "installs a snapshot",
+    "client.change.made": "ends a lease for {peer}: {detail}",
+    "alarm.corruption.applied": "applies a change of the alarm CORRUPT",
     "node.identity.loaded": "starts (boot {boot})",
     "node.service.ready": "serves clients",
     "node.shutdown.started": "is asked to stop: {reason}",
@@ -68,10 +90,22 @@ SAYS: Final = {
     "alarm.state.cleared": "clears the alarm {alarm}",
     "alarm.space.applied": "applies a change of the alarm NOSPACE",
 }
-"""Every event that the rules read."""
+"""Phrases for the evidence. Of the level info, the rules get only these events."""
+
+
+def own_fields(logs: Logs, event: Event) -> str:
+    """Return the fields that only this kind of event has, with names for the ids of members."""
+    shown = {
+        name: logs.name(event.text(name)) or " ".join(map(logs.name, event.texts(name))) or value
+        for name, value in event.line.items()
+        if name not in _FRAME and value not in ("", None, [])
+    }
+    return printable(", ".join(f"{name}: {value}" for name, value in shown.items()))
 
 
 def _says(logs: Logs, event: Event) -> str:
+    if event.name not in SAYS:
+        return f"logs {'the end of ' * event.is_end}{event.name} ({own_fields(logs, event)})"
     words: dict[str, str] = defaultdict(lambda: "?")
     for name, value in event.line.items():
         words[name] = event.text(name) or ", ".join(event.texts(name)) or str(value)
@@ -97,7 +131,7 @@ def _step(event: Event) -> tuple[int, int]:
 
 def evidence(logs: Logs, events: list[Event]) -> tuple[dict[str, Any], ...]:
     """Return the events as lines. Each node's are in the order of `seq`, and an election's in that of its steps."""
-    ordered = sorted(dict.fromkeys(events), key=lambda event: (event.at_s, event.number("seq")))
+    ordered = sorted(dict.fromkeys(events), key=lambda event: (event.at_s, event.seq))
     if len(ordered) > EVIDENCE_MAX:
         ordered = ordered[: EVIDENCE_MAX * 3 // 4] + ordered[-EVIDENCE_MAX // 4 :]
     lanes: dict[str, list[Event]] = defaultdict(list)

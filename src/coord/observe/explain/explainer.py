@@ -3,33 +3,45 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Generator, Mapping
-from itertools import islice
-from math import inf, isfinite
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from functools import partial
+from math import inf
 from typing import Final
 
+from attrs import evolve
+
 from coord.observe.explain.clocks import find_offsets
-from coord.observe.explain.event import CONDITION_ENDED, Event, listed, parse_time, show_time, span
-from coord.observe.explain.evidence import SAYS, evidence
+from coord.observe.explain.clusters import Cluster, split_clusters
+from coord.observe.explain.coverage import Coverage, Numbering, Run
+from coord.observe.explain.event import CONDITION_ENDED, Event, level_of, listed, parse_time, show_second, span
+from coord.observe.explain.evidence import SAYS
+from coord.observe.explain.fields import TEXT_MAX, read_cluster, read_fields, read_seq
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules import clients, leaders, network, processes, resources
+from coord.observe.explain.present import Present, present_faults
+from coord.observe.explain.rules import alarms, changes, clients, leaders, network, processes, refusals, resources, rest
+from coord.observe.explain.wording import incident_of
 from coord.printable import printable
 
-MATTERS: Final = frozenset({*SAYS, CONDITION_ENDED})
-"""The events that the rules read. A reader may drop all others."""
-RULES: Final = (
+Rule = Callable[[Logs], Iterator[Finding]]
+RULES: Final[Sequence[Rule]] = (
+    changes.member_changes,
+    changes.version_changes,
     processes.ended_processes,
+    processes.failed_starts,
     processes.pauses,
-    network.refused_certificates,
+    refusals.refused_certificates,
+    refusals.refused_peers,
     resources.slow_disks,
     resources.full_disks,
-    resources.full_quotas,
+    alarms.full_quotas,
+    alarms.corruptions,
     resources.overloads,
     network.broken_links,
     leaders.lost_quorums,
     leaders.leader_changes,
     clients.lost_locks,
+    clients.broken_locks,
     clients.slow_readers,
 )
 """Causes come before what they can cause, because a rule skips the symptoms that earlier findings explain."""
@@ -37,29 +49,16 @@ EVENTS_MAX: Final = 10_000
 """Of the events that tell the state of members, links and leaders together, and of each other event."""
 _STATE: Final = ("node.id", "node.s", "node.p", "peer.link.", "peer.process.", "raft.leader.", "raft.election.won")
 _NODES_MAX: Final = 64
-_FIELDS_MAX: Final = 40
-_INT_MAX: Final = 2**63
-_TEXT_MAX: Final = 1_100
+_POOLS_MAX: Final = 256
 _MARGIN_S: Final = 3_600.0
 """Events beyond `until_s` are kept for so long, because clocks differ and incidents end later."""
 
 
-def _bounded(value: object, is_item: bool = False) -> object:
-    """Return a field's value, cut to what a node would write."""
-    if isinstance(value, int):
-        return value if -_INT_MAX < value < _INT_MAX else None
-    if isinstance(value, str):
-        return value[:_TEXT_MAX]
-    if isinstance(value, list) and not is_item:
-        return [_bounded(item, True) for item in value[:65]]
-    return value if isinstance(value, float) and isfinite(value) else None
-
-
 class Explainer:
-    """Collects log lines in bounded memory, and finds the incidents in them.
+    """Collects log lines in bounded memory, and finds the incidents in them. It needs all lines, to see the gaps.
 
     Only incidents that overlap the time from `since_s` to `until_s` are returned. With `lock`, only those in which that
-    lock was lost, and their causes.
+    lock was lost, and their causes. `steps` also fills `unseen`, `changes`, `warnings` and `notes`.
     """
 
     def __init__(self, *, since_s: float | None = None, until_s: float | None = None, lock: str | None = None) -> None:
@@ -67,12 +66,21 @@ class Explainer:
         self._until_s = inf if until_s is None else until_s
         self._lock = lock
         self._may_miss_lock = False
-        self._nodes: set[str] = set()
-        self._pools: dict[str, dict[tuple[str, str, float, float], Event]] = defaultdict(dict)
+        self._has_more_nodes = False
+        self._nodes: dict[str, Numbering] = {}
+        self._pools: dict[str, dict[tuple[str, str, float, int, str], Event]] = defaultdict(dict)
         """A flood of one event must not push out the others."""
         self._dropped_until_s: dict[str, float] = {}
+        self.present: dict[str, Present] = {}
+        """By the id of the cluster. Whoever asks the nodes fills it."""
+        self.unseen: list[str] = []
+        """What the logs do not cover."""
+        self.changes: list[Incident] = []
+        """What was done on purpose."""
+        self.warnings: list[Incident] = []
+        """The warnings that belong to no incident, and that healthy clusters log too."""
         self.notes: list[str] = []
-        """What the reader should know besides the incidents, such as clocks that differ. `steps` fills it."""
+        """What else the reader should know, such as clocks that differ."""
 
     def feed(self, line: Mapping[str, object]) -> bool:
         """Take one decoded line. Return False if it is no event of coord. Never raises."""
@@ -80,37 +88,39 @@ class Explainer:
         if not isinstance(name, str) or not isinstance(node, str) or at_s is None:
             return False
         if node not in self._nodes:
-            node = printable(node[:_TEXT_MAX])
+            node = printable(node[:TEXT_MAX])
             if node not in self._nodes and len(self._nodes) >= _NODES_MAX:
+                self._has_more_nodes = True
                 return False
-            self._nodes.add(node)
-        if name in MATTERS and at_s <= self._until_s + _MARGIN_S:
-            fields = {
-                key: value if type(value) is str and len(value) <= _TEXT_MAX else _bounded(value)
-                for key, value in islice(line.items(), _FIELDS_MAX)
-                if type(key) is str and len(key) <= _TEXT_MAX
-            }
-            self._keep(Event(name, node, at_s, at_s, fields))
+            self._nodes.setdefault(node, Numbering(node))
+        if at_s > self._until_s + _MARGIN_S:
+            return True
+        cluster, seq, level = read_cluster(line.get("cluster")), read_seq(line.get("seq")), level_of(name, line)
+        if seq:
+            self._nodes[node].add(cluster, at_s, seq, not level)
+        if level or (name in SAYS and (name != clients.AUDITED or clients.BREAK in str(line.get("detail")))):
+            self._keep(Event(printable(name[:TEXT_MAX]), node, at_s, at_s, read_fields(name, line), cluster, seq))
         return True
 
     def _keep(self, event: Event) -> None:
         if event.name == CONDITION_ENDED:
-            event.name = event.text("condition")
-            event.logged_s -= event.seconds("quiet_ms")
-            if event.name not in SAYS or event.name.startswith("raft."):
-                return
+            event.name = event.text("condition") or event.name
         if (
             self._lock is not None
-            and event.name in clients.EXPIRIES
-            and self._lock.rstrip("/") not in (lock.rstrip("/") for lock in event.texts("locks"))
+            and event.name in (*clients.EXPIRIES, clients.AUDITED)
+            and self._lock.rstrip("/") not in (lock.rstrip("/") for lock in clients.locks_of(event))
         ):
             self._may_miss_lock |= clients.omits_locks(event) and self._since_s <= event.at_s <= self._until_s
             return
-        kind = "" if event.name.startswith(_STATE) and event.name != "peer.link.failed" else event.name
+        kind = event.name
+        if kind.startswith(_STATE) and kind in SAYS and kind != "peer.link.failed":
+            kind = ""
+        elif kind not in self._pools and kind not in SAYS and len(self._pools) >= _POOLS_MAX:
+            kind = "others"
         if event.logged_s <= self._dropped_until_s.get(kind, -inf):
             return
         pool = self._pools[kind]
-        pool[event.node, event.name, event.logged_s, event.number("seq")] = event
+        pool[event.node, event.name, event.logged_s, event.seq, event.cluster] = event
         if len(pool) > EVENTS_MAX:
             oldest = sorted(pool, key=lambda key: key[2])[: EVENTS_MAX // 4]
             self._dropped_until_s[kind] = oldest[-1][2]
@@ -120,14 +130,41 @@ class Explainer:
     def steps(self) -> Generator[None, None, list[Incident]]:
         """Return the incidents, oldest first. Yields after each short piece of work."""
         events = [event for pool in self._pools.values() for event in pool.values()]
-        events.sort(key=lambda event: (event.logged_s, event.node, event.number("seq")))
+        events.sort(key=lambda event: (event.logged_s, event.node, event.seq))
+        runs: list[Run] = []
+        for numbering in self._nodes.values():
+            yield
+            runs += numbering.runs()
+        clusters = {name: Cluster() for name in self.present} | split_clusters(runs, events)
+        named = sorted(filter(None, clusters))
+        self.unseen, self.changes, self.warnings, self.notes = list(self._left_out(named)), [], [], []
+        incidents: list[Incident] = []
+        for name, cluster in sorted(clusters.items()):
+            label = f"Cluster {name or 'unknown'}: " if len(named) > 1 else ""
+            # Lines that may be of several clusters prove nothing together.
+            rules = RULES if name or not named else [processes.failed_starts]
+            logs = yield from self._apply(rules, name, cluster)
+            if rules is RULES:
+                self.unseen += [label + text for text in logs.unseen()]
+            for finding in self._wanted(logs, label):
+                incident = incident_of(logs, finding, self.present.get(name))
+                found = self.changes if finding.is_change else self.warnings if finding.is_minor else incidents
+                found.append(evolve(incident, summary=label + incident.summary))
+                yield
+        for found in (incidents, self.changes, self.warnings):
+            found.sort(key=lambda one: one.began_s)
+        return incidents
+
+    def _apply(self, rules: Sequence[Rule], name: str, cluster: Cluster) -> Generator[None, None, Logs]:
         yield
-        offsets = find_offsets(events)
-        for event in events:
-            event.at_s = event.logged_s - offsets.get(event.node, 0.0)
+        offsets = find_offsets(cluster.events) if rules is RULES else {}
+        for event in cluster.events:
+            event.at_s = event.logged_s - offsets.get(event.node, 0.0) - event.seconds("quiet_ms")
         yield
-        logs = Logs(sorted(events, key=lambda event: event.at_s), self._nodes)
-        for rule in RULES:
+        logs = Logs(name, cluster, Coverage(cluster.runs, offsets, self._dropped_until_s.get("", -inf)), offsets)
+        last: list[Rule] = [partial(present_faults, now=self.present[name])] if name in self.present else []
+        last.append(partial(rest.other_events, since_s=self._since_s, until_s=self._until_s))
+        for rule in (*rules, *last):
             found = []
             yield
             for finding in rule(logs):
@@ -135,36 +172,33 @@ class Explainer:
                 yield
             for finding in found:
                 logs.add(finding)
-        planned = leaders.planned_ends(logs)
-        self._write_notes(logs, offsets, planned)
-        wanted = logs.findings
+        return logs
+
+    def _wanted(self, logs: Logs, label: str) -> list[Finding]:
+        self.notes += [
+            f"{label}The clock of {node} is {span(abs(offset_s))} {'ahead' if offset_s > 0 else 'behind'}."
+            for node, offset_s in sorted(logs.offsets.items())
+            if abs(offset_s) >= 1
+        ]
+        if planned := leaders.planned_ends(logs):
+            at = show_second(planned[0].began_s)
+            self.notes.append(f"{label}The logs end with an orderly stop of the cluster, at {at}.")
+        wanted = [one for one in logs.findings if one not in planned]
         if self._lock is not None:
             lost = {one for loss in wanted if loss.kind == "lock_lost" for one in (loss, loss.caused_by)}
             wanted = [one for one in wanted if one in lost]
-        incidents = []
-        for finding in wanted:
-            if finding not in planned and finding.began_s <= self._until_s and finding.ended_s >= self._since_s:
-                incidents.append(_incident(logs, finding))
-                yield
-        return incidents
+        return [one for one in wanted if one.began_s <= self._until_s and one.ended_s >= self._since_s]
 
-    def _write_notes(self, logs: Logs, offsets: Mapping[str, float], planned: list[Finding]) -> None:
-        self.notes = [
-            f"The clock of {node} is {span(abs(offset_s))} {'ahead' if offset_s > 0 else 'behind'}."
-            for node, offset_s in sorted(offsets.items())
-            if abs(offset_s) >= 1
-        ]
-        if missing := sorted(logs.voters(inf) - self._nodes):
-            self.notes.append(f"There is no log of {listed(missing)}.")
-        if planned:
-            self.notes.append(f"The logs end with an orderly stop of the cluster, at {show_time(planned[0].began_s)}.")
+    def _left_out(self, clusters: list[str]) -> Iterator[str]:
+        if len(clusters) > 1:
+            yield f"The logs are of {len(clusters)} clusters, which are explained apart: {listed(clusters)}."
+        if self._has_more_nodes:
+            yield f"Only the lines of {_NODES_MAX} nodes were read. Name fewer logs."
         if self._may_miss_lock:
-            self.notes.append("A mass expiry ended more locks than the log names. Leave out --lock to see it.")
+            yield "A mass expiry ended more locks than the log names. Leave out --lock to see it."
         if self._dropped_until_s:
-            until = show_time(max(self._dropped_until_s.values()))
-            self.notes.append(
-                f"There were too many events, so some before {until} were left out. Use --until for them."
-            )
+            until = show_second(max(self._dropped_until_s.values()))
+            yield f"There were too many events, so some before {until} were left out. Use --until for them."
 
     def incidents(self) -> list[Incident]:
         """Return the incidents, oldest first. More lines may be fed afterwards."""
@@ -175,21 +209,3 @@ class Explainer:
         except StopIteration as stop:
             incidents: list[Incident] = stop.value
             return incidents
-
-
-def _incident(logs: Logs, finding: Finding) -> Incident:
-    costs = finding.costs[:1]
-    if len(finding.costs) > 1:
-        costs.append(f"The leader changed {len(finding.costs)} times in all.")
-    elif not costs and finding.kind.startswith(("member_", "partition", "one_way")):
-        is_leaderless = any(one.kind == "quorum_lost" for one in logs.causes(finding.members, finding.began_s))
-        lost = logs.named("raft.leader.lost", since_s=finding.began_s, until_s=finding.began_s + 5)
-        has_led = finding.ended_s == inf and any(logs.name(one.text("leader")) == finding.node for one in lost)
-        if not is_leaderless and not finding.is_unwitnessed and len(logs.voters(finding.began_s)) > 1:
-            costs = ["No new leader is known." if has_led else "The leader did not change."]
-    summary = " ".join([finding.cause, *costs])
-    ended_s = None if finding.ended_s == inf else max(finding.ended_s, finding.began_s)
-    began_s = max(finding.began_s, 0)
-    return Incident(
-        finding.kind, finding.node, began_s, ended_s, summary, finding.advice, evidence(logs, finding.events)
-    )

@@ -15,7 +15,8 @@ class Incident:
 
     `node` is the name of the member that caused it, if one did. The times are seconds since 1970, and `ended_s` is None
     while the incident lasts. `evidence` has log lines in their true order. Each has two more fields: `at` is its time
-    by the clock of `began_s`, and `says` is a sentence that names members instead of their ids.
+    by the clock of `began_s`, and `says` is a sentence that names members instead of their ids. `cluster` is empty if
+    no line tells its id.
     """
 
     kind: str
@@ -25,6 +26,7 @@ class Incident:
     summary: str
     advice: str
     evidence: tuple[dict[str, Any], ...]
+    cluster: str = ""
 
     def as_json(self) -> dict[str, Any]:
         """Return the incident as `coord explain -w json` prints it."""
@@ -36,4 +38,5 @@ class Incident:
             "summary": self.summary,
             "advice": self.advice,
             "evidence": list(self.evidence),
+            "cluster": self.cluster,
         }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from heapq import merge
 from math import inf
 from operator import attrgetter
@@ -12,7 +12,9 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.observe.explain.event import Event
+from coord.observe.explain.clusters import Cluster
+from coord.observe.explain.coverage import Coverage
+from coord.observe.explain.event import Event, listed, show_second
 
 AT: Final = attrgetter("at_s")
 _BEGAN: Final = attrgetter("began_s")
@@ -21,12 +23,15 @@ _NOTICED_S: Final = 1.5
 _RECOVERY_S: Final = 2.5
 """After a fault, members need up to this time to dial each other again."""
 _OVERLAPPING_MAX: Final = 32
-_ENDS: Final = ("member_died", "member_restarted", "disk_rollback")
+_STARTING_LINES_MAX: Final = 10
+"""No process serves before it has logged so many lines."""
+_DISMISSED: Final = ("local", "no longer a member")
+ENDS: Final = ("member_died", "member_restarted", "member_upgraded", "disk_rollback", "disk_lost")
 
 
 @define(eq=False)
 class Finding:
-    """What a rule has found. `ended_s` is infinite while it lasts.
+    """What a rule has found. `ended_s` is infinite if the logs show no end.
 
     It explains the symptoms that involve one of `members`. Those in `away` could not help to form a quorum.
     """
@@ -44,29 +49,76 @@ class Finding:
     caused_by: Finding | None = None
     is_unwitnessed: bool = False
     """True for a death that only the next start shows. It came at an unknown time before `began_s`."""
+    lasting: str = ""
+    remedy: str = ""
+    """These two are said only if the finding is known to last. `remedy` then replaces `advice`."""
+    alarm: str = ""
+    is_down: bool = False
+    """True if the process of `node` did not run."""
+    is_beyond_repair: bool = False
+    """True for a quorum that is lost for good, unless dead members return."""
+    is_change: bool = False
+    is_minor: bool = False
 
 
 class Logs:
     """`events` are in the order of their times."""
 
-    def __init__(self, events: list[Event], nodes: Iterable[str]) -> None:
-        self.nodes = frozenset(nodes)
+    def __init__(self, name: str, cluster: Cluster, coverage: Coverage, offsets: Mapping[str, float]) -> None:
+        self.cluster, self.replaced_s, self.coverage, self.offsets = name, cluster.replaced_s, coverage, offsets
+        self.events = sorted(cluster.events, key=AT)
+        self.nodes = frozenset({run.node for run in cluster.runs} | {event.node for event in self.events})
         """The members whose log is there."""
         self.findings: list[Finding] = []
         self._about: dict[str, list[Finding]] = defaultdict(list)
         self._named: dict[str, list[Event]] = defaultdict(list)
         self._own: dict[str, list[Event]] = defaultdict(list)
         self._names: dict[str, str] = {}
-        for event in events:
+        self._joined_s: dict[str, float] = {}
+        self._starts: dict[Event, Event] = {}
+        begun: dict[tuple[str, str, float], Event] = {}
+        for event in self.events:
             self._named[event.name].append(event)
             self._own[event.node].append(event)
-            name = event.node if event.name == "node.identity.loaded" else event.text("name")
-            if name and (member := event.text("member")):
-                self._names[member] = name
-        self._voters = [
-            event for event in self.named("raft.configuration.applied", "raft.election.started", "raft.state.restored")
-            if event.texts("voters")
-        ]  # fmt: skip
+            self._learn_member(event)
+        for event in cluster.events:
+            if event.line.get("began") is True and not event.is_end:
+                begun[event.node, event.name, event.seq] = event
+            elif event.is_end and (start := begun.pop((event.node, event.name, event.number("began_seq")), None)):
+                self._starts[event] = start
+        self._ends = {start: end for end, start in self._starts.items()}
+        self._voters: list[Event] = []
+        for event in self.named("raft.configuration.applied", "raft.election.started", "raft.state.restored"):
+            # A member that was away has old news.
+            if event.texts("voters") and (not self._voters or event.term >= self._voters[-1].term):
+                self._voters.append(event)
+        self._removals: dict[str, dict[str, float]] = defaultdict(dict)
+        for event in self.named("cluster.member.removed", "node.membership.ended", "peer.link.lost"):
+            if event.name != "peer.link.lost" or (event.text("end"), event.text("reason")) == _DISMISSED:
+                self._removals[self.other(event)].setdefault(event.text("member"), event.at_s)
+
+    def _learn_member(self, event: Event) -> None:
+        member = event.text("member")
+        # A node that joins has no id at first, and one that is refused may be a stranger.
+        if member in ("", "0") or event.name == "peer.hello.refused":
+            return
+        if name := event.node if event.name in ("node.identity.loaded", "node.arrival.joined") else event.text("name"):
+            self._names[member] = name
+        if event.name in ("peer.link.opened", "peer.link.accepted", "peer.link.lost") or (
+            event.name == "cluster.member.published" and event.text("incarnation") != "0"
+        ):
+            self._joined_s.setdefault(member, event.at_s)
+
+    def unseen(self) -> Iterator[str]:
+        """Yield sentences about what the logs do not cover."""
+        members = {*self.voters(inf), *(self.name(member) for member in self._joined_s)}
+        if missing := sorted(name for name in members - self.nodes if not self.is_removed(name, inf)):
+            yield f"There is no log of {listed(missing)}."
+        yield from self.coverage.gaps(self.nodes)
+        linked_s = {self.other(event): event.at_s for event in self.named("peer.link.opened", "peer.link.accepted")}
+        for node in sorted(self.nodes):
+            if -inf < (last_s := self.coverage.last_s(node)) < linked_s.get(node, -inf) - _RECOVERY_S:
+                yield f"The log of {node} ends at {show_second(last_s)}, but {node} ran later."
 
     def named(self, *names: str, since_s: float = -inf, until_s: float = inf) -> list[Event]:
         """Return the events with these names, in order."""
@@ -88,35 +140,77 @@ class Logs:
     def voters(self, at_s: float) -> set[str]:
         """Return the names of the voters at a time. Without news of them, all members that the logs know."""
         if not self._voters:
-            return {*self._names.values(), *self.nodes}
+            return {name for name in (*self._names.values(), *self.nodes) if not self.is_removed(name, at_s)}
         event = self._voters[max(bisect_right(self._voters, at_s, key=AT) - 1, 0)]
         return {self.name(member) for member in event.texts("voters")}
 
-    def is_removed(self, member: str, at_s: float) -> bool:
-        """Return whether a member left the cluster at about this time, which is no fault."""
-        near = self.named("cluster.member.removed", "node.membership.ended", since_s=at_s - 10, until_s=at_s + 2)
-        return any(self.other(event) == member for event in near)
+    def knows_voters(self, at_s: float) -> bool:
+        """Return whether no change of the voters up to this time can be missing."""
+        news = self._voters[: bisect_right(self._voters, at_s, key=AT)][-1:]
+        return any(self.coverage.is_whole(node, event.at_s, at_s) for event in news for node in self.nodes)
+
+    def joined_s(self, member: str) -> float:
+        """Return when the member with this id is first known to have run, or infinity."""
+        return self._joined_s.get(member, inf)
+
+    def is_removed(self, name: str, at_s: float) -> bool:
+        """Return whether a member had left the cluster at about this time, and no other had taken its name."""
+        gone = {member for member, removed_s in self._removals[name].items() if removed_s <= at_s + _NOTICED_S}
+        return bool(gone) and not any(
+            self.name(member) == name and member not in gone and joined_s <= at_s
+            for member, joined_s in self._joined_s.items()
+        )
+
+    def is_starting(self, event: Event) -> bool:
+        """Return whether the process is known not to have served yet when it logged an event."""
+        since_s = self.coverage.run_at(event.node, event.at_s)[0]
+        steps = self.named("node.process.started", "node.service.ready", since_s=since_s, until_s=event.at_s)
+        last = next((one for one in reversed(steps) if one.node == event.node), None)
+        if last is None:
+            return "role" in event.line and (not event.text("role") or 0 < event.seq <= _STARTING_LINES_MAX)
+        until_s = event.at_s if event.seq else last.at_s
+        return last.name == "node.process.started" and self.coverage.is_whole(event.node, last.at_s, until_s)
+
+    def would_show_end(self, finding: Finding) -> bool:
+        """Return whether the log of a witness is whole from its last word on a finding to its end."""
+        latest = {event.node: event.at_s for event in sorted(finding.events, key=AT) if event.seq}
+        return not latest or any(self.coverage.is_whole(node, at_s, inf) for node, at_s in latest.items())
 
     def add(self, finding: Finding) -> None:
-        """Keep a finding, so that later rules leave its symptoms alone."""
+        """Keep a finding, so that later rules leave its symptoms alone. The removal of its member ends it."""
+        if finding.node and finding.members and finding.kind != "disk_lost":
+            removals = self._removals[finding.node].values()
+            if finding.ended_s == inf and (later := [at_s for at_s in removals if at_s > finding.began_s]):
+                finding.ended_s = min(later)
+                finding.cause += "" if finding.is_change else f" Then {finding.node} was removed."
         insort(self.findings, finding, key=_BEGAN)
         for member in finding.members:
             insort(self._about[member], finding, key=_BEGAN)
 
     def process_end(self, member: str, at_s: float) -> float:
         """Return when the process ended that logged at this time, or infinity. One that dies ends no condition."""
-        ends = (one for one in self._about[member] if one.kind in _ENDS and one.began_s > at_s - _NOTICED_S)
-        return next((max(one.began_s, at_s) for one in ends if one.ended_s > at_s), inf)
+        ends = (one for one in self._about[member] if one.kind in ENDS and one.began_s > at_s - _NOTICED_S)
+        return next(
+            (max(one.began_s, at_s) for one in ends if one.ended_s > at_s), self.coverage.run_at(member, at_s)[1]
+        )
+
+    def start_of(self, end: Event) -> Event | None:
+        """Return the line that began the condition which this one ends."""
+        return self._starts.get(end)
 
     def end_of(self, run: list[Event]) -> float:
-        """Return the time of the last event. If that begins a condition, it lasts as long as its process."""
-        last = run[-1]
+        """Return the time of the last event. If that begins a condition, return its end, or that of its process."""
+        last = self._ends.get(run[-1], run[-1])
         return self.process_end(last.node, last.at_s) if last.line.get("began") is True else last.at_s
 
     def causes(self, members: Iterable[str], at_s: float) -> list[Finding]:
         """Return the findings that explain a symptom of one of these members at this time, the latest first."""
+        return [one for one in self.about(members, at_s) if one.away or not one.is_change]
+
+    def about(self, members: Iterable[str], at_s: float) -> list[Finding]:
+        """Return `causes`, and the changes too."""
         found = []
-        for member in members:
+        for member in sorted(members):
             end = bisect_right(about := self._about[member], at_s + _NOTICED_S, key=_BEGAN)
             found += [one for one in about[max(end - _OVERLAPPING_MAX, 0) : end] if at_s <= one.ended_s + _RECOVERY_S]
         return sorted(found, key=lambda one: (one.began_s <= at_s <= one.ended_s, one.began_s), reverse=True)

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from coord.observe.event_spec import Kind
 from coord.observe.events import CATALOGUE
+from coord.observe.explain.fields import COMMON
 
 HEAD: Final = re.compile(r"(\d{4}-\d\d-\d\dT[\d:.]{8,15}Z) \[(debug|info|warn|error) *\] ([a-z0-9_.]+)")
 """The time, the level and the event."""
@@ -16,7 +17,6 @@ _QUOTED: Final = r"""'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+\""""
 _FIELD: Final = re.compile(rf" (\w++)=({_QUOTED}|\[(?:(?:{_QUOTED})(?:, )?)*+\](?!\S)|\S*)")
 _ITEM: Final = re.compile(_QUOTED)
 _ESCAPE: Final = re.compile(r"\\(.)")
-_COMMON: Final = {"term": Kind.INT, "seq": Kind.INT, "suppressed": Kind.INT, "began": Kind.BOOL}
 
 
 def _text(shown: str) -> str:
@@ -47,7 +47,7 @@ def parse_console(head: re.Match[str]) -> dict[str, Any] | None:
     event: dict[str, Any] = {"ts": time, "level": level, "event": name}
     try:
         for field, shown in _FIELD.findall(head.string, head.end()):
-            event[field] = _READERS.get(kinds.get(field) or _COMMON.get(field, Kind.TEXT), _text)(shown)
+            event[field] = _READERS.get(kinds.get(field) or COMMON.get(field, Kind.TEXT), _text)(shown)
             if field == "condition" and (start := CATALOGUE.get(shown)):
                 # The end of a condition repeats the fields of its start.
                 kinds = start.fields | kinds

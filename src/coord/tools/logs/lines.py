@@ -11,6 +11,7 @@ from attrs import define, field
 
 from coord.limits import MIB
 from coord.tools.logs.console import HEAD, parse_console
+from coord.tools.logs.journal import Journal
 
 LINE_CHARACTERS_MAX: Final = MIB
 """Far more than a node writes. A longer line counts as foreign."""
@@ -30,6 +31,8 @@ class LineReader:
     """Gives the events in lines to `feed`, and counts the lines that it cannot use."""
 
     feed: Feed
+    now_s: float = 0.0
+    """Gives the year to a journal in which no node has logged."""
     events: int = 0
     cut: int = 0
     """Lines of coord that lack their beginning or their end."""
@@ -39,10 +42,13 @@ class LineReader:
     _block: list[str] = field(factory=list)
     """The lines of an indented JSON object, as `jq` and `journalctl -o json-pretty` print it."""
     _block_characters: int = 0
+    _journal: Journal = field(factory=lambda: Journal(0.0))
+    _line: str | Mapping[str, Any] = ""
+    """The line that is being searched, decoded if it is journald's JSON."""
 
     def read(self, chunks: Iterable[str]) -> None:
         """Read one file, which comes in chunks of any size."""
-        rest, is_too_long = "", False
+        rest, is_too_long, self._journal = "", False, Journal(self.now_s)
         for chunk in chunks:
             # Zeros stand where a file was truncated under its writer, or where the power failed.
             *lines, rest = (rest + chunk.replace("\0", "").replace("\r", "\n")).split("\n")
@@ -56,6 +62,7 @@ class LineReader:
         self.take("" if is_too_long else rest)
         self._end_block()
         self._take_part("", is_last=True)
+        self.events += sum(map(self.feed, self._journal.end()))
 
     def take(self, line: str) -> None:
         """Read one line."""
@@ -95,9 +102,12 @@ class LineReader:
 
     def _take_whole(self, line: str) -> None:
         counted = self.events + self.cut + self.foreign
+        self._line = line
         self._search_text(line, 0)
         if counted == self.events + self.cut + self.foreign and not self._part and not line.isspace():
-            self.foreign += 1
+            told = self._journal.read(self._line)
+            self.foreign += told is None
+            self.events += sum(map(self.feed, told or ()))
 
     def _search_text(self, text: str, depth: int) -> None:
         if "\x1b" in text:
@@ -123,9 +133,11 @@ class LineReader:
             if '{"' in value or "seq" in value:
                 self._search_text(value, depth + 1)
         elif isinstance(value, dict):
-            if self.feed(value):
-                self.events += 1
-            elif depth == 0 and "stream" in value and isinstance(part := value.get("log"), str):
+            if depth == 0 and "MESSAGE" in value:
+                self._line = value
+            if self._give(value):
+                return
+            if depth == 0 and "stream" in value and isinstance(part := value.get("log"), str):
                 self._take_docker(part)
             else:
                 self._search(list(value.values()), depth)
@@ -145,8 +157,13 @@ class LineReader:
     def _count(self, event: Mapping[str, Any] | None) -> None:
         if event is None:
             self.cut += 1
-        elif self.feed(event):
-            self.events += 1
+        else:
+            self._give(event)
+
+    def _give(self, event: Mapping[str, Any]) -> bool:
+        if is_event := self.feed(event):
+            self.events += 1 + sum(map(self.feed, self._journal.note(event, self._line)))
+        return is_event
 
 
 def _decoded(text: str) -> dict[str, Any] | None:

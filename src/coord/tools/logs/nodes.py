@@ -11,7 +11,9 @@ from attrs import define, field
 
 from coord.client.client import Client
 from coord.client.endpoints import parse_endpoint, parse_endpoints
+from coord.client.overview import OverviewResponse
 from coord.errors import ApiError, ClientError, FailedPrecondition, Unimplemented
+from coord.observe.explain.present import Present, problem_of
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, describe_error
 from coord.tools.logs.lines import LineReader
@@ -21,6 +23,15 @@ _PAGES_MAX: Final = 64
 _READ_LOGS: Final = "read the logs instead: journalctl -u coord | coord explain -"
 
 Connect = Callable[[Sequence[str]], AbstractAsyncContextManager[Client]]
+
+
+@define
+class Asked:
+    """`unseen` has a sentence for each node that lacks events. `now` says in words what `present` holds."""
+
+    unseen: list[str]
+    present: dict[str, Present] = field(factory=dict)
+    now: list[str] = field(factory=list)
 
 
 @define
@@ -34,6 +45,8 @@ class _Asking:
     heard: set[tuple[int, int]] = field(factory=set)
     """The nodes that have given their events, as cluster and member. So are the keys of `members`."""
     members: dict[tuple[int, int], tuple[str, list[str]]] = field(factory=dict)
+    overviews: list[OverviewResponse] = field(factory=list)
+    now_s: float = 0.0
     forgotten: list[str] = field(factory=list)
     failures: dict[tuple[str, ...], ApiError | ClientError] = field(factory=dict)
 
@@ -85,8 +98,36 @@ class _Asking:
             for line in page.lines:
                 self.reader.take(line.decode("utf-8", "replace"))
             if not page.more:
-                return
+                break
             page = await client.events(after_seq=page.last_seq, boot=page.boot, timeout=self.timeout_s)
+        self.now_s = max(self.now_s, page.now_ms / 1000)
+        try:
+            self.overviews.append(await client.overview(timeout=self.timeout_s))
+        except (ApiError, ClientError) as error:
+            self.forgotten.append(f"{page.name} did not say how it is now: {describe_error(error)[0]}.")
+
+    def result(self) -> Asked:
+        """Return what was learned. Of the views of a cluster, the best counts: a member that is cut off sees least."""
+        asked = Asked(self.notes())
+        ranked = sorted(self.overviews, key=lambda one: (one.may_fail, one.node))
+        best = {one.header.cluster_id: one for one in ranked}
+        for cluster, view in best.items():
+            if cluster or len(best) == 1:
+                members = [one for one in view.members if one.role != "learner" or one.client_urls]
+                asked.present[f"{cluster:x}" if cluster else ""] = Present(
+                    self.now_s,
+                    view.summary,
+                    view.may_fail >= 0 and any(one.role == "leader" for one in members),
+                    {one.name: problem_of(one.problem, one.detail) for one in members},
+                    frozenset(view.alarms),
+                    frozenset([*(one.node for one in ranked), *(one.name for one in members if one.is_reachable)]),
+                )
+            asked.now.append(f"Now: {view.summary}.")
+            asked.now.extend(
+                f"Now: {one.name}: {one.detail}." for one in view.members if one.is_reachable and one.detail
+            )
+            asked.now.extend(f"Now: {name}: {text}." for name, text in view.warnings)
+        return asked
 
     def notes(self) -> list[str]:
         """Return a sentence for each member and each other endpoint that has not given all its events."""
@@ -105,8 +146,8 @@ def _url(text: str, is_tls: bool) -> str:
     return f"{'https' if is_tls or endpoint.is_tls else 'http'}://{endpoint.description}"
 
 
-async def ask_nodes(endpoints: Sequence[str], connect: Connect, timeout_s: float, reader: LineReader) -> list[str]:
-    """Give the events of all nodes to `reader`. Return a sentence for each node that lacks some.
+async def ask_nodes(endpoints: Sequence[str], connect: Connect, timeout_s: float, reader: LineReader) -> Asked:
+    """Give the events of all nodes to `reader`, and ask how they are now.
 
     Raises `CommandError` if no node gave any, and `ValueError` for an endpoint that is malformed.
     """
@@ -119,7 +160,7 @@ async def ask_nodes(endpoints: Sequence[str], connect: Connect, timeout_s: float
         for url in given:
             nursery.start_soon(asking.ask, [url])
     if asking.heard:
-        return asking.notes()
+        return asking.result()
     errors = [asking.failures[urls] for urls in sorted(asking.failures)]
     # What a node has said helps more than the silence of another one.
     error = next((error for error in errors if isinstance(error, ApiError)), errors[0])

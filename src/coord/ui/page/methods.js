@@ -57,10 +57,10 @@ export async function history(key, revision, limit) {
 }
 
 export async function incidents() {
-  const [rows, more, silent] = await ask(INCIDENTS, [50, true], { timeoutMs: 10_000 });
+  const [rows, more, silent, unseen = [], changes = [], warnings = []] = await ask(INCIDENTS, [50, true], { timeoutMs: 10_000 });
   const incident = (row) => ({ ...named("kind node beganMs endedMs summary advice", row),
     evidence: row[6].map((one) => named("node timeMs event text", one)) });
-  return { incidents: rows.map(incident), more, silent };
+  return { incidents: rows.map(incident), more, silent, unseen, changes: changes.map(incident), warnings: warnings.map(incident) };
 }
 
 export async function connections(sort, isReversed) {

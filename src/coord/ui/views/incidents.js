@@ -4,7 +4,7 @@ import { h } from "../page/dom.js";
 import { clock, count, duration, printable } from "../page/format.js";
 import { live } from "../page/live.js";
 import { incidents, memberPages } from "../page/methods.js";
-import { badge, card, loaded, silentMembers, state, table, time } from "../page/parts.js";
+import { badge, card, loaded, notice, silentMembers, state, table, time } from "../page/parts.js";
 import { escapeKey, linkWith } from "../page/route.js";
 
 const SPAN_MS_MIN = 60_000;
@@ -16,12 +16,20 @@ export function incidentsView(route) {
     const all = found.incidents.map((one, place) => ({ ...one, number: place + 1, id: escapeKey(`${one.kind}-${one.node}-${one.beganMs}`) }));
     return [
       silentMembers(found.silent, "The events"),
+      found.unseen.length > 0 && notice("warn", printable(found.unseen.join(" "))),
       all.length === 0
-        ? card("Incidents", "", state("good", "No incident", "The recent events of the members show nothing wrong."))
+        ? found.warnings.length === 0 && card("Incidents", "", state("good", "No incident", "The recent events of the members show nothing wrong."))
         : [card("Time line", found.more ? `the newest ${all.length}` : count(all.length, "incident"), timeLine(all, members, source.timeMs, route.show)),
           card("Incidents", "newest first", h("ol.incidents", all.toReversed().map((one) => entry(one, one.id === route.show))))],
+      others("Changes", found.changes),
+      others("Warnings", found.warnings),
     ];
   });
+}
+
+function others(title, rows) {
+  return rows.length > 0 && card(title, "newest first",
+    rows.toReversed().map((one) => h("p", time(one.beganMs), " ", printable(one.summary), " ", h("span.muted", printable(one.advice)))));
 }
 
 function timeLine(all, members, nowMs, shown) {

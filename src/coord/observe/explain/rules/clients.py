@@ -11,12 +11,25 @@ from coord.observe.explain.logs import Finding, Logs, runs
 from coord.observe.explain.rules.outages import LEADER_KNOWN
 
 EXPIRIES: Final = ("lease.holder.expired", "lease.mass.expired")
+AUDITED: Final = "client.change.made"
+BREAK: Final = ", to break the lock "
 _STARTED: Final = "node.identity.loaded"
 
 
 def _who(event: Event) -> list[str]:
     name, peer = event.text("client"), event.text("peer")
     return event.texts("clients") or [f"{name} at {peer}" if name and peer else name or peer or "a client"]
+
+
+def locks_of(event: Event) -> list[str]:
+    """Return the locks that an expiry or a break has ended."""
+    if event.name != AUDITED:
+        return event.texts("locks")
+    broken = event.text("detail").partition(BREAK)[2].rpartition(" with fence ")[0]
+    name, _, lease = broken.rpartition("/")
+    # A break ends the whole session, with its other locks.
+    others = [key.removesuffix(f"/{lease}") for key in event.texts("keys") if key.endswith(f"/{lease}")]
+    return list(dict.fromkeys([name or broken, *others]))
 
 
 def omits_locks(expiry: Event) -> bool:
@@ -78,12 +91,27 @@ def lost_locks(logs: Logs) -> Iterator[Finding]:
         elif _follows_gap(logs, faults, first):
             cause += f" Cause unknown: {first.node} had just started, and no log shows for how long it was down."
             advice = "If the cluster was down for less than half of the TTL, check that client."
+        elif first.text("counted_from") != "renewal" and not logs.coverage.is_whole(
+            first.node, since_s - 1, first.at_s
+        ):
+            cause += " Cause unknown: the leader had changed, and lines about that time are missing."
         elif away := sorted({name for one in faults if one.ended_s >= since_s for name in one.away}):
             cause += f" The cluster had a leader, so the client was away, or it reached only {listed(away)}."
         else:
             cause += " The cluster had a leader, so the client was away."
         node = fault.node if fault else None
         yield Finding("lock_lost", node, since_s, run[-1].at_s, cause, advice, run, caused_by=fault)
+
+
+def broken_locks(logs: Logs) -> Iterator[Finding]:
+    """`lock_lost`, by `coord locks break`."""
+    for event in logs.named(AUDITED):
+        lock, *others = locks_of(event)
+        who = f"The user {event.text('user')}" if event.text("user") else "Somebody"
+        cause = f"{who} at {event.text('peer')} broke the lock {lock} ('coord locks break'), and so ended its session."
+        cause += f" That session also held or awaited {listed(others)}." if others else ""
+        advice = "Check whether the work under that lock was finished."
+        yield Finding("lock_lost", None, event.at_s, event.at_s, cause, advice, [event])
 
 
 def slow_readers(logs: Logs) -> Iterator[Finding]:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
+from functools import partial
 from math import inf
-from typing import Final
 
 from coord.observe.explain.event import Event, listed, span
-from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.outages import (
     LEADER_KNOWN,
-    LINK_UP,
     PROMPT_S,
     VOTES,
     Outage,
+    is_link_up,
     link_outages,
     raft_outages,
 )
@@ -22,51 +22,18 @@ from coord.observe.explain.rules.processes import pause_advice
 
 Link = tuple[str, str]
 """A sender and a receiver."""
-_TLS_ADVICE: Final = "Renew or replace that certificate, or add its CA to the CA file. Nodes read new files themselves."
-
-
-def _tls_reason(event: Event) -> str:
-    text = event.text("error") or event.text("reason")
-    is_tls = "certificate" in text or "speak TLS" in text or "TLS failed" in text or "versions of TLS" in text
-    return text.rstrip(".") if is_tls else ""
-
-
-def refused_certificates(logs: Logs) -> Iterator[Finding]:
-    """`tls_refused`, for members and for callers at any port."""
-    dials = [event for event in logs.named("peer.link.failed", "peer.link.refused") if _tls_reason(event)]
-    members: list[Finding] = []
-    for run in runs(dials, 70, by_node=False):
-        # With a foreign CA both sides refuse, so the member in most pairs comes before the one that is blamed most.
-        pairs = Counter(name for pair in {frozenset((one.node, logs.other(one))) for one in run} for name in pair)
-        blamed = Counter(logs.other(one) if "of the other side" in _tls_reason(one) else one.node for one in run)
-        name = max(sorted(pairs), key=lambda one: (pairs[one], blamed[one]))
-        told = next((one for one in run if one.node != name), run[0])
-        later = logs.named(*LINK_UP, since_s=run[-1].at_s - 0.01)
-        back = [one for one in later if (one.node, logs.other(one)) == (run[-1].node, logs.other(run[-1]))]
-        back = [one for one in back if one.name == "peer.link.opened"][:1]
-        cause = f"TLS between {name} and {listed(sorted(pairs.keys() - {name}))} was refused. "
-        cause += f"{told.node} says: {_tls_reason(told)}."
-        alone, ended_s = frozenset({name}), back[0].at_s if back else inf
-        members.append(Finding("tls_refused", name, run[0].at_s, ended_s, cause, _TLS_ADVICE, run + back, alone, alone))
-    yield from members
-    callers: dict[str, list[Event]] = defaultdict(list)
-    for event in logs.named("client.connection.refused", "peer.connection.refused"):
-        is_member = event.name.startswith("peer.") and any(
-            one.began_s - 5 <= event.at_s <= one.ended_s + 5 for one in members
-        )
-        if _tls_reason(event) and not is_member:
-            callers[event.text("peer").rpartition(":")[0]].append(event)
-    for host, events in callers.items():
-        for run in runs(events, 70, by_node=False):
-            cause = f"TLS with a caller at {host or 'an unknown address'} failed at {listed(one.node for one in run)}: "
-            cause += f"{_tls_reason(run[0])}. Refused connections: {count_of(run)}."
-            yield Finding("tls_refused", None, run[0].at_s, logs.end_of(run), cause, _TLS_ADVICE, run)
 
 
 def _is_explained(logs: Logs, outage: Outage) -> bool:
     ends = (outage.sender, outage.receiver)
     if any(logs.is_removed(end, outage.events[0].at_s) for end in ends):
         return True
+    first = outage.events[0]
+    if first.name == "peer.link.failed" and any(
+        one.kind in ("member_added", "cluster_founded") and outage.ended_s <= one.ended_s + 5
+        for one in logs.about([outage.receiver], first.at_s)
+    ):
+        return True  # the member had not been started yet
     causes = [one for at_s in (outage.began_s, outage.events[0].at_s) for one in logs.causes(ends, at_s) if one.away]
     # A link that breaks after a fault has ended is a new symptom.
     return any(outage.began_s <= one.ended_s + 0.5 for one in causes)
@@ -100,6 +67,10 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
         ends[lost.node, logs.other(lost)].append(lost)
     links = {(one.sender, one.receiver) for one in outages if one.events[0].name.startswith("peer.")}
     for sender, receiver in links:
+        # The rest concludes from what the two have not logged.
+        told_s = min(one.events[0].at_s for one in outages if {one.sender, one.receiver} == {sender, receiver})
+        if not all(logs.coverage.is_whole(end, began_s, told_s - PROMPT_S) for end in (sender, receiver)):
+            continue
         if _has_told_its_end(ends[sender, receiver], ends[receiver, sender]):
             working.add((sender, receiver))
         # A link that stays up for seconds carries its pings.
@@ -125,7 +96,37 @@ def _follows(logs: Logs, node: str, leader: str, at_s: float) -> bool:
     return next((logs.name(one.text("leader")) for one in known), "") == leader
 
 
+def _ran(logs: Logs, name: str, outage: Outage) -> bool:
+    """Return whether a member is known to have run during an outage. Only then can the network be blamed."""
+    first, coverage = outage.events[0], logs.coverage
+    if first.node == name:
+        return True
+    # A whole log would show a pause or a restart.
+    if coverage.ran_until(name, outage.began_s) >= first.at_s + PROMPT_S:
+        return True
+    until_s = min(outage.ended_s - PROMPT_S, first.at_s + 5)
+    signs = logs.named("peer.link.lost", "peer.link.failed", since_s=outage.began_s, until_s=until_s)
+    return first.name.startswith("peer.") and any(
+        (one.node, logs.other(one)) == (name, first.node) and one.text("end") in ("silent", "broken", "")
+        and coverage.run_at(name, one.at_s)[0] <= max(outage.began_s, one.at_s if one.text("end") else -inf)
+        for one in signs
+    )  # fmt: skip
+
+
 def _judge(logs: Logs, outages: list[Outage]) -> Iterator[Finding]:
+    mute: dict[str, list[Outage]] = defaultdict(list)
+    proven: list[Outage] = []
+    for outage in outages:
+        absent = [name for name in (outage.sender, outage.receiver) if not _ran(logs, name, outage)]
+        (mute[absent[0]] if absent else proven).append(outage)
+    for name, missed in sorted(mute.items()):
+        if not any(name in (one.sender, one.receiver) for one in proven):
+            yield _without_log(logs, name, missed)
+    if proven:
+        yield _cut(logs, proven)
+
+
+def _cut(logs: Logs, outages: list[Outage]) -> Finding:
     began_s, ended_s = outages[0].began_s, max(one.ended_s for one in outages)
     # An idle link has been silent for up to a second before the fault.
     began_s = max(one.began_s for one in outages if one.began_s <= began_s + 1)
@@ -133,14 +134,11 @@ def _judge(logs: Logs, outages: list[Outage]) -> Iterator[Finding]:
     down = {(one.sender, one.receiver) for one in outages}
     pairs = {frozenset(link) for link in down}
     involved = frozenset(name for pair in pairs for name in pair)
-    lasted = "It still lasts." if ended_s == inf else f"It lasted {span(ended_s - began_s)}."
-    mute = sorted(name for name in involved if not logs.has_logged(name, began_s, ended_s + 1))
-    # If a witness could be the paused one, only links that closed show that the other side ran.
-    if mute and all(pair.intersection(mute) for pair in pairs):
-        found = [_without_log(logs, name, events, began_s, ended_s) for name in mute]
-        if any(found):
-            yield from filter(None, found)
-            return
+    is_timed = ended_s < inf and any(logs.coverage.is_whole(name, began_s, ended_s) for name in involved)
+    lasted = f" It lasted {span(ended_s - began_s)}." if is_timed else ""
+    found = partial(
+        Finding, began_s=began_s, ended_s=ended_s, events=events, members=involved, lasting="It still lasts."
+    )
     working = _working(logs, outages, began_s, ended_s)
     one_way = {(sender, receiver) for sender, receiver in down - working if (receiver, sender) in working}
     if one_way and not any((receiver, sender) in down - working for sender, receiver in down - working):
@@ -149,8 +147,7 @@ def _judge(logs: Logs, outages: list[Outage]) -> Iterator[Finding]:
         cause = f"Messages from {listed(senders)} did not reach {listed(receivers)}, but the other direction worked."
         advice = f"Check the firewall and the routes from {listed(senders)} to {listed(receivers)}."
         away = frozenset({node} if node and len(pairs) > 1 else involved & set(receivers[:1]))
-        yield Finding("one_way_link", node, began_s, ended_s, f"{cause} {lasted}", advice, events, involved, away)
-        return
+        return found("one_way_link", node, cause=cause + lasted, advice=advice, away=away)
     # The smaller side is the one whose members have lost more of the others.
     losses = Counter(name for pair in pairs for name in pair)
     apart = sorted(name for name in involved if losses[name] == max(losses.values()))
@@ -160,31 +157,28 @@ def _judge(logs: Logs, outages: list[Outage]) -> Iterator[Finding]:
         cause = f"{listed(apart)} could not reach each other."
     advice = f"Check the network and the firewall between {listed([*apart, *rest])}."
     node, away = apart[0] if len(apart) == 1 else None, frozenset(apart if rest else apart[1:])
-    yield Finding("partition", node, began_s, ended_s, f"{cause} {lasted}", advice, events, involved, away)
+    return found("partition", node, cause=cause + lasted, advice=advice, away=away)
 
 
-def _without_log(logs: Logs, name: str, events: list[Event], began_s: float, ended_s: float) -> Finding | None:
-    """Judge a member that has logged nothing meanwhile. Return None if it ran, so that the network was at fault."""
-    events = [event for event in events if logs.other(event) in (name, "")]
+def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
+    """Judge a member of which only the others tell."""
+    began_s, ended_s = outages[0].began_s, max(one.ended_s for one in outages)
+    events = [event for outage in outages for event in outage.events]
     dials = {event.line.get("is_unanswered") is True for event in events if "is_unanswered" in event.line}
     votes = logs.named(*VOTES, since_s=began_s + 0.5, until_s=ended_s + PROMPT_S)
     has_campaigned = any(logs.name(vote.text("candidate")) == name for vote in votes)
-    was_up = any(event.name == "peer.link.lost" for event in events)
-    if has_campaigned or (dials == {False} and was_up and ended_s < inf):
-        return None
-    alone = frozenset({name})
-    silence = f"{name} does not answer." if ended_s == inf else f"{name} did not answer for {span(ended_s - began_s)}."
-    if ended_s < inf and not any(event.name in LINK_UP for event in events):
-        # Only Raft has missed it, and has another leader now. That does not show that it is back.
-        silence = f"{name} stopped answering."
-    is_silent = not any(event.text("end") == "broken" or event.line.get("is_refused") is True for event in events)
-    if True in dials:
-        cause = f"{silence} Its host accepted connections, but its process did not run."
-    elif not dials and is_silent and name in logs.nodes and ended_s == inf:
-        cause = f"{silence} It logs nothing either, so its process does not run."
+    ends = {event.text("end") for event in events} - {""}
+    cause = f"{name} did not answer {listed(sorted({one.events[0].node for one in outages}))}"
+    # If only Raft has missed it, another leader does not show that it is back.
+    cause += f" for {span(ended_s - began_s)}." if ended_s < inf and any(map(is_link_up, events)) else "."
+    kind, advice = "unknown", f"Check that {name} runs and can be reached, and add its log."
+    is_mute = not has_campaigned and not logs.has_logged(name, began_s + 1, ended_s)
+    is_missed_by_all = {one.events[0].node for one in outages} >= logs.voters(began_s) - {name}
+    if dials == {True} and ends == {"silent"} and is_mute and is_missed_by_all:
+        kind, advice = "member_paused", pause_advice(name)
+        cause += " Its address accepted connections, so its process did not run, unless a proxy stands before it."
     else:
-        errors = [f" A dial failed with: {event.text('error')}." for event in events if event.text("error")]
-        cause = f"{silence}{''.join(errors[:1])} Cause unknown: there is no log of {name} for this time."
-        advice = f"Check that {name} runs and can be reached, and add its log."
-        return Finding("unknown", name, began_s, ended_s, cause, advice, events, alone, alone)
-    return Finding("member_paused", name, began_s, ended_s, cause, pause_advice(name), events, alone, alone)
+        cause += "".join([f" A dial failed with: {one.text('error')}." for one in events if one.text("error")][:1])
+        cause += f" Cause unknown: no line of {name} shows whether its process or the network failed."
+    alone = frozenset({name})
+    return Finding(kind, name, began_s, ended_s, cause, advice, events, alone, alone, lasting="It still lasts.")

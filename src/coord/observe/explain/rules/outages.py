@@ -35,6 +35,11 @@ class Outage:
     events: list[Event]
 
 
+def is_link_up(event: Event) -> bool:
+    """Return whether an event shows a new link. At the level warn, only the end of the failed dials does."""
+    return event.name in LINK_UP or (event.name == "peer.link.failed" and event.text("ended_by") == "event")
+
+
 def _began_s(event: Event) -> float:
     if event.name == "peer.link.lost":
         if event.text("end") != "silent":
@@ -64,7 +69,7 @@ def link_outages(logs: Logs) -> Iterator[Outage]:
         is_inbound = event.name == "peer.link.accepted" or event.text("direction") == "in"
         node, other = event.node, logs.other(event)
         link = (other, node) if is_inbound else (node, other)
-        if event.name in LINK_UP:
+        if is_link_up(event):
             if is_inbound:
                 accepted_s[link] = event.at_s
             for end in link:
@@ -79,7 +84,7 @@ def link_outages(logs: Logs) -> Iterator[Outage]:
                         yield outage
         elif is_inbound and event.at_s < accepted_s.get(link, -inf) + PROMPT_S:
             continue  # the end of the link that the new one has replaced
-        elif other and event.text("end") != "local" and event.text("ended_by") != "event":
+        elif other and event.text("end") != "local":
             down.setdefault((*link, node), Outage(*link, _began_s(event), inf, [])).events.append(event)
     for outage in down.values():
         if any(event.name == "peer.link.failed" or event.text("end") == "silent" for event in outage.events):

@@ -1,4 +1,4 @@
-"""Rules for a process that ended or did not run, and for a disk that was rolled back."""
+"""Rules for a process that ended or did not run, and for a disk that was rolled back or emptied."""
 
 from __future__ import annotations
 
@@ -7,108 +7,178 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from attrs import define, field
-
 from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
-from coord.observe.explain.event import Event, span
+from coord.observe.explain.event import HOST_ENDED, Event, counted, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.rules.downtimes import (
+    ERRORS,
+    FAREWELLS,
+    GONE,
+    STARTED,
+    STOPS,
+    Downtime,
+    downtimes,
+    is_failed_start,
+)
 from coord.observe.explain.rules.outages import LINK_UP, silent_since
 
 STALLS: Final = ("loop.wake.delayed", "lease.clock.delayed", "loop.turn.stalled")
 _ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
-_OWN_ENDS: Final = ("node.shutdown.started", "node.process.failed", "wal.sync.failed", "store.flush.failed")
-_STARTED: Final = "node.identity.loaded"
-
-
-@define
-class _Downtime:
-    member: str
-    events: list[Event] = field(factory=list)
-    back: Event | None = None
-    has_restarted: bool = False
-
-
-def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[_Downtime]:
-    """Yield each time that a member's process ended. A higher `boot` proves it even if nobody saw the end."""
-    down, known = None, ("", 0.0)
-    for event in events:
-        if event.name in (*_OWN_ENDS, "peer.process.gone"):
-            down = down or _Downtime(member)
-            down.events.append(event)
-            continue
-        process = event.text("member"), event.number("boot")
-        is_new = bool(known[1] and process[1]) and (process[0] != known[0] or process[1] > known[1])
-        if is_new or (event.name == _STARTED and (down or logs.has_logged(member, -inf, event.at_s - 60))):
-            down = down or _Downtime(member)
-            down.events.append(event)
-            down.has_restarted = True
-        if down and event.name != _STARTED:
-            # A firewall that rejects looks like a dead process, until the same process answers again.
-            is_same = known[1] or logs.has_logged(member, down.events[0].at_s - 0.5, down.events[0].at_s + 0.5)
-            if down.has_restarted or (process[1] and not is_same):
-                down.back = event
-                yield down
-                down = None
-            elif process[1] and all(one.node != member for one in down.events):
-                down = None
-        if process[1] and (is_new or not known[1] or event.name == _STARTED):
-            known = process
-    if down and (
-        down.has_restarted
-        or down.events[0].node == member
-        or not logs.has_logged(member, down.events[0].at_s + 0.5, inf)
-    ):
-        yield down
+_READ_LOG: Final = "Read the last lines of the log of {0}, and mend what they name."
+_LOOK_AT_HOST: Final = "Look on the host of {0} for a kill, a lack of memory (dmesg) or a reboot."
+_HOST_CAUSES: Final = {
+    "watchdog": ("{0} hung, so the watchdog of systemd ended it.", "Check the disk and the host of {0}, and its log."),
+    "memory": ("{0} was killed because it ran out of memory (OOM).", "Give {0} more memory, or raise MemoryMax=."),
+    "timeout": ("{0} took too long to start or stop, so systemd ended it at its timeout.", _READ_LOG),
+}
 
 
 def ended_processes(logs: Logs) -> Iterator[Finding]:
-    """`member_died`, `member_restarted` and `disk_rollback`."""
-    about: dict[str, list[Event]] = defaultdict(list)
-    for event in logs.named(*_OWN_ENDS, _STARTED, "node.service.ready", "peer.process.gone", *LINK_UP):
-        about[logs.other(event) if event.name.startswith("peer.") else event.node].append(event)
-    downs = [
-        _ended(logs, down)
-        for member, events in about.items()
-        for down in _downtimes(logs, member, events)
-        if member and not logs.is_removed(member, down.events[0].at_s)
-    ]
-    for rollback in _rollbacks(logs):
-        # The restart was a part of the rollback.
-        for down in downs:
-            if down.node == rollback.node and down.began_s <= rollback.began_s <= down.ended_s + 5:
-                rollback.began_s, rollback.events = down.began_s, down.events + rollback.events
+    """`member_died`, `member_restarted`, `member_upgraded`, `disk_rollback` and `disk_lost`."""
+    downs = [_ended(logs, down) for down in downtimes(logs)]
+    downs = [one for one in downs if not logs.is_removed(one.node or "", one.began_s - 1.4)]
+    for loss in (*_rollbacks(logs), *_lost_disks(logs)):
+        # The restart was a part of it.
+        for down in reversed(downs):
+            if down.node == loss.node and down.began_s <= loss.began_s <= down.ended_s + 5:
+                loss.began_s, loss.events = down.began_s, down.events + loss.events
                 downs.remove(down)
                 break
-        yield rollback
+        yield loss
     yield from downs
 
 
-def _ended(logs: Logs, down: _Downtime) -> Finding:
-    name, first = down.member, down.events[0]
+def _ended(logs: Logs, down: Downtime) -> Finding:
+    name, events = down.member, [*down.signs, *filter(None, (down.start, down.back))]
+    first = events[0]
+    # A host that loses its power closes no link. The others have missed it for long when its port refuses them.
+    began_s, lost = silent_since(logs, name, first.at_s)
+    last_s = logs.coverage.ran_until(name, began_s)
+    if down.signs and (first.node == name or last_s > began_s + 1):
+        began_s = first.at_s
+    elif last_s < first.at_s:
+        began_s = max(began_s, last_s)
     near = logs.named("peer.link.lost", since_s=first.at_s - 0.5, until_s=first.at_s + 0.1)
-    lost = [event for event in near if logs.other(event) == name]
-    began_s = min(event.at_s for event in (first, *lost))
-    if first.name not in (*_OWN_ENDS, "peer.process.gone"):
-        began_s, lost = silent_since(logs, name, first.at_s)
-    errors = [event.text("error") for event in down.events if event.name in _OWN_ENDS[1:]]
-    farewells = {event.text("reason") for event in lost if event.text("end") == "peer"}
-    kind, advice = "member_died", f"Read the last lines of the log of {name}, and mend what they name."
-    if first.name == "node.shutdown.started" or (not errors and farewells & {"the node stops", ""}):
-        kind, advice = "member_restarted", "Nothing needs to be done, if this was planned."
-        cause = f"{name} was stopped in order."
-    elif errors or "the node has failed" in farewells:
-        cause = f"{name} ended because of an error" + (f": {errors[0].rstrip('.')}." if errors else ".")
-    else:
-        cause = f"The process of {name} died without a shutdown."
-        advice = f"Look on the host of {name} for a kill, a lack of memory (dmesg) or a reboot."
-    is_unwitnessed = first.name == _STARTED and not lost
-    if down.back is None:
-        cause, advice = f"{cause} It is not back.", f"Start {name} again. {advice if kind == 'member_died' else ''}"
-    elif not is_unwitnessed:
-        cause += f" It was back after {span(down.back.at_s - began_s)}."
-    ended_s, events = (down.back.at_s, [down.back]) if down.back else (inf, [])
-    alone, events, advice = frozenset({name}), lost + down.events + events, advice.strip()
-    return Finding(kind, name, began_s, ended_s, cause, advice, events, alone, alone, is_unwitnessed=is_unwitnessed)
+    lost = [one for one in lost if one.at_s >= began_s] + [one for one in near if logs.other(one) == name]
+    kind, cause, advice = _how_it_ended(logs, down, lost)
+    cause, advice = cause.replace("{0}", name, 1), advice.format(name)
+    is_unwitnessed = not down.signs and not lost
+    ended_s = down.back.at_s if down.back else inf if down.start else _next_sign_of_life(logs, name, events[-1].at_s)
+    if down.back and not is_unwitnessed and logs.coverage.is_whole(down.back.node, first.at_s, ended_s):
+        cause += f" It was back after {span(ended_s - began_s)}."
+    elif ended_s < inf and not is_unwitnessed:
+        cause += f" It was back within {span(ended_s - began_s)}."
+    remedy = advice if down.start else f"Start {name} again. {'' if kind == 'member_restarted' else advice}"
+    alone = frozenset({name})
+    return Finding(
+        kind, name, began_s, ended_s, cause, advice, lost + events, alone, alone, is_unwitnessed=is_unwitnessed,
+        lasting="It is not back.", remedy=remedy, is_down=True, is_change=kind == "member_upgraded",
+    )  # fmt: skip
+
+
+def _next_sign_of_life(logs: Logs, name: str, since_s: float) -> float:
+    """Return when a member ran again at the latest, if the lines of its start are missing."""
+    for event in logs.named("peer.link.lost", "raft.leader.lost", "peer.link.failed", since_s=since_s + 0.5):
+        is_farewell = logs.other(event) == name and event.text("reason") in FAREWELLS
+        if is_farewell or (event.node == name and logs.coverage.ran_until(name, since_s) < event.at_s):
+            return event.at_s
+    return inf
+
+
+def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, str, str]:
+    """Return the kind, the cause and the advice, with `{0}` for the name."""
+    name, signs = down.member, [one for one in down.signs if not down.start or one.at_s <= down.start.at_s]
+    host = {event.text("cause"): event for event in signs if event.name == HOST_ENDED}
+    errors = [event.text("error").rstrip(".") for event in signs if event.name in ERRORS]
+    farewells = {event.text("reason") for event in (*lost, *signs) if event.text("end") == "peer"}
+    for cause in sorted(host.keys() & _HOST_CAUSES.keys(), key=list(_HOST_CAUSES).index):
+        return "member_died", *_HOST_CAUSES[cause]
+    if errors:
+        return "member_died", f"{{0}} ended because of an error: {errors[0]}.", _READ_LOG
+    if any(one.name in STOPS for one in signs) or FAREWELLS[0] in farewells or "stop" in host:
+        return _stopped(logs, down)
+    if FAREWELLS[1] in farewells:
+        return "member_died", "{0} ended because of an error.", _READ_LOG
+    died = "The process of {0} died without a shutdown."
+    if exited := host.get("exit"):
+        return "member_died", f"{died} systemd says: {exited.text('text').rstrip('.')}.", _LOOK_AT_HOST
+    # A process that stops in order says so in its log, and on each link that it has opened.
+    if down.start and down.start.name == STARTED and not down.skips_boots:
+        before_s = logs.coverage.run_at(name, down.start.at_s)[0] - 1e-6
+        if logs.coverage.is_whole(name, before_s, down.start.at_s) and not _was_waiting(logs, name, before_s):
+            return "member_died", died, _LOOK_AT_HOST
+    if "" in farewells:
+        return _stopped(logs, down)  # releases before 0.3 give no reason
+    is_abrupt = any((one.text("direction"), one.text("end")) == ("in", "broken") for one in lost)
+    if is_abrupt and (down.start or any(one.name == GONE for one in signs)):
+        return "member_died", died, _LOOK_AT_HOST
+    what = "{0} was started again." if down.start else "The port of {0} refused connections."
+    return "unknown", f"{what} Cause unknown: no log shows how its process ended.", "Add the whole log of {0}."
+
+
+def _was_waiting(logs: Logs, name: str, at_s: float) -> bool:
+    """Return whether a process did not serve yet. It then logs no shutdown."""
+    steps = logs.named(
+        "node.process.started", "node.service.ready", since_s=logs.coverage.run_at(name, at_s)[0], until_s=at_s
+    )
+    return [one.name for one in steps if one.node == name] == ["node.process.started"]
+
+
+def _stopped(logs: Logs, down: Downtime) -> tuple[str, str, str]:
+    if down.back and down.signs:
+        starts = [one for one in logs.named("node.process.started", until_s=down.back.at_s) if one.node == down.member]
+        old = [one.text("version") for one in starts if one.at_s < down.signs[0].at_s]
+        if old and old[-1] != (new := starts[-1].text("version")):
+            return "member_upgraded", f"{{0}} went from coord {old[-1]} to {new}.", ""
+    forced = [f" Its shutdown was cut short: {one.text('reason')}." for one in down.signs if one.name == STOPS[2]]
+    cause = f"{{0}} was stopped.{forced[0]}" if forced else "{0} was stopped in order."
+    return "member_restarted", cause, "Nothing needs to be done, if this was planned."
+
+
+def failed_starts(logs: Logs) -> Iterator[Finding]:
+    """`start_failed`, once for all tries until the member serves."""
+    failing: dict[str, list[Event]] = defaultdict(list)
+    for event in logs.named(*ERRORS, HOST_ENDED, "node.service.ready", *LINK_UP):
+        name = logs.other(event) if event.name in LINK_UP else event.node
+        if is_failed_start(logs, event) and event.text("cause") != "stop":
+            failing[name].append(event)
+        elif name in failing and event.name not in (*ERRORS, HOST_ENDED):
+            yield _failed_start(logs, name, failing.pop(name), event.at_s)
+    for name, events in failing.items():
+        yield _failed_start(logs, name, events, _next_sign_of_life(logs, name, events[-1].at_s))
+    waits = logs.named("node.arrival.waiting", "node.arrival.founding", "node.arrival.joined", STARTED)
+    for name, last in {event.node: event for event in waits}.items():
+        is_last = name not in failing and logs.coverage.is_whole(name, last.at_s, inf)
+        if last.name == "node.arrival.waiting" and is_last:
+            cause = f"{name} has an empty data directory, and waited for its peers: {'; '.join(last.texts('reasons'))}."
+            advice = "Start the other members, or mend what the text names."
+            yield Finding("warning", name, last.at_s, inf, cause, advice, [last], lasting="Its log ends there.")
+
+
+def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) -> Finding:
+    told = [one for one in events if one.text("error")] or events
+    errors = list(dict.fromkeys((one.text("error") or one.text("text")).rstrip(".") for one in told))
+    tries = max(sum(one.name == ERRORS[0] for one in events), sum(one.text("cause") == "exit" for one in events))
+    cause = f"{name} failed to start{' ' + counted(tries, 'time') if tries > 1 else ''}: {'; '.join(errors[-3:])}."
+    alone, last_s = frozenset({name}), events[-1].at_s
+    if logs.coverage.ran_until(name, last_s) > last_s + 1:
+        cause, ended_s, alone = f"{cause} Another process of {name} ran meanwhile.", last_s, frozenset()
+    elif ended_s < inf:
+        cause += " A later start succeeded."
+    remedy = f"Mend what the error names, and start {name} again."
+    return Finding("start_failed", name, events[0].at_s, ended_s, cause, "", events, alone, alone,
+                   lasting="The logs show no later start.", remedy=remedy)  # fmt: skip
+
+
+def _lost_disks(logs: Logs) -> Iterator[Finding]:
+    for event in {one.text("member"): one for one in logs.named("cluster.member.emptied")}.values():
+        name = logs.other(event)
+        later = logs.named("cluster.member.promoted", *LINK_UP, since_s=event.at_s)
+        back = [one for one in later if logs.other(one) == name][:1]
+        cause = f"{name} started with an empty data directory. The leader began to add it again as a new member."
+        alone, advice = frozenset({name}), f"Find out why {name} lost its data, unless this was planned."
+        ended_s = back[0].at_s if back else inf
+        yield Finding("disk_lost", name, event.at_s, ended_s, cause, advice, [event, *back], alone, alone)
 
 
 def _rollbacks(logs: Logs) -> Iterator[Finding]:
@@ -126,13 +196,14 @@ def _rollbacks(logs: Logs) -> Iterator[Finding]:
             later = logs.named("node.past.regained", "cluster.member.published", since_s=run[0].at_s)
             back = next((one for one in later if (logs.other(one) or one.node) == name), None)
             ended_s = back.at_s if back else inf
-            cause = f"{name} started on an older copy of its disk, which lacks acknowledged writes. "
-            cause += "The others brought it up to date." if back else "It has no vote until the others accept it."
+            cause = f"{name} started on an older copy of its disk, which lacks acknowledged writes."
+            cause += " The others brought it up to date." if back else ""
             advice = (
                 f"Find out what rolled the disk of {name} back, such as a VM snapshot. Restore by 'coord snapshot'."
             )
             alone, evidence = frozenset({name}), [*run, back] if back else run
-            yield Finding("disk_rollback", name, run[0].at_s, ended_s, cause, advice, evidence, alone, alone)
+            yield Finding("disk_rollback", name, run[0].at_s, ended_s, cause, advice, evidence, alone, alone,
+                          lasting="It has no vote until the others accept it.")  # fmt: skip
 
 
 def pauses(logs: Logs) -> Iterator[Finding]:
@@ -150,12 +221,15 @@ def pauses(logs: Logs) -> Iterator[Finding]:
         ended_s = run[-1].at_s
         times = count_of([event for event in run if event.name == run[0].name])
         cause = f"{name} did not run for {span(longest)}."
-        if ended_s - began_s > longest + 1:
+        is_one = ended_s - began_s <= longest + 1
+        if not is_one:
             cause += f" It stalled {times} times in {span(ended_s - began_s)}."
         if any(event.line.get("was_stopped") is True for event in run):
             cause += " A signal had stopped its process."
         alone = frozenset({name})
-        yield Finding("member_paused", name, began_s, ended_s, cause, pause_advice(name), run, alone, alone)
+        yield Finding(
+            "member_paused", name, began_s, ended_s, cause, pause_advice(name), run, alone, alone, is_down=is_one
+        )
 
 
 def pause_advice(name: str) -> str:

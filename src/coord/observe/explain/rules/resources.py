@@ -1,4 +1,4 @@
-"""Rules for disks, the quota and load."""
+"""Rules for disks and load."""
 
 from __future__ import annotations
 
@@ -12,38 +12,50 @@ from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.processes import STALLS
 
+_STUCK: Final = "node.disk.stuck"
 _SLOW_SYNC_S: Final = 1.0
 _SLOW_SYNCS_S: Final = 2.0
 """A healthy disk is slow now and then. It counts if one sync, or all of a series together, took so long."""
+
+
+def _was_paused(logs: Logs, event: Event) -> bool:
+    """Return whether a pause accounts for much of the time that an event tells."""
+    since_s = event.at_s - event.seconds("lasted_ms") - event.seconds()
+    stalls = logs.named(*STALLS, since_s=since_s, until_s=event.at_s + 1)
+    is_long = any(one.node == event.node and one.seconds() > event.seconds() / 3 for one in stalls)
+    near = [one for at_s in (since_s, event.at_s) for one in logs.causes([event.node], at_s)]
+    return any(one.kind == "member_paused" and (is_long or not one.is_down) for one in near)
 
 
 def slow_disks(logs: Logs) -> Iterator[Finding]:
     """`slow_disk`. A sync that a pause has interrupted says nothing about the disk."""
     slow = [
         event
-        for event in logs.named("wal.sync.slow", "store.flush.slow", "raft.leader.stuck", *STALLS)
+        for event in logs.named("wal.sync.slow", "store.flush.slow", "raft.leader.stuck", _STUCK, *STALLS)
         if event.name not in STALLS or event.text("cause") == "disk"
-        if not any(one.kind == "member_paused" for one in logs.causes([event.node], event.at_s))
+        if not _was_paused(logs, event)
     ]
     for run in runs(slow, 10):
         syncs = [event for event in run if event.name == "wal.sync.slow"]
         name, longest_s = run[0].node, max(event.seconds() for event in run)
         total_s = max([sum(one.seconds() for one in syncs if not one.is_end), *(e.seconds("total_ms") for e in syncs)])
-        began_s, ended_s = run[0].at_s - run[0].seconds(), logs.end_of(run)
+        began_s, ended_s = run[0].at_s - run[0].seconds(), max(logs.end_of([one]) for one in run)
         is_often = total_s >= max(_SLOW_SYNCS_S, (run[-1].at_s - began_s) / 10)
         is_stuck = any(event.name == "raft.leader.stuck" for event in run)
         if longest_s < _SLOW_SYNC_S and not is_often and not is_stuck:
             continue
-        if run[-1].name == "raft.leader.stuck" and not syncs:
-            ended_s = logs.process_end(name, run[-1].at_s)
         what = "access" if all(event.name in STALLS for event in run) else "sync"
         cause = f"{name}'s disk took {span(longest_s)} for one {what}."
+        hung = [one for one in run if one.name == _STUCK and logs.end_of([one]) == inf]
+        if hung or all(one.name in (_STUCK, "raft.leader.stuck") for one in run):
+            cause = f"{name}'s disk hung: a write had not ended after {span(longest_s)}."
         if count_of(syncs) > 1:
             cause += f" {count_of(syncs)} syncs were slow."
         alone = frozenset({name})
         # A loop that waits for the disk sends no heartbeats.
         away = alone if any(event.name in STALLS and event.seconds() >= LONG_STALL_S for event in run) else frozenset()
-        yield Finding("slow_disk", name, began_s, ended_s, cause, f"Check the disk of {name}.", run, alone, away)
+        advice, lasting = f"Check the disk of {name}.", "It still hangs." if hung else ""
+        yield Finding("slow_disk", name, began_s, ended_s, cause, advice, run, alone, away, lasting=lasting)
 
 
 def full_disks(logs: Logs) -> Iterator[Finding]:
@@ -60,44 +72,13 @@ def full_disks(logs: Logs) -> Iterator[Finding]:
         for run in times:
             is_over = run[-1].name == "alarm.disk.cleared" or run[-1].text("ended_by") == "quiet"
             began_s, ended_s = run[0].at_s, run[-1].at_s if is_over else inf
-            cause = f"The disk of {name} " + (f"was full for {span(ended_s - began_s)}." if is_over else "is full.")
+            cause = f"The disk of {name} " + (f"was full for {span(ended_s - began_s)}." if is_over else "became full.")
             alarms = logs.named("alarm.state.raised", since_s=began_s - 1, until_s=ended_s)
             if alarms := [one for one in alarms if "no room" in one.text("reason")]:
                 cause += " The cluster refused writes that need space."
             advice = f"Free space on the disk of {name}, or give it a larger one."
-            yield Finding("disk_full", name, began_s, ended_s, cause, advice, run + alarms, frozenset({name}))
-
-
-def _is_on(event: Event) -> bool:
-    return event.name == "alarm.state.raised" or bool(event.texts("members"))
-
-
-def full_quotas(logs: Logs) -> Iterator[Finding]:
-    """`quota_full`. The data is the same on all members, so none of them caused it."""
-    times: list[list[Event]] = []
-    for event in logs.named("alarm.state.raised", "alarm.state.cleared", "alarm.space.applied"):
-        if event.text("alarm") not in ("NOSPACE", ""):
-            continue
-        if times and (_is_on(times[-1][-1]) or event.at_s < times[-1][-1].at_s + 2):
-            times[-1].append(event)
-        elif _is_on(event):
-            times.append([event])
-    for run in times:
-        began_s, ended_s = run[0].at_s, inf if _is_on(run[-1]) else run[-1].at_s
-        raised = [event for event in run if event.name == "alarm.state.raised"]
-        members = [logs.name(member) for one in run for member in (one.text("member"), *one.texts("members")) if member]
-        is_disk = any(one.kind == "disk_full" for one in logs.causes(members, began_s))
-        # A member that replays its log applies old alarms within a moment.
-        if is_disk or (not raised and ended_s - began_s < 0.2):
-            continue
-        cause = f"The store of {listed(sorted(members))} reached its quota"
-        cause += f" ({raised[0].text('reason')})." if raised else "."
-        if ended_s == inf:
-            cause += " Writes that need space are refused."
-        else:
-            cause += f" Writes that need space were refused for {span(ended_s - began_s)}."
-        advice = "Run 'coord du' to see what fills it. Delete keys and compact, or raise --quota-backend-bytes."
-        yield Finding("quota_full", None, began_s, ended_s, cause, advice, run)
+            yield Finding("disk_full", name, began_s, ended_s, cause, advice, run + alarms, frozenset({name}),
+                          lasting="It is still full.", alarm="NOSPACE")  # fmt: skip
 
 
 def overloads(logs: Logs) -> Iterator[Finding]:

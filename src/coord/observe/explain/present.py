@@ -1,0 +1,64 @@
+"""What the nodes say of themselves now. It overrules what their logs suggest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from math import inf
+from typing import Final
+
+from attrs import field, frozen
+
+from coord.observe.explain.event import listed
+from coord.observe.explain.logs import ENDS, Finding, Logs
+from coord.observe.explain.rules.alarms import CORRUPT_ADVICE, QUOTA_ADVICE
+
+_OF_MEMBER: Final = (*ENDS, "member_paused", "start_failed", "unknown")
+
+
+@frozen
+class Present:
+    """The overview that the page and `coord top` show.
+
+    `problems` has every member: with the rest of a sentence if it does not do its part, else with an empty text.
+    `alarms` has pairs of a member and an alarm. Those in `answering` have just been heard.
+    """
+
+    at_s: float = field(eq=False)
+    summary: str
+    has_quorum: bool
+    problems: Mapping[str, str]
+    alarms: frozenset[tuple[str, str]]
+    answering: frozenset[str]
+
+    def shows(self, finding: Finding) -> bool | None:
+        """Return whether a finding holds now, or None if the overview cannot tell."""
+        if finding.kind == "quorum_lost":
+            return not self.has_quorum
+        if finding.alarm:
+            return any(alarm == finding.alarm and finding.node in (None, name) for name, alarm in self.alarms)
+        if finding.is_down and finding.node in self.answering:
+            return False
+        if finding.node and self.problems.get(finding.node):
+            return True
+        return False if finding.kind in _OF_MEMBER and self.has_quorum and finding.node in self.problems else None
+
+
+def problem_of(problem: str, detail: str) -> str:
+    """Return a member's problem for `Present`, from the two texts of the overview."""
+    return f"{problem}: {detail.rstrip('.')}" if problem and detail else problem
+
+
+def present_faults(logs: Logs, now: Present) -> Iterator[Finding]:
+    """`not_ready` and `alarm`, for what is wrong now and has left no trace in the logs."""
+    lasting = [one for one in logs.findings if one.ended_s == inf and now.shows(one) is not False]
+    for name, problem in sorted(now.problems.items()):
+        if problem and not any(name == one.node or name in one.away for one in lasting):
+            advice = f"Check that {name} runs and can be reached, and read its log."
+            yield Finding("not_ready", name, now.at_s, inf, f"{name} {problem}.", advice, [])
+    if not now.has_quorum and not any(one.kind == "quorum_lost" for one in lasting):
+        advice = "'coord top' shows which members are missing. Bring them back."
+        yield Finding("not_ready", None, now.at_s, inf, f"{now.summary}.", advice, [])
+    for alarm in sorted({alarm for _, alarm in now.alarms} - {one.alarm for one in lasting}):
+        cause = f"The alarm {alarm} is on for {listed(sorted(name for name, one in now.alarms if one == alarm))}."
+        advice = QUOTA_ADVICE if alarm == "NOSPACE" else CORRUPT_ADVICE
+        yield Finding("alarm", None, now.at_s, inf, cause, advice, [], alarm=alarm)

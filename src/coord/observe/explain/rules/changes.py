@@ -1,0 +1,68 @@
+"""Rules for what was done on purpose."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from math import inf
+from typing import Final
+
+from coord.observe.explain.event import Event, listed
+from coord.observe.explain.logs import Finding, Logs
+
+_CHANGES: Final = {
+    "cluster.member.added": ("member_added", "was added"),
+    "cluster.member.promoted": ("member_promoted", "got a vote"),
+    "cluster.member.updated": ("member_updated", "got other peer URLs"),
+    "cluster.member.removed": ("member_removed", "was removed"),
+    "node.membership.ended": ("member_removed", "was removed"),
+}
+_REPLAY_S: Final = 5.0
+
+
+def _is_news(logs: Logs, event: Event) -> bool:
+    """Return False if the member may only be catching up. It then logs old changes again."""
+    node, at_s = event.node, event.at_s
+    if event.name == "node.membership.ended":
+        return True
+    if event.text("role") == "leader":
+        return not logs.is_starting(event)
+    near = logs.named("raft.leader.found", "raft.state.restored", "snapshot.state.installed",
+                      since_s=at_s - _REPLAY_S, until_s=at_s + 1)  # fmt: skip
+    return logs.coverage.is_whole(node, at_s - _REPLAY_S, at_s) and not any(one.node == node for one in near)
+
+
+def member_changes(logs: Logs) -> Iterator[Finding]:
+    """`cluster_founded`, `member_added`, `member_promoted`, `member_updated` and `member_removed`."""
+    founders: list[str] = []
+    for event in logs.named("cluster.identity.created")[:1]:
+        founders = event.texts("members")
+        names = frozenset(map(logs.name, founders))
+        began_s = min(event.at_s, logs.events[0].at_s)
+        ended_s = max([event.at_s, *(at_s for one in founders if (at_s := logs.joined_s(one)) < inf)])
+        cause = f"{listed(sorted(names))} founded the cluster."
+        yield Finding("cluster_founded", None, began_s, ended_s, cause, "", [event], names, is_change=True)
+    same: dict[tuple[str, ...], list[Event]] = {}
+    for event in logs.named(*_CHANGES):
+        urls = event.texts("peer_urls") if event.name == "cluster.member.updated" else []
+        same.setdefault((*_CHANGES[event.name], event.text("member"), *urls), []).append(event)
+    for (kind, words, member, *_), events in same.items():
+        name, at_s = logs.other(events[0]), events[0].at_s
+        ended_s = logs.joined_s(member) if kind == "member_added" else at_s
+        is_old = kind == "member_added" and (member in founders or ended_s < at_s + 0.001)
+        if not is_old and any(_is_news(logs, one) for one in events if one.at_s < at_s + _REPLAY_S):
+            cause, alone = f"The member {name} {words}.", frozenset({name})
+            yield Finding(
+                kind, name, at_s, ended_s, cause, "", events, alone, lasting="It has not joined yet.", is_change=True
+            )
+
+
+def version_changes(logs: Logs) -> Iterator[Finding]:
+    """`cluster_version`. A new cluster takes its first version by itself."""
+    version = 0.0
+    for event in logs.named("cluster.version.changed"):
+        is_first = not version and any(one.kind == "cluster_founded" for one in logs.about([event.node], event.at_s))
+        if event.number("version") != version and (is_first or _is_news(logs, event)):
+            version = event.number("version")
+            cause = f"The cluster version changed from {event.number('before'):.0f} to {version:.0f}."
+            if not is_first:
+                yield Finding("cluster_version", None, event.at_s, event.at_s, cause, "", [event], is_change=True)

@@ -1,0 +1,120 @@
+"""The times in which a member had no process, as it, the others and its host saw them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from math import inf
+from typing import Final
+
+from attrs import define, field
+
+from coord.observe.explain.event import HOST_ENDED, Event
+from coord.observe.explain.logs import Logs
+from coord.observe.explain.rules.outages import LINK_UP, is_link_up
+
+STARTED: Final = "node.identity.loaded"
+STOPS: Final = ("node.shutdown.started", "node.shutdown.finished", "node.shutdown.forced")
+ERRORS: Final = ("node.process.failed", "wal.sync.failed", "store.flush.failed")
+FAREWELLS: Final = ("the node stops", "the node has failed")
+GONE: Final = "peer.process.gone"
+_READY: Final = "node.service.ready"
+_LATE_S: Final = 0.5
+"""Others may log the end of a process so much earlier or later than it came."""
+
+
+@define
+class Downtime:
+    """`signs` show the end of the process, `start` proves a new one, and `back` shows that this works."""
+
+    member: str
+    signs: list[Event] = field(factory=list)
+    start: Event | None = None
+    back: Event | None = None
+    skips_boots: bool = False
+
+
+def is_failed_start(logs: Logs, event: Event) -> bool:
+    """Return whether an event tells the end of a process that never served."""
+    if event.name == HOST_ENDED and event.line.get("is_start") is True:
+        return True
+    return event.name in (*ERRORS, HOST_ENDED) and logs.is_starting(event)
+
+
+def downtimes(logs: Logs) -> Iterator[Downtime]:
+    """Yield each time that a member's process ended."""
+    about: dict[str, list[Event]] = defaultdict(list)
+    names = (*STOPS, *ERRORS, HOST_ENDED, STARTED, _READY, GONE, *LINK_UP, "peer.link.lost", "peer.link.failed")
+    for event in logs.named(*names):
+        if member := logs.other(event) if event.name.startswith("peer.") else event.node:
+            about[member].append(event)
+    for member, events in about.items():
+        yield from _downtimes(logs, member, events)
+
+
+def _is_end(logs: Logs, member: str, event: Event) -> bool:
+    if event.name == GONE:
+        # A firewall that rejects looks like a dead process. But then that process loses its links too, and says so.
+        near = logs.named(GONE, "peer.link.lost", since_s=event.at_s - _LATE_S, until_s=event.at_s + _LATE_S)
+        is_mutual = any((one.node, logs.other(one), one.name) == (member, event.node, GONE) for one in near)
+        return not is_mutual and logs.coverage.ran_until(member, event.at_s - _LATE_S) < event.at_s + _LATE_S
+    if event.name == "peer.link.lost":
+        # A member that was paused or cut off reads a farewell late.
+        is_late = logs.coverage.ran_until(member, event.at_s) > event.at_s + _LATE_S
+        return event.text("end") == "peer" and event.text("reason") in FAREWELLS and not is_late
+    if event.name == HOST_ENDED and logs.coverage.ran_until(member, event.at_s) > event.at_s + 2:
+        return False
+    return event.name in (*STOPS, *ERRORS, HOST_ENDED) and not is_failed_start(logs, event)
+
+
+def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[Downtime]:
+    down: Downtime | None = None
+    known_id, known_boot, has_failed = "", 0.0, False
+    for event in events:
+        has_failed |= is_failed_start(logs, event) and logs.coverage.ran_until(member, event.at_s) <= event.at_s + 1
+        if _is_end(logs, member, event):
+            if down and not down.start and _has_run_between(logs, down, event):
+                yield down
+                down = None
+            down = down or Downtime(member)
+            down.signs.append(event)
+        elif event.name == STARTED:
+            if _follows_a_process(logs, event, bool(down or known_boot)) and (down or not has_failed):
+                down = down or Downtime(member, skips_boots=0 < known_boot < event.number("boot") - 1)
+                down.start = down.start or event
+            known_id, known_boot = "", event.number("boot")
+        elif event.name == _READY or is_link_up(event):
+            boot, is_same_id = event.number("boot"), known_id in ("", event.text("member"))
+            # A higher `boot` proves an end that nobody saw. A member whose log is whole has told it itself.
+            if is_same_id and 0 < known_boot < boot and not logs.coverage.is_whole(member, event.at_s, event.at_s):
+                down = down or Downtime(member, skips_boots=True)
+                down.start = down.start or event
+            if down and (down.start or not (is_same_id and 0 < known_boot == boot)):
+                down.back = event
+                yield down
+                down = None
+            elif down and all(one.name == GONE for one in down.signs):
+                down = None
+            known_id, known_boot = (event.text("member"), boot) if boot else (known_id, known_boot)
+            has_failed = False
+    if down:
+        yield down
+
+
+def _follows_a_process(logs: Logs, start: Event, is_known: bool) -> bool:
+    """Return whether a start proves the end of an earlier process. That of a copy does not."""
+    first_s = logs.coverage.run_at(start.node, start.at_s)[0]
+    if first_s > -inf and any(one.node == start.node for one in logs.named(_READY, since_s=first_s, until_s=start.at_s)
+                              if one.seq > start.seq and one.at_s < start.at_s):  # fmt: skip
+        return False
+    return is_known or logs.coverage.run_at(start.node, first_s - 1e-6)[0] > -inf
+
+
+def _has_run_between(logs: Logs, down: Downtime, event: Event) -> bool:
+    """Return whether a sign is of a later process, whose start the logs lack."""
+    return any(
+        (one.node, one.name, one.text("direction")) == (event.node, event.name, event.text("direction"))
+        and one.name != HOST_ENDED
+        and one.at_s + _LATE_S < event.at_s
+        for one in down.signs[-32:]
+    )

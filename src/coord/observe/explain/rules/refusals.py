@@ -1,0 +1,89 @@
+"""Rules for nodes that refuse each other, or a caller."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from coord.observe.explain.event import Event, listed
+from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.rules.outages import LINK_UP
+
+_PASSING: Final = ("not-ready", "returning", "unknown-member", "removed")
+_PASSING_S: Final = 10.0
+"""These refusals are a part of each start or change of members, until all have the news."""
+_TLS_ADVICE: Final = "Renew or replace that certificate, or add its CA to the CA file. Nodes read new files themselves."
+
+
+def _tls_reason(event: Event) -> str:
+    text = event.text("error") or event.text("reason")
+    is_tls = "certificate" in text or "speak TLS" in text or "TLS failed" in text or "versions of TLS" in text
+    return text.rstrip(".") if is_tls else ""
+
+
+def refused_certificates(logs: Logs) -> Iterator[Finding]:
+    """`tls_refused`, for members and for callers at any port."""
+    dials = [event for event in logs.named("peer.link.failed", "peer.link.refused") if _tls_reason(event)]
+    members: list[Finding] = []
+    for run in runs(dials, 70, by_node=False):
+        # With a foreign CA both sides refuse, so the member in most pairs comes before the one that is blamed most.
+        pairs = Counter(name for pair in {frozenset((one.node, logs.other(one))) for one in run} for name in pair)
+        blamed = Counter(logs.other(one) if "of the other side" in _tls_reason(one) else one.node for one in run)
+        name = max(sorted(pairs), key=lambda one: (pairs[one], blamed[one]))
+        told = next((one for one in run if one.node != name), run[0])
+        later = logs.named(*LINK_UP, since_s=run[-1].at_s - 0.01)
+        back = [one for one in later if (one.node, logs.other(one)) == (run[-1].node, logs.other(run[-1]))]
+        back = [one for one in back if one.name == "peer.link.opened"][:1]
+        cause = f"TLS between {name} and {listed(sorted(pairs.keys() - {name}))} was refused. "
+        cause += f"{told.node} says: {_tls_reason(told)}."
+        alone, ended_s = frozenset({name}), back[0].at_s if back else logs.end_of(run)
+        members.append(Finding("tls_refused", name, run[0].at_s, ended_s, cause, _TLS_ADVICE, run + back, alone, alone))
+    yield from members
+    callers: dict[str, list[Event]] = defaultdict(list)
+    for event in logs.named("client.connection.refused", "peer.connection.refused"):
+        is_member = event.name.startswith("peer.") and any(
+            one.began_s - 5 <= event.at_s <= one.ended_s + 5 for one in members
+        )
+        if _tls_reason(event) and not is_member:
+            callers[event.text("peer").rpartition(":")[0]].append(event)
+    for host, events in callers.items():
+        for run in runs(events, 70, by_node=False):
+            cause = f"TLS with a caller at {host or 'an unknown address'} failed at {listed(one.node for one in run)}: "
+            cause += f"{_tls_reason(run[0])}. Refused connections: {count_of(run)}."
+            yield Finding("tls_refused", None, run[0].at_s, logs.end_of(run), cause, _TLS_ADVICE, run)
+
+
+def refused_peers(logs: Logs) -> Iterator[Finding]:
+    """`peer_refused`, with the text of the refusal."""
+    told = {event for finding in logs.findings for event in finding.events}
+    by_code: dict[str, list[Event]] = defaultdict(list)
+    for event in logs.named("peer.hello.refused", "peer.link.refused"):
+        near = logs.causes(_sides(logs, event), event.at_s)
+        if cause := next((one for one in near if one.kind in ("disk_rollback", "disk_lost")), None):
+            cause.events.append(event)
+        elif event not in told:
+            by_code[event.text("code")].append(event)
+    for code, events in by_code.items():
+        for run in runs(events, 70, by_node=False):
+            began_s, ended_s = run[0].at_s, max(logs.end_of([event]) for event in run)
+            sides = [_sides(logs, event) for event in run]
+            # With another cluster's data both sides refuse. The odd one is in most pairs.
+            pairs = Counter(name for pair in set(map(frozenset, sides)) for name in pair)
+            name = max(sorted({refused for refused, _ in sides}), key=pairs.__getitem__)
+            is_late = code == "removed" and logs.is_removed(name, began_s - _PASSING_S)
+            if code in _PASSING and not is_late and min(ended_s, logs.events[-1].at_s) - began_s < _PASSING_S:
+                continue
+            reason = next(one.text("reason") for one, side in zip(run, sides, strict=True) if side[0] == name)
+            refusing = listed(sorted(by for one, by in sides if one == name))
+            text = f"{refusing} refused {name} ({code}): {reason.rstrip('.')}."
+            alone, remedy = frozenset({name}), "Mend what the refusal names."
+            yield Finding("peer_refused", None if code == "malformed" else name, began_s, ended_s, text, "", run,
+                          alone, alone, lasting="It still lasts.", remedy=remedy)  # fmt: skip
+
+
+def _sides(logs: Logs, event: Event) -> tuple[str, str]:
+    """Return who was refused, and by whom."""
+    if event.name == "peer.link.refused":
+        return event.node, logs.other(event)
+    return event.text("name") or f"a caller at {event.text('peer').rpartition(':')[0]}", event.node

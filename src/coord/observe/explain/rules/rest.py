@@ -1,0 +1,62 @@
+"""The last rule: each warning and error that no finding accounts for is shown with its own text and count."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from math import inf
+from typing import Final
+
+from coord.observe.events import CATALOGUE
+from coord.observe.explain.event import Event, counted, level_of, listed
+from coord.observe.explain.evidence import SAYS, own_fields
+from coord.observe.explain.logs import Finding, Logs, count_of, runs
+
+_OF_LINKS: Final = ("peer.link.lost", "peer.link.failed", "peer.process.gone")
+_OF_LEADERS: Final = ("raft.leader.lost", "raft.quorum.lost", "cluster.leader.missing")
+_COMMON: Final = (
+    "config.", "raft.", "wal.tail.torn", "node.descriptors.limited", "tls.key.slow", "tls.setting.weak",
+    "client.request.slow", "http.check.failed", "cluster.member.refused", "watch.stream.canceled",
+)  # fmt: skip
+"""Healthy clusters log these warnings too, as they do those that a rule has read and let pass."""
+_APART_S: Final = 86_400.0
+_TEXTS_MAX: Final = 3
+
+
+def _is_symptom(logs: Logs, event: Event) -> bool:
+    if event.name in _OF_LINKS:
+        members = {event.node, logs.other(event)}
+    elif event.name in _OF_LEADERS:
+        members = {event.node, logs.name(event.text("leader")), *event.texts("missing")}
+    else:
+        return False
+    return any(one.away or one.is_change for one in logs.about(members, event.at_s))
+
+
+def other_events(logs: Logs, since_s: float, until_s: float) -> Iterator[Finding]:
+    """`warning` and `error`. They claim no cause."""
+    told = {event for finding in logs.findings for event in finding.events}
+    left: dict[str, list[Event]] = defaultdict(list)
+    for event in logs.events:
+        is_wanted = event.at_s <= until_s and (event.at_s >= since_s or logs.end_of([event]) >= since_s)
+        if is_wanted and event not in told and level_of(event.name, event.line) and not _is_symptom(logs, event):
+            left[event.name].append(event)
+    for name, events in left.items():
+        for run in runs(events, _APART_S, by_node=False):
+            if count_of(run) or not any(logs.start_of(end) for end in run):
+                yield _finding(logs, name, run)
+
+
+def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
+    nodes, kind = sorted({event.node for event in run}), level_of(name, run[0].line)
+    cause = f"{listed(nodes)} logged {name} {counted(max(count_of(run), 1), 'time')}"
+    # Of the events with one reason, the longest or else the last stands for all.
+    examples = {event.text("error") or event.text("reason"): event for event in sorted(run, key=Event.seconds)}
+    texts = "; ".join(own_fields(logs, event) for event in list(examples.values())[-_TEXTS_MAX:])
+    cause += f" ({texts})." if texts else "."
+    meaning = CATALOGUE[name].meaning if name in CATALOGUE else "This release of coord does not know that event."
+    is_passing = name in SAYS and name != "client.connection.refused"
+    is_minor = (kind == "warning" and (is_passing or name.startswith(_COMMON))) or name == "peer.link.refused"
+    ended_s = max(logs.end_of([event]) for event in run)
+    node, lasting = nodes[0] if len(nodes) == 1 else None, "" if is_minor or ended_s < inf else "It still lasts."
+    return Finding(kind, node, run[0].at_s, ended_s, cause, meaning, run, lasting=lasting, is_minor=is_minor)

@@ -1,0 +1,61 @@
+"""Turns a finding into an incident. Only here is it said that something still lasts, or that data may be given up."""
+
+from __future__ import annotations
+
+import re
+from math import inf
+from typing import Final
+
+from coord.observe.explain.evidence import evidence
+from coord.observe.explain.incident import Incident
+from coord.observe.explain.logs import Finding, Logs
+from coord.observe.explain.present import Present
+
+_LOSES_DATA: Final = re.compile(
+    r"coord recover|member remove|snapshot restore|restore a backup|replace (it\b|them\b|the others)"
+    r"|\b(remove|replace) (the|this|that) member|\b(delete|empty|remove|wipe) [\w ']{0,20}directory",
+    re.IGNORECASE,
+)
+"""It also finds such advice in the errors that an incident quotes."""
+_CHECK: Final = "First check with 'coord top' or 'coord endpoint status --cluster' that this still holds."
+_RECOVER: Final = "Only if they are lost for good, run 'coord recover'."
+
+
+def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
+    """Return the incident. `now` is None if the lines come from files."""
+    ended_s, state, advice = finding.ended_s, "", finding.advice
+    holds = now.shows(finding) if now is not None and ended_s == inf else None
+    if now is not None and holds is False:
+        ended_s, state = now.at_s, "It is over now."
+    elif ended_s == inf and logs.replaced_s < inf:
+        ended_s, state = logs.replaced_s, "A restored cluster has taken the place of this one."
+    elif ended_s == inf and (holds or not finding.events or logs.would_show_end(finding)):
+        state, advice = finding.lasting, finding.remedy or advice
+        if finding.is_beyond_repair and (now is None or not finding.away & now.answering):
+            advice += f" {_RECOVER}"
+    elif ended_s == inf and finding.lasting:
+        state, advice = "Lines are missing, so the logs do not show whether this is over.", f"{_CHECK} {advice}"
+    summary = " ".join(filter(None, [finding.cause, state, *_costs(logs, finding)]))
+    if not holds and _CHECK not in advice and _LOSES_DATA.search(f"{summary} {advice}"):
+        advice = f"{_CHECK} {advice}"
+    began_s, lines = max(finding.began_s, 0), evidence(logs, finding.events)
+    ended = None if ended_s == inf else max(ended_s, began_s)
+    return Incident(finding.kind, finding.node, began_s, ended, summary, advice.strip(), lines, logs.cluster)
+
+
+def _costs(logs: Logs, finding: Finding) -> list[str]:
+    if len(finding.costs) > 1:
+        return [finding.costs[0], f"The leader changed {len(finding.costs)} times in all."]
+    if finding.costs or not finding.away or not finding.kind.startswith(("member_", "partition", "one_way")):
+        return finding.costs
+    began_s, ended_s = finding.began_s, finding.ended_s
+    witnesses = [one for one in logs.voters(began_s) - finding.away if logs.coverage.is_whole(one, began_s, ended_s)]
+    is_leaderless = any(one.kind == "quorum_lost" for one in logs.causes(finding.members, began_s))
+    if is_leaderless or finding.is_unwitnessed or not witnesses:
+        return []
+    near = logs.named("raft.leader.lost", "raft.leader.found", "raft.election.won", "raft.quorum.lost",
+                      since_s=began_s, until_s=min(began_s + 5, ended_s))  # fmt: skip
+    news = [one.name for one in near if one.node in witnesses]
+    if not news:
+        return ["The leader did not change."]
+    return ["No new leader is known."] if ended_s == inf and set(news) == {"raft.leader.lost"} else []

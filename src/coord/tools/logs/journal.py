@@ -1,0 +1,187 @@
+"""Reads what systemd and the kernel say about the end of a node's process. Pure.
+
+Their lines name no member, and often no year or time zone. The node's last line in the same file gives these.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from attrs import define, field, frozen
+
+from coord.observe.explain.event import HOST_ENDED, parse_time, show_time
+
+_MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
+_PREFIX: Final = re.compile(r"([^{]{6,48}?\d(?:Z|\]| [A-Z]{3,5})?) (?:(\S+) )??([\w@.()-]+)(?:\[(\d+)\])?: ")
+_STAMP: Final = re.compile(
+    r"(?:(\d{4}-\d\d-\d\d)|([A-Z][a-z]{2}) +(\d\d?))[ T](\d\d:\d\d:\d\d(?:\.\d+)?(?:[+-][\d:]+)?)"
+)
+_ABOUT_UNIT: Final = re.compile(r"(?:(Starting|Started|Stopping) )?(\S+)\.service\b")
+_KILLED: Final = re.compile(r"[Oo]ut of memory: Killed process (\d+)")
+_CAUSES: Final = {
+    "watchdog": re.compile(r": Watchdog timeout|result 'watchdog'"),
+    "memory": re.compile(r"OOM killer|result 'oom-kill'|systemd-oomd killed|[Oo]ut of memory: Killed"),
+    "timeout": re.compile(r"timed out\. (?:Terminating|Killing|Aborting)|result 'timeout'"),
+    "exit": re.compile(r": Main process exited, (?!code=exited, status=0/|code=killed, status=15/)"),
+    "stop": re.compile(r"^Stopping "),
+}
+_ZONE_STEP_S: Final = 900
+_SOURCES_MAX: Final = 64
+_HELD_MAX: Final = 1_000
+_MESSAGE_MAX: Final = 2_000
+
+
+@frozen
+class Entry:
+    """A line of a journal. What its format leaves out is empty."""
+
+    message: str
+    stamp: str = ""
+    host: str = ""
+    program: str = ""
+    pid: str = ""
+    unit: str = ""
+
+
+def entry_of(line: str | Mapping[str, Any]) -> Entry:
+    """Return the parts of a line of `journalctl` or syslog, as text or as JSON."""
+    if isinstance(line, str):
+        prefix = _PREFIX.match(line := line[:_MESSAGE_MAX])
+        return Entry(line[prefix.end() :], *prefix.groups("")) if prefix else Entry(line)
+    names = ("MESSAGE", "__REALTIME_TIMESTAMP", "_HOSTNAME", "SYSLOG_IDENTIFIER", "_PID", "_SYSTEMD_UNIT")
+    message, time_us, *rest = (str(line.get(name, ""))[:_MESSAGE_MAX] for name in names)
+    return Entry(message, show_time(int(time_us) / 1e6) if re.fullmatch(r"[0-9]{1,16}", time_us) else "", *rest)
+
+
+@define
+class _Source:
+    """A node, with its last line. `at_s` is the time of the last word about it."""
+
+    event: Mapping[str, Any]
+    line: str | Mapping[str, Any]
+    unit: str = ""
+    pid: str = ""
+    at_s: float = 0.0
+    has_ended: bool = False
+    is_restarting: bool = False
+    """True if a later process was started, and has logged nothing."""
+    is_later: bool = False
+    """True if `event` is the node's next line instead."""
+
+
+@define
+class Journal:
+    """Follows the lines of one file. `now_s` gives the year if no line of a node does."""
+
+    now_s: float
+    _sources: dict[str, _Source] = field(factory=dict)
+    _starting: str = ""
+    _error: str = ""
+    _held: deque[str | Mapping[str, Any]] = field(factory=lambda: deque(maxlen=_HELD_MAX))
+    """Lines that came before any of a node."""
+
+    def note(self, event: Mapping[str, Any], line: str | Mapping[str, Any]) -> list[dict[str, Any]]:
+        """Note an event of a node, with the line that held it. Return the events for lines that waited for its name."""
+        earlier = self._release(_Source(event, line, is_later=True)) if self._held else []
+        known = self._sources.pop(node := str(event.get("node")), None)
+        unit, pid = (known.unit, known.pid) if known else ("", "")
+        if event.get("event") == "node.process.started":
+            unit, pid = unit or self._starting, str(event.get("pid"))
+        if len(self._sources) < _SOURCES_MAX:
+            self._sources[node] = _Source(
+                event, line, unit, pid, has_ended=event.get("event") == "node.shutdown.finished"
+            )
+        self._starting = self._error = ""
+        return earlier
+
+    def end(self) -> list[dict[str, Any]]:
+        """Return the events for a file in which no node has logged. The host's name stands for the member's."""
+        host = entry_of(self._held[0]).host if self._held else ""
+        event = {"node": host or "coord", "ts": show_time(self.now_s)}
+        return self._release(_Source(event, {"_HOSTNAME": host}, is_later=True))
+
+    def _hold(self, line: str | Mapping[str, Any]) -> list[dict[str, Any]] | None:
+        if self._sources:
+            return None
+        self._held.append(line)
+        return []
+
+    def _release(self, source: _Source) -> list[dict[str, Any]]:
+        earlier = Journal(self.now_s, {"": source})
+        events = [event for line in self._held for event in earlier.read(line) or ()]
+        self._held.clear()
+        return events
+
+    def read(self, line: str | Mapping[str, Any]) -> list[dict[str, Any]] | None:
+        """Return the events for a line that no node has logged, or None if it is about none."""
+        entry = entry_of(line)
+        if entry.message.startswith("Error: ") and entry.program in ("coord", ""):
+            return self._refused_start(entry) if self._sources or not entry.program else self._hold(line)
+        about, killed = _ABOUT_UNIT.match(entry.message), _KILLED.search(entry.message)
+        if entry.program not in ("systemd", "kernel", "(coord)", "") or not (about or killed):
+            return None
+        is_start = bool(about and about[1] in ("Starting", "Started"))
+        self._starting = about[2] if about and is_start else ""
+        source = self._source(entry, about[2] if about else "", killed[1] if killed else "")
+        if source is None:
+            return self._hold(line) if about and about[2] == "coord" else None
+        if "Failed at step" in entry.message:
+            self._error = entry.message
+        cause = next((name for name, words in _CAUSES.items() if words.search(entry.message)), "")
+        source.is_restarting |= source.has_ended and (is_start or bool(self._error))
+        source.has_ended |= cause == "exit"
+        return [self._event(source, entry, cause)] if cause else []
+
+    def _refused_start(self, entry: Entry) -> list[dict[str, Any]] | None:
+        """A node with a wrong setting prints plain text. Without systemd, no line about its exit follows."""
+        self._error = entry.message.removeprefix("Error: ")
+        sources = list(self._sources.values())
+        if entry.program or len(sources) != 1 or not sources[0].has_ended:
+            return [] if entry.program else None
+        sources[0].is_restarting = True
+        return [self._event(sources[0], entry, "refused")]
+
+    def _source(self, entry: Entry, unit: str, pid: str) -> _Source | None:
+        """Return the node with this unit or process. It is never guessed among several."""
+        here = {
+            node: (one, own) for node, one in self._sources.items() if (own := entry_of(one.line)).host == entry.host
+        }
+        for node, (source, own) in reversed(here.items()):
+            units = (own.unit.removesuffix(".service") or source.unit, f"coord@{node}", f"coord-{node}")
+            if (pid and pid == (own.pid or source.pid)) or (unit and unit in units):
+                return source
+        return next(iter(here.values()))[0] if unit == "coord" and len(here) == 1 else None
+
+    def _event(self, source: _Source, entry: Entry, cause: str) -> dict[str, Any]:
+        near_s = parse_time(source.event.get("ts")) or self.now_s
+        at_s, own_s = _time_of(entry.stamp, near_s), _time_of(entry_of(source.line).stamp, near_s)
+        if at_s is not None and own_s is not None:
+            at_s -= round((own_s - near_s) / _ZONE_STEP_S) * _ZONE_STEP_S
+        # A stamp of whole seconds can be earlier than the line before. Only `journalctl -r` goes further back.
+        after_s = max(source.at_s, (at_s or near_s - 1) if source.is_later else near_s) + 1e-5
+        source.at_s = after_s if at_s is None or after_s - 1 < at_s < after_s else at_s
+        error, self._error = self._error, ""
+        return {
+            "ts": show_time(source.at_s), "event": HOST_ENDED, "cause": cause, "text": entry.message, "error": error,
+            "is_start": source.is_restarting or (source.is_later and bool(error)),
+            "node": source.event.get("node"), "cluster": source.event.get("cluster"),
+        }  # fmt: skip
+
+
+def _time_of(stamp: str, near_s: float) -> float | None:
+    """Return the time of a stamp, as UTC if it has no zone, and in the year that is nearest to `near_s`."""
+    if (found := _STAMP.search(stamp)) is None:
+        return None
+    date, month, day, time = found.groups()
+    year = datetime.fromtimestamp(near_s, UTC).year
+    dates = (
+        [f"{year + step}-{_MONTHS.index(month) + 1:02}-{day:0>2}" for step in (-1, 0, 1)]
+        if month in _MONTHS
+        else [date]
+    )
+    times = filter(None, (parse_time(f"{one}T{time}") for one in dates))
+    return min(times, key=lambda at_s: abs(at_s - near_s), default=None)
