@@ -19,6 +19,8 @@ _COMMON: Final = (
     "client.request.slow", "http.check.failed", "cluster.member.refused", "watch.stream.canceled",
 )  # fmt: skip
 """Healthy clusters log these warnings too, as they do those that a rule has read and let pass."""
+_OF_FAULTS: Final = ("node.service.", "node.past.", "node.directory.full", "snapshot.", "peer.link.congested")
+"""During a fault of their member, these are no second incident."""
 _APART_S: Final = 86_400.0
 _TEXTS_MAX: Final = 3
 
@@ -31,6 +33,10 @@ def _is_symptom(logs: Logs, event: Event) -> bool:
     else:
         return False
     return any(one.away or one.is_change for one in logs.about(members, event.at_s))
+
+
+def _follows_faults(logs: Logs, run: list[Event]) -> bool:
+    return all(one.is_end or logs.causes({one.node, logs.other(one)}, one.at_s) for one in run)
 
 
 def other_events(logs: Logs, since_s: float, until_s: float) -> Iterator[Finding]:
@@ -56,6 +62,7 @@ def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
     cause += f" ({texts})." if texts else "."
     meaning = CATALOGUE[name].meaning if name in CATALOGUE else "This release of coord does not know that event."
     is_passing = name in SAYS and name != "client.connection.refused"
+    is_passing |= name.startswith(_OF_FAULTS) and _follows_faults(logs, run)
     is_minor = (kind == "warning" and (is_passing or name.startswith(_COMMON))) or name == "peer.link.refused"
     ended_s = max(logs.end_of([event]) for event in run)
     node, lasting = nodes[0] if len(nodes) == 1 else None, "" if is_minor or ended_s < inf else "It still lasts."
