@@ -26,6 +26,8 @@ REQUEST_TIMEOUT_MS_DEFAULT: Final = 5_000
 REQUEST_TIMEOUT_MS_MAX: Final = 600_000
 REPLACED_CONNECTIONS_MAX: Final = 2
 """How many connections a client keeps for their late answers, beside the active one and the standby."""
+SPREAD_MEMBERS_MAX: Final = 7
+"""Over how many members a client spreads its reads."""
 
 # Frames on a client link. As with gRPC in etcd, a frame may be a little larger than a request.
 FRAME_BYTES_MAX: Final = MAX_REQUEST_BYTES_DEFAULT + 512 * KIB
@@ -141,6 +143,8 @@ PEER_DIAL_TIMEOUT_S: Final = 2.0
 PEER_REDIAL_S_MIN: Final = 0.05
 PEER_REDIAL_S_MAX: Final = 1.0
 """The pause between dials. It ends no dial, and a member that returns ends it by its own hello."""
+SUSPICION_S_DEFAULT: Final = 0.5
+"""A heartbeat interval, and the 400 ms for which the worst request may block a healthy leader's loop."""
 PEER_PING_IDLE_S: Final = 1.0
 PEER_PING_TIMEOUT_S: Final = 3.0
 PEER_LINKS_MAX: Final = 256

@@ -61,6 +61,9 @@ class FakeNode:
     def has_other_keys(self, prefix: bytes) -> bool:
         return False
 
+    def announce_to(self, sink: Sink, send: object) -> None:
+        pass
+
     def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:
         sink.reply(reply_value(request_id, wait.create_revision, list(wait)))
 

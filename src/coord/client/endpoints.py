@@ -187,6 +187,10 @@ class Rotation:
         member_id = self._members.get(endpoint)
         return [one for one in self.targets_of(endpoint.given) if member_id and self._members.get(one) == member_id]
 
+    def member_at(self, endpoint: Endpoint) -> int:
+        """Return the member that last answered at `endpoint`, or 0."""
+        return self._members.get(endpoint, 0)
+
     def has_failed(self, endpoint: Endpoint) -> bool:
         """Return whether the last try of `endpoint` that has ended was in vain."""
         return self.failures.get(endpoint, _NO_ANSWER) != _NO_ANSWER

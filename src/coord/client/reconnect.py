@@ -17,7 +17,7 @@ from coord.errors import ApiError, ConnectionFailed, CoordError, ProtocolViolati
 from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_TTL_S_DEFAULT
 from coord.protocol import client_protocol as protocol
 from coord.protocol.cluster_ids import is_successor
-from coord.protocol.ops import SUBPROTOCOL, Method
+from coord.protocol.ops import NOTICES_VERSION, SUBPROTOCOL, Method
 from coord.runtime.loop import Event, Nursery
 from coord.transport.link import CLOSE_TRY_LATER, Link, LinkClosed, LinkFailed
 from coord.transport.resolver import address_of, numeric
@@ -78,9 +78,11 @@ class Reconnector:
     _refreshing: set[Endpoint] = field(factory=set)
     """The names whose addresses are being looked up again."""
     _has_standby_task: bool = False
+    _has_readers_task: bool = False
 
     def start(self) -> None:
         """Start all tasks of the client."""
+        self.driver.dial_readers = self._start_readers
         self.nursery.start_soon(self.driver.pump)
         self.nursery.start_soon(self.driver.run_timer)
         self.nursery.start_soon(self._keep_active)
@@ -92,6 +94,23 @@ class Reconnector:
         if not self._has_standby_task and len(self.driver.core.rotation.targets) > 1:
             self._has_standby_task = True
             self.nursery.start_soon(self._keep_standby)
+
+    def _start_readers(self) -> None:
+        if not self._has_readers_task and not self.driver.is_closed:
+            self._has_readers_task = True
+            self.nursery.start_soon(self._dial_readers)
+
+    async def _dial_readers(self) -> None:
+        """Try each member that has no connection, and pause."""
+        driver, rotation = self.driver, self.driver.core.rotation
+        for endpoint in rotation.random.sample(rotation.targets, len(rotation.targets)):
+            reached = {one.member_id for one in driver.core.connections}
+            if driver.wants_reader and rotation.member_at(endpoint) not in reached:
+                target = await self._target_of(endpoint, HANDSHAKE_TIMEOUT_S, is_standby=True)
+                if target is not None:
+                    await self._open(target, HANDSHAKE_TIMEOUT_S, is_standby=True)
+        await driver.loop.sleep(STANDBY_RETRY_S * rotation.random.uniform(0.5, 1.5))
+        self._has_readers_task = False
 
     async def _keep_active(self) -> None:
         driver = self.driver
@@ -260,7 +279,7 @@ class Reconnector:
     async def _handshake(self, connection: Connection, link: Link, timeout: float, began: float) -> bool:
         """Exchange hellos; return whether the connection is used. Raises `LinkClosed`, `ProtocolViolation`."""
         core = self.driver.core
-        link.send(protocol.hello(client_name(self.name), core.cluster_id))
+        link.send(protocol.hello(client_name(self.name), core.cluster_id, NOTICES_VERSION))
         messages: list[bytes] = []
         with self.driver.loop.within(timeout):
             messages = await link.recv_many()
@@ -285,7 +304,7 @@ class Reconnector:
             core.note_round_trip((self.driver.now() - began) / 2)
             self.driver.note_handshake(self.driver.now() - began)
         if core.credentials.user:
-            messages = await self._log_in(link, hello, timeout)
+            messages += await self._log_in(link, hello, timeout)
             if not self.connected.is_set():
                 self.driver.note_handshake(self.driver.now() - began)
         core.rotation.reached(connection.endpoint, hello.member_id)
@@ -306,21 +325,28 @@ class Reconnector:
         return connection.endpoint in rotation.same_member(active.endpoint)
 
     async def _log_in(self, link: Link, hello: protocol.ServerHello, timeout: float) -> list[bytes]:
-        """Authenticate, and return the messages from the answer on.
+        """Authenticate, and return the messages that came beside the answer.
 
         Raises `LoginRefused`, `LinkClosed`, `ProtocolViolation`.
         """
         core, credentials = self.driver.core, self.driver.core.credentials
+        others: list[bytes] = []
         while True:
             token, timeout_ms = credentials.token, protocol.milliseconds(timeout)
             request = (core.next_id(), _AUTHENTICATE, timeout_ms, credentials.arguments())
             link.send(protocol.requests_frame([request]))
-            messages: list[bytes] = []
+            answer = None
             with self.driver.loop.within(timeout):
-                messages = await link.recv_many()
-            if not messages:
+                while answer is None:
+                    for data in await link.recv_many():
+                        if answer is not None or isinstance(
+                            found := protocol.decode_message(data), protocol.LeaderNotice
+                        ):
+                            others.append(data)
+                        else:
+                            answer = found
+            if answer is None:
                 raise ProtocolViolation(f"no answer to the login within {timeout:g} s")
-            answer = protocol.decode_message(messages[0])
             if not isinstance(answer, protocol.Frame):
                 raise ProtocolViolation("the node stops")
             reply = answer.items[0]
@@ -333,7 +359,7 @@ class Reconnector:
                 raise LoginRefused(error)
             credentials.token = reply[2] or ""
             core.refusal = None
-            return messages
+            return others
 
     async def _refresh_token(self) -> None:
         """Get a new token long before the old one expires, so that a client can reconnect with it after days."""

@@ -257,8 +257,14 @@ _CLUSTER: Final = (
     ),
     Option(
         "election-timeout", "Consensus", "DURATION", "1s",
-        "How long a leader may be silent before another one is elected; at least five heartbeat intervals. A plain "
+        "A leader that is silent for so long is always replaced; at least five heartbeat intervals. A plain "
         "number is milliseconds.", _milliseconds(50, 50_000), "_ms",
+    ),
+    Option(
+        "suspicion-timeout", "Consensus", "DURATION", "500ms",
+        "A leader that has been punctual is replaced after so long a silence, but not before two heartbeat intervals. "
+        "The value of --election-timeout turns that off, and is the default if it is above 1s.",
+        _milliseconds(20, 50_000), "_ms",
     ),
     Option(
         "snapshot-count", "Consensus", "ENTRIES", "10000",

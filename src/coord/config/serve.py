@@ -18,6 +18,7 @@ from coord.limits import (
     MAX_REQUEST_BYTES_DEFAULT,
     MAX_TXN_OPS_DEFAULT,
     QUOTA_BACKEND_BYTES_DEFAULT,
+    SUSPICION_S_DEFAULT,
     TOKEN_TTL_S_DEFAULT,
     WATCH_PROGRESS_INTERVAL_S_DEFAULT,
 )
@@ -51,6 +52,7 @@ class ServeConfig:
     auto_rejoin: bool = False
     heartbeat_interval_ms: int = 100
     election_timeout_ms: int = 1_000
+    suspicion_timeout_ms: int = field()
     snapshot_count: int = 10_000
     corrupt_check_time_ms: int = int(HASH_CHECK_INTERVAL_S_DEFAULT * 1000)
     max_request_bytes: int = MAX_REQUEST_BYTES_DEFAULT
@@ -124,6 +126,11 @@ class ServeConfig:
     @initial_advertise_peer_urls.default
     def _default_peer_urls(self) -> tuple[Url, ...]:
         return tuple(url.plain for url in self.listen_peer_urls)
+
+    @suspicion_timeout_ms.default
+    def _default_suspicion(self) -> int:
+        # Whoever raises the election timeout expects a leader to survive a pause of that length.
+        return int(SUSPICION_S_DEFAULT * 1000) if self.election_timeout_ms <= 1_000 else self.election_timeout_ms
 
     @initial_cluster.default
     def _default_cluster(self) -> tuple[tuple[str, tuple[Url, ...]], ...]:

@@ -17,6 +17,7 @@ from coord.limits import (
     CLIENT_RECORDS_MAX,
     FINISH_UPGRADE_AFTER_S_DEFAULT,
     HASH_CHECK_INTERVAL_S_DEFAULT,
+    SUSPICION_S_DEFAULT,
     TOKEN_TTL_S_DEFAULT,
     WATCH_PROGRESS_INTERVAL_S_DEFAULT,
 )
@@ -60,6 +61,7 @@ class Options:
     """As the leader, it replaces a member that answers with an empty data directory."""
     heartbeat_s: float = 0.1
     election_s: float = 1.0
+    suspicion_s: float = field()
     request_timeout_s: float = Factory(lambda options: 5.0 + 2 * options.peer_timeouts.slack_s, takes_self=True)
     """For a request that names none. A write through a follower takes two round trips."""
     max_request_bytes: int = 1536 * 1024
@@ -97,6 +99,10 @@ class Options:
     backups_kept: int = BACKUPS_KEPT_DEFAULT
     archive: Path | None = None
     """The directory for copies of the log."""
+
+    @suspicion_s.default
+    def _default_suspicion(self) -> float:
+        return SUSPICION_S_DEFAULT if self.election_s <= 1.0 else self.election_s
 
     @members.default
     def _alone(self) -> tuple[Member, ...]:

@@ -40,6 +40,7 @@ def steps(node: Node) -> Sequence[Step]:
         (consensus.completions, finish_late_write),
         (False, node.installation.turn),
         (False, node.election.turn),
+        (False, node.announcer.turn),
         (False, node.membership.turn),
         (False, node.upgrade.turn),
         (False, lambda: _check_ready(node)),

@@ -197,6 +197,12 @@ _info("raft.state.restored", "The member restored its Raft state after a start."
 _info("raft.role.changed", "This member changed its role.", from_role=TEXT, to_role=TEXT, reason=TEXT)
 _info("raft.term.advanced", "This member moved to a higher term.", from_term=INT, to_term=INT, peer=ID, reason=TEXT)
 _info("raft.leader.found", "This member now follows this leader.", leader=ID)
+_info("raft.leader.suspected", "The leader is silent. This member asks the other voters whether they miss it too.",
+      leader=ID, ticks=INT)
+_info("raft.suspicion.suspended",
+      "A leader was replaced, and came back within the election timeout. For the next 600 election timeouts, this "
+      "member suspects no leader early. If that happens often, raise --suspicion-timeout.",
+      leader=ID)
 _warn("raft.leader.lost", "This member lost its leader.", leader=ID, reason=TEXT)
 _info("raft.campaign.planned",
       "This member will start a fast election, without waiting for its election timeout. Voters of different rank "

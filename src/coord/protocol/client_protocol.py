@@ -37,6 +37,7 @@ _HELLO: Final = int(ServerMessage.HELLO)
 _REPLIES: Final = int(ServerMessage.REPLIES)
 _NOTIFICATIONS: Final = int(ServerMessage.NOTIFICATIONS)
 _SHUTDOWN: Final = int(ServerMessage.SHUTDOWN)
+_LEADER: Final = int(ServerMessage.LEADER)
 
 _NOTIFICATIONS_KIND: Final = encode(_NOTIFICATIONS)
 _REQUESTS_HEAD: Final = b"\x82" + encode(int(ClientMessage.REQUESTS))
@@ -81,6 +82,15 @@ class ShutdownNotice:
     reason: str
 
 
+@frozen
+class LeaderNotice:
+    """Who leads now. With `is_busy`, the sender does, and other members should get a share of the reads."""
+
+    raft_term: int
+    leader_id: int
+    is_busy: bool
+
+
 def bad_timeout(timeout: object) -> TypeError:
     """Return the error for a timeout that is not a number."""
     return TypeError(f"a timeout is a number of seconds, such as 5 or 0.5, not {timeout!r}")
@@ -99,9 +109,9 @@ def milliseconds(seconds: float) -> int:
     return int(min(max((seconds - reserve_s) * 1000, 1), REQUEST_TIMEOUT_MS_MAX))
 
 
-def hello(name: str, cluster_id: int) -> bytes:
+def hello(name: str, cluster_id: int, version: int = PROTOCOL_VERSION) -> bytes:
     """Return the hello of a client called `name`. `cluster_id` is 0 if it does not know its cluster yet."""
-    message = [int(ClientMessage.HELLO), PROTOCOL_VERSION, name]
+    message = [int(ClientMessage.HELLO), version, name]
     return encode([*message, cluster_id] if cluster_id else message)
 
 
@@ -162,7 +172,7 @@ def is_notifications(data: bytes) -> bool:
     return data[1:2] == _NOTIFICATIONS_KIND
 
 
-def decode_message(data: bytes) -> ServerHello | Frame | ShutdownNotice | None:
+def decode_message(data: bytes) -> ServerHello | Frame | ShutdownNotice | LeaderNotice | None:
     """Decode a node's message. Return None for a kind that this client does not know.
 
     Raises `ProtocolViolation` if the bytes are not a message of coord.v1.
@@ -176,6 +186,8 @@ def decode_message(data: bytes) -> ServerHello | Frame | ShutdownNotice | None:
             return _make_frame(message[:_FRAME_ITEMS])
         if kind == _HELLO:
             return ServerHello(*message[1:9], has_lock_wait=len(message) > 9 and message[9] is True)  # type: ignore[misc]
+        if kind == _LEADER:
+            return LeaderNotice(*message[1:4])
         return ShutdownNotice(message[1]) if kind == _SHUTDOWN else None
     except (TypeError, IndexError, KeyError) as error:
         raise ProtocolViolation(f"not a message of coord.v1: {error}") from error

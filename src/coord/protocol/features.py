@@ -125,6 +125,7 @@ GIVEN_PEER_URLS: Final = Feature("given-peer-urls", 3, ("coord.cddl member",))
 RANGE_PAGES: Final = Feature(
     "range-pages", 1, ("coord.cddl range-page", "coord.cddl range-page-result", "coord.cddl result")
 )
+LEADER_NOTICES: Final = Feature("leader-notices", 1, ("coord.cddl leader-notice", "coord.cddl server-message"))
 LOCK_WAITS: Final = Feature(
     "lock-waits",
     1,
@@ -251,6 +252,7 @@ FEATURES: Final = (
     RECENT_EVENTS,
     OVERVIEW,
     CLIENTS_AND_SPACE,
+    LEADER_NOTICES,
     PAST,
     REVISION_TIMES,
     REVERTS,

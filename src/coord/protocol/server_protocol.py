@@ -274,6 +274,11 @@ def hello(cluster: int, member: int, name: str, server_version: str, max_request
     )
 
 
+def leader_notice(term: int, leader: int, is_busy: bool) -> bytes:
+    """Return the message that says who leads. `is_busy` asks the client to read from other members too."""
+    return encode([int(ServerMessage.LEADER), term, leader, is_busy])
+
+
 def shutdown_notice(reason: str) -> bytes:
     """Return the last message of a node that shuts down."""
     return encode([int(ServerMessage.SHUTDOWN), reason])

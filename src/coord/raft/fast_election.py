@@ -1,8 +1,8 @@
 """Fast elections: campaigns that do not wait for the election timeout (S10).
 
-They start when the leader's process has died, or when a new link makes a quorum reachable. A broken link alone proves
-nothing: the leader is dead only if its port refuses a new connection. All voters notice that at about the same time, so
-each one waits according to its rank.
+They start when the leader's process has died, when a quorum suspects it, or when a new link makes a quorum reachable. A
+broken link alone proves nothing: the leader is dead only if its port refuses a new connection. All voters notice that
+at about the same time, so each one waits according to its rank.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class FastElection:
     _state: State
     reason: str = ""
     unreachable: int = 0
-    """The leader whose port refused, or 0. It answers nobody until a link to it works again."""
+    """The leader that is dead or silent, or 0. No campaign waits for its answer."""
     _due_in: int = -1
     """Ticks until the campaign, or −1 if none is planned."""
     _rank: int = 0
@@ -59,6 +59,11 @@ class FastElection:
         if self._spent_term != self._state.term:
             self._spent_term = self._state.term
             self._plan("the leader's port refuses connections")
+
+    def leader_silent(self, leader: int, reason: str) -> None:
+        """Plan a campaign because a quorum suspects `leader`."""
+        self.unreachable = leader
+        self._plan(reason)
 
     def link_up(self, member: int) -> None:
         """Plan a campaign if no leader is known and this link makes a quorum reachable."""

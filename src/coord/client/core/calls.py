@@ -66,6 +66,8 @@ class Call:
     """For a call without a waiter: called if it fails."""
     late_attempt: tuple[Connection, int] | None = None
     """The connection and the id of an earlier attempt whose answer would still serve (S45)."""
+    is_spread: bool = False
+    """Its first attempt went to a follower, because the leader was busy."""
 
     @property
     def is_in_doubt(self) -> bool:
@@ -164,6 +166,17 @@ class Connection:
     heard_at: float = 0.0
     probe_deadline: float = NEVER
     """If no message has arrived by then, its watches and lock waits go elsewhere."""
+    awaited_term: int = 0
+    term_deadline: float = NEVER
+    """If the node has not shown that it knows `awaited_term` by then, all that waits for it goes elsewhere."""
+    is_busy: bool = False
+    """The node leads, and asks for fewer reads."""
+    timed_read: tuple[int, float] | None = None
+    """While reads are spread: the id of one, and when it was sent."""
+    read_s: float = 0.0
+    """The moving average of the timed reads."""
+    rests_until: float = 0.0
+    """It gets no spread reads before this time."""
 
     @property
     def is_idle(self) -> bool:

@@ -33,12 +33,19 @@ from coord.client.core.retry import (
     unreachable,
 )
 from coord.client.core.sequence import SequenceNumbers
+from coord.client.core.spreading import Spreading, may_spread
 from coord.client.core.subscriptions import Subscriptions
 from coord.client.endpoints import ANOTHER_TRY_S, Rotation, refusal_pause_s
 from coord.client.log import LOG, SENT_AGAIN
 from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL
 from coord.errors import OutcomeUnknown, ProtocolViolation
-from coord.limits import PING_IDLE_S, PING_TIMEOUT_S, REQUEST_TIMEOUT_MS_DEFAULT, REQUESTS_OPEN_PER_CONNECTION
+from coord.limits import (
+    PING_IDLE_S,
+    PING_TIMEOUT_S,
+    REQUEST_TIMEOUT_MS_DEFAULT,
+    REQUESTS_OPEN_PER_CONNECTION,
+    SPREAD_MEMBERS_MAX,
+)
 from coord.protocol import client_protocol as protocol
 from coord.protocol.locks import LockState
 from coord.protocol.ops import UNNUMBERED, Method, Op, ServerMessage
@@ -53,6 +60,9 @@ _LOGIN_TRIES: Final = 5
 _REGISTER: Final = int(Op.REGISTER)
 _QUEUED: Final = int(LockState.QUEUED)
 _REPLIES: Final = int(ServerMessage.REPLIES)
+_TERM_GRACE_S: Final = 0.04
+"""A healthy member learns of a new term within this time and two round trips."""
+_REST_AFTER_ERROR_S: Final = 1.0
 
 
 @define(eq=False)
@@ -88,6 +98,8 @@ class ClientCore:
     """False if the last node that said hello is too old for `range-page`."""
     round_trip_s: float = field(init=False, default=0.0)
     """How long the cluster takes to answer: the shorter of the last two samples, so that one stall does not count."""
+    spreading: Spreading | None = field(init=False, default=None)
+    _leader_term: int = field(init=False, default=0)
     _last_sample_s: float = NEVER
     _backing_off: list[tuple[float, int, Call]] = field(factory=list)
 
@@ -172,7 +184,7 @@ class ClientCore:
 
         Raises an error if no node would accept the call.
         """
-        if connection is not self.active or connection.is_leaving:
+        if (connection is not self.active and not call.is_spread) or connection.is_leaving:
             return None
         if call.is_write and self.exactly_once and not self.sequencer.try_number(call):
             return None
@@ -187,14 +199,38 @@ class ClientCore:
         self._note_due(call)
         return frame
 
+    def take_spread_frames(self, now: float) -> tuple[Connection, list[bytes]] | None:
+        """Return a follower's connection and the frames of the reads that wait, unless it is the leader's turn."""
+        if self.spreading is None or not (reads := list(filter(may_spread, self.outbox))):
+            return None
+        connection = self.spreading.choose(self.connections, reads, now)
+        if connection is self.active or not (reads := reads[: _capacity(connection)]):
+            return None
+        for call in reads:
+            call.connection, call.sends = connection, 1
+            connection.pending[call.id] = call
+        self._note_due(reads[0])
+        self.outbox = [call for call in self.outbox if call.connection is not connection]
+        return connection, self._frames(reads, _requests_frame)
+
+    def update_spreading(self) -> None:
+        """Spread reads for as long as the active connection goes to a leader that is busy, but serves."""
+        active = self.active
+        if active is None or not active.is_busy or active.is_degraded or active.member_id != self.rotation.leader_id:
+            self.spreading = None
+        elif self.spreading is None or self.spreading.leader is not active:
+            members = min(len(self.rotation.targets), SPREAD_MEMBERS_MAX)
+            self.spreading = Spreading(active, members, self.rotation.random.randrange(members))
+            for connection in self.connections:
+                connection.timed_read, connection.read_s = None, 0.0
+
     def take_frames(self, connection: Connection) -> list[bytes]:
         """Return the frames to send on `connection` now."""
         requests, connection.control_requests = connection.control_requests, []
         frames = [protocol.requests_frame(requests)] if requests else []
         if connection is not self.active or connection.is_leaving:
             return frames
-        # Requests for progress must use the connection of their watch, and may exceed its limit of open calls.
-        capacity = max(REQUESTS_OPEN_PER_CONNECTION - len(connection.pending) - len(connection.late), 0)
+        capacity = _capacity(connection)
         calls, self.outbox = self.outbox, []
         if len(calls) > capacity:
             calls, self.outbox = calls[:capacity], calls[capacity:]
@@ -301,6 +337,7 @@ class ClientCore:
         """End calls past their deadline, send refused and unanswered ones again, and set `next_due`."""
         self.next_due = NEVER
         for connection in self.connections:
+            self._check_term(connection, now)
             self._check_life(connection, now)
         for call in list(self._open_calls()):
             if call.subscription is not None and call.attempt_deadline == NEVER:
@@ -401,6 +438,16 @@ class ClientCore:
         if not call.is_write:
             connection.control_requests.append((self.next_id(), _CANCEL, 0, (number,)))
         return connection
+
+    def _check_term(self, connection: Connection, now: float) -> None:
+        """S30: a node that has missed an election hangs or is cut off. Its link stays, for late answers."""
+        if connection.term_deadline > now:
+            self.next_due = min(self.next_due, connection.term_deadline)
+            return
+        connection.term_deadline = NEVER
+        if connection.raft_term < connection.awaited_term:
+            self._leave(connection)
+            self.retry_unanswered(now)
 
     def _check_life(self, connection: Connection, now: float) -> None:
         """S30: watches and lock waits have no deadline, and a pong does not show that their node serves."""
@@ -517,11 +564,18 @@ class ClientCore:
                 if message.cluster_id != self.cluster_id:
                     self._note_cluster(message.cluster_id)
                 if message.leader_id not in (0, self.rotation.leader_id):
-                    self._note_leader(message.leader_id)
+                    self._note_leader(message.leader_id, message.raft_term, now)
                 if message.kind == _REPLIES:
                     self._handle_replies(connection, message, now)
+                    if self.spreading is not None:
+                        self.spreading.heard(connection, now)
                 else:
                     self.revision = max(self.revision, self.watches.receive(connection, message.items, now))
+            elif type(message) is protocol.LeaderNotice:
+                connection.raft_term = max(connection.raft_term, message.raft_term)
+                connection.is_busy = message.is_busy and len(self.rotation.targets) > 1
+                if (message.leader_id, message.raft_term) != (self.rotation.leader_id, self._leader_term):
+                    self._note_leader(message.leader_id, message.raft_term, now, is_news=True)
             elif type(message) is protocol.ShutdownNotice:
                 connection.is_leaving = True
         except (TypeError, ValueError, IndexError, KeyError, AttributeError) as error:
@@ -534,11 +588,20 @@ class ClientCore:
             raise ProtocolViolation(other_cluster(self.cluster_id, found))
         self.cluster_id = found
 
-    def _note_leader(self, leader_id: int) -> None:
-        self.rotation.leader_id = leader_id
+    def _note_leader(self, leader_id: int, term: int, now: float, *, is_news: bool = False) -> None:
+        # A deposed leader may not know it yet. Only open connections count, because a restore resets the terms.
+        if any(connection.raft_term > term for connection in self.connections):
+            return
+        is_news |= 0 < self._leader_term < term
+        self.rotation.leader_id, self._leader_term = leader_id, term
         for connection in self.connections:
             # There is a leader again, so the refusals no longer count.
             connection.refusals = 0
+            if is_news and connection.raft_term < term and (connection is self.active or not connection.is_idle):
+                # A node before 0.4 sends no notice, but its answer has the term.
+                self._probe(connection, now + PING_TIMEOUT_S - PING_IDLE_S)
+                connection.awaited_term, connection.term_deadline = term, now + _TERM_GRACE_S + 2 * self.round_trip_s
+                self.next_due = min(self.next_due, connection.term_deadline)
 
     def _handle_replies(self, connection: Connection, frame: protocol.Frame, now: float) -> None:
         pending, wakes = connection.pending, self.wakes
@@ -614,6 +677,13 @@ class ClientCore:
 
     def _handle_error(self, connection: Connection, call: Call, reply: Any, now: float) -> None:
         error = error_of(reply, connection.hello, call.code)
+        if call.is_spread and call.sends == 1 and connection is not self.active:
+            # The follower may be behind, or run an older release. Only the leader's error counts.
+            if needs_login(error):
+                connection.mark_failed()
+            connection.rests_until = now + _REST_AFTER_ERROR_S
+            self._send_again(call, now, error.text)
+            return
         if needs_login(error) and self.credentials.user and call.code != _AUTHENTICATE and call.attempts < _LOGIN_TRIES:
             # Nothing was done, so the call may come again.
             if not needs_login(call.refusal):
@@ -643,6 +713,11 @@ class ClientCore:
             self._finish(call, expired_in_doubt())
         else:
             self.sequencer.resubmit_expired(call)
+
+
+def _capacity(connection: Connection) -> int:
+    # Requests for progress must use the connection of their watch, and may exceed its limit of open calls.
+    return max(REQUESTS_OPEN_PER_CONNECTION - len(connection.pending) - len(connection.late), 0)
 
 
 def _is_queued(call: Call, reply: Any) -> bool:

@@ -86,6 +86,9 @@ class Service:
     def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:
         self.node.locks.add(sink, request_id, wait)
 
+    def announce_to(self, sink: Sink, send: Callable[[bytes], None]) -> None:
+        self.node.announcer.subscribe(sink, send)
+
     def verify_token(self, token: str, address: str) -> Login:
         return self.logins.verify_token(token, address)
 
@@ -103,6 +106,7 @@ class Service:
             self.node.changes,
             self.node.consensus,
             self.node.backups,
+            self.node.announcer,
             self.logins,
         )
         for part in (*parts, self.node.audit.orders, self.node.locks):

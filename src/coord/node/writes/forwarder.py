@@ -218,6 +218,8 @@ class Forwarder(Part):
                 waiter.sink = None
 
     def _awaits_former_leader(self) -> bool:
+        if self._target == self.raft.suspect:
+            return False  # it has had that time
         now = self.clock()
         if self._waits_since is None:
             self._waits_since = now

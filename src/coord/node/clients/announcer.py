@@ -1,0 +1,74 @@
+"""Tells clients who leads, and whether this member is a leader with too many reads (S30).
+
+A client that only waits hears nothing from a hung leader. So its standby connection brings the news.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from attrs import define, field
+
+from coord.node.context import Part
+from coord.node.ports import Sink
+from coord.protocol.server_protocol import leader_notice
+
+_PERIOD_S: Final = 0.2
+"""A single burst of reads does not fill it."""
+_BUSY_PER_S: Final = 2_000
+"""So many queued reads make a leader busy."""
+_CALM_PER_S: Final = _BUSY_PER_S // 10
+"""Far fewer, because the leader sees only its share of the reads that are spread."""
+_CALM_S: Final = 5.0
+_NOTICES_PER_TURN: Final = 200
+"""Each is a write to a socket. These take about 5 ms."""
+
+
+@define(eq=False)
+class Announcer(Part):
+    """Sends a notice at each change. `queued_reads` counts the reads that were served in a crowd."""
+
+    queued_reads: Callable[[], int]
+    _clients: dict[Sink, Callable[[bytes], None]] = field(factory=dict)
+    _due: list[Sink] = field(factory=list)
+    _announced: tuple[int, int, bool] = (0, 0, False)
+    _counted: int = 0
+    _counted_at: float = 0.0
+    _busy_until: float = 0.0
+
+    def __attrs_post_init__(self) -> None:
+        self.schedule.tick.add(self._tick)
+
+    def subscribe(self, sink: Sink, send: Callable[[bytes], None]) -> None:
+        """Add a client that understands notices."""
+        self._clients[sink] = send
+        if self._announced[2]:
+            send(leader_notice(*self._announced))
+
+    def forget(self, sink: Sink) -> None:
+        """Drop a client that has gone."""
+        self._clients.pop(sink, None)
+
+    def turn(self) -> bool:
+        """Tell some clients. Return True if others are left."""
+        if self._due:
+            notice = leader_notice(*self._announced)
+            for sink in self._due[-_NOTICES_PER_TURN:]:
+                if (send := self._clients.get(sink)) is not None:
+                    send(notice)
+            del self._due[-_NOTICES_PER_TURN:]
+        return bool(self._due)
+
+    def _tick(self) -> None:
+        now, leader = self.clock(), self.raft.leader_id
+        if (passed_s := now - self._counted_at) >= _PERIOD_S:
+            count = self.queued_reads()
+            if count - self._counted >= passed_s * (_CALM_PER_S if now < self._busy_until else _BUSY_PER_S):
+                self._busy_until = now + _CALM_S
+            self._counted, self._counted_at = count, now
+        news = self.raft.term, leader, leader == self.member_id and now < self._busy_until
+        if leader and news != self._announced:
+            self._announced, self._due = news, list(self._clients)
+            if self.turn():
+                self.wake()

@@ -1,0 +1,93 @@
+"""Whole nodes replace a silent leader early and no other, clients follow at once, and reads use all members."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.errors import InvalidArgument
+from coord.node.reads.reader import Reader
+from coord.protocol import client_protocol
+from coord.testing.cluster import Cluster
+from simulators.nodes import failover_scenarios as scenarios
+from simulators.nodes.scenarios import play
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("name", scenarios.FAILOVER_SCENARIOS)
+def test_each_scenario_passes(name: str) -> None:
+    play(scenarios.FAILOVER_SCENARIOS[name])
+
+
+@pytest.mark.parametrize("name", ["the_leader_hangs", "links_are_slow_and_uneven", "each_leader_stalls_now_and_then"])
+def test_five_members_with_the_shortest_suspicion_timeout_pass(name: str) -> None:
+    play(scenarios.FAILOVER_SCENARIOS[name], size=5, suspicion_s=0.2)
+
+
+@pytest.mark.parametrize(
+    ("options", "stall_s", "is_replaced"),
+    [
+        ({}, 0.39, False),
+        ({"suspicion_s": 0.2}, 0.3, True),
+        ({"suspicion_s": 1}, 0.8, False),
+        ({"election_s": 2}, 1.5, False),
+    ],
+)
+def test_the_settings_decide_which_stall_a_leader_survives(options: dict, stall_s: float, is_replaced: bool) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        leader = await cluster.leader()
+        await cluster.advance(3)
+        cluster.pause(leader)
+        await cluster.advance(stall_s)
+        cluster.resume(leader)
+        await cluster.advance(0.3)
+        assert (await cluster.leader() != leader) is is_replaced
+
+    play(scenario, **options)
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_notices_are_opt_in_and_move_no_watch_from_a_healthy_node(
+    version: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    decode, kinds = client_protocol.decode_message, set()
+    monkeypatch.setattr("coord.client.reconnect.NOTICES_VERSION", version)
+    monkeypatch.setattr(client_protocol, "decode_message", lambda data: kinds.add(data[1]) or decode(data))
+
+    async def scenario(cluster: Cluster) -> None:
+        leader = await cluster.leader()
+        async with cluster.client() as client, client.watch("k"):
+            await cluster.advance(1)
+            cluster.node(leader).election.hand_over()
+            for _ in range(3):
+                await cluster.advance(0.3)
+                await client.put("other", b"")
+            assert await cluster.leader() != leader
+            assert client._core.counters.watches_resumed == 0
+
+    play(scenario)
+    assert (4 in kinds) is (version == 2)
+
+
+def test_a_user_logs_in_at_a_busy_leader_and_sees_no_error_of_a_follower(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.node.clients.announcer._BUSY_PER_S", 0)
+
+    async def scenario(cluster: Cluster) -> None:
+        leader, refused, queue = cluster.node(await cluster.leader()), [], Reader.linearizable
+
+        def refuse_at_followers(reader: Reader, read, serve) -> None:
+            if reader is not leader.reader:
+                refused.append(read)
+                raise InvalidArgument("only this member says so")
+            queue(reader, read, serve)
+
+        await cluster.advance(0.5)
+        async with cluster.client(user="somebody", password="secret") as client:
+            await client.get("k")
+            await cluster.advance(0.5)
+            monkeypatch.setattr(Reader, "linearizable", refuse_at_followers)
+            for _ in range(20):
+                assert await client.get("k") is None
+        assert len(refused) == 1
+
+    play(scenario)
