@@ -25,6 +25,8 @@ class Row:
     """For the longest gap between two acknowledged writes: the limit for its 95th percentile, and the goal."""
     is_grpc: bool = False
     """etcd's client loads coord too."""
+    hangs: bool = False
+    """The leader is stopped by SIGSTOP before it is killed, so its port refuses nothing during the load."""
     warm_up_s: float = 0.0
     """How long callers of puts and gets run before they are measured."""
     has_own_keys: bool = False
@@ -34,7 +36,7 @@ class Row:
 
     @property
     def is_gap(self) -> bool:
-        return self.limit_ms is not None
+        return self.mode == "failover"
 
     @property
     def unit(self) -> str:
@@ -62,6 +64,7 @@ ROWS = (
     Row("lock-background", "lock-background", 1, 1, 1.4, 2.0),
     Row("handoff", "handoff", 1, 20, 2.0, 3.0),
     Row("watch", "watch", 1, 100, 1.0, 1.5),
+    Row("hung-leader", "failover", 10, 100, 2.0, 4.0, hangs=True),
     Row("failover", "failover", 10, 100, None, None, (300.0, 150.0)),
     Row("grpc-put-1-1", "put", 1, 1, 0.85, 1.2, is_grpc=True),
     Row("grpc-put-100-100", "put", 100, 100, 1.2, 1.6, is_grpc=True),

@@ -22,6 +22,7 @@ from __future__ import annotations
 import argparse
 import json
 import math
+import signal
 import statistics
 import subprocess
 import sys
@@ -81,7 +82,7 @@ def load(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sample:
 
 
 def fail_over(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sample:
-    """Kill the leader under load, and start it again."""
+    """Kill or stop the leader under load, and start it again."""
     seconds = max(FAILOVER_S, options.seconds)
     command = command_of(side, row, options, seconds)
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
@@ -91,8 +92,9 @@ def fail_over(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sampl
                 raise RuntimeError(f"{side.name}: the load ended before it was under way")
             time.sleep(SETTLE_S)
             leader = side.leader()
-            leader.kill()
+            leader.send(signal.SIGSTOP if row.hangs else signal.SIGKILL)
             rest, _ = process.communicate(timeout=seconds + TIMEOUT_MARGIN_S)
+            leader.kill()
         finally:
             process.kill()
     if process.returncode:
@@ -314,7 +316,7 @@ def print_all(results: Sequence[Result]) -> None:
     for result in results:
         for name, samples in (("etcd", result.theirs), ("coord", result.ours)) if result.row.is_gap else ():
             gaps_ms = [sample.value for sample in samples]
-            print(f"{result.row.name}, {name}: p95 {percentile(gaps_ms, 0.95):.0f} ms of {len(gaps_ms)} kills")
+            print(f"{result.row.name}, {name}: p95 {percentile(gaps_ms, 0.95):.0f} ms of {len(gaps_ms)} losses")
     print("\nMedians; CPU seconds are for 1 000 operations, memory is the sum of the three nodes' peaks.")
     print(COST_HEAD)
     for result in results:

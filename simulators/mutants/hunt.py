@@ -33,6 +33,7 @@ LISTS: Final = (
     "simulators.mutants.lost_disks",
     "simulators.mutants.features",
     "simulators.mutants.reads",
+    "simulators.mutants.failover",
     "simulators.mutants.entries",
     "simulators.mutants.progress",
     "simulators.mutants.scripted",
