@@ -107,6 +107,7 @@ def test_a_paused_leader(calm: ProcessCluster) -> None:
     leader, since_s = calm.leader(), time.time()
     calm.pause(leader)
     calm.leader(besides=leader)
+    time.sleep(1)  # the election can be over before the pause is worth a line
     calm.resume(leader)
     expect(calm.directory, "member_paused", leader, since_s)
 

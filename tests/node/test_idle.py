@@ -71,18 +71,18 @@ def test_a_write_ends_the_sleep_so_the_lazy_follower_gets_it_within_ticks(phase_
     play_on_cluster(scenario)
 
 
-def test_sleeping_followers_campaign_in_time_when_the_leader_stalls() -> None:
+@pytest.mark.parametrize(("suspicion_s", "within_s"), [(0.5, 0.25), (1.0, 1.3)])
+def test_sleeping_followers_campaign_in_time_when_the_leader_stalls(suspicion_s: float, within_s: float) -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
         await trio.sleep(1.5)
-        election_s = cluster.nodes[leader].options.election_s
         followers = [cluster.nodes[name] for name in cluster.followers()]
         cluster.network.stop(leader)
-        await trio.sleep(0.85 * election_s)
+        await trio.sleep(suspicion_s - 0.15)
         assert all(node.raft.role is Role.FOLLOWER for node in followers)
-        await until(lambda: any(node.raft.role is Role.LEADER for node in followers), 1.3 * election_s)
+        await until(lambda: any(node.raft.role is Role.LEADER for node in followers), within_s)
 
-    play_on_cluster(scenario)
+    play_on_cluster(scenario, options={"suspicion_s": suspicion_s})
 
 
 def test_a_sleeping_follower_notices_in_time_that_it_is_cut_off() -> None:

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
+from coord.config import ServeConfig
 from coord.protocol.peer.messages import Heartbeat, VoteReply, VoteRequest
 from coord.raft.options import RaftOptions
 from coord.types import Role
+from simulators.raft import sim
+from simulators.raft.options import draw_options
 from tests.raft.rig import Rig
 
 
@@ -65,3 +69,18 @@ def test_it_backs_off_if_the_replaced_leader_returns_soon(away: int, later: int,
     rig.tick(10)
     hear(rig, away, leader=2, term=2).step(Heartbeat(3, 1, 1, 0, 0))
     assert ticks_until_it_asks(hear(rig, later, leader=2, term=2)) == ticks
+
+
+@pytest.mark.slow
+def test_the_earliest_suspicion_breaks_no_invariant(monkeypatch: pytest.MonkeyPatch) -> None:
+    def draw(seed: int, steps: int):
+        options = draw_options(seed, steps)
+        return evolve(options, raft=evolve(options.raft, suspicion_ticks=1))
+
+    monkeypatch.setattr(sim, "draw_options", draw)
+    assert [failure for seed in range(12) for failure in sim.run_seed(seed, steps=2000).failures] == []
+
+
+@pytest.mark.parametrize(("election_ms", "suspicion_ms"), [(1000, 500), (5000, 5000)])
+def test_a_raised_election_timeout_is_obeyed(election_ms: int, suspicion_ms: int) -> None:
+    assert ServeConfig(election_timeout_ms=election_ms).suspicion_timeout_ms == suspicion_ms

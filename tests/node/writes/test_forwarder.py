@@ -33,6 +33,7 @@ class FakeRaft:
     role: Role = Role.FOLLOWER
     term: int = 5
     refuses: bool = False
+    suspect: int = 0
     entries: list[bytes] = field(factory=list)
     awaited_by: list[int | None] = field(factory=list)
 
@@ -311,6 +312,15 @@ def test_new_leader_gets_nothing_before_the_former_one_has_answered() -> None:
     rig.later(0.05)
     assert rig.take_sent() == [(OTHER, [[1, 2]])]
     assert list(rig.waiters.sent) == [1]
+
+
+def test_nobody_waits_for_a_former_leader_that_was_replaced_for_its_silence() -> None:
+    rig = ForwarderRig()
+    rig.submit(1)
+    rig.take_sent()
+    rig.raft.leader_id, rig.raft.suspect = OTHER, LEADER
+    rig.submit(2)
+    assert rig.take_sent() == [(OTHER, [[2]])]
 
 
 def test_a_silent_former_leader_does_not_block_the_next() -> None:
