@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 VARIABLE: Final = "COORD_PROFILE"
 HOST_PROFILE: Final = "/etc/coord/client.toml"
-"""The profile of root on a member. Only commands look for it: a program gets no rights that it did not ask for."""
+"""The profile of root on a member. Only commands look for it: a program must not become root unasked."""
 _FILE_BYTES_MAX: Final = 1 << 20
 _PEM_KEYS: Final = ("cacert", "cert", "key")
 _TEXT_KEYS: Final = ("user", "password", "members-file", *_PEM_KEYS)
@@ -133,7 +133,7 @@ def _endpoints_in(table: Mapping[str, Any]) -> tuple[str, ...]:
 def render_profile(profile: Profile) -> str:
     """Return the text of a profile's file. It has secrets, so only its owner should be able to read the file."""
     lines = [
-        "# A profile of coord: name this file in COORD_PROFILE. Whoever can read it has its user's rights.",
+        "# A profile of coord: name this file in COORD_PROFILE. Whoever can read it has its user's permissions.",
         f"endpoints = [{', '.join(map(_quoted, profile.endpoints))}]",
         *(f"{key} = {_quoted(text)}" for key in _TEXT_KEYS if (text := getattr(profile, key.replace("-", "_")))),
     ]
