@@ -8,6 +8,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import urllib.request
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
@@ -76,6 +77,13 @@ def members_in(path: Path) -> dict[int, str]:
     with open_survivor(RealDisk(), path) as survivor:
         assert survivor.keys == 503
         return {member.id: member.name for member in survivor.machine.members.values()}
+
+
+def posted(node, path, body, **headers):
+    headers["Content-Type"] = "application/json"
+    request = urllib.request.Request(f"http://{node.endpoint}/v3/{path}", json.dumps(body).encode(), headers)
+    with urllib.request.urlopen(request, timeout=START_TIMEOUT_S) as answer:
+        return json.load(answer)
 
 
 def client_of(node: Server) -> coord.BlockingClient:
@@ -155,6 +163,11 @@ def test_three_restored_members_serve_and_one_is_forced_to_go_on_alone_once(tmp_
         wait_for_line(two, READY)
         with client_of(two) as client:
             client.put("app/color", b"red")
+        token = posted(two, "auth/authenticate", {"name": "root", "password": "root-password"})["token"]
+        assert posted(two, "kv/range", {"key": "AA==", "range_end": "AA=="}, Authorization=token)["kvs"]
+        with pytest.raises(urllib.error.HTTPError) as refused:
+            posted(two, "kv/range", {"key": "AA=="})
+        refused.value.close()
         shutil.rmtree(one.data)
         restored(one.data, urls, 1)
         one.start()

@@ -137,7 +137,7 @@ def _cluster_of(config: ServeConfig, restored: RestoredLog, digest: bytes) -> Ne
     members = initial_members(secret.hex(), [(member, tuple(map(str, urls))) for member, urls in listed])
     (own,) = (member for member in members if member.name == name)
     others = [member for member in members if member is not own]
-    return NewCluster(config.initial_cluster_token, own, others, shared_key=secret)
+    return NewCluster(config.initial_cluster_token, own, others, is_restored_by_each=True)
 
 
 def _force(disk: Disk, path: Path, log: Log) -> None:

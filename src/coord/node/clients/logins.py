@@ -231,7 +231,7 @@ class Logins(Part):
         return None
 
     def _digest(self, password: str) -> bytes:
-        self._secret = self._secret or self._random(32)
+        self._secret = self._secret or self.random(32)
         return hmac.digest(self._secret, password.encode(), "sha256")
 
     def _cached_generation(self, name: str, digest: bytes, passwords: dict[int, str]) -> int:
@@ -274,7 +274,7 @@ class Logins(Part):
 
     def hash(self, request: Request, password: str) -> None:
         """Answer with the hash of a password, for etcd's clients, which send it as it is."""
-        salt = self._random(SALT_BYTES)
+        salt = self.random(SALT_BYTES)
         self._run_in_thread(request, lambda: encode(hash_password(password, salt)), lambda made: made)
 
     def _run_in_thread(
@@ -398,7 +398,8 @@ class Logins(Part):
                 "or say 'coord auth enable --insecure'"
             )
             return Resolved.REFUSED, FailedPrecondition(text).to_wire()
-        return Resolved.TOKEN_KEY, self._random(32)
+        return Resolved.TOKEN_KEY, self.random(32)
 
-    def _random(self, size: int) -> bytes:
+    def random(self, size: int) -> bytes:
+        """Return secret bytes."""
         return b"".join(self.env.new_id().to_bytes(8, "big") for _ in range(-(-size // 7)))[:size]

@@ -63,13 +63,12 @@ class NewCluster:
     own: Member
     others: Sequence[Member] = ()
     jump: int = JUMP
-    shared_key: bytes = b""
-    """Set if each member restores the backup itself. All must get the same store, so this key signs the auth tokens,
-    and the first leader chooses the cluster's id."""
+    is_restored_by_each: bool = False
+    """All members must then get the same store. So the first leader chooses the cluster's id, and its token key."""
 
     def membership(self, incarnation: int) -> Membership:
         """Return the members. Only `own` votes at first. The others get a vote when they have caught up (S1)."""
-        if self.shared_key:
+        if self.is_restored_by_each:
             return Membership((self.own, *self.others))
         others = [evolve(member, is_learner=True, becomes_voter=True) for member in self.others]
         return Membership((evolve(self.own, incarnation=incarnation), *others))
@@ -146,7 +145,7 @@ def restore(
     part = path / RESTORED_PART
     _clear(disk, path)
     try:
-        member = 0 if cluster.shared_key else cluster.own.id
+        member = 0 if cluster.is_restored_by_each else cluster.own.id
         directory = open_data_directory(disk, part, member=member, token=cluster.token, random64=random64)
         try:
             contents = _fill(disk, read, name, directory, cluster, random64)
@@ -206,8 +205,8 @@ def _fill(
         stage = engine.stage()
         try:
             writer = NewClusterWriter.begin(stage, random64, cluster.jump)
-            if cluster.shared_key:
-                writer = evolve(writer, random=None, token_key=cluster.shared_key)
+            if cluster.is_restored_by_each:
+                writer = evolve(writer, random=None, token_key=b"" if cluster.others else writer.token_key)
             collector = ContentsCollector(name, writer)
             head = scan_snapshot(read, name, collector)
             contents = evolve(collector.result(head), notes=writer.imports.notes)
