@@ -32,7 +32,6 @@ from coord.client.sync.client import BlockingClient
 from coord.config import Url
 from coord.errors import ApiError, PermissionDenied
 from coord.limits import JOIN_FAILURES_FREE
-from coord.members_file import read_members
 from coord.protocol.invites import Token, parse_token
 from coord.tools.certs.files import local_files
 from coord.tools.errors import CommandError
@@ -168,9 +167,9 @@ def test_three_hosts_join_lose_the_first_and_restore_a_backup(hosts: list[Host],
         assert secret not in backup.read_bytes()
 
     # The backup has the old n1, and no coord.toml names the new one.
+    until(lambda: str(two.url) in read_profile(three.profile).endpoints, WAIT_S)
     until(lambda: str(four.url) in read_profile(two.profile).endpoints, WAIT_S)
     for host in (two, three, four):
-        until(lambda host=host: "n2" in read_members(host.dir / "members.json"), WAIT_S)
         host.close()
         shutil.rmtree(host.dir / "data")
     three.spawn("-m", "coord", "serve", f"--config-file={three.dir}/coord.toml")
