@@ -12,6 +12,7 @@ from contextlib import redirect_stdout, suppress
 from itertools import cycle
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import cbor2
 import pytest
@@ -117,7 +118,7 @@ def expect_of_links(cluster: ProcessCluster, kind: str, cut: Callable[[], str]) 
 
     def is_over() -> bool:
         recent = explain(cluster.directory, f"--since={show_time(time.time() - 2)}")
-        return all(one["kind"] in ("slow_disk", "overload") for one in recent)
+        return all(one["kind"] in ("slow_disk", "overload", "warning", "error") for one in recent)
 
     def attempt(wait_s: float) -> None:
         cluster.proxies.heal()
@@ -191,6 +192,25 @@ def test_a_lock_whose_holder_is_gone(node: NodeProcess) -> None:
     assert "report" in expect(node.log_path, "lock_lost", None)
     assert "lock_lost" in [incident["kind"] for incident in explain(node.log_path, "--lock=report")]
     assert explain(node.log_path, "--lock=other") == []
+
+
+def test_a_broken_lock_and_an_alarm_that_outlasts_a_restart(node: NodeProcess) -> None:
+    node.start()
+    live = f"--endpoints={node.endpoint}"
+    with coord.connect_sync(node.endpoint, timeout=WAIT_S) as client:
+        lease, member = client.lease_grant(600).id, client.status().header.member_id
+        client.put(f"jobs/report/{lease:x}", b"", lease=lease)
+    assert main(["locks", "break", "jobs/report", "--yes", live, "--dial-timeout=60s", "--command-timeout=60s"]) == 0
+    assert "broke the lock jobs/report" in expect(node.log_path, "lock_lost", None)
+    assert [len(explain(node.log_path, f"--lock={name}")) for name in ("jobs/report", "jobs")] == [1, 0]
+    alarm = json.dumps({"action": "ACTIVATE", "memberID": str(member), "alarm": "CORRUPT"}).encode()
+    urlopen(f"http://{node.endpoint}/v3/maintenance/alarm", alarm, WAIT_S).close()
+    assert "CORRUPT" in expect(node.log_path, "alarm", "n1")
+    node.terminate()
+    node.spawn()
+    with coord.connect_sync(node.endpoint, timeout=WAIT_S, exactly_once=False) as client:
+        assert "alarm" in [one.kind for one in client.incidents().incidents]
+    assert "alarm" in [one["kind"] for one in explain(live, "--dial-timeout=60s", "--command-timeout=60s")]
 
 
 def test_a_client_that_does_not_read(node: NodeProcess) -> None:

@@ -6,7 +6,7 @@ from collections import defaultdict
 from math import inf
 from typing import Final
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.observe.explain.coverage import Run
 from coord.observe.explain.event import Event
@@ -42,6 +42,9 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
 
     clusters: dict[str, Cluster] = defaultdict(Cluster)
     ids = {run: run.cluster or only_cluster(run.node, directories.get(run, "")) for run in runs}
+    for before, run, after in zip(runs, runs[1:], runs[2:], strict=False):
+        if not ids[run] and before.node == after.node and ids[before] == ids[after]:
+            ids[run] = ids[before] if run.stretches[0].first_place == before.stretches[-1].last_place + 1 else ""
     for run in runs:
         if run.is_mixed and not only_cluster(run.node):
             ids[run], run.stretches = "", [one for one in run.stretches if one.cluster]
@@ -54,12 +57,36 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
     return dict(clusters)
 
 
+def _addresses(cluster: Cluster) -> set[str]:
+    urls = {url for event in cluster.events for url in event.texts("peer_urls")}
+    urls |= {event.text("url") for event in cluster.events if event.name == "peer.link.opened"}
+    return {url for url in urls if "//0.0.0.0" not in url and "//[::]" not in url}
+
+
 def _find_restores(clusters: dict[str, Cluster]) -> None:
-    for new in clusters.values():
-        ready = next((event for event in new.events if event.name == "node.service.ready"), None)
-        if ready is None or ready.number("revision") < _RESTORED_REVISION_MIN:
+    """Find the clusters at whose addresses a restored one began. A trial restore elsewhere replaces nothing."""
+    known = [one for name, one in clusters.items() if name and one.events]
+    known.sort(key=lambda one: one.events[0].logged_s)
+    for place, new in enumerate(known):
+        served = (event for event in new.events if event.name == "node.service.ready")
+        ready = next((one for one in served if one.number("revision") >= _RESTORED_REVISION_MIN), None)
+        if ready is None:
             continue
-        for old in clusters.values():
-            ends_s = [run.stretches[-1].last_s for run in old.runs if run.node == ready.node]
-            if ends_s and max(ends_s) < ready.logged_s:
-                old.replaced_s = min(old.replaced_s, ready.logged_s)
+        olds = [one for one in known[:place] if one.replaced_s == inf and one.events[-1].logged_s < ready.logged_s]
+        olds = [one for one in olds if _addresses(one) & _addresses(new)]
+        if len(olds) == 1:
+            olds[0].replaced_s = ready.logged_s
+            _copy_starts(new, olds[0])
+
+
+def _copy_starts(new: Cluster, old: Cluster) -> None:
+    """A node's first start in the new cluster proves the end of its last process in the old one."""
+    for node in sorted({run.node for run in old.runs}):
+        first = next((run.stretches[0] for run in new.runs if run.node == node), None)
+        start = next((one for one in new.events if (one.node, one.name) == (node, "node.identity.loaded")), None)
+        last = [run for run in old.runs if run.node == node][-1].stretches[-1]
+        # Only within one file is it known that nothing came between the two.
+        if first and start and first.first_seq == 1 and first.first_place == last.last_place + 1:
+            old.runs.append(Run(node, [evolve(first, last_s=start.logged_s)]))
+            line = {name: value for name, value in start.line.items() if name != "member"}
+            old.events.append(evolve(start, line=line))

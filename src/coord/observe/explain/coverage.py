@@ -29,7 +29,7 @@ _FIRST: Final = attrgetter("first_s", "first_seq")
 class Stretch:
     """Lines of one process without a gap. `cluster` is empty in the first lines of each process.
 
-    `place` counts the node's lines in the order in which they were read.
+    The places count the node's lines in the order in which they were read.
     """
 
     cluster: str
@@ -38,7 +38,8 @@ class Stretch:
     last_s: float
     last_seq: int
     has_info: bool
-    place: int
+    first_place: int
+    last_place: int
 
 
 @define(eq=False)
@@ -63,7 +64,7 @@ class Numbering:
     def add(self, cluster: str, at_s: float, seq: int, is_info: bool) -> None:
         """Note a line."""
         self._count += 1
-        self._stretches.append(Stretch(cluster, at_s, seq, at_s, seq, is_info, self._count))
+        self._stretches.append(Stretch(cluster, at_s, seq, at_s, seq, is_info, self._count, self._count))
         if len(self._stretches) > STRETCHES_MAX:
             self._stretches = self._joined()[-STRETCHES_MAX // 2 :]
 
@@ -77,6 +78,7 @@ class Numbering:
                 or (one.cluster and one.first_seq == last.last_seq + 1)
             ):
                 last.last_s, last.last_seq = max(last.last_s, one.last_s), max(last.last_seq, one.last_seq)
+                last.last_place = max(last.last_place, one.last_place)
                 last.has_info |= one.has_info
             else:
                 latest[one.cluster] = evolve(one)
@@ -101,7 +103,7 @@ def _continued(runs: list[Run], one: Stretch) -> Run | None:
     exact = [run for run in fitting if not run.cluster and run.stretches[-1].last_seq + 1 == one.first_seq]
     # A start that failed has left its last number behind. It is no rival of a later start.
     exact = [run for run in exact if run.stretches[-1].last_s >= exact[-1].stretches[0].first_s]
-    if in_file := [run for run in exact if run.stretches[-1].place + 1 == one.place]:
+    if in_file := [run for run in exact if run.stretches[-1].last_place + 1 == one.first_place]:
         return in_file[0]
     if exact and (exact[-1] is runs[-1] or one.first_s < exact[-1].stretches[-1].last_s + _STARTING_S):
         for run in exact:

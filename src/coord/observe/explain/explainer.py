@@ -19,7 +19,18 @@ from coord.observe.explain.fields import TEXT_MAX, read_cluster, read_fields, re
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.present import Present, present_faults
-from coord.observe.explain.rules import alarms, changes, clients, leaders, network, processes, refusals, resources, rest
+from coord.observe.explain.rules import (
+    alarms,
+    changes,
+    clients,
+    leaders,
+    network,
+    processes,
+    refusals,
+    resources,
+    rest,
+    starts,
+)
 from coord.observe.explain.wording import incident_of
 from coord.printable import printable
 
@@ -28,7 +39,8 @@ RULES: Final[Sequence[Rule]] = (
     changes.member_changes,
     changes.version_changes,
     processes.ended_processes,
-    processes.failed_starts,
+    starts.failed_starts,
+    starts.waiting_starts,
     processes.pauses,
     refusals.refused_certificates,
     refusals.refused_peers,
@@ -142,7 +154,7 @@ class Explainer:
         for name, cluster in sorted(clusters.items()):
             label = f"Cluster {name or 'unknown'}: " if len(named) > 1 else ""
             # Lines that may be of several clusters prove nothing together.
-            rules = RULES if name or not named else [processes.failed_starts]
+            rules = RULES if name or not named else [starts.failed_starts]
             logs = yield from self._apply(rules, name, cluster)
             if rules is RULES:
                 self.unseen += [label + text for text in logs.unseen()]
@@ -183,7 +195,11 @@ class Explainer:
         if planned := leaders.planned_ends(logs):
             at = show_second(planned[0].began_s)
             self.notes.append(f"{label}The logs end with an orderly stop of the cluster, at {at}.")
-        wanted = [one for one in logs.findings if one not in planned]
+        wanted = [
+            one
+            for one in logs.findings
+            if one not in planned or any(e.name == "node.shutdown.forced" for e in one.events)
+        ]
         if self._lock is not None:
             lost = {one for loss in wanted if loss.kind == "lock_lost" for one in (loss, loss.caused_by)}
             wanted = [one for one in wanted if one in lost]

@@ -17,6 +17,7 @@ from coord.observe.explain.coverage import Coverage
 from coord.observe.explain.event import Event, listed, show_second
 
 AT: Final = attrgetter("at_s")
+_ORDER: Final = attrgetter("at_s", "seq")
 _BEGAN: Final = attrgetter("began_s")
 _NOTICED_S: Final = 1.5
 """A symptom can seem to begin so much earlier than its cause, because an idle link is silent between its pings."""
@@ -66,7 +67,7 @@ class Logs:
 
     def __init__(self, name: str, cluster: Cluster, coverage: Coverage, offsets: Mapping[str, float]) -> None:
         self.cluster, self.replaced_s, self.coverage, self.offsets = name, cluster.replaced_s, coverage, offsets
-        self.events = sorted(cluster.events, key=AT)
+        self.events = sorted(cluster.events, key=_ORDER)
         self.nodes = frozenset({run.node for run in cluster.runs} | {event.node for event in self.events})
         """The members whose log is there."""
         self.findings: list[Finding] = []
@@ -122,7 +123,7 @@ class Logs:
 
     def named(self, *names: str, since_s: float = -inf, until_s: float = inf) -> list[Event]:
         """Return the events with these names, in order."""
-        return list(merge(*(_between(self._named[name], since_s, until_s) for name in names), key=AT))
+        return list(merge(*(_between(self._named[name], since_s, until_s) for name in names), key=_ORDER))
 
     def has_logged(self, node: str, since_s: float, until_s: float) -> bool:
         """Return whether a node has logged an event in this time."""

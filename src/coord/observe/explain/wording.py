@@ -13,7 +13,7 @@ from coord.observe.explain.present import Present
 
 _LOSES_DATA: Final = re.compile(
     r"coord recover|member remove|snapshot restore|restore a backup|replace (it\b|them\b|the others)"
-    r"|\b(remove|replace) (the|this|that) member|\b(delete|empty|remove|wipe) [\w ']{0,20}directory",
+    r"|\b(remove|replace) (the|this|that) member|\b(delete|empty|remove|wipe) [\w '-]{0,20}dir",
     re.IGNORECASE,
 )
 """It also finds such advice in the errors that an incident quotes."""

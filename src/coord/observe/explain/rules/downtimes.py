@@ -9,10 +9,12 @@ from typing import Final
 
 from attrs import define, field
 
+from coord.observe.event_spec import LONG_STALL_S
 from coord.observe.explain.event import HOST_ENDED, Event
 from coord.observe.explain.logs import Logs
 from coord.observe.explain.rules.outages import LINK_UP, is_link_up
 
+STALLS: Final = ("loop.wake.delayed", "lease.clock.delayed", "loop.turn.stalled")
 STARTED: Final = "node.identity.loaded"
 STOPS: Final = ("node.shutdown.started", "node.shutdown.finished", "node.shutdown.forced")
 ERRORS: Final = ("node.process.failed", "wal.sync.failed", "store.flush.failed")
@@ -52,15 +54,23 @@ def downtimes(logs: Logs) -> Iterator[Downtime]:
         yield from _downtimes(logs, member, events)
 
 
+def _is_read_late(logs: Logs, event: Event) -> bool:
+    """Return whether a member has just woken up, and so may tell of links that ended long ago."""
+    stalls = logs.named(*STALLS, since_s=event.at_s - _LATE_S, until_s=event.at_s + _LATE_S)
+    return event.name != GONE and any(one.node == event.node and one.seconds() >= LONG_STALL_S for one in stalls)
+
+
 def _is_end(logs: Logs, member: str, event: Event) -> bool:
+    if event.node != member and _is_read_late(logs, event):
+        return False
     if event.name == GONE:
         # A firewall that rejects looks like a dead process. But then that process loses its links too, and says so.
         near = logs.named(GONE, "peer.link.lost", since_s=event.at_s - _LATE_S, until_s=event.at_s + _LATE_S)
         is_mutual = any((one.node, logs.other(one), one.name) == (member, event.node, GONE) for one in near)
         return not is_mutual and logs.coverage.ran_until(member, event.at_s - _LATE_S) < event.at_s + _LATE_S
     if event.name == "peer.link.lost":
-        # A member that was paused or cut off reads a farewell late.
-        is_late = logs.coverage.ran_until(member, event.at_s) > event.at_s + _LATE_S
+        # A member that was cut off reads a farewell late. The process's own log is the better witness.
+        is_late = logs.coverage.is_whole(member, event.at_s - _LATE_S, event.at_s + _LATE_S)
         return event.text("end") == "peer" and event.text("reason") in FAREWELLS and not is_late
     if event.name == HOST_ENDED and logs.coverage.ran_until(member, event.at_s) > event.at_s + 2:
         return False
@@ -93,7 +103,7 @@ def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[Downtim
                 down.back = event
                 yield down
                 down = None
-            elif down and all(one.name == GONE for one in down.signs):
+            elif down and all(one.node != member for one in down.signs):
                 down = None
             known_id, known_boot = (event.text("member"), boot) if boot else (known_id, known_boot)
             has_failed = False
@@ -118,3 +128,12 @@ def _has_run_between(logs: Logs, down: Downtime, event: Event) -> bool:
         and one.at_s + _LATE_S < event.at_s
         for one in down.signs[-32:]
     )
+
+
+def next_sign_of_life(logs: Logs, name: str, since_s: float) -> float:
+    """Return when a member ran again at the latest, if the lines of its start are missing."""
+    for event in logs.named("peer.link.lost", "raft.leader.lost", "peer.link.failed", since_s=since_s + 0.5):
+        is_farewell = logs.other(event) == name and event.text("reason") in FAREWELLS
+        if is_farewell or (event.node == name and logs.coverage.ran_until(name, since_s) < event.at_s):
+            return event.at_s
+    return inf

@@ -1,29 +1,29 @@
-"""Rules for a process that ended or did not run, and for a disk that was rolled back or emptied."""
+"""Rules for a process that ended or did not run."""
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator
 from math import inf
 from typing import Final
 
 from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
-from coord.observe.explain.event import HOST_ENDED, Event, counted, span
+from coord.observe.explain.event import HOST_ENDED, Event, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.rules.directories import lost_disks, rollbacks
 from coord.observe.explain.rules.downtimes import (
     ERRORS,
     FAREWELLS,
     GONE,
+    STALLS,
     STARTED,
     STOPS,
     Downtime,
     downtimes,
-    is_failed_start,
+    next_sign_of_life,
 )
-from coord.observe.explain.rules.outages import LINK_UP, silent_since
+from coord.observe.explain.rules.outages import silent_since
 
-STALLS: Final = ("loop.wake.delayed", "lease.clock.delayed", "loop.turn.stalled")
-_ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
+_ADD_LOG: Final = "Add the whole log of {0}."
 _READ_LOG: Final = "Read the last lines of the log of {0}, and mend what they name."
 _LOOK_AT_HOST: Final = "Look on the host of {0} for a kill, a lack of memory (dmesg) or a reboot."
 _HOST_CAUSES: Final = {
@@ -35,17 +35,24 @@ _HOST_CAUSES: Final = {
 
 def ended_processes(logs: Logs) -> Iterator[Finding]:
     """`member_died`, `member_restarted`, `member_upgraded`, `disk_rollback` and `disk_lost`."""
-    downs = [_ended(logs, down) for down in downtimes(logs)]
-    downs = [one for one in downs if not logs.is_removed(one.node or "", one.began_s - 1.4)]
-    for loss in (*_rollbacks(logs), *_lost_disks(logs)):
+    downs = [_ended(logs, down) for down in downtimes(logs) if not any(map(_tells_removal, down.signs))]
+    downs = [one for one in downs if not logs.is_removed(one.node or "", one.began_s - 1)]
+    for loss in (*rollbacks(logs), *lost_disks(logs)):
         # The restart was a part of it.
         for down in reversed(downs):
-            if down.node == loss.node and down.began_s <= loss.began_s <= down.ended_s + 5:
+            is_same = not {one for one in down.events if one.name == STARTED}.isdisjoint(loss.events)
+            is_near = down.node == loss.node and down.began_s <= loss.began_s <= down.ended_s + 5
+            if is_same or (is_near and down.kind != "member_died"):
                 loss.began_s, loss.events = down.began_s, down.events + loss.events
+                loss.ended_s = max(loss.ended_s, down.ended_s)
                 downs.remove(down)
                 break
         yield loss
     yield from downs
+
+
+def _tells_removal(event: Event) -> bool:
+    return event.name == STOPS[0] and "removed" in event.text("reason")
 
 
 def _ended(logs: Logs, down: Downtime) -> Finding:
@@ -63,7 +70,7 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     kind, cause, advice = _how_it_ended(logs, down, lost)
     cause, advice = cause.replace("{0}", name, 1), advice.format(name)
     is_unwitnessed = not down.signs and not lost
-    ended_s = down.back.at_s if down.back else inf if down.start else _next_sign_of_life(logs, name, events[-1].at_s)
+    ended_s = down.back.at_s if down.back else inf if down.start else next_sign_of_life(logs, name, events[-1].at_s)
     if down.back and not is_unwitnessed and logs.coverage.is_whole(down.back.node, first.at_s, ended_s):
         cause += f" It was back after {span(ended_s - began_s)}."
     elif ended_s < inf and not is_unwitnessed:
@@ -76,15 +83,6 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     )  # fmt: skip
 
 
-def _next_sign_of_life(logs: Logs, name: str, since_s: float) -> float:
-    """Return when a member ran again at the latest, if the lines of its start are missing."""
-    for event in logs.named("peer.link.lost", "raft.leader.lost", "peer.link.failed", since_s=since_s + 0.5):
-        is_farewell = logs.other(event) == name and event.text("reason") in FAREWELLS
-        if is_farewell or (event.node == name and logs.coverage.ran_until(name, since_s) < event.at_s):
-            return event.at_s
-    return inf
-
-
 def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, str, str]:
     """Return the kind, the cause and the advice, with `{0}` for the name."""
     name, signs = down.member, [one for one in down.signs if not down.start or one.at_s <= down.start.at_s]
@@ -95,7 +93,12 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
         return "member_died", *_HOST_CAUSES[cause]
     if errors:
         return "member_died", f"{{0}} ended because of an error: {errors[0]}.", _READ_LOG
-    if any(one.name in STOPS for one in signs) or FAREWELLS[0] in farewells or "stop" in host:
+    if "stop" in host or any(one.name == STOPS[0] for one in signs):
+        return _stopped(logs, down)
+    is_orderly = FAREWELLS[0] in farewells or any(one.name in STOPS for one in signs)
+    if (is_orderly or FAREWELLS[1] in farewells) and not host and _may_be_removed(logs, down):
+        return "unknown", "{0} ended by itself. Cause unknown: it may have been stopped or removed.", _ADD_LOG
+    if is_orderly:
         return _stopped(logs, down)
     if FAREWELLS[1] in farewells:
         return "member_died", "{0} ended because of an error.", _READ_LOG
@@ -107,13 +110,19 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
         before_s = logs.coverage.run_at(name, down.start.at_s)[0] - 1e-6
         if logs.coverage.is_whole(name, before_s, down.start.at_s) and not _was_waiting(logs, name, before_s):
             return "member_died", died, _LOOK_AT_HOST
-    if "" in farewells:
-        return _stopped(logs, down)  # releases before 0.3 give no reason
     is_abrupt = any((one.text("direction"), one.text("end")) == ("in", "broken") for one in lost)
     if is_abrupt and (down.start or any(one.name == GONE for one in signs)):
         return "member_died", died, _LOOK_AT_HOST
     what = "{0} was started again." if down.start else "The port of {0} refused connections."
-    return "unknown", f"{what} Cause unknown: no log shows how its process ended.", "Add the whole log of {0}."
+    return "unknown", f"{what} Cause unknown: no log shows how its process ended.", _ADD_LOG
+
+
+def _may_be_removed(logs: Logs, down: Downtime) -> bool:
+    if down.start or down.back:
+        return False
+    at_s = down.signs[0].at_s
+    is_watched = logs.knows_voters(at_s) and any(one.name == GONE for one in down.signs)
+    return not is_watched and logs.coverage.run_at(down.member, at_s)[1] == inf
 
 
 def _was_waiting(logs: Logs, name: str, at_s: float) -> bool:
@@ -133,77 +142,6 @@ def _stopped(logs: Logs, down: Downtime) -> tuple[str, str, str]:
     forced = [f" Its shutdown was cut short: {one.text('reason')}." for one in down.signs if one.name == STOPS[2]]
     cause = f"{{0}} was stopped.{forced[0]}" if forced else "{0} was stopped in order."
     return "member_restarted", cause, "Nothing needs to be done, if this was planned."
-
-
-def failed_starts(logs: Logs) -> Iterator[Finding]:
-    """`start_failed`, once for all tries until the member serves."""
-    failing: dict[str, list[Event]] = defaultdict(list)
-    for event in logs.named(*ERRORS, HOST_ENDED, "node.service.ready", *LINK_UP):
-        name = logs.other(event) if event.name in LINK_UP else event.node
-        if is_failed_start(logs, event) and event.text("cause") != "stop":
-            failing[name].append(event)
-        elif name in failing and event.name not in (*ERRORS, HOST_ENDED):
-            yield _failed_start(logs, name, failing.pop(name), event.at_s)
-    for name, events in failing.items():
-        yield _failed_start(logs, name, events, _next_sign_of_life(logs, name, events[-1].at_s))
-    waits = logs.named("node.arrival.waiting", "node.arrival.founding", "node.arrival.joined", STARTED)
-    for name, last in {event.node: event for event in waits}.items():
-        is_last = name not in failing and logs.coverage.is_whole(name, last.at_s, inf)
-        if last.name == "node.arrival.waiting" and is_last:
-            cause = f"{name} has an empty data directory, and waited for its peers: {'; '.join(last.texts('reasons'))}."
-            advice = "Start the other members, or mend what the text names."
-            yield Finding("warning", name, last.at_s, inf, cause, advice, [last], lasting="Its log ends there.")
-
-
-def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) -> Finding:
-    told = [one for one in events if one.text("error")] or events
-    errors = list(dict.fromkeys((one.text("error") or one.text("text")).rstrip(".") for one in told))
-    tries = max(sum(one.name == ERRORS[0] for one in events), sum(one.text("cause") == "exit" for one in events))
-    cause = f"{name} failed to start{' ' + counted(tries, 'time') if tries > 1 else ''}: {'; '.join(errors[-3:])}."
-    alone, last_s = frozenset({name}), events[-1].at_s
-    if logs.coverage.ran_until(name, last_s) > last_s + 1:
-        cause, ended_s, alone = f"{cause} Another process of {name} ran meanwhile.", last_s, frozenset()
-    elif ended_s < inf:
-        cause += " A later start succeeded."
-    remedy = f"Mend what the error names, and start {name} again."
-    return Finding("start_failed", name, events[0].at_s, ended_s, cause, "", events, alone, alone,
-                   lasting="The logs show no later start.", remedy=remedy)  # fmt: skip
-
-
-def _lost_disks(logs: Logs) -> Iterator[Finding]:
-    for event in {one.text("member"): one for one in logs.named("cluster.member.emptied")}.values():
-        name = logs.other(event)
-        later = logs.named("cluster.member.promoted", *LINK_UP, since_s=event.at_s)
-        back = [one for one in later if logs.other(one) == name][:1]
-        cause = f"{name} started with an empty data directory. The leader began to add it again as a new member."
-        alone, advice = frozenset({name}), f"Find out why {name} lost its data, unless this was planned."
-        ended_s = back[0].at_s if back else inf
-        yield Finding("disk_lost", name, event.at_s, ended_s, cause, advice, [event, *back], alone, alone)
-
-
-def _rollbacks(logs: Logs) -> Iterator[Finding]:
-    about: dict[str, list[Event]] = defaultdict(list)
-    for event in logs.named("node.past.lost", "peer.hello.refused"):
-        if event.name == "node.past.lost":
-            about[event.node].append(event)
-        elif event.text("code") in _ROLLBACK_CODES and not event.is_end:
-            about[logs.other(event)].append(event)
-    for name, events in about.items():
-        ended_s = -inf
-        for run in runs(events, 5, by_node=False):
-            if run[0].at_s <= ended_s or all(event.text("code") == "returning" for event in run):
-                continue
-            later = logs.named("node.past.regained", "cluster.member.published", since_s=run[0].at_s)
-            back = next((one for one in later if (logs.other(one) or one.node) == name), None)
-            ended_s = back.at_s if back else inf
-            cause = f"{name} started on an older copy of its disk, which lacks acknowledged writes."
-            cause += " The others brought it up to date." if back else ""
-            advice = (
-                f"Find out what rolled the disk of {name} back, such as a VM snapshot. Restore by 'coord snapshot'."
-            )
-            alone, evidence = frozenset({name}), [*run, back] if back else run
-            yield Finding("disk_rollback", name, run[0].at_s, ended_s, cause, advice, evidence, alone, alone,
-                          lasting="It has no vote until the others accept it.")  # fmt: skip
 
 
 def pauses(logs: Logs) -> Iterator[Finding]:

@@ -10,7 +10,7 @@ from coord.observe.explain.event import Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.outages import LINK_UP
 
-_PASSING: Final = ("not-ready", "returning", "unknown-member", "removed")
+_PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-added", "other-name")
 _PASSING_S: Final = 10.0
 """These refusals are a part of each start or change of members, until all have the news."""
 _TLS_ADVICE: Final = "Renew or replace that certificate, or add its CA to the CA file. Nodes read new files themselves."
@@ -71,8 +71,7 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             # With another cluster's data both sides refuse. The odd one is in most pairs.
             pairs = Counter(name for pair in set(map(frozenset, sides)) for name in pair)
             name = max(sorted({refused for refused, _ in sides}), key=pairs.__getitem__)
-            is_late = code == "removed" and logs.is_removed(name, began_s - _PASSING_S)
-            if code in _PASSING and not is_late and min(ended_s, logs.events[-1].at_s) - began_s < _PASSING_S:
+            if _may_pass(logs, name, run):
                 continue
             reason = next(one.text("reason") for one, side in zip(run, sides, strict=True) if side[0] == name)
             refusing = listed(sorted(by for one, by in sides if one == name))
@@ -80,6 +79,28 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             alone, remedy = frozenset({name}), "Mend what the refusal names."
             yield Finding("peer_refused", None if code == "malformed" else name, began_s, ended_s, text, "", run,
                           alone, alone, lasting="It still lasts.", remedy=remedy)  # fmt: skip
+
+
+def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
+    """Return whether refusals may only be a part of a change. They are then listed among the warnings."""
+    first, code = run[0], run[0].text("code")
+    if (
+        code not in _PASSING
+        or _tls_reason(first)
+        or (code == "removed" and logs.is_removed(name, first.at_s - _PASSING_S))
+    ):
+        return False
+    # A condition's end is logged only when it has been quiet for `_PASSING_S`.
+    known_s = (
+        min(logs.end_of([one]), logs.coverage.whole_until(one.node, one.at_s) - _PASSING_S) - one.at_s for one in run
+    )
+    if max(*known_s, *(one.seconds("lasted_ms") for one in run)) >= _PASSING_S:
+        return False
+    since_s = first.at_s - 3 * _PASSING_S
+    changes = logs.named(
+        "cluster.member.added", "cluster.member.removed", since_s=since_s, until_s=run[-1].at_s + _PASSING_S
+    )
+    return code in _PASSING[:2] or bool(changes) or not logs.coverage.is_whole(first.node, since_s, first.at_s)
 
 
 def _sides(logs: Logs, event: Event) -> tuple[str, str]:

@@ -10,7 +10,7 @@ from typing import Final
 from coord.observe.event_spec import LONG_STALL_S
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
-from coord.observe.explain.rules.processes import STALLS
+from coord.observe.explain.rules.downtimes import STALLS
 
 _STUCK: Final = "node.disk.stuck"
 _SLOW_SYNC_S: Final = 1.0

@@ -1,0 +1,116 @@
+"""Rules for a data directory that was rolled back or emptied."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from math import inf
+from typing import Final
+
+from coord.observe.explain.event import Event
+from coord.observe.explain.logs import AT, Finding, Logs, runs
+from coord.observe.explain.rules.downtimes import ERRORS, STARTED
+from coord.observe.explain.rules.outages import LINK_UP
+
+_ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
+
+
+def _own_proofs(logs: Logs) -> Iterator[tuple[str, Event]]:
+    """Yield the starts on a directory that lacks what the member's own log has shown of it."""
+    boots: set[tuple[str, float]] = set()
+    won: dict[str, int] = {}
+    starts: dict[str, Event] = {}
+    served: set[str] = set()
+    for event in logs.named(STARTED, "raft.election.won", "raft.state.restored", "raft.leader.found"):
+        node, before = event.node, starts.get(event.node)
+        directory = before.text("incarnation") if before else ""
+        is_same_run = before is not None and logs.coverage.ran_until(node, before.at_s) >= event.at_s
+        if event.name == STARTED:
+            starts[node], boot = event, (event.text("incarnation"), event.number("boot"))
+            created = logs.named("node.identity.created", since_s=event.at_s - 1, until_s=event.at_s)
+            if boot[0] and boot in boots:
+                boots = {one for one in boots if one[0] != boot[0] or one[1] < boot[1]}
+                won.pop(boot[0], None)
+                yield "older", event
+            elif node in served and not is_same_run and any(one.node == node for one in created):
+                served.remove(node)
+                yield "empty", event
+            boots.add(boot)
+        elif event.name != "raft.state.restored":
+            served.add(node)
+            if event.name == "raft.election.won" and directory and is_same_run:
+                won[directory] = event.term  # a candidate syncs its term before it asks for votes
+        elif before and is_same_run and event.term < won.get(directory, 0):
+            del won[directory]
+            yield "older", before
+
+
+def _is_copy(logs: Logs, name: str, at_s: float) -> bool:
+    """Return whether a second process ran on a copy of the directory. The member itself has lost nothing then."""
+    near = logs.named(
+        "peer.member.copied", "peer.hello.refused", "peer.link.refused", since_s=at_s - 5, until_s=at_s + 5
+    )
+    return any(
+        name in (one.node, logs.other(one)) and (one.name == "peer.member.copied" or one.text("code") == "copied")
+        for one in near
+    )
+
+
+def lost_disks(logs: Logs) -> Iterator[Finding]:
+    """`disk_lost`. A member that was removed first has been replaced on purpose."""
+    about: dict[str, list[Event]] = defaultdict(list)
+    for what, start in _own_proofs(logs):
+        if what == "empty" and logs.knows_voters(start.at_s) and not logs.is_removed(start.node, start.at_s - 1.6):
+            # A process that names no cluster may be meant for another one.
+            until_s = min(logs.coverage.ran_until(start.node, start.at_s), start.at_s + 60)
+            later = logs.named(
+                "cluster.member.added", "peer.link.refused", *ERRORS, since_s=start.at_s, until_s=until_s
+            )
+            is_ours = any(
+                one.node == start.node and (one.cluster or one.name != "cluster.member.added") for one in later
+            )
+            about[start.node] += [start] if is_ours and start.text("member") != "0" else []
+    for event in logs.named("cluster.member.emptied"):
+        about[logs.other(event)].append(event)
+    for name, events in about.items():
+        for run in runs(sorted(events, key=AT), 10, by_node=False):
+            later = logs.named("cluster.member.promoted", *LINK_UP, since_s=run[-1].at_s)
+            back = [one for one in later if logs.other(one) == name][:1]
+            cause = f"{name} started with an empty data directory."
+            if run[-1].name != STARTED:
+                cause += " The leader began to add it again as a new member."
+            alone, advice = frozenset({name}), f"Find out why {name} lost its data, unless this was planned."
+            ended_s = back[0].at_s if back else inf
+            yield Finding("disk_lost", name, run[0].at_s, ended_s, cause, advice, run + back, alone, alone)
+
+
+def rollbacks(logs: Logs) -> Iterator[Finding]:
+    """`disk_rollback`."""
+    about: dict[str, list[Event]] = defaultdict(list)
+    own = [start for what, start in _own_proofs(logs) if what == "older"]
+    for event in sorted([*own, *logs.named("node.past.lost", "peer.hello.refused")], key=AT):
+        if event.name != "peer.hello.refused":
+            about[event.node].append(event)
+        elif event.text("code") in _ROLLBACK_CODES and not event.is_end:
+            about[logs.other(event)].append(event)
+    for name, events in about.items():
+        ended_s = -inf
+        for run in runs(events, 5, by_node=False):
+            is_told = run[-1].at_s <= ended_s or all(event.text("code") == "returning" for event in run)
+            if not is_told and not _is_copy(logs, name, run[0].at_s):
+                yield (finding := _rollback(logs, name, run))
+                ended_s = finding.ended_s
+
+
+def _rollback(logs: Logs, name: str, run: list[Event]) -> Finding:
+    cause, ended_s = f"{name} started on an older copy of its disk.", run[-1].at_s
+    if noticed := [one for one in run if one.name != STARTED and one.text("code") != "returning"]:
+        later = logs.named("node.past.regained", "cluster.member.published", *LINK_UP, since_s=noticed[-1].at_s)
+        back = [one for one in later if (logs.other(one) or one.node) == name][:1]
+        cause += " The others accepted it again." if back else ""
+        ended_s, run = max(ended_s, back[0].at_s) if back else inf, run + back
+    advice = (
+        f"Find out what rolled the disk of {name} back, such as a VM snapshot. Back up by 'coord snapshot' instead."
+    )
+    alone, lasting = frozenset({name}), "It has no vote until the others accept it."
+    return Finding("disk_rollback", name, run[0].at_s, ended_s, cause, advice, run, alone, alone, lasting=lasting)

@@ -1,0 +1,51 @@
+"""Rules for a process that never came to serve."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from math import inf
+
+from coord.observe.explain.event import HOST_ENDED, Event, counted
+from coord.observe.explain.logs import Finding, Logs
+from coord.observe.explain.rules.downtimes import ERRORS, STARTED, is_failed_start, next_sign_of_life
+from coord.observe.explain.rules.outages import LINK_UP
+
+
+def failed_starts(logs: Logs) -> Iterator[Finding]:
+    """`start_failed`, once for all tries until the member serves."""
+    failing: dict[str, list[Event]] = defaultdict(list)
+    for event in logs.named(*ERRORS, HOST_ENDED, "node.service.ready", *LINK_UP):
+        name = logs.other(event) if event.name in LINK_UP else event.node
+        if is_failed_start(logs, event) and event.text("cause") != "stop":
+            failing[name].append(event)
+        elif name in failing and event.name not in (*ERRORS, HOST_ENDED):
+            yield _failed_start(logs, name, failing.pop(name), event.at_s)
+    for name, events in failing.items():
+        yield _failed_start(logs, name, events, next_sign_of_life(logs, name, events[-1].at_s))
+
+
+def waiting_starts(logs: Logs) -> Iterator[Finding]:
+    """`warning`, for a node whose log ends while it waits for its cluster."""
+    waits = logs.named("node.arrival.waiting", "node.arrival.founding", "node.arrival.joined", STARTED, *ERRORS)
+    for name, last in {event.node: event for event in waits}.items():
+        is_last = logs.coverage.is_whole(name, last.at_s, inf)
+        if last.name == "node.arrival.waiting" and is_last:
+            cause = f"{name} has an empty data directory, and waited for its peers: {'; '.join(last.texts('reasons'))}."
+            advice = "Start the other members, or mend what the text names."
+            yield Finding("warning", name, last.at_s, inf, cause, advice, [last], lasting="Its log ends there.")
+
+
+def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) -> Finding:
+    told = [one for one in events if one.text("error")] or events
+    errors = list(dict.fromkeys((one.text("error") or one.text("text")).rstrip(".") for one in told))
+    tries = max(sum(one.name == ERRORS[0] for one in events), sum(one.text("cause") == "exit" for one in events))
+    cause = f"{name} failed to start{' ' + counted(tries, 'time') if tries > 1 else ''}: {'; '.join(errors[-3:])}."
+    alone, last_s = frozenset({name}), events[-1].at_s
+    if logs.coverage.ran_until(name, last_s) > last_s + 1:
+        cause, ended_s, alone = f"{cause} Another process of {name} ran meanwhile.", last_s, frozenset()
+    elif ended_s < inf:
+        cause += " A later start succeeded."
+    remedy = f"Mend what the error names, and start {name} again."
+    return Finding("start_failed", name, events[0].at_s, ended_s, cause, "", events, alone, alone,
+                   lasting="The logs show no later start.", remedy=remedy)  # fmt: skip
