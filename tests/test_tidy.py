@@ -82,6 +82,8 @@ RUNNING_NODES = {
     "cli.commands.explain",
     "tools.dev.explanations",
     "tools.logs.console",
+    "tools.logs.journal",
+    "tools.logs.nodes",
     "tools.logs.text",
 }
 """Commands that run nodes or work on their files, and so may load more than a client."""

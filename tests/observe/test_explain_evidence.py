@@ -326,3 +326,18 @@ def test_a_node_that_never_logged_has_its_error_from_the_journal() -> None:
     exited = wrap("systemd", "05", "coord.service: Main process exited, code=exited, status=1/FAILURE")
     (failure,) = from_journal([wrap("coord", "05", "Error: unknown setting"), exited])
     assert failure.summary.startswith("host failed to start: unknown setting.")
+
+
+def test_systemd_tells_that_a_quiet_node_is_back() -> None:
+    words = ("Stopping", "Starting", "Started")
+    (restart,) = from_journal([JOURNALS["short"]("systemd", "05", f"{word} coord.service - coord") for word in words])
+    assert restart.kind == "member_restarted"
+    assert restart.ended_s
+
+
+def test_a_short_stall_is_an_incident_only_if_the_leader_was_missed() -> None:
+    scene = Scene()
+    scene.say(2, "raft.leader.lost", leader=1, reason="no leader was heard by a quorum")
+    scene.say(1, "loop.wake.delayed", ms=600)
+    scene.say(3, "loop.wake.delayed", ms=600)
+    assert [node for kind, node in kinds(read(scene.lines)[0]) if kind == "member_paused"] == ["n1"]

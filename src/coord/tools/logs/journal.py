@@ -80,6 +80,7 @@ class Journal:
     now_s: float
     _sources: dict[str, _Source] = field(factory=dict)
     _starting: str = ""
+    _is_awaited: bool = False
     _error: str = ""
     _held: deque[str | Mapping[str, Any]] = field(factory=lambda: deque(maxlen=_HELD_MAX))
     """Lines that came before any of a node."""
@@ -129,6 +130,11 @@ class Journal:
         source = self._source(entry, about[2] if about else "", killed[1] if killed else "")
         if source is None:
             return self._hold(line) if about and about[2] == "coord" else None
+        if about and about[1] == "Started" and self._is_awaited and source.event.get("level") != "info":
+            # systemd has waited for the node to serve. At the level warn, no line of the node says so.
+            source.has_ended = source.is_restarting = self._is_awaited = False
+            return [self._event(source, entry, "") | {"event": "node.service.ready"}]
+        self._is_awaited = bool(about and about[1] == "Starting")
         if "Failed at step" in entry.message:
             self._error = entry.message
         cause = next((name for name, words in _CAUSES.items() if words.search(entry.message)), "")

@@ -23,6 +23,8 @@ from coord.observe.explain.rules.downtimes import (
 )
 from coord.observe.explain.rules.outages import silent_since
 
+_MISSED_S_MIN: Final = 0.3
+"""A quorum can give up a leader that is silent for so long."""
 _ADD_LOG: Final = "Add the whole log of {0}."
 _READ_LOG: Final = "Read the last lines of the log of {0}, and mend what they name."
 _LOOK_AT_HOST: Final = "Look on the host of {0} for a kill, a lack of memory (dmesg) or a reboot."
@@ -75,7 +77,9 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
         cause += f" It was back after {span(ended_s - began_s)}."
     elif ended_s < inf and not is_unwitnessed:
         cause += f" It was back within {span(ended_s - began_s)}."
-    remedy = advice if down.start else f"Start {name} again. {'' if kind == 'member_restarted' else advice}"
+    remedy = (
+        _READ_LOG.format(name) if down.start else f"Start {name} again. {'' if kind == 'member_restarted' else advice}"
+    )
     alone = frozenset({name})
     return Finding(
         kind, name, began_s, ended_s, cause, advice, lost + events, alone, alone, is_unwitnessed=is_unwitnessed,
@@ -144,9 +148,16 @@ def _stopped(logs: Logs, down: Downtime) -> tuple[str, str, str]:
     return "member_restarted", cause, "Nothing needs to be done, if this was planned."
 
 
+def _cost_the_lead(logs: Logs, stall: Event) -> bool:
+    if stall.is_end or stall.seconds() < _MISSED_S_MIN:
+        return False
+    lost = logs.named("raft.leader.lost", since_s=stall.at_s - stall.seconds() / 2, until_s=stall.at_s)
+    return any(logs.name(one.text("leader")) == stall.node and "was heard" in one.text("reason") for one in lost)
+
+
 def pauses(logs: Logs) -> Iterator[Finding]:
     """`member_paused`, by the member's own word. A stall for work or for the disk belongs to other rules."""
-    told = [event for event in logs.named(*STALLS) if event.seconds() >= LONG_STALL_S]
+    told = [event for event in logs.named(*STALLS) if event.seconds() >= LONG_STALL_S or _cost_the_lead(logs, event)]
     for run in runs(told, LONG_STALL_QUIET_S):
         if any(event.text("cause") in ("work", "disk") for event in run) and not any(
             event.text("cause") == "processor" for event in run
