@@ -34,12 +34,21 @@ class Degradation:
     randomness: random.Random
     checker: ProgressChecker
     fault: LastingFault
+    duration: float = DURATION
     victims: list[str] = field(init=False)
     probes: Probes = field(init=False)
     _ends_at: float = 0.0
 
     async def run(self, on_edge: Callable[[], None]) -> None:
-        """Play the fault, and repair it. `on_edge` is called just before each. No other fault may be active."""
+        """Play the fault while the probes run. No other fault may be active."""
+        await self.choose_victims()
+        async with trio.open_nursery() as nursery:
+            await self.probes.start(nursery)
+            await self.play(on_edge)
+            nursery.cancel_scope.cancel()
+
+    async def choose_victims(self) -> None:
+        """Wait until all members are ready, and choose among them."""
         cluster = self.cluster
         with trio.fail_after(DURATION * self.checker.election_s):
             await upgrade_outdated(cluster)
@@ -47,20 +56,21 @@ class Degradation:
                 await trio.sleep(0.1)
         self.victims = self.fault.victims(await self._members())
         self.probes = Probes(cluster, self.checker, [name for name in cluster.names if name not in self.victims])
-        async with trio.open_nursery() as nursery:
-            await self.probes.start(nursery)
-            await self.probes.sleep(self.randomness.uniform(0, 2))
-            on_edge()
-            cluster.trace("lasting fault", victims=self.victims, leader=cluster.leader_now())
-            self._ends_at = trio.current_time() + DURATION * self.checker.election_s
-            await self.fault.inject(self)
-            await trio.sleep_until(self._ends_at)
-            on_edge()
-            cluster.heal()
-            for name in self.victims:
-                cluster.repair_disk(name)
-            await self.probes.sleep(2)
-            nursery.cancel_scope.cancel()
+
+    async def play(self, on_edge: Callable[[], None]) -> None:
+        """Play the fault, and repair it. `on_edge` is called just before each."""
+        cluster = self.cluster
+        await self.probes.sleep(self.randomness.uniform(0, 2))
+        on_edge()
+        cluster.trace("lasting fault", victims=self.victims, leader=cluster.leader_now())
+        self._ends_at = trio.current_time() + self.duration * self.checker.election_s
+        await self.fault.inject(self)
+        await trio.sleep_until(self._ends_at)
+        on_edge()
+        cluster.heal()
+        for name in self.victims:
+            cluster.repair_disk(name)
+        await self.probes.sleep(2)
 
     async def goes_on_after(self, low: float, high: float) -> bool:
         """Wait for a drawn time, and return whether the fault still lasts."""

@@ -138,7 +138,7 @@ def _plan_for(fault: str, seed: int) -> Plan:
 async def _play(report: Report, trace: Trace) -> None:
     plan = report.plan
     randomness = random.Random(plan.seed)
-    async with open_cluster(plan.size, seed=plan.seed, trace=trace, **_options(plan)) as cluster:
+    async with open_cluster(plan.size, seed=plan.seed, trace=trace, **options_of(plan)) as cluster:
         if "users" in plan.features:
             cluster.login = Login(ROOT)
         world = World(cluster.processes, History(), fork(randomness), trace, trio.current_time() + plan.seconds)
@@ -151,7 +151,7 @@ async def _play(report: Report, trace: Trace) -> None:
                 background.start_soon(_note_applying, cluster, world, plan.election_s / 20)
             async with trio.open_nursery() as nursery:
                 workload.start(nursery)
-                disaster = await _inject_faults(report, workload, randomness)
+                disaster = await inject_faults(report, workload, randomness)
             if plan.lasting_fault:
                 await _degrade(report, workload, fork(randomness))
             background.cancel_scope.cancel()
@@ -169,7 +169,8 @@ async def _note_applying(cluster: Cluster, world: World, step_s: float) -> None:
             world.applying.append((began, trio.current_time()))
 
 
-def _options(plan: Plan) -> dict[str, Any]:
+def options_of(plan: Plan) -> dict[str, Any]:
+    """Return the options of the cluster that a plan asks for."""
     options = dict(plan.options)
     if "restore" in plan.features:
         options["archive"] = ARCHIVE
@@ -180,7 +181,7 @@ def _options(plan: Plan) -> dict[str, Any]:
     return options
 
 
-async def _inject_faults(report: Report, workload: Workload, randomness: random.Random) -> Disaster | None:
+async def inject_faults(report: Report, workload: Workload, randomness: random.Random) -> Disaster | None:
     """Run the faults until the end of the run. A restore comes between two series of them."""
     plan, cluster, world = report.plan, workload.cluster, workload.world
     faults = {kind: EVERYTHING[kind] for kind in plan.faults}

@@ -11,10 +11,12 @@ import trio
 from attrs import define, evolve, field
 
 import coord
-from bench.launcher import SERVE, Server
+from bench.launcher import SERVE
 from coord.errors import CoordError
 from coord.observe.event_spec import Kind
 from coord.observe.events import CATALOGUE, CONDITIONS
+
+from .recorded import RecordedServer
 
 EVENT_TIMEOUT_S = 120.0
 _COMMON = {"ts", "level", "event", "node", "cluster", "term", "role", "seq"}
@@ -31,7 +33,7 @@ _RENDERED: dict[Kind, type | tuple[type, ...]] = {
 
 
 @define(eq=False)
-class NodeProcess(Server):
+class NodeProcess(RecordedServer):
     """A node with one log for each run, which is checked against the catalogue."""
 
     program: tuple[str, ...] = (*SERVE, "--log-format=json", "--log-level=debug")

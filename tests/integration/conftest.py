@@ -9,6 +9,7 @@ import pytest
 
 from .cluster import NodeProcess
 from .processes import ProcessCluster
+from .recorded import keep_run
 from .releases import EARLIER, Release, unpack
 
 
@@ -18,6 +19,7 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
     node = NodeProcess(tmp_path)
     try:
         yield node
+        keep_run([node])
     finally:
         node.cleanup()
     node.log()

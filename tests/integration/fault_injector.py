@@ -138,6 +138,7 @@ class FaultInjector:
         # Both others then have all that the victim forgets. So nothing may be lost, however slowly they answer.
         self.cluster.put("old/disk", b"%d" % time.monotonic_ns())
         _copy(copy, victim.data)
+        victim.note("put back")
         victim.start()
         return f"rollback of {victim.name}" + ("" if "node.past.lost" in victim.log_path.read_text() else UNNOTICED)
 

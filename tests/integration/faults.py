@@ -71,6 +71,7 @@ class FaultProxies:
         names = {node.peer_url: node.name for node in nodes}
         relay = partial(TlsRelay, nodes=nodes) if has_tls else Relay
         self.relays = {node.name: relay(node.advertised_port, node.peer_port, names) for node in nodes}
+        self._nodes = {node.name: node for node in nodes}
         self.faults_on_live_links = 0
         """How many faults were set on links that had a connection."""
         self._started = threading.Event()
@@ -90,6 +91,8 @@ class FaultProxies:
     def set_link_fault(self, source: str, target: str, fault: LinkFault) -> None:
         """Set the fault of the link that `source` dials to `target`. This link carries the messages of `source`."""
         relay = self.relays[target]
+        what = "heal" if fault == HEALTHY else "cut" if fault.is_cut or fault.is_silent else "disturb"
+        self._nodes[target].note(what, sender=source, receiver=target)
         self.faults_on_live_links += fault != HEALTHY and self._do(
             lambda: any(one.dialer == source for one in relay._connections)
         )
@@ -97,6 +100,7 @@ class FaultProxies:
 
     def drop_flows(self, source: str, target: str) -> int:
         """Silence the open links that `source` has dialed to `target` for good, and return how many there were."""
+        self._nodes[target].note("drop flows", one=source, other=target)
         return self._do(lambda: self.relays[target].drop_flows(source))
 
     def isolate(self, name: str, fault: LinkFault) -> None:

@@ -17,6 +17,7 @@ from coord.errors import CoordError
 
 from .cluster import NodeProcess
 from .faults import FaultProxies
+from .recorded import keep_run
 
 LEADER_TIMEOUT_S = 120.0
 AGREE_TIMEOUT_S = 180.0
@@ -105,6 +106,7 @@ class ProcessCluster:
         self.start()
 
     def cleanup(self) -> None:
+        keep_run(self.nodes.values())
         for node in self.nodes.values():
             node.cleanup()
         self.proxies.stop()

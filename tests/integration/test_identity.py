@@ -85,6 +85,7 @@ def roll_back(node: NodeProcess, backup: Path) -> None:
     node.kill()
     shutil.rmtree(node.data)
     shutil.copytree(backup, node.data)
+    node.note("put back")
 
 
 def lead(cluster: ProcessCluster, name: str) -> None:

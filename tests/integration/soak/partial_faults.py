@@ -58,8 +58,10 @@ class PartialFaults:
         flag, noticed = victim.directory / fault, victim.directory / "noticed"
         noticed.unlink(missing_ok=True)
         flag.touch()
+        victim.note("fill disk" if fault == "full" else "hang disk")
         self._expect_progress()
         flag.unlink()
+        victim.note("repair disk")
         self._expect_recovery()
         return f"{fault} disk of {victim.name}" + ("" if noticed.exists() else UNNOTICED)
 

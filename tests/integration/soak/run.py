@@ -23,7 +23,9 @@ import coord
 from bench.launcher import until
 from coord.protocol.features import NEWEST
 from coord.store.snapshot.contents import inspect
+from simulators.explain.judge import judge
 from tests.integration.fault_injector import DISK_COPY, Fault, FaultInjector, shut_down_gracefully
+from tests.integration.recorded import run_of
 from tests.integration.releases import SECOND, THIRD, unpack
 from tests.integration.secured import SecuredCluster
 
@@ -298,6 +300,9 @@ def soak(directory: Path, seed: int, minutes: float) -> None:
         Soak(cluster, seed, FaultInjector(cluster, random.Random(seed)), RoundChecker(directory / "archive")).run(
             minutes
         )
+        verdict = judge(run_of(cluster.nodes.values()))
+        print(f"coord explain: {verdict}", *verdict.missed, sep="\n")
+        assert not verdict.invented, "\n".join(verdict.invented)
     except BaseException as failure:
         failure.add_note(f"SEED={seed}. The nodes' logs, data and archives are in {directory}")
         raise

@@ -1,0 +1,1 @@
+"""Judges `coord explain` by what was really done to a cluster."""

@@ -1,0 +1,97 @@
+"""Compares what an incident says with the facts. It reads an incident as a user does, and knows no rule."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from math import inf
+from typing import Final
+
+from coord.observe.explain.incident import Incident
+from simulators.explain.truth import NETWORK, Fact, Truth
+
+MEANS: Final[dict[str, tuple[str, ...]]] = {
+    "member_died": ("died", "failed start"),
+    "member_restarted": ("stopped",),
+    "member_upgraded": ("stopped",),
+    "member_paused": ("paused",),
+    "start_failed": ("failed start",),
+    "disk_rollback": ("rolled back",),
+    "disk_lost": ("wiped",),
+    "slow_disk": ("slow disk",),
+    "disk_full": ("full disk",),
+    "quota_full": ("at quota",),
+    "tls_refused": ("expired certificate",),
+    "peer_refused": ("cloned", "wiped", "rolled back", "old release"),
+    "partition": NETWORK,
+    "one_way_link": NETWORK,
+    "lock_lost": ("lost lock",),
+    "slow_reader": ("slow reader",),
+}
+"""An incident needs one of these facts. One of a kind that is not listed anywhere here is invented."""
+_NO_CAUSE: Final = ("unknown", "error")
+"""These show a symptom or a log line, and claim no cause."""
+_UNRECORDED: Final = (
+    "member_paused", "slow_disk", "overload", "quorum_lost", "lock_lost", "slow_reader", "quota_full", "tls_refused",
+    "peer_refused", "alarm",
+)  # fmt: skip
+"""With real processes, a busy machine or a test's own clients and files cause these too."""
+_LATE_S: Final = 1.0
+"""A member may notice a fault so long after its end."""
+_PAUSE_ERROR_S: Final = 1.0
+
+
+def facts_behind(incident: Incident, truth: Truth) -> list[Fact]:
+    """Return the facts of the incident's kind, member and time."""
+    member = None if incident.kind == "lock_lost" else incident.node
+    until_s = inf if incident.ended_s is None else incident.ended_s
+    return truth.find(MEANS.get(incident.kind, ()), member, incident.began_s - _LATE_S, until_s + 0.5)
+
+
+def untruths(incident: Incident, truth: Truth) -> Iterator[str]:
+    """Yield what is false in an incident."""
+    if not truth.is_real:
+        yield from _false_pauses(incident, truth)
+    if incident.kind in _NO_CAUSE or (truth.is_real and incident.kind in _UNRECORDED):
+        return
+    if incident.kind == "quorum_lost":
+        if _longest_gap_s(truth, incident.began_s, incident.ended_s or incident.began_s + 2) < 0.6:
+            yield "the cluster went on committing"
+    elif not facts_behind(incident, truth):
+        yield "no such fault"
+    elif incident.kind in ("partition", "one_way_link"):
+        yield from _false_links(incident, truth)
+
+
+def _longest_gap_s(truth: Truth, since_s: float, until_s: float) -> float:
+    return max((end - start for start, end in truth.commit_gaps() if start < until_s and since_s < end), default=0)
+
+
+def _false_pauses(incident: Incident, truth: Truth) -> Iterator[str]:
+    for said in re.findall(r"Writes paused for (?:at least )?([\d.]+) s", incident.summary):
+        gap_s = _longest_gap_s(truth, incident.began_s, (incident.ended_s or inf) + float(said))
+        if float(said) > gap_s + _PAUSE_ERROR_S:
+            yield f"writes paused for only {gap_s:.1f} s"
+
+
+def _false_links(incident: Incident, truth: Truth) -> Iterator[str]:
+    """A connection needs both directions, so a cut of either is a partition. The claim of one way must be exact."""
+    facts = truth.find(NETWORK, None, incident.began_s - _LATE_S, incident.ended_s or inf)
+    sentence = incident.summary.partition(". ")[0]
+    if spared := _names(sentence).difference(*(fact.members for fact in facts)):
+        yield f"the links of {min(spared)} were whole"
+    elif incident.kind == "one_way_link":
+        senders, receivers = map(_names, sentence.split(" did not reach "))
+        if not any(
+            _is_one_way(one, facts) for one in facts if one.members[0] in senders and one.members[1] in receivers
+        ):
+            yield "not that direction alone"
+
+
+def _is_one_way(link: Fact, facts: list[Fact]) -> bool:
+    back = (one for one in facts if one.kind == "cut" and one.members == link.members[::-1])
+    return not any(one.began_s <= link.began_s + 0.1 and link.ended_s - 0.1 <= one.ended_s for one in back)
+
+
+def _names(text: str) -> set[str]:
+    return set(re.findall(r"\bn\d+\b", text))

@@ -1,0 +1,66 @@
+"""What happens to logs before somebody reads them."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from datetime import datetime, timedelta
+from typing import Final
+
+from simulators.explain.record import Line, Logs
+
+Damage = Callable[[Logs, random.Random], Logs]
+
+
+def shifted(lines: list[Line], by_s: float) -> list[Line]:
+    """Return the lines as a clock would stamp them that is ahead by so much."""
+    by = timedelta(seconds=by_s)
+    return [{**line, "ts": (datetime.fromisoformat(line["ts"]) + by).isoformat()} for line in lines]
+
+
+def _of_some(change: Callable[[list[Line], random.Random], list[Line]]) -> Damage:
+    """Damage the logs of one machine, of several or of all, each in its own way."""
+
+    def damage(logs: Logs, randomness: random.Random) -> Logs:
+        names = randomness.sample(sorted(logs), randomness.choice((1, randomness.randint(1, len(logs)), len(logs))))
+        return logs | {name: change(logs[name], randomness) for name in names}
+
+    return damage
+
+
+def _higher_level(lines: list[Line], randomness: random.Random) -> list[Line]:
+    levels = ("warn", "error") if randomness.random() < 0.85 else ("error",)
+    return [line for line in lines if line["level"] in levels]
+
+
+def _cut_middle(lines: list[Line], randomness: random.Random) -> list[Line]:
+    first, end = sorted(randomness.randint(0, len(lines)) for _ in range(2))
+    return lines[:first] + lines[end:]
+
+
+def _time_window(logs: Logs, randomness: random.Random) -> Logs:
+    since, until = sorted(randomness.choices([line["ts"] for lines in logs.values() for line in lines] or [""], k=2))
+    return {name: [line for line in lines if since <= line["ts"] <= until] for name, lines in logs.items()}
+
+
+def _missing_nodes(logs: Logs, randomness: random.Random) -> Logs:
+    count = randomness.choice((1, randomness.randint(1, max(len(logs) - 1, 1))))
+    return logs | {name: [] for name in randomness.sample(sorted(logs), count)}
+
+
+def _several(logs: Logs, randomness: random.Random) -> Logs:
+    for damage in randomness.sample([one for one in DAMAGES.values() if one is not _several], 3):
+        logs = damage(logs, randomness)
+    return logs
+
+
+DAMAGES: Final[dict[str, Damage]] = {
+    "a higher level": _of_some(_higher_level),
+    "a cut beginning": _of_some(lambda lines, randomness: lines[randomness.randint(0, len(lines)) :]),
+    "a cut end": _of_some(lambda lines, randomness: lines[: randomness.randint(0, len(lines))]),
+    "a cut middle": _of_some(_cut_middle),
+    "a time window": _time_window,
+    "missing nodes": _missing_nodes,
+    "lines twice": _of_some(lambda lines, randomness: lines + _cut_middle(lines, randomness)),
+    "several damages": _several,
+}

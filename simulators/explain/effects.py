@@ -1,0 +1,95 @@
+"""Which faults of a run had an effect. `coord explain` should name these, and may name the others."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from simulators.explain.truth import DOWN, NETWORK, Fact, Step, Truth
+
+_AWAY: Final = (*DOWN, "starting", "paused")
+_CAUSES: Final = (*_AWAY, *NETWORK, "slow disk", "rolled back", "wiped")
+_REAL_S: Final = 4.0
+"""Nobody looks into a real process. A fault of its links or its disk counts if it lasts so long."""
+
+
+def faults_with_effect(truth: Truth) -> Iterator[list[Fact]]:
+    """Yield the facts of each such fault. Links that were struck together are one fault."""
+    links: dict[float, list[Fact]] = defaultdict(list)
+    for fact in truth.facts:
+        if _had_effect(truth, fact):
+            if fact.kind in NETWORK:
+                links[next((at_s for at_s in links if fact.began_s - at_s < 0.1), fact.began_s)].append(fact)
+            else:
+                yield [fact]
+    yield from links.values()
+
+
+def _had_effect(truth: Truth, fact: Fact) -> bool:
+    lasted_s = min(fact.ended_s, truth.ended_s) - fact.began_s
+    during = [step for step in truth.steps if fact.began_s < step.at_s <= fact.ended_s]
+    own = [step for step in during if step.member in fact.members]
+    match fact.kind:
+        case "died" | "stopped":
+            # The last stop of a process is no fault: its test is over, or its member was removed.
+            return fact.ended_s < truth.ended_s
+        case "failed start" | "lost lock" | "expired certificate":
+            return True
+        case "paused" if truth.is_real:
+            return lasted_s >= 1.5 * truth.election_s
+        case "rolled back" if truth.is_real:
+            return True
+        case "cut" | "slow disk" | "full disk" if truth.is_real:
+            return lasted_s >= _REAL_S
+        case "paused":
+            return _longest_stall_s(truth, fact) >= truth.election_s or any(_blames(truth, s, fact) for s in own)
+        case "cut":
+            return any(_misses_other_end(truth, step, fact) for step in own)
+        case "disturbed":
+            return any(_misses_other_end(truth, step, fact) and _blames(truth, step, fact) for step in own)
+        case "slow disk" | "full disk":
+            return any(step.after["disk"] or _blames(truth, step, fact) for step in own)
+        case "rolled back":
+            return _has_lost_writes(truth, fact) or any(step.after["is_rejoining"] for step in own)
+        case "wiped":
+            return bool(truth.find(["starting"], fact.members[0], fact.began_s + 1e-6, fact.ended_s))
+        case "at quota":
+            return any(step.after["has_alarm"] for step in during)
+        case "slow reader":
+            return any(step.after["applied"] > own[0].before["applied"] + 5 for step in own)
+    return False
+
+
+def _longest_stall_s(truth: Truth, pause: Fact) -> float:
+    stalls = truth.find(["stalled"], pause.members[0], pause.began_s, pause.ended_s)
+    return max(one.ended_s - one.began_s for one in stalls)
+
+
+def _has_lost_writes(truth: Truth, rollback: Fact) -> bool:
+    return bool(truth.find(["lost writes"], rollback.members[0], rollback.began_s, rollback.ended_s))
+
+
+def _is_trouble(step: Step) -> bool:
+    """The member has lost its readiness or a link."""
+    is_unlinked = bool(set(step.after["unlinked"]) - set(step.before["unlinked"]))
+    return is_unlinked or (step.before["is_ready"] and not step.after["is_ready"])
+
+
+def _blames(truth: Truth, step: Step, fact: Fact) -> bool:
+    """The member is in trouble, and no other fault can be the cause."""
+    if not _is_trouble(step) or step.at_s < fact.began_s + truth.election_s:
+        return False
+    near = truth.find(_CAUSES, None, step.at_s - 2 * truth.election_s, step.at_s)
+    return all((one.kind, one.began_s) == (fact.kind, fact.began_s) for one in near)
+
+
+def _misses_other_end(truth: Truth, step: Step, link: Fact) -> bool:
+    """Both ends have run for an election timeout. Then one loses the link, or the leader that is one of them."""
+    since_s = step.at_s - 0.9 * truth.election_s
+    if since_s < link.began_s or any(truth.find(_AWAY, end, since_s, step.at_s) for end in link.members):
+        return False
+    if set(link.members) & set(step.after["unlinked"]) - set(step.before["unlinked"]):
+        return True
+    has_lost = step.before["leader"] != step.after["leader"] or step.before["is_ready"] > step.after["is_ready"]
+    return has_lost and truth.names.get(step.before["leader"]) in link.members

@@ -1,0 +1,128 @@
+"""Simulated machines that write the log of a real process. `server/` is not simulated, so its lines are made here."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Final
+from unittest.mock import patch
+
+import trio
+from attrs import define, field
+
+from coord.errors import NodeError
+from coord.node.node import Node
+from coord.observe.event_spec import Level
+from coord.observe.log import LogContext, RecordingLog
+from coord.testing.cluster import leaves
+from coord.testing.sim.node import SimHost, Workers, client_url, peer_url
+
+EPOCH_S: Final = 1_800_000_000
+"""The Unix time at which a run begins."""
+_PAUSE_S: Final = 0.5
+_CALLS: Final = ("call", "done", "failed")
+
+
+@define(eq=False)
+class Recorder:
+    """The trace of a run. It keeps what was done apart from what the processes logged."""
+
+    actions: list[dict[str, Any]] = field(factory=list)
+    logs: defaultdict[str, list[ProcessLog]] = field(factory=lambda: defaultdict(list))
+    """For each machine, one log for each of its processes."""
+
+    def __call__(self, what: str, /, **fields: Any) -> None:
+        """Note an action."""
+        if what == "kill":
+            self.logs[fields["member"]][-1].is_closed = True
+        if what not in _CALLS:
+            self.actions.append({"at": EPOCH_S + trio.current_time(), "what": what, **fields})
+
+    @contextmanager
+    def hosts(self) -> Iterator[None]:
+        """Record all machines that are made in this block."""
+        host = partial(_Host, self)
+        with patch("coord.testing.cluster.SimHost", host), patch("coord.testing.sim.node.SimHost", host):
+            yield
+
+
+class ProcessLog(RecordingLog):
+    """The log of one process, at level info."""
+
+    is_closed = False
+    """The process was killed. Its simulated tasks still unwind, which those of a real one do not."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__()
+        self.set_level(Level.INFO)
+        super().begin(lambda: EPOCH_S * 10**9 + int(trio.current_time() * 1e9), trio.current_time)
+        self.context = lambda: LogContext(name)
+
+    def begin(self, now_ns: Callable[[], int], clock: Callable[[], float]) -> None:
+        """It has begun already, before the host opens its directory."""
+
+    def __call__(self, event: str, /, **fields: object) -> None:
+        """Write an event, while the process lives."""
+        if not self.is_closed:
+            super().__call__(event, **fields)
+
+
+class _Host(SimHost):
+    def __init__(self, recorder: Recorder, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._recorder = recorder
+
+    async def run(self, task_status: trio.TaskStatus[Node]) -> None:
+        place, logs = self.settings.location, self._recorder.logs[self.settings.location]
+        self.log = log = ProcessLog(self.settings.name)
+        logs.append(log)
+        self._ended = trio.Event()
+        self._recorder("process", member=place, release=self.release.name)
+        log("node.process.started", version=self.release.name, python="3", pid=len(logs), data_dir="/data")
+        try:
+            async with trio.open_nursery() as self._tasks:
+                node = await self._tasks.start(super().run)
+                urls = {"client_urls": [client_url(place)], "peer_urls": [peer_url(place)]}
+                log("node.service.ready", **urls, revision=node.revision, auth=False, ms=0.0)
+                self._recorder("serves", member=place)
+                task_status.started(node)
+        except* NodeError as group:
+            log.end_conditions()
+            for error in leaves(group):
+                log("node.process.failed", actor="node", error=error)
+            self._recorder("fails", member=place, error=str(error))
+            raise
+        finally:
+            self._ended.set()
+
+    def open_directory(self) -> None:
+        super().open_directory()
+        identity = self.directory.identity
+        if self.directory.is_new:
+            self.log("node.identity.created", member=identity.member, incarnation=identity.incarnation)
+        self.log("node.identity.loaded", member=identity.member, incarnation=identity.incarnation, boot=identity.boot)
+
+    def recover_node(self, workers: Workers) -> Node:
+        node = super().recover_node(workers)
+        node.schedule.tick.jobs.insert(0, partial(self._on_tick, node))
+        self._recorder("recovers", member=self.settings.location, id=node.member_id, index=node.raft.log.last_index)
+        return node
+
+    def _on_tick(self, node: Node) -> None:
+        if (late_s := node.schedule.late_s) > _PAUSE_S:
+            self.log("loop.wake.delayed", ms=late_s * 1000, cause="processor", cpu_ms=0, disk_ms=0, was_stopped=False)
+        self.log.pump()
+
+    async def shut_down(self, node: Node) -> None:
+        is_removed, began = node.removed.is_set(), trio.current_time()
+        reason = "this member was removed from the cluster" if is_removed else "SIGTERM"
+        self._recorder("leaves" if is_removed else "stops", member=self.settings.location)
+        self.log("node.shutdown.started", reason=reason)
+        await super().shut_down(node)
+        self.log.end_conditions()
+        self.log("node.shutdown.finished", ms=(trio.current_time() - began) * 1000)
+        # The tasks of a real process end before its sockets do, and say goodbye on them.
+        self._tasks.cancel_scope.cancel()
+        await self._ended.wait()

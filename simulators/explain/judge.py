@@ -1,0 +1,111 @@
+"""Gives the logs of a run to `coord explain`, whole and damaged, and compares its answers with the truth."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import chain
+
+from attrs import define, evolve, field, frozen
+
+from coord.observe.explain.explainer import Explainer
+from coord.observe.explain.incident import Incident
+from simulators.explain.claims import facts_behind, untruths
+from simulators.explain.damage import DAMAGES, shifted
+from simulators.explain.effects import faults_with_effect
+from simulators.explain.record import Logs, Run
+from simulators.explain.truth import Truth
+
+
+@define
+class Verdict:
+    """`faults` counts those with an effect by their kind, and `named` those of them that the whole logs showed."""
+
+    incidents: int = 0
+    invented: list[str] = field(factory=list)
+    missed: list[str] = field(factory=list)
+    faults: Counter[str] = field(factory=Counter)
+    named: Counter[str] = field(factory=Counter)
+
+    def add(self, other: Verdict) -> None:
+        """Count another run too."""
+        self.incidents += other.incidents
+        self.invented += other.invented
+        self.missed += other.missed
+        self.faults += other.faults
+        self.named += other.named
+
+    @property
+    def share_named(self) -> float:
+        """From 0 to 1."""
+        return self.named.total() / self.faults.total() if self.faults else 1.0
+
+    def __str__(self) -> str:
+        named = f"{self.named.total()} of {self.faults.total()} faults named ({self.share_named:.1%})"
+        return f"{len(self.invented)} of {self.incidents} incidents invented, {named}"
+
+
+@frozen
+class Reading:
+    """Logs as they reach a reader. An incident must hold in one of `truths`, whose clocks are behind by so much."""
+
+    name: str
+    logs: Logs
+    truths: Sequence[tuple[Truth, float]]
+
+
+def readings(run: Run, truth: Truth, other: Run | None) -> Iterator[Reading]:
+    """Yield the whole logs, and then each damage. The same run always gets the same damage."""
+    randomness, own = random.Random(truth.ended_s), [(truth, 0.0)]
+    yield Reading("whole logs", run.logs, own)
+    for name, damage in DAMAGES.items():
+        yield Reading(name, damage(run.logs, randomness), own)
+    skews_s = {name: randomness.uniform(-300, 300) for name in run.logs}
+    skewed = {name: shifted(lines, skews_s[name]) for name, lines in run.logs.items()}
+    yield Reading("skewed clocks", skewed, [(truth, skew_s) for skew_s in skews_s.values()])
+    if other is not None:
+        second = Truth(other.actions)
+        by_s = truth.began_s - second.began_s + randomness.uniform(-20, 20)
+        mixed = run.logs | {f"other {name}": shifted(lines, by_s) for name, lines in other.logs.items()}
+        yield Reading("another cluster", mixed, [*own, (second, by_s)])
+
+
+def judge(run: Run, other: Run | None = None) -> Verdict:
+    """Judge a run. The logs of `other` are mixed in once: its members have the same names."""
+    verdict, truth = Verdict(), Truth(run.actions)
+    for reading in readings(run, truth, other):
+        explainer = Explainer()
+        for line in chain(*reading.logs.values()):
+            explainer.feed(line)
+        incidents = explainer.incidents()
+        verdict.incidents += len(incidents)
+        for incident in incidents:
+            if why := _why_invented(incident, reading):
+                what = f"{incident.kind} at {incident.began_s - truth.began_s:.1f} s"
+                verdict.invented.append(f"with {reading.name}, invented {what} ({why}): {incident.summary}")
+        if reading.logs is run.logs:
+            true = [one for one in incidents if not _why_invented(one, reading)]
+            _count_named(verdict, truth, true + explainer.changes)
+    return verdict
+
+
+def _why_invented(incident: Incident, reading: Reading) -> str:
+    cluster = int(incident.cluster or "0", 16)
+    reasons = []
+    for truth, by_s in [one for one in reading.truths if cluster and cluster in one[0].clusters] or reading.truths:
+        moved = evolve(incident, began_s=incident.began_s - by_s, ended_s=incident.ended_s and incident.ended_s - by_s)
+        reasons.append(next(untruths(moved, truth), ""))
+    return reasons[0] if all(reasons) else ""
+
+
+def _count_named(verdict: Verdict, truth: Truth, incidents: list[Incident]) -> None:
+    named = {fact for incident in incidents for fact in facts_behind(incident, truth)}
+    for facts in faults_with_effect(truth):
+        first = facts[0]
+        verdict.faults[first.kind] += 1
+        if named.intersection(facts):
+            verdict.named[first.kind] += 1
+        else:
+            when = f"from {first.began_s - truth.began_s:.1f} to {first.ended_s - truth.began_s:.1f} s"
+            verdict.missed.append(f"missed {first.kind}: {', '.join('>'.join(one.members) for one in facts)} {when}")

@@ -1,0 +1,181 @@
+"""Plays a seed of the node simulator, and keeps the members' logs beside a record of what was done to them.
+
+The plan, the faults, the operator and the restores are those of `simulators.nodes.sim`. Its many clients would take
+most of the time and add few lines to a log, so a few slow ones take their place.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+from contextlib import suppress
+from typing import Any, Final
+from unittest.mock import patch
+
+import trio
+
+from coord.errors import ApiError
+from coord.node.node import Node
+from coord.protocol.ops import Op
+from coord.testing.checks.history import History, WatchRecord
+from coord.testing.cluster import Cluster, State, open_cluster
+from coord.testing.deterministic import fork, run_seeded
+from coord.testing.sim.connection import ConnectionLost
+from coord.testing.sim.network import SimNetwork
+from coord.testing.sim.node import peer_url
+from coord.transport.link import Link, LinkFailed
+from simulators.checks.progress import ProgressChecker
+from simulators.explain.hosts import EPOCH_S, Recorder
+from simulators.explain.record import Run
+from simulators.nodes import sim
+from simulators.nodes.clients import EVERYTHING, Caller, World
+from simulators.nodes.convergence import converge, differences
+from simulators.nodes.lasting_faults import LASTING_FAULTS, Degradation, LastingFault
+from simulators.nodes.plan import Plan
+from simulators.nodes.probes import is_ready
+from simulators.nodes.restores import back_up
+from simulators.nodes.workload import Workload
+
+
+def play(seed: int) -> Run:
+    """Play a seed. Every seventh ends with a lasting fault."""
+    plan = Plan.of(seed) if seed % 7 else Plan.degraded(seed, tuple(_LASTING)[seed // 7 % len(_LASTING)])
+    # With so few writes, members would never need a snapshot.
+    plan.options["catch_up_entries"] //= 4
+    recorder = Recorder()
+    with recorder.hosts():
+        return run_seeded(seed, lambda: _play(plan, recorder))
+
+
+async def _play(plan: Plan, recorder: Recorder) -> Run:
+    randomness, report = random.Random(plan.seed), sim.Report(plan)
+    with trio.fail_after(sim.DURATION_S_MAX * plan.election_s):
+        async with (
+            open_cluster(plan.size, seed=plan.seed, trace=recorder, **sim.options_of(plan)) as cluster,
+            trio.open_nursery() as nursery,
+        ):
+            cluster.network.handshake_timeout_s = 1.9 * plan.election_s
+            world = World(cluster.processes, History(), fork(randomness), recorder, trio.current_time() + plan.seconds)
+            workload = Workload(plan, cluster, world, nursery)
+            nursery.start_soon(_observe, cluster, plan.election_s / 10)
+            _start_clients(workload, nursery)
+            await sim.inject_faults(report, workload, randomness)
+            if plan.lasting_fault:
+                checker = ProgressChecker(plan.election_s, trio.current_time, report.found, world.happened)
+                lasting = Degradation(cluster, fork(randomness), checker, _LASTING[plan.lasting_fault], duration=14)
+                await lasting.choose_victims()
+                await lasting.play(lambda: None)
+            found = await converge(cluster, world) or differences(cluster)
+            await trio.sleep(randomness.uniform(1, 3))
+            recorder("end", lasting=plan.lasting_fault, election_s=plan.election_s)
+            # Nobody knows of a clone, so nobody collects its log.
+            known = {name: logs for name, logs in recorder.logs.items() if not name.endswith("-copy")}
+            lines = {name: [json.loads(one) for log in known[name] for one in log.output.lines] for name in known}
+            nursery.cancel_scope.cancel()
+    return Run(lines, recorder.actions, found)
+
+
+async def _observe(cluster: Cluster, step_s: float) -> None:
+    """Record what the members' memory holds, whenever it has changed."""
+    known: dict[str, object] = {}
+    ledger, count = cluster.ledger, 0
+    while True:
+        for member in cluster.processes:
+            state = _state_of(member.node) if member.node and member.state is State.UP else None
+            if known.get(member.name) != state:
+                known[member.name] = state
+                cluster.trace("state", member=member.name, state=state)
+        ledger, count = cluster.ledger, count if ledger is cluster.ledger else 0
+        for index, at in list(ledger.committed_at.items())[count:]:
+            cluster.trace("commit", index=index, at=EPOCH_S + at)
+        count = len(ledger.committed_at)
+        await trio.sleep(step_s)
+
+
+def _state_of(node: Node) -> dict[str, Any]:
+    machine, configuration = node.machine, node.raft.configuration
+    return {
+        "cluster": node.cluster_id,
+        "is_ready": is_ready(node),
+        "leader": node.leader_id,
+        "term": node.raft_term,
+        "voters": sorted(configuration.voters),
+        "blank": sorted(configuration.blank),
+        "unlinked": node.readiness.missing(),
+        "is_rejoining": node.rejoin.is_rejoining,
+        "is_at_quota": node.quota.in_use_bytes >= node.quota.quota_bytes > 0,
+        "has_alarm": bool(machine.alarms),
+        "disk": node.readiness.disk.problem(),
+        "applied": machine.applied_index,
+        "locks": [lease for lease, _ in machine.leases() if machine.lease_keys(lease)],
+    }
+
+
+def _start_clients(workload: Workload, nursery: trio.Nursery) -> None:
+    plan, world = workload.plan, workload.world
+
+    def caller(name: str) -> Caller:
+        return Caller(name, world, fork(world.randomness))
+
+    nursery.start_soon(_write, caller("writer"), plan.election_s)
+    if "locks" in plan.features:
+        nursery.start_soon(_hold_lock, caller("holder"))
+    if plan.watchers > 2:
+        nursery.start_soon(_read_slowly, caller("reader"))
+    if "restore" in plan.features:
+        nursery.start_soon(back_up, caller("backup"), workload.cluster, workload.backups)
+
+
+async def _write(caller: Caller, election_s: float) -> None:
+    while True:
+        await trio.sleep(caller.randomness.uniform(0.1, 0.5) * election_s)
+        value = caller.randomness.randbytes(600)
+        await caller.write(Op.PUT, [b"k%d" % caller.randomness.randrange(20), value], exactly_once=False)
+
+
+async def _hold_lock(caller: Caller) -> None:
+    """Hold a lock, and perhaps die with it. It is never released."""
+    lease = caller.randomness.randrange(2**60, 2**63)
+    await trio.sleep(caller.randomness.uniform(0, 3))
+    await caller.write(Op.LEASE_GRANT, [3, lease], exactly_once=True)
+    await caller.write(Op.PUT, [b"job/%x" % lease, b"", lease], exactly_once=True)
+    for _ in range(caller.randomness.randrange(20)):
+        await trio.sleep(1)
+        await caller.renew([lease])
+
+
+async def _read_slowly(caller: Caller) -> None:
+    await trio.sleep(caller.randomness.uniform(0, 6))
+    connection, history = caller.connect(), caller.world.history
+    with suppress(ApiError, ConnectionLost):
+        await connection.watch(WatchRecord(caller.name, *EVERYTHING, 0, history.tick()), history.tick)
+        caller.world.trace("reads slowly", member=caller.member.name)
+        connection.read_slowly(True)
+        await trio.sleep(caller.randomness.uniform(1, 6))
+        connection.read_slowly(False)
+        caller.world.trace("reads again", member=caller.member.name)
+
+
+async def _expired_certificate(run: Degradation) -> None:
+    """The network has no TLS, so dials fail with the texts of a real handshake."""
+    (victim,), dial = run.victims, SimNetwork.dial
+
+    async def refuse(network: SimNetwork, name: str, url: str, *rest: Any) -> Link:
+        if url == peer_url(victim):
+            raise LinkFailed(f"{url}: the certificate of the other side has expired: renew it there")
+        if name == victim:
+            raise LinkFailed(f"{url}: the certificate in peer.crt has expired: renew it")
+        return await dial(network, name, url, *rest)
+
+    with patch.object(SimNetwork, "dial", refuse):
+        run.cluster.trace("certificate expires", member=victim)
+        for other in run.cluster.names:
+            run.cluster.network.reset(victim, other)
+        await run.goes_on_after(3, 12)
+        run.cluster.trace("certificate renewed", member=victim)
+
+
+# Bulk writes are a fault only for clients that wait for a lock.
+_LASTING: Final = {name: fault for name, fault in LASTING_FAULTS.items() if name != "bulk writes"} | {
+    "expired certificate": LastingFault(_expired_certificate, lambda members: members[:1])
+}

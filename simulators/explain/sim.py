@@ -1,0 +1,63 @@
+"""Judges `coord explain` on many runs, and prints what it invented and what it missed.
+
+    python -m simulators.explain.sim --seeds 0:100 --runs build/explain   plays only the seeds that are not stored there
+    python -m simulators.explain.sim --runs build/explain                 judges all that is stored, also by tests
+
+It fails if an incident is invented, or if too few faults are named.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from simulators.explain.judge import Verdict, judge
+from simulators.explain.record import SUFFIX, Run
+from simulators.explain.runs import play
+
+NAMED_MIN: Final = 0.95
+
+
+def judge_all(runs: Iterable[tuple[str, Run]]) -> Verdict:
+    """Judge runs by their names, and print each finding. The other cluster of a run is the run before it."""
+    total, before = Verdict(), None
+    for name, run in runs:
+        assert not run.found, f"{name}: {run.found}"
+        verdict, before = judge(run, before), run
+        for text in (*verdict.invented, *verdict.missed):
+            print(f"{name}: {text}", flush=True)
+        total.add(verdict)
+    return total
+
+
+def played(seeds: Iterable[int], directory: Path | None = None) -> Iterator[tuple[str, Run]]:
+    """Yield the run of each seed. It is played only if `directory` does not have it yet."""
+    for seed in seeds:
+        path = directory and directory / f"{seed}{SUFFIX}"
+        if path and not path.exists():
+            play(seed).save(path)
+        yield f"seed {seed}", Run.load(path) if path else play(seed)
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """See the module's docstring. Return the exit status."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seeds", help="a range of seeds, first:end")
+    parser.add_argument("--runs", type=Path, help="a directory of stored runs")
+    chosen = parser.parse_args(arguments)
+    if chosen.seeds:
+        total = judge_all(played(range(*map(int, chosen.seeds.split(":"))), chosen.runs))
+    elif chosen.runs and (paths := sorted(chosen.runs.glob(f"*{SUFFIX}"))):
+        total = judge_all((path.name.removesuffix(SUFFIX), Run.load(path)) for path in paths)
+    else:
+        parser.error("name --seeds, or --runs with a directory that has runs")
+    print(", ".join(f"{kind} {total.named[kind]}/{count}" for kind, count in total.faults.most_common()))
+    print(total)
+    return int(bool(total.invented) or total.share_named < NAMED_MIN)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
