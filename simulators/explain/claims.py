@@ -8,7 +8,7 @@ from math import inf
 from typing import Final
 
 from coord.observe.explain.incident import Incident
-from simulators.explain.truth import NETWORK, Fact, Truth
+from simulators.explain.truth import DOWN, NETWORK, Fact, Truth
 
 MEANS: Final[dict[str, tuple[str, ...]]] = {
     "member_died": ("died", "failed start"),
@@ -29,7 +29,7 @@ MEANS: Final[dict[str, tuple[str, ...]]] = {
     "slow_reader": ("slow reader",),
 }
 """An incident needs one of these facts. One of a kind that is not listed anywhere here is invented."""
-_NO_CAUSE: Final = ("unknown", "error")
+_NO_CAUSE: Final = ("unknown", "error", "warning")
 """These show a symptom or a log line, and claim no cause."""
 _UNRECORDED: Final = (
     "member_paused", "slow_disk", "overload", "quorum_lost", "lock_lost", "slow_reader", "quota_full", "tls_refused",
@@ -39,17 +39,33 @@ _UNRECORDED: Final = (
 _LATE_S: Final = 1.0
 """A member may notice a fault so long after its end."""
 _PAUSE_ERROR_S: Final = 1.0
+_OVER_S: Final = 12.0
+"""Members log the end of a condition when it has been quiet for ten seconds."""
+_LASTING: Final = re.compile("It still lasts|It is not back|No write succeeds")
 
 
 def facts_behind(incident: Incident, truth: Truth) -> list[Fact]:
     """Return the facts of the incident's kind, member and time."""
-    member = None if incident.kind == "lock_lost" else incident.node
-    until_s = inf if incident.ended_s is None else incident.ended_s
-    return truth.find(MEANS.get(incident.kind, ()), member, incident.began_s - _LATE_S, until_s + 0.5)
+    kinds, until_s = MEANS.get(incident.kind, ()), inf if incident.ended_s is None else incident.ended_s
+    facts = truth.find(kinds, None, incident.began_s - _LATE_S, until_s + 0.5)
+    if incident.kind in ("peer_refused", "partition", "one_way_link"):
+        # Each has two sides.
+        sides = _names(incident.summary.partition(". ")[0])
+        return [one for one in facts if sides.issuperset(one.members)]
+    return [one for one in facts if incident.node in (None, *one.members) or not one.members]
 
 
-def untruths(incident: Incident, truth: Truth) -> Iterator[str]:
-    """Yield what is false in an incident."""
+def facts_named(incident: Incident, truth: Truth) -> Iterator[Fact]:
+    """Yield the facts that a true incident names. One about a replaced disk includes the restart on it."""
+    for fact in facts_behind(incident, truth):
+        yield fact
+        if incident.kind in ("disk_rollback", "disk_lost"):
+            yield from truth.find(DOWN, incident.node, fact.began_s, fact.began_s)
+
+
+def untruths(incident: Incident, truth: Truth, logs_end_s: float) -> Iterator[str]:
+    """Yield what is false in an incident. What it calls lasting must have lasted until the logs of its witnesses end."""
+    is_lasting = bool(_LASTING.search(incident.summary))
     if not truth.is_real:
         yield from _false_pauses(incident, truth)
     if incident.kind in _NO_CAUSE or (truth.is_real and incident.kind in _UNRECORDED):
@@ -57,8 +73,12 @@ def untruths(incident: Incident, truth: Truth) -> Iterator[str]:
     if incident.kind == "quorum_lost":
         if _longest_gap_s(truth, incident.began_s, incident.ended_s or incident.began_s + 2) < 0.6:
             yield "the cluster went on committing"
-    elif not facts_behind(incident, truth):
+        elif is_lasting and any(incident.began_s + 2 < at_s < logs_end_s - 2 for at_s in truth.commits_s):
+            yield "it was over"
+    elif not (facts := facts_behind(incident, truth)):
         yield "no such fault"
+    elif is_lasting and max(one.ended_s for one in facts) < logs_end_s - _OVER_S:
+        yield "it was over"
     elif incident.kind in ("partition", "one_way_link"):
         yield from _false_links(incident, truth)
 

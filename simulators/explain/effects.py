@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
@@ -15,15 +14,14 @@ _REAL_S: Final = 4.0
 
 
 def faults_with_effect(truth: Truth) -> Iterator[list[Fact]]:
-    """Yield the facts of each such fault. Links that were struck together are one fault."""
-    links: dict[float, list[Fact]] = defaultdict(list)
+    """Yield the facts of each such fault. What struck several links or members at once is one fault."""
+    faults: list[list[Fact]] = []
     for fact in truth.facts:
         if _had_effect(truth, fact):
-            if fact.kind in NETWORK:
-                links[next((at_s for at_s in links if fact.began_s - at_s < 0.1), fact.began_s)].append(fact)
-            else:
-                yield [fact]
-    yield from links.values()
+            if not faults or faults[-1][0].kind != fact.kind or fact.began_s > faults[-1][0].began_s + 0.05:
+                faults.append([])
+            faults[-1].append(fact)
+    yield from faults
 
 
 def _had_effect(truth: Truth, fact: Fact) -> bool:
@@ -32,8 +30,10 @@ def _had_effect(truth: Truth, fact: Fact) -> bool:
     own = [step for step in during if step.member in fact.members]
     match fact.kind:
         case "died" | "stopped":
-            # The last stop of a process is no fault: its test is over, or its member was removed.
-            return fact.ended_s < truth.ended_s
+            # The end of a process that did not serve yet changes nothing.
+            has_served = not truth.find(["starting"], fact.members[0], fact.began_s - 1e-6, fact.began_s - 1e-6)
+            # The last end is no fault: the test is over, or the member was removed.
+            return has_served and fact.ended_s < truth.ended_s
         case "failed start" | "lost lock" | "expired certificate":
             return True
         case "paused" if truth.is_real:

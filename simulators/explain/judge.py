@@ -5,17 +5,18 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from datetime import datetime
 from itertools import chain
 
 from attrs import define, evolve, field, frozen
 
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
-from simulators.explain.claims import facts_behind, untruths
+from simulators.explain.claims import facts_named, untruths
 from simulators.explain.damage import DAMAGES, shifted
 from simulators.explain.effects import faults_with_effect
 from simulators.explain.record import Logs, Run
-from simulators.explain.truth import Truth
+from simulators.explain.truth import NETWORK, Truth
 
 
 @define
@@ -95,16 +96,26 @@ def _why_invented(incident: Incident, reading: Reading) -> str:
     reasons = []
     for truth, by_s in [one for one in reading.truths if cluster and cluster in one[0].clusters] or reading.truths:
         moved = evolve(incident, began_s=incident.began_s - by_s, ended_s=incident.ended_s and incident.ended_s - by_s)
-        reasons.append(next(untruths(moved, truth), ""))
+        reasons.append(next(untruths(moved, truth, _logs_end_s(incident, reading) - by_s), ""))
     return reasons[0] if all(reasons) else ""
 
 
+def _logs_end_s(incident: Incident, reading: Reading) -> float:
+    if incident.ended_s is not None:
+        return 0.0
+    ends = {line["node"]: line["ts"] for line in incident.evidence}
+    for line in chain(*reading.logs.values()):
+        if line["node"] in ends and line["cluster"] == incident.cluster:
+            ends[line["node"]] = max(ends[line["node"]], line["ts"])
+    return datetime.fromisoformat(min(ends.values())).timestamp() if ends else 0.0
+
+
 def _count_named(verdict: Verdict, truth: Truth, incidents: list[Incident]) -> None:
-    named = {fact for incident in incidents for fact in facts_behind(incident, truth)}
+    named = {fact for incident in incidents for fact in facts_named(incident, truth)}
     for facts in faults_with_effect(truth):
         first = facts[0]
         verdict.faults[first.kind] += 1
-        if named.intersection(facts):
+        if named.intersection(facts) if first.kind in NETWORK else named.issuperset(facts):
             verdict.named[first.kind] += 1
         else:
             when = f"from {first.began_s - truth.began_s:.1f} to {first.ended_s - truth.began_s:.1f} s"
