@@ -2,88 +2,71 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from math import inf
+from operator import itemgetter
 from typing import Final
 
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S, VOTES
+from coord.observe.explain.rules.leaderless import known_until_s, leaderless_spans, unheard_since_s
+from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, VOTES
 
 ELECTION: Final = (
     "raft.quorum.lost", "raft.transfer.started", "raft.leader.full", "raft.leader.lost", "raft.election.started",
     *VOTES, "raft.vote.received", "raft.election.lost", *LEADER_KNOWN,
 )  # fmt: skip
 _NO_QUORUM: Final = ("raft.quorum.lost", "cluster.leader.missing")
-_UNABLE: Final = ("member_paused", "disk_rollback", "disk_lost", "start_failed")
-_MOMENTS_MAX: Final = 32
+_ENDED: Final = itemgetter(1)
 _TOGETHER_S: Final = 60.0
 
 
 def lost_quorums(logs: Logs) -> Iterator[Finding]:
-    """`quorum_lost`: the members that no fault has taken away are too few, and none of them won an election."""
+    """`quorum_lost`: faults had taken away too many voters, in a time without a leader."""
+    spans = leaderless_spans(logs)
+    for since_s, until_s, causes in _without_majority(logs):
+        during = spans[bisect_right(spans, since_s, key=_ENDED) : bisect_left(spans, (until_s,))]
+        told_s = -inf
+        for began_s, known_s in during:
+            if began_s >= told_s and min(known_s, until_s) - max(began_s, since_s) >= 0.9 * TIMEOUT_S:
+                found = _lost_quorum(logs, max(began_s, since_s), known_s, until_s, causes)
+                told_s = found.ended_s
+                yield found
+
+
+def _without_majority(logs: Logs) -> Iterator[tuple[float, float, list[Finding]]]:
+    """Yield each time in which the findings leave too few voters, and those findings."""
     faults = [one for one in logs.findings if one.away]
-    edges = sorted([*((one.began_s, True, n) for n, one in enumerate(faults)),
-                    *((one.ended_s, False, n) for n, one in enumerate(faults))])  # fmt: skip
+    edges = sorted([*((one.began_s, False, n) for n, one in enumerate(faults)),
+                    *((max(one.began_s, one.ended_s), True, n) for n, one in enumerate(faults))])  # fmt: skip
     active: dict[Finding, None] = {}
     began_s, causes = None, list[Finding]()
-    for at_s, begins, number in edges:
-        if begins:
-            active[faults[number]] = None
+    for at_s, ends, number in edges:
+        if ends:
+            del active[faults[number]]
         else:
-            active.pop(faults[number], None)
+            active[faults[number]] = None
         voters = logs.voters(at_s)
         if 1 < len(voters) >= 2 * len(voters.difference(*(one.away for one in active))):
             began_s = at_s if began_s is None else began_s
             causes = list(dict.fromkeys([*causes, *active]))
         elif began_s is not None:
-            # A new leader proves a quorum, whatever the findings suggest.
-            won = logs.named(LEADER_KNOWN[1], since_s=began_s + 1, until_s=at_s - 1)
-            if _had_no_leader(logs, began_s, ended_s := won[0].at_s if won else at_s, causes):
-                yield _lost_quorum(logs, began_s, ended_s, [one for one in causes if one.began_s < ended_s])
+            yield began_s, at_s, causes
             began_s, causes = None, []
 
 
-def _had_no_leader(logs: Logs, began_s: float, ended_s: float, causes: list[Finding]) -> bool:
-    if ended_s - began_s < TIMEOUT_S:
-        return False
-    # Findings only suggest it. At one moment, half of the voters must be known to be down or without a leader.
-    complaints = [
-        one for one in logs.named(*_NO_QUORUM, since_s=began_s - _TOGETHER_S, until_s=ended_s) if not one.is_end
-    ]
-    for at_s in [began_s + TIMEOUT_S, *(one.at_s for one in complaints if one.at_s >= began_s)][:_MOMENTS_MAX]:
-        current = [one for one in complaints if one.at_s <= at_s <= _known_until(logs, [one], logs.end_of([one])) + 1]
-        missed = {name for one in current for name in one.texts("missing")}
-        down = {
-            one.node
-            for one in causes
-            if (one.is_down or one.kind in _UNABLE) and one.began_s <= at_s <= one.ended_s
-            if one.node in missed or at_s <= _known_until(logs, one.events, one.ended_s)
-        }
-        voters = logs.voters(at_s)
-        if (current or logs.knows_voters(at_s)) and len(voters) >= 2 * len(
-            voters - down - {one.node for one in current}
-        ):
-            return True
-    return False
-
-
-def _known_until(logs: Logs, events: list[Event], ended_s: float) -> float:
-    """Return up to when a state is known to have lasted: until then, a witness would have logged its end."""
-    first = {event.node: event for event in reversed(events) if event.at_s <= ended_s}.values()
-    began_s = min((event.at_s for event in first), default=inf)
-    known = (max(one.at_s, logs.coverage.whole_until(one.node, one.at_s)) for one in first if one.at_s < began_s + 5)
-    return min(ended_s, max(known, default=-inf))
-
-
-def _lost_quorum(logs: Logs, began_s: float, ended_s: float, causes: list[Finding]) -> Finding:
-    back = logs.named(*LEADER_KNOWN, since_s=ended_s - 1, until_s=ended_s + 10)[:1]
-    ended_s = back[0].at_s if back else ended_s
+def _lost_quorum(logs: Logs, began_s: float, known_s: float, until_s: float, causes: list[Finding]) -> Finding:
+    """There was no leader until `known_s` at least. The causes lasted until `until_s`."""
+    back = logs.named(*LEADER_KNOWN, since_s=known_s - PROMPT_S, until_s=max(known_s, until_s) + 10)[:1]
+    ended_s = back[0].at_s if back else max(known_s, until_s)
+    causes = [one for one in causes if one.began_s < known_s and began_s < one.ended_s]
     voters = logs.voters(began_s)
     away = sorted(voters.intersection(name for one in causes for name in one.away))
     cause = f"Without {listed(away)}, too few of the {len(voters)} voters could reach each other."
-    if ended_s < inf and any(logs.coverage.is_whole(name, began_s, ended_s) for name in voters):
-        cause += f" {_pause(ended_s - began_s, causes)}"
+    if ended_s < inf:
+        is_exact = ended_s < known_s + PROMPT_S and not any(one.is_unwitnessed for one in causes)
+        cause += _pause(known_s - began_s, is_exact=is_exact)
     advice = "Keep members on hosts and networks that do not fail together, and stop only one at a time."
     dead = {one.node for one in causes if one.ended_s == inf and one.kind in ("member_died", "start_failed")}
     events = logs.named(*_NO_QUORUM, since_s=began_s, until_s=ended_s)
@@ -95,8 +78,28 @@ def _lost_quorum(logs: Logs, began_s: float, ended_s: float, causes: list[Findin
     )  # fmt: skip
 
 
-def _pause(seconds: float, causes: list[Finding]) -> str:
-    return f"Writes paused for {'at least ' if any(one.is_unwitnessed for one in causes) else ''}{span(seconds)}."
+def _pause(seconds: float, *, is_exact: bool) -> str:
+    return f" Writes paused for {'' if is_exact else 'at least '}{span(seconds)}."
+
+
+def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[Event]) -> str:
+    """Say for how long writes paused before an election, if the logs show it."""
+    # Others can hear of a leader much later. The winner had none since it lost the old one.
+    own = next((one for one in lost if one.node == elected.node), None)
+    is_prompt = elected.name == LEADER_KNOWN[1] or (own and own.text("reason") == "another member stands for election")
+    if not own or not is_prompt or not logs.coverage.is_whole(own.node, own.at_s, elected.at_s):
+        return ""
+    # The old leader could commit for as long as it had a majority.
+    times = sorted(map(unheard_since_s, lost))
+    since_s = [*times, elected.at_s][min((len(logs.voters(elected.at_s)) - 1) // 2, len(times))]
+    since_s = min([since_s, *(unheard_since_s(one) for one in lost if one.node == old)])
+    if unheard_since_s(own) < own.at_s:
+        since_s = min(since_s, elected.at_s - TIMEOUT_S)  # voters that had heard it since would have refused
+    if cause.is_down and cause.node == old and cause.began_s <= own.at_s <= known_until_s(logs, cause):
+        since_s = min(since_s, cause.began_s)
+    for stuck in logs.named("raft.leader.stuck", since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s)[:1]:
+        since_s = min(since_s, stuck.at_s - stuck.seconds())
+    return _pause(elected.at_s - max(since_s, cause.began_s), is_exact=not cause.is_unwitnessed)
 
 
 def leader_changes(logs: Logs) -> Iterator[Finding]:
@@ -133,12 +136,7 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
             events = [one for one in events if one.at_s >= cause.began_s - TIMEOUT_S]
             cause.events += events
             if not cause.costs and cause.kind != "quorum_lost":
-                # Only a disk that hangs holds up writes before a handover begins.
-                start_s = cause.began_s
-                if is_asked:
-                    stuck = [one for one in cause.events if one.name == "raft.leader.stuck"]
-                    start_s = stuck[0].at_s - stuck[0].seconds() if stuck else min([lost_s, *(e.at_s for e in lost)])
-                change += f" {_pause(event.at_s - start_s, [cause])}"
+                change += _failover(logs, cause, old, event, _still_lost(lost, events, event))
             cause.costs.append(change)
         elif is_asked:
             moved = f"{old} handed the leadership over to {new} (term {event.term})."
@@ -147,6 +145,11 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
             advice = f"Add the logs of all members, above all that of {old}."
             summary = f"{change} Cause unknown."
             yield Finding("unknown", None, lost[0].at_s, event.at_s, summary, advice, events)
+
+
+def _still_lost(lost: list[Event], events: list[Event], elected: Event) -> list[Event]:
+    found_s = {one.node: one.at_s for one in events if one.name in LEADER_KNOWN and one.term < elected.term}
+    return [one for one in lost if one.at_s >= found_s.get(one.node, -inf)]
 
 
 def _leader(logs: Logs, event: Event) -> str:

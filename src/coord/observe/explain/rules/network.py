@@ -12,6 +12,7 @@ from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.outages import (
     LEADER_KNOWN,
     PROMPT_S,
+    TIMEOUT_S,
     VOTES,
     Outage,
     is_link_up,
@@ -34,9 +35,18 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
         for one in logs.about([outage.receiver], first.at_s)
     ):
         return True  # the member had not been started yet
-    causes = [one for at_s in (outage.began_s, outage.events[0].at_s) for one in logs.causes(ends, at_s) if one.away]
+    causes = [one for at_s in (outage.began_s, first.at_s) for one in logs.causes(ends, at_s) if one.away]
+    if first.name.startswith("raft.") or first.text("end") == "silent":
+        # Members that both run hear each other within a second. So only a fault in that time explains a timeout.
+        return any(one.began_s <= first.at_s <= _may_last_until_s(logs, one) + TIMEOUT_S for one in causes)
     # A link that breaks after a fault has ended is a new symptom.
     return any(outage.began_s <= one.ended_s + 0.5 for one in causes)
+
+
+def _may_last_until_s(logs: Logs, fault: Finding) -> float:
+    """Further stalls are only counted, until their condition ends. And members need a moment to dial again."""
+    is_counted = fault.kind == "member_paused"
+    return max([fault.ended_s, *(logs.end_of([one]) for one in fault.events if is_counted)]) + PROMPT_S
 
 
 def broken_links(logs: Logs) -> Iterator[Finding]:
@@ -59,8 +69,13 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
     working = set()
     until_s = min(began_s + 3.5, ended_s - PROMPT_S)
     for asked in logs.named("raft.election.started", since_s=began_s + 0.3, until_s=until_s):
+        # A request that was answered came after the fault.
+        answers = logs.named("raft.vote.received", since_s=asked.at_s, until_s=asked.at_s + PROMPT_S)
+        answered = {logs.name(one.text("voter")) for one in answers if one.node == asked.node}
+        if asked.is_end or not logs.coverage.is_whole(asked.node, asked.at_s, asked.at_s + PROMPT_S):
+            continue
         for vote in logs.named(*VOTES, since_s=asked.at_s - 0.06, until_s=min(asked.at_s + 0.1, until_s)):
-            if logs.name(vote.text("candidate")) == asked.node:
+            if logs.name(vote.text("candidate")) == asked.node and vote.node not in answered and not vote.is_end:
                 working.add((asked.node, vote.node))
     ends: dict[Link, list[Event]] = defaultdict(list)
     for lost in logs.named("peer.link.lost", since_s=began_s, until_s=min(began_s + 5, ended_s - PROMPT_S)):
@@ -142,7 +157,7 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
     working = _working(logs, outages, began_s, ended_s)
     one_way = {(sender, receiver) for sender, receiver in down - working if (receiver, sender) in working}
     if one_way and not any((receiver, sender) in down - working for sender, receiver in down - working):
-        senders, receivers = (sorted({link[end] for link in down - working}) for end in (0, 1))
+        senders, receivers = (sorted({link[end] for link in one_way}) for end in (0, 1))
         node = senders[0] if len(senders) == 1 else receivers[0] if len(receivers) == 1 else None
         cause = f"Messages from {listed(senders)} did not reach {listed(receivers)}, but the other direction worked."
         advice = f"Check the firewall and the routes from {listed(senders)} to {listed(receivers)}."

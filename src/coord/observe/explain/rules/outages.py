@@ -101,18 +101,24 @@ def _next_leader(logs: Logs, event: Event) -> list[Event]:
 
 def raft_outages(logs: Logs) -> Iterator[Outage]:
     """Yield what Raft missed. It notices sooner than a link."""
+    resigned_s: dict[tuple[str, int], float] = {}
+    for event in logs.named("raft.leader.lost", "raft.state.restored"):
+        if event.name != "raft.leader.lost" or logs.name(event.text("leader")) == event.node:
+            resigned_s.setdefault((event.node, event.term), event.at_s)
     for event in logs.named("raft.quorum.lost", "raft.leader.lost"):
         node, at_s = event.node, event.at_s
         if event.name == "raft.quorum.lost":
             unheard = logs.voters(at_s) - {node, *map(logs.name, event.texts("heard"))}
         elif event.text("reason").startswith("no leader was heard"):
             leader = logs.name(event.text("leader"))
-            # A leader that has stepped down sends nothing, although its links work.
-            if any(one.node == leader for one in logs.named("raft.quorum.lost", since_s=at_s - 3, until_s=at_s - 0.85)):
+            # A leader that has stepped down or restarted sends nothing, although its links work.
+            if resigned_s.get((leader, event.term), inf) < at_s - 0.85:
                 continue
             answers = logs.named("raft.vote.received", since_s=at_s, until_s=at_s + PROMPT_S)
             heard = {logs.name(one.text("voter")) for one in answers if one.node == node} - {node}
             is_alone = not heard and not logs.named(*LEADER_KNOWN, since_s=at_s, until_s=at_s + PROMPT_S)
+            asks = logs.named("raft.election.started", since_s=at_s, until_s=at_s + PROMPT_S)
+            is_alone &= any(one.node == node for one in asks) and logs.coverage.is_whole(node, at_s, at_s + PROMPT_S)
             unheard = (logs.voters(at_s) - {node} if is_alone else {leader}) - heard
         else:
             continue
