@@ -84,22 +84,23 @@ def _pause(seconds: float, *, is_exact: bool) -> str:
 
 def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[Event]) -> str:
     """Say for how long writes paused before an election, if the logs show it."""
-    # Others can hear of a leader much later. The winner had none since it lost the old one.
-    own = next((one for one in lost if one.node == elected.node), None)
-    is_prompt = elected.name == LEADER_KNOWN[1] or (own and own.text("reason") == "another member stands for election")
-    if not own or not is_prompt or not logs.coverage.is_whole(own.node, own.at_s, elected.at_s):
+    own = next((one for one in lost if one.node == elected.node), elected)
+    # A member that took no part in the election can hear of it much later.
+    is_prompt = own.text("reason") == "another member stands for election" and elected.at_s < own.at_s + PROMPT_S
+    if not (elected.name == LEADER_KNOWN[1] or is_prompt):
         return ""
-    # The old leader could commit for as long as it had a majority.
-    times = sorted(map(unheard_since_s, lost))
-    since_s = [*times, elected.at_s][min((len(logs.voters(elected.at_s)) - 1) // 2, len(times))]
-    since_s = min([since_s, *(unheard_since_s(one) for one in lost if one.node == old)])
-    if unheard_since_s(own) < own.at_s:
-        since_s = min(since_s, elected.at_s - TIMEOUT_S)  # voters that had heard it since would have refused
-    if cause.is_down and cause.node == old and cause.began_s <= own.at_s <= known_until_s(logs, cause):
-        since_s = min(since_s, cause.began_s)
-    for stuck in logs.named("raft.leader.stuck", since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s)[:1]:
-        since_s = min(since_s, stuck.at_s - stuck.seconds())
-    return _pause(elected.at_s - max(since_s, cause.began_s), is_exact=not cause.is_unwitnessed)
+    lost = [one for one in lost if logs.coverage.whole_until(one.node, one.at_s) >= elected.at_s - PROMPT_S]
+    # The old leader could commit until it, or half of the voters, had given up.
+    starts = sorted(map(unheard_since_s, lost))[(len(logs.voters(elected.at_s)) - 1) // 2 :]
+    starts += [unheard_since_s(one) for one in lost if one.node == old]
+    if own is not elected:
+        starts.append(max(unheard_since_s(own), elected.at_s - TIMEOUT_S))  # voters that hear a leader refuse
+    if cause.is_down and cause.node == old and own.at_s <= known_until_s(logs, cause):
+        starts.append(cause.began_s)
+    for stuck in logs.named("raft.leader.stuck", since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s):
+        starts.append(stuck.at_s - stuck.seconds())
+    since_s = min(starts, default=inf)
+    return _pause(elected.at_s - since_s, is_exact=not cause.is_unwitnessed) if since_s < elected.at_s else ""
 
 
 def leader_changes(logs: Logs) -> Iterator[Finding]:

@@ -19,7 +19,7 @@ from coord.observe.explain.rules.outages import (
     link_outages,
     raft_outages,
 )
-from coord.observe.explain.rules.processes import pause_advice
+from coord.observe.explain.rules.processes import STALLS, pause_advice
 
 Link = tuple[str, str]
 """A sender and a receiver."""
@@ -37,6 +37,9 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
         return True  # the member had not been started yet
     causes = [one for at_s in (outage.began_s, first.at_s) for one in logs.causes(ends, at_s) if one.away]
     if first.name.startswith("raft.") or first.text("end") == "silent":
+        stalls = logs.named(*STALLS, since_s=first.at_s - TIMEOUT_S, until_s=first.at_s + TIMEOUT_S)
+        if first.name.startswith("raft.") and any(one.node in ends and one.seconds() > 0.4 for one in stalls):
+            return True
         # Members that both run hear each other within a second. So only a fault in that time explains a timeout.
         return any(one.began_s <= first.at_s <= _may_last_until_s(logs, one) + TIMEOUT_S for one in causes)
     # A link that breaks after a fault has ended is a new symptom.
@@ -72,7 +75,9 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
         # A request that was answered came after the fault.
         answers = logs.named("raft.vote.received", since_s=asked.at_s, until_s=asked.at_s + PROMPT_S)
         answered = {logs.name(one.text("voter")) for one in answers if one.node == asked.node}
-        if asked.is_end or not logs.coverage.is_whole(asked.node, asked.at_s, asked.at_s + PROMPT_S):
+        found = logs.named(*LEADER_KNOWN, since_s=asked.at_s, until_s=asked.at_s + PROMPT_S)
+        is_over = asked.is_end or any(one.node == asked.node for one in found)
+        if is_over or not logs.coverage.is_whole(asked.node, asked.at_s, asked.at_s + PROMPT_S):
             continue
         for vote in logs.named(*VOTES, since_s=asked.at_s - 0.06, until_s=min(asked.at_s + 0.1, until_s)):
             if logs.name(vote.text("candidate")) == asked.node and vote.node not in answered and not vote.is_end:
@@ -93,7 +98,8 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
         is_quiet = not any((one.sender, one.receiver) == (receiver, sender) for one in outages)
         keeps = is_quiet and all(_follows(logs, sender, receiver, at_s) for at_s in (began_s, began_s + 2.2))
         proof_s = 2.2 if keeps else 3.5
-        if (receiver, sender) not in links and ended_s - began_s > proof_s:
+        is_seen = all(logs.coverage.is_whole(end, began_s, began_s + proof_s) for end in (sender, receiver))
+        if (receiver, sender) not in links and ended_s - began_s > proof_s and is_seen:
             working.add((receiver, sender))
     return working
 
@@ -111,11 +117,20 @@ def _follows(logs: Logs, node: str, leader: str, at_s: float) -> bool:
     return next((logs.name(one.text("leader")) for one in known), "") == leader
 
 
+def _known_until_s(logs: Logs, outage: Outage) -> float:
+    """Return up to when an outage is known to have lasted. Its end may be among the missing lines."""
+    first = outage.events[0]
+    dials = (one.at_s for one in outage.events if logs.start_of(one) in outage.events)
+    return min(outage.ended_s, max(first.at_s, logs.coverage.whole_until(first.node, first.at_s), *dials))
+
+
 def _ran(logs: Logs, name: str, outage: Outage) -> bool:
     """Return whether a member is known to have run during an outage. Only then can the network be blamed."""
     first, coverage = outage.events[0], logs.coverage
     if first.node == name:
         return True
+    if _known_until_s(logs, outage) < outage.began_s + 0.9 * TIMEOUT_S:
+        return False
     # A whole log would show a pause or a restart.
     if coverage.ran_until(name, outage.began_s) >= first.at_s + PROMPT_S:
         return True

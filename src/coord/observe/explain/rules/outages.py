@@ -99,11 +99,31 @@ def _next_leader(logs: Logs, event: Event) -> list[Event]:
     return []
 
 
+def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
+    """A leader that hardly gets a processor sends no heartbeat either. So another voter must confirm a cut."""
+    node, at_s = lost.node, lost.at_s
+    soon = logs.named("raft.election.started", "raft.vote.received", *LEADER_KNOWN, since_s=at_s, until_s=at_s + 0.1)
+    own = [one for one in soon if one.node == node]
+    heard = {logs.name(one.text("voter")) for one in own if one.text("voter")} - {node}
+    is_alone = own and not heard and not any(one.name in LEADER_KNOWN for one in soon)
+    if is_alone and logs.coverage.is_whole(node, at_s, at_s + PROMPT_S):
+        later = logs.named("raft.vote.received", since_s=at_s, until_s=at_s + PROMPT_S)
+        return logs.voters(at_s) - {node, *(logs.name(one.text("voter")) for one in later if one.node == node)}
+    near = logs.named("raft.vote.refused", "raft.quorum.lost", since_s=at_s - TIMEOUT_S, until_s=at_s + TIMEOUT_S)
+    is_confirmed = any(
+        one.node == leader if one.name == "raft.quorum.lost" else one.text("reason").startswith("it hears the leader")
+        for one in (*near, *own)
+    )
+    may_be_away = logs.coverage.ran_until(leader, at_s - TIMEOUT_S) <= at_s
+    return {leader} - heard if is_confirmed or may_be_away else set()
+
+
 def raft_outages(logs: Logs) -> Iterator[Outage]:
     """Yield what Raft missed. It notices sooner than a link."""
+    won_s = {event.term: event.at_s for event in logs.named(LEADER_KNOWN[1])}
     resigned_s: dict[tuple[str, int], float] = {}
     for event in logs.named("raft.leader.lost", "raft.state.restored"):
-        if event.name != "raft.leader.lost" or logs.name(event.text("leader")) == event.node:
+        if logs.name(event.text("leader")) in ("", event.node) and event.at_s > won_s.get(event.term, -inf):
             resigned_s.setdefault((event.node, event.term), event.at_s)
     for event in logs.named("raft.quorum.lost", "raft.leader.lost"):
         node, at_s = event.node, event.at_s
@@ -114,12 +134,7 @@ def raft_outages(logs: Logs) -> Iterator[Outage]:
             # A leader that has stepped down or restarted sends nothing, although its links work.
             if resigned_s.get((leader, event.term), inf) < at_s - 0.85:
                 continue
-            answers = logs.named("raft.vote.received", since_s=at_s, until_s=at_s + PROMPT_S)
-            heard = {logs.name(one.text("voter")) for one in answers if one.node == node} - {node}
-            is_alone = not heard and not logs.named(*LEADER_KNOWN, since_s=at_s, until_s=at_s + PROMPT_S)
-            asks = logs.named("raft.election.started", since_s=at_s, until_s=at_s + PROMPT_S)
-            is_alone &= any(one.node == node for one in asks) and logs.coverage.is_whole(node, at_s, at_s + PROMPT_S)
-            unheard = (logs.voters(at_s) - {node} if is_alone else {leader}) - heard
+            unheard = _unheard_by_follower(logs, event, leader)
         else:
             continue
         back = _next_leader(logs, event)
