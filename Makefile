@@ -23,7 +23,7 @@ OF_LIBRARIES := tests/test_libraries.py tests/runtime tests/transport tests/prot
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster test test-all ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture soak sim model mutants conformance clients docs clean
+.PHONY: help cluster test test-all ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture soak sim explain model mutants conformance clients docs clean
 
 help: ## show this
 	@sed -n 's/^\([a-z-]*\):[^#]*## \(.*\)/  make \1|\2/p' Makefile | column -t -s '|'
@@ -114,6 +114,12 @@ soak: $(VENV)/.dev ## run all features at once on real nodes, under total and pa
 sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one run, and traces Raft's events
 	$(BIN)/python -m simulators.raft.sim $(if $(filter file,$(origin SEED)),--seeds 0:1500 --jobs 2,--seed $(SEED) --trace)
 	SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal -m sim --hypothesis-seed=$(SEED) </dev/null
+
+explain: $(VENV)/.dev ## judge `coord explain` on 500 simulated runs, and on the logs of the process tests (half an hour)
+	rm -rf build/explain
+	$(BIN)/python -m simulators.explain.sim --seeds 1000:1500 --runs build/explain/seeds
+	EXPLAIN_RUNS=$(abspath build/explain/tests) $(PYTEST) --dist loadfile -m "$(USUAL)" tests/integration </dev/null
+	$(BIN)/python -m simulators.explain.sim --runs build/explain/tests
 
 model: $(VENV)/.dev ## visit every state of the models of disk rollback and of lost disks (two minutes)
 	$(BIN)/python -m simulators.disks.search

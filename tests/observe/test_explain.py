@@ -158,6 +158,7 @@ def test_a_leader_that_keeps_its_term_through_a_pause_was_away(voters: list[str]
     expired = {"ttl_s": 10, "silent_ms": silent_s * 1000, "locks": ["report"], "counted_from": "renewal"}
     lines = [
         line(0, "n1", "raft.state.restored", voters=voters),
+        line(1, "n1", "raft.election.won"),
         line(30, "n1", "loop.wake.delayed", ms=20_000),
         line(renewed_s + silent_s, "n1", "lease.holder.expired", **expired),
     ]

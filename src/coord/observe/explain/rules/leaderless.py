@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from coord.observe.explain.event import Event
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S
+from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S
 from coord.observe.explain.rules.processes import STALLS
 
 _JOINED_S: Final = 0.02
@@ -65,10 +65,11 @@ def known_until_s(logs: Logs, finding: Finding) -> float:
     """Return up to when a finding is known to have lasted: until then, a witness would have logged its end."""
     first = [one for one in finding.events if one.at_s <= min(finding.ended_s, finding.began_s + 5)]
     known = (logs.coverage.whole_until(one.node, min(one.at_s, finding.began_s + 0.5)) for one in first)
-    # Whatever its witnesses have missed, a member that follows a leader has a process.
-    later = logs.named(*LEADER_KNOWN, since_s=finding.began_s, until_s=finding.ended_s)
-    runs_s = (one.at_s for one in later if one.node == finding.node and one.at_s > finding.began_s + 1)
-    return min(next(runs_s, finding.ended_s), max(known, default=-inf))
+    # Whatever its witnesses have missed, a member that has started or follows a leader has a process.
+    later = logs.named("raft.state.restored", since_s=finding.began_s - PROMPT_S, until_s=finding.ended_s)
+    later += logs.named(*LEADER_KNOWN, since_s=finding.began_s + 1, until_s=finding.ended_s)
+    runs_s = (one.at_s for one in later if one.node == finding.node)
+    return min(finding.ended_s, *runs_s, max(known, default=-inf))
 
 
 def _absences(logs: Logs) -> Iterator[Absence]:

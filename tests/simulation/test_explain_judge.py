@@ -1,0 +1,107 @@
+"""The judge of `coord explain`: it refuses false claims, and the rules pass it."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coord.observe.explain import explainer
+from coord.observe.explain.incident import Incident
+from coord.observe.explain.logs import Finding
+from simulators.explain import sim
+from simulators.explain.claims import untruths
+from simulators.explain.damage import DAMAGES
+from simulators.explain.effects import faults_with_effect
+from simulators.explain.judge import judge
+from simulators.explain.record import Action, Run
+from simulators.explain.runs import play
+from simulators.explain.truth import Truth
+
+
+def did(at_s: float, what: str, member: str = "", **fields: Any) -> Action:
+    return {"at": at_s, "what": what, "member": member, **fields}
+
+
+ACTIONS = [
+    *(did(0, what, name) for name in ("n1", "n2", "n3") for what in ("process", "serves")),
+    *(did(10, "kill", "n1"), did(12, "process", "n1"), did(12, "serves", "n1")),
+    *(did(20, "cut", sender="n2", receiver="n3"), did(25, "heal")),
+    *(did(30, "cut", sender="n2", receiver="n3"), did(30, "cut", sender="n3", receiver="n2"), did(35, "heal")),
+    *(did(40, "pause", "n2"), did(40.1, "resume", "n2"), did(50, "pause", "n3"), did(53, "resume", "n3")),
+    *(did(tick / 4, "commit") for tick in range(240) if not 40 < tick < 48),
+    did(60, "end"),
+]
+
+
+@pytest.mark.parametrize(
+    ("kind", "node", "at_s", "summary", "why"),
+    [
+        ("member_died", "n1", 10, "Writes paused for 2.0 s.", ""),
+        ("member_died", "n1", 10, "Writes paused for 4.0 s.", "writes paused for only 2.0 s"),
+        ("member_died", "n1", 10, "It is not back.", "it was over"),
+        ("member_died", "n2", 10, "", "no such fault"),
+        ("member_died", "n1", 15, "", "no such fault"),
+        ("member_restarted", "n1", 10, "", "no such fault"),
+        ("a new kind", "n1", 10, "", "no such fault"),
+        ("unknown", "n2", 10, "", ""),
+        ("quorum_lost", None, 10, "", ""),
+        ("quorum_lost", None, 10, "No write succeeds.", "it was over"),
+        ("quorum_lost", None, 30, "", "the cluster went on committing"),
+        ("one_way_link", "n2", 20, "Messages from n2 did not reach n3.", ""),
+        ("one_way_link", "n3", 20, "Messages from n3 did not reach n2.", "not that direction alone"),
+        ("one_way_link", "n2", 30, "Messages from n2 did not reach n3.", "not that direction alone"),
+        ("partition", "n2", 30, "The network cut n2 off from n1 and n3.", "the links of n1 were whole"),
+    ],
+)
+def test_a_claim_needs_its_fact(kind: str, node: str | None, at_s: float, summary: str, why: str) -> None:
+    incident = Incident(kind, node, at_s, at_s + 2, summary, "", ())
+    assert next(untruths(incident, Truth(ACTIONS), 60), "") == why
+
+
+def test_only_faults_with_an_effect_must_be_named() -> None:
+    faults = [(fact.kind, *fact.members) for (fact,) in faults_with_effect(Truth(ACTIONS))]
+    assert faults == [("died", "n1"), ("paused", "n3")]
+
+
+@pytest.fixture(scope="module")
+def run() -> Run:
+    return play(1)
+
+
+@pytest.mark.slow
+def test_each_damage_changes_the_logs(run: Run) -> None:
+    for name, damage in DAMAGES.items():
+        assert damage(run.logs, random.Random(0)) != run.logs, name
+
+
+@pytest.mark.slow
+def test_a_rule_that_guesses_invents_and_names_nothing(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    guess = Finding("disk_full", "n1", run.actions[0]["at"], run.actions[-1]["at"], "", "", [])
+    monkeypatch.setattr(explainer, "RULES", [lambda logs: iter([guess])])
+    verdict = judge(run)
+    assert verdict.invented
+    assert verdict.share_named == 0
+
+
+@pytest.mark.slow
+def test_a_stored_run_is_not_played_again(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    once = [run]
+    monkeypatch.setattr(sim, "play", lambda seed: once.pop())
+    assert [sim.judge_all(sim.played([1], tmp_path)) for _ in range(2)] == [judge(run)] * 2
+
+
+@pytest.mark.slow
+def test_a_few_seeds_invent_nothing() -> None:
+    verdict = sim.judge_all(sim.played([2, 4, 7, 13, 21, 29, 70]))
+    assert verdict.invented == []
+    assert verdict.faults.total() >= 20
+    assert verdict.share_named >= 0.8
+
+
+@pytest.mark.slow
+@pytest.mark.sim
+def test_100_seeds_invent_nothing_and_name_95_of_100_faults() -> None:
+    assert sim.main(["--seeds", "0:100"]) == 0
