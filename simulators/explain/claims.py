@@ -64,7 +64,7 @@ def facts_named(incident: Incident, truth: Truth) -> Iterator[Fact]:
 
 
 def untruths(incident: Incident, truth: Truth, logs_end_s: float) -> Iterator[str]:
-    """Yield what is false in an incident. What it calls lasting must have lasted until the logs of its witnesses end."""
+    """Yield what is false in an incident. What it calls lasting must last until the logs of its witnesses end."""
     is_lasting = bool(_LASTING.search(incident.summary))
     if not truth.is_real:
         yield from _false_pauses(incident, truth)

@@ -115,6 +115,7 @@ def test_a_link_that_one_side_gives_up_proves_the_direction_in_which_that_news_c
     lines = [
         line(0, "n1", "raft.state.restored", voters=["n1", "n2"]),
         line(0, "n2", "raft.state.restored"),
+        line(1, "n1", "raft.election.won"),
         line(11, "n1", "raft.quorum.lost"),
         line(11.1, "n2", "raft.leader.lost", leader="n1", reason="no leader was heard"),
         line(13, "n2", "peer.link.lost", name="n1", direction="out", end="silent"),

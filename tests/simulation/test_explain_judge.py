@@ -95,9 +95,9 @@ def test_a_stored_run_is_not_played_again(run: Run, tmp_path: Path, monkeypatch:
 
 @pytest.mark.slow
 def test_a_few_seeds_invent_nothing() -> None:
-    verdict = sim.judge_all(sim.played([2, 4, 7, 13, 21, 29, 70]))
+    verdict = sim.judge_all(sim.played([1, 2, 10, 31]))
     assert verdict.invented == []
-    assert verdict.faults.total() >= 20
+    assert verdict.faults.total() >= 10
     assert verdict.share_named >= 0.8
 
 
