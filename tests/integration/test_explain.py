@@ -167,6 +167,7 @@ def test_a_slow_disk_and_then_a_full_one(node: NodeProcess) -> None:
         (node.directory / "slow").touch()
         client.put("a", b"2")
         (node.directory / "slow").rename(node.directory / "full")
+        node.note("fill disk")
         expect(node.log_path, "slow_disk", "n1")
         with suppress(CoordError):
             client.put("a", b"3", timeout=1)

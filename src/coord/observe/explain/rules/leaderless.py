@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 from coord.observe.explain.event import Event
 from coord.observe.explain.logs import Finding, Logs
+from coord.observe.explain.rules.downtimes import STALLS
 from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S
-from coord.observe.explain.rules.processes import STALLS
 
 _JOINED_S: Final = 0.02
 """Two lines about one moment are so far apart."""

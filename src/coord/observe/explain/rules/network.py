@@ -9,6 +9,7 @@ from math import inf
 
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
+from coord.observe.explain.rules.downtimes import STALLS
 from coord.observe.explain.rules.outages import (
     LEADER_KNOWN,
     PROMPT_S,
@@ -19,7 +20,7 @@ from coord.observe.explain.rules.outages import (
     link_outages,
     raft_outages,
 )
-from coord.observe.explain.rules.processes import STALLS, pause_advice
+from coord.observe.explain.rules.processes import pause_advice
 
 Link = tuple[str, str]
 """A sender and a receiver."""
@@ -156,8 +157,14 @@ def _judge(logs: Logs, outages: list[Outage]) -> Iterator[Finding]:
         yield _cut(logs, proven)
 
 
+def _is_open(logs: Logs, symptom: Event) -> bool:
+    return logs.coverage.is_whole(symptom.node, symptom.at_s, inf)
+
+
 def _cut(logs: Logs, outages: list[Outage]) -> Finding:
-    began_s, ended_s = outages[0].began_s, max(one.ended_s for one in outages)
+    # An outage has no end if its witness has lost that line.
+    seen = [one for one in outages if one.ended_s < inf or _is_open(logs, one.events[0])]
+    began_s, ended_s = outages[0].began_s, max(one.ended_s for one in seen or outages)
     # An idle link has been silent for up to a second before the fault.
     began_s = max(one.began_s for one in outages if one.began_s <= began_s + 1)
     events = [event for outage in outages for event in outage.events]
