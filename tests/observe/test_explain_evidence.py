@@ -341,3 +341,12 @@ def test_a_short_stall_is_an_incident_only_if_the_leader_was_missed() -> None:
     scene.say(1, "loop.wake.delayed", ms=600)
     scene.say(3, "loop.wake.delayed", ms=600)
     assert [node for kind, node in kinds(read(scene.lines)[0]) if kind == "member_paused"] == ["n1"]
+
+
+@pytest.mark.parametrize("form", JOURNALS)
+def test_a_failure_without_a_name_belongs_to_the_node_of_its_journal(form: str) -> None:
+    wrap, scene = JOURNALS[form], Scene(1)
+    failed = {"ts": "2027-01-15T08:00:01Z", "event": "node.process.failed", "error": "a typo", "node": "", "seq": 1}
+    own = [wrap("coord", "05", line.decode()) for line in scene.output.lines]
+    (failure,) = from_journal([wrap("coord", "01", json.dumps(failed)), *own])
+    assert failure.summary == "n1 failed to start: a typo. A later start succeeded."

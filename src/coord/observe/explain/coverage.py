@@ -100,11 +100,12 @@ class Numbering:
 def _continued(runs: list[Run], one: Stretch) -> Run | None:
     """Return the run that a stretch continues."""
     fitting = [run for run in runs if run.cluster in ("", one.cluster)]
-    exact = [run for run in fitting if not run.cluster and run.stretches[-1].last_seq + 1 == one.first_seq]
+    exact = [run for run in fitting if run.stretches[-1].last_seq + 1 == one.first_seq]
+    if in_file := [run for run in exact if run.stretches[-1].last_place + 1 == one.first_place]:
+        return in_file[-1]
+    exact = [run for run in exact if not run.cluster]
     # A start that failed has left its last number behind. It is no rival of a later start.
     exact = [run for run in exact if run.stretches[-1].last_s >= exact[-1].stretches[0].first_s]
-    if in_file := [run for run in exact if run.stretches[-1].last_place + 1 == one.first_place]:
-        return in_file[0]
     if exact and (exact[-1] is runs[-1] or one.first_s < exact[-1].stretches[-1].last_s + _STARTING_S):
         for run in exact:
             run.is_mixed |= len(exact) > 1

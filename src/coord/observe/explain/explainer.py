@@ -109,8 +109,7 @@ class Explainer:
             return True
         cluster, seq, level = read_cluster(line.get("cluster")), read_seq(line.get("seq")), level_of(name, line)
         if seq:
-            # A process with a wrong setting logs only its failure, at any level.
-            self._nodes[node].add(cluster, at_s, seq, not level or (seq, name) == (1, "node.process.failed"))
+            self._nodes[node].add(cluster, at_s, seq, not level)
         if level or (name in SAYS and (name != clients.AUDITED or clients.BREAK in str(line.get("detail")))):
             self._keep(Event(printable(name[:TEXT_MAX]), node, at_s, at_s, read_fields(name, line), cluster, seq))
         return True

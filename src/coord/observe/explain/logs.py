@@ -154,9 +154,9 @@ class Logs:
         """Return when the member with this id is first known to have run, or infinity."""
         return self._joined_s.get(member, inf)
 
-    def is_removed(self, name: str, at_s: float) -> bool:
+    def is_removed(self, name: str, at_s: float, *, slack_s: float = _NOTICED_S) -> bool:
         """Return whether a member had left the cluster at about this time, and no other had taken its name."""
-        gone = {member for member, removed_s in self._removals[name].items() if removed_s <= at_s + _NOTICED_S}
+        gone = {member for member, removed_s in self._removals[name].items() if removed_s <= at_s + slack_s}
         return bool(gone) and not any(
             self.name(member) == name and member not in gone and joined_s <= at_s
             for member, joined_s in self._joined_s.items()
@@ -167,7 +167,7 @@ class Logs:
         since_s = self.coverage.run_at(event.node, event.at_s)[0]
         steps = self.named("node.process.started", "node.service.ready", since_s=since_s, until_s=event.at_s)
         last = next((one for one in reversed(steps) if one.node == event.node), None)
-        if last is None:
+        if last is None or event.line.get("role") == "":
             return "role" in event.line and (not event.text("role") or 0 < event.seq <= _STARTING_LINES_MAX)
         until_s = event.at_s if event.seq else last.at_s
         return last.name == "node.process.started" and self.coverage.is_whole(event.node, last.at_s, until_s)

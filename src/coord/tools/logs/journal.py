@@ -45,6 +45,8 @@ class Entry:
     program: str = ""
     pid: str = ""
     unit: str = ""
+    is_failure: bool = False
+    """True if `message` is the error of a node that could not read its settings, and so does not know its name."""
 
 
 def entry_of(line: str | Mapping[str, Any]) -> Entry:
@@ -82,7 +84,7 @@ class Journal:
     _starting: str = ""
     _is_awaited: bool = False
     _error: str = ""
-    _held: deque[str | Mapping[str, Any]] = field(factory=lambda: deque(maxlen=_HELD_MAX))
+    _held: deque[Entry] = field(factory=lambda: deque(maxlen=_HELD_MAX))
     """Lines that came before any of a node."""
 
     def note(self, event: Mapping[str, Any], line: str | Mapping[str, Any]) -> list[dict[str, Any]]:
@@ -101,27 +103,31 @@ class Journal:
 
     def end(self) -> list[dict[str, Any]]:
         """Return the events for a file in which no node has logged. The host's name stands for the member's."""
-        host = entry_of(self._held[0]).host if self._held else ""
+        host = self._held[0].host if self._held else ""
         event = {"node": host or "coord", "ts": show_time(self.now_s)}
         return self._release(_Source(event, {"_HOSTNAME": host}, is_later=True))
 
-    def _hold(self, line: str | Mapping[str, Any]) -> list[dict[str, Any]] | None:
+    def _hold(self, entry: Entry) -> list[dict[str, Any]] | None:
         if self._sources:
             return None
-        self._held.append(line)
+        self._held.append(entry)
         return []
 
     def _release(self, source: _Source) -> list[dict[str, Any]]:
         earlier = Journal(self.now_s, {"": source})
-        events = [event for line in self._held for event in earlier.read(line) or ()]
+        events = [event for entry in self._held for event in earlier.read(entry) or ()]
         self._held.clear()
         return events
 
-    def read(self, line: str | Mapping[str, Any]) -> list[dict[str, Any]] | None:
+    def read(self, entry: Entry) -> list[dict[str, Any]] | None:
         """Return the events for a line that no node has logged, or None if it is about none."""
-        entry = entry_of(line)
+        if entry.is_failure:
+            if (source := self._source(entry, entry.unit.removesuffix(".service") or "coord", "")) is None:
+                return self._hold(entry)
+            source.is_restarting, self._error = True, entry.message
+            return [self._event(source, entry, "refused")]
         if entry.message.startswith("Error: ") and entry.program in ("coord", ""):
-            return self._refused_start(entry) if self._sources or not entry.program else self._hold(line)
+            return self._refused_start(entry) if self._sources or not entry.program else self._hold(entry)
         about, killed = _ABOUT_UNIT.match(entry.message), _KILLED.search(entry.message)
         if entry.program not in ("systemd", "kernel", "(coord)", "") or not (about or killed):
             return None
@@ -129,7 +135,7 @@ class Journal:
         self._starting = about[2] if about and is_start else ""
         source = self._source(entry, about[2] if about else "", killed[1] if killed else "")
         if source is None:
-            return self._hold(line) if about and about[2] == "coord" else None
+            return self._hold(entry) if about and about[2] == "coord" else None
         if about and about[1] == "Started" and self._is_awaited and source.event.get("level") != "info":
             # systemd has waited for the node to serve. At the level warn, no line of the node says so.
             source.has_ended = source.is_restarting = self._is_awaited = False

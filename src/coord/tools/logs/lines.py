@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 import orjson
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.limits import MIB
 from coord.tools.logs.console import HEAD, parse_console
-from coord.tools.logs.journal import Journal
+from coord.tools.logs.journal import Journal, entry_of
 
 LINE_CHARACTERS_MAX: Final = MIB
 """Far more than a node writes. A longer line counts as foreign."""
@@ -105,7 +105,7 @@ class LineReader:
         self._line = line
         self._search_text(line, 0)
         if counted == self.events + self.cut + self.foreign and not self._part and not line.isspace():
-            told = self._journal.read(self._line)
+            told = self._journal.read(entry_of(self._line))
             self.foreign += told is None
             self.events += sum(map(self.feed, told or ()))
 
@@ -161,6 +161,14 @@ class LineReader:
             self._give(event)
 
     def _give(self, event: Mapping[str, Any]) -> bool:
+        if event.get("node") == "" and event.get("event") == "node.process.failed":
+            entry = entry_of(self._line)
+            stamp = entry.stamp or str(event.get("ts"))
+            told = self._journal.read(evolve(entry, message=str(event.get("error")), stamp=stamp, is_failure=True))
+            if told is not None:
+                self.events += max(1, sum(map(self.feed, told)))
+                return True
+            event = {**event, "node": entry.host or "a node"}
         if is_event := self.feed(event):
             self.events += 1 + sum(map(self.feed, self._journal.note(event, self._line)))
         return is_event

@@ -26,13 +26,15 @@ def _own_proofs(logs: Logs) -> Iterator[tuple[str, Event]]:
         directory = before.text("incarnation") if before else ""
         is_same_run = before is not None and logs.coverage.ran_until(node, before.at_s) >= event.at_s
         if event.name == STARTED:
+            if before and logs.coverage.ran_until(node, before.at_s) > event.at_s:
+                continue  # a second process, beside the member's own
             starts[node], boot = event, (event.text("incarnation"), event.number("boot"))
             created = logs.named("node.identity.created", since_s=event.at_s - 1, until_s=event.at_s)
             if boot[0] and boot in boots:
                 boots = {one for one in boots if one[0] != boot[0] or one[1] < boot[1]}
                 won.pop(boot[0], None)
                 yield "older", event
-            elif node in served and not is_same_run and any(one.node == node for one in created):
+            elif node in served and boot[1] == 1 and any(one.node == node for one in created):
                 served.remove(node)
                 yield "empty", event
             boots.add(boot)
@@ -60,15 +62,11 @@ def lost_disks(logs: Logs) -> Iterator[Finding]:
     """`disk_lost`. A member that was removed first has been replaced on purpose."""
     about: dict[str, list[Event]] = defaultdict(list)
     for what, start in _own_proofs(logs):
-        if what == "empty" and logs.knows_voters(start.at_s) and not logs.is_removed(start.node, start.at_s - 1.6):
+        if what == "empty" and logs.knows_voters(start.at_s) and not logs.is_removed(start.node, start.at_s, slack_s=0):
             # A process that names no cluster may be meant for another one.
             until_s = min(logs.coverage.ran_until(start.node, start.at_s), start.at_s + 60)
-            later = logs.named(
-                "cluster.member.added", "peer.link.refused", *ERRORS, since_s=start.at_s, until_s=until_s
-            )
-            is_ours = any(
-                one.node == start.node and (one.cluster or one.name != "cluster.member.added") for one in later
-            )
+            later = logs.named("cluster.member.added", *ERRORS, since_s=start.at_s, until_s=until_s)
+            is_ours = any(one.node == start.node and (one.cluster or one.name in ERRORS) for one in later)
             about[start.node] += [start] if is_ours and start.text("member") != "0" else []
     for event in logs.named("cluster.member.emptied"):
         about[logs.other(event)].append(event)

@@ -16,7 +16,7 @@ from coord.observe.explain.rules.outages import LINK_UP, is_link_up
 
 STALLS: Final = ("loop.wake.delayed", "lease.clock.delayed", "loop.turn.stalled")
 STARTED: Final = "node.identity.loaded"
-STOPS: Final = ("node.shutdown.started", "node.shutdown.finished", "node.shutdown.forced")
+STOPS: Final = ("node.shutdown.started", "node.shutdown.forced")
 ERRORS: Final = ("node.process.failed", "wal.sync.failed", "store.flush.failed")
 FAREWELLS: Final = ("the node stops", "the node has failed")
 GONE: Final = "peer.process.gone"

@@ -25,6 +25,7 @@ from coord.observe.explain.rules.outages import silent_since
 
 _MISSED_S_MIN: Final = 0.3
 """A quorum can give up a leader that is silent for so long."""
+_DIED: Final = "died without a shutdown"
 _ADD_LOG: Final = "Add the whole log of {0}."
 _READ_LOG: Final = "Read the last lines of the log of {0}, and mend what they name."
 _LOOK_AT_HOST: Final = "Look on the host of {0} for a kill, a lack of memory (dmesg) or a reboot."
@@ -38,7 +39,12 @@ _HOST_CAUSES: Final = {
 def ended_processes(logs: Logs) -> Iterator[Finding]:
     """`member_died`, `member_restarted`, `member_upgraded`, `disk_rollback` and `disk_lost`."""
     downs = [_ended(logs, down) for down in downtimes(logs) if not any(map(_tells_removal, down.signs))]
-    downs = [one for one in downs if not logs.is_removed(one.node or "", one.began_s - 1)]
+    # The others may log a removal just after its member has ended. But no removal kills a process.
+    downs = [
+        one
+        for one in downs
+        if not logs.is_removed(one.node or "", one.began_s, slack_s=0 if _DIED in one.cause else 0.5)
+    ]
     for loss in (*rollbacks(logs), *lost_disks(logs)):
         # The restart was a part of it.
         for down in reversed(downs):
@@ -106,7 +112,7 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
         return _stopped(logs, down)
     if FAREWELLS[1] in farewells:
         return "member_died", "{0} ended because of an error.", _READ_LOG
-    died = "The process of {0} died without a shutdown."
+    died = f"The process of {{0}} {_DIED}."
     if exited := host.get("exit"):
         return "member_died", f"{died} systemd says: {exited.text('text').rstrip('.')}.", _LOOK_AT_HOST
     # A process that stops in order says so in its log, and on each link that it has opened.
@@ -143,7 +149,7 @@ def _stopped(logs: Logs, down: Downtime) -> tuple[str, str, str]:
         old = [one.text("version") for one in starts if one.at_s < down.signs[0].at_s]
         if old and old[-1] != (new := starts[-1].text("version")):
             return "member_upgraded", f"{{0}} went from coord {old[-1]} to {new}.", ""
-    forced = [f" Its shutdown was cut short: {one.text('reason')}." for one in down.signs if one.name == STOPS[2]]
+    forced = [f" Its shutdown was cut short: {one.text('reason')}." for one in down.signs if one.name == STOPS[1]]
     cause = f"{{0}} was stopped.{forced[0]}" if forced else "{0} was stopped in order."
     return "member_restarted", cause, "Nothing needs to be done, if this was planned."
 
