@@ -219,6 +219,7 @@ PEER_CHECKSUMS: Final = Feature(
     "peer-checksums", 1, ("peer.cddl checksum", "peer.cddl hello", "peer.cddl messages", "peer.cddl welcome")
 )
 NESTED_LOCKS: Final = Feature("nested-locks", 1, ("coord.cddl contender",))
+INCIDENT_GAPS: Final = Feature("gaps-and-changes", 1, ("coord.cddl incidents-result",))
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -258,6 +259,7 @@ FEATURES: Final = (
     PEER_CHECKSUMS,
     NESTED_LOCKS,
     LEADER_NOTICES,
+    INCIDENT_GAPS,
 )
 
 

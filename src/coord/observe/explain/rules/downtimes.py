@@ -34,6 +34,8 @@ class Downtime:
     start: Event | None = None
     back: Event | None = None
     skips_boots: bool = False
+    served_s: float = -inf
+    """When the process that ended was last seen to work."""
 
 
 def is_failed_start(logs: Logs, event: Event) -> bool:
@@ -79,9 +81,9 @@ def _is_end(logs: Logs, member: str, event: Event) -> bool:
 
 def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[Downtime]:
     down: Downtime | None = None
-    known_id, known_boot, has_failed = "", 0.0, False
+    known_id, known_boot, has_failed, served_s = "", 0.0, False, -inf
     for event in events:
-        has_failed |= is_failed_start(logs, event) and logs.coverage.ran_until(member, event.at_s) <= event.at_s + 1
+        has_failed |= served_s == -inf and is_failed_start(logs, event)
         if _is_end(logs, member, event):
             if down and not down.start and _has_run_between(logs, down, event):
                 yield down
@@ -90,9 +92,11 @@ def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[Downtim
             down.signs.append(event)
         elif event.name == STARTED:
             if _follows_a_process(logs, event, bool(down or known_boot)) and (down or not has_failed):
-                down = down or Downtime(member, skips_boots=0 < known_boot < event.number("boot") - 1)
+                down = down or Downtime(
+                    member, skips_boots=0 < known_boot < event.number("boot") - 1, served_s=served_s
+                )
                 down.start = down.start or event
-            known_id, known_boot = "", event.number("boot")
+            known_id, known_boot, served_s = "", event.number("boot"), -inf
         elif event.name == _READY or is_link_up(event):
             boot, is_same_id = event.number("boot"), known_id in ("", event.text("member"))
             # A higher `boot` proves an end that nobody saw. A member whose log is whole has told it itself.
@@ -106,7 +110,7 @@ def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[Downtim
             elif down and all(one.node != member for one in down.signs):
                 down = None
             known_id, known_boot = (event.text("member"), boot) if boot else (known_id, known_boot)
-            has_failed = False
+            has_failed, served_s = False, event.at_s
     if down:
         yield down
 

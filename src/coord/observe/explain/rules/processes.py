@@ -118,7 +118,8 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
     # A process that stops in order says so in its log, and on each link that it has opened.
     if down.start and down.start.name == STARTED and not down.skips_boots:
         before_s = logs.coverage.run_at(name, down.start.at_s)[0] - 1e-6
-        if logs.coverage.is_whole(name, before_s, down.start.at_s) and not _was_waiting(logs, name, before_s):
+        since_s = down.served_s if _was_waiting(logs, name, before_s) else before_s
+        if logs.coverage.is_whole(name, since_s, down.start.at_s):
             return "member_died", died, _LOOK_AT_HOST
     is_abrupt = any((one.text("direction"), one.text("end")) == ("in", "broken") for one in lost)
     if is_abrupt and (down.start or any(one.name == GONE for one in signs)):
