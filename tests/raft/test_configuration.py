@@ -30,7 +30,8 @@ def test_no_change_before_a_commit_in_the_current_term() -> None:
     rig.win(2)
 
     assert rig.raft.propose_configuration(b"x") is None
-    assert rig.noted("raft.configuration.refused")
+    assert rig.raft.propose_configuration(b"x") is None
+    assert len(rig.noted("raft.configuration.refused")) == 1, "each note would make the node try again"
 
 
 def test_a_new_leaders_log_may_hold_a_pending_change() -> None:

@@ -31,6 +31,8 @@ class State:
     leader_id: int = 0
     ticks: int = 0
     """Ticks since the start. The core has no other clock."""
+    last_refusal: tuple[int, int, str] | None = field(default=None, init=False)
+    """The term, the last change and the reason of the last change that was refused."""
     configuration_index: int = 0
     """On a leader: its log has no configuration change above this index, apart from applied ones (S12)."""
     is_installing: bool = False
