@@ -37,7 +37,7 @@ async def hang(endpoints: str, leader: Callable[[], Server]) -> dict[str, float]
         await client.put("key", b"")
 
     async def watch(client: coord.Client) -> None:
-        async with client.watch("key", start_revision=await client.put("first", b"")) as changes:
+        async with client.watch("key") as changes:
             while not (await anext(changes)).events:
                 pass
 

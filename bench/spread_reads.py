@@ -10,27 +10,47 @@ With `--check`, the exit status is 1 if the busiest member then takes more than 
 from __future__ import annotations
 
 import argparse
-import json
 import statistics
-import subprocess
 import sys
-from pathlib import Path
+import time
+from operator import sub
 
+import trio
+
+import coord
 from cluster import Cluster, running
+from coordload import callers, connected, fill
+from cycles import key
 from load import cpu_s
 
 SHARE_MAX = 0.5
 
 
-def load(cluster: Cluster, endpoints: str, mode: str, options: argparse.Namespace) -> dict[str, float]:
-    """Return the operations a second, and the microseconds of CPU time for each."""
-    sizes = [f"--{name}={vars(options)[name]}" for name in ("conns", "clients", "seconds", "keys")]
-    command = [sys.executable, str(Path(__file__).with_name("coordload.py")), f"--endpoints={endpoints}", *sizes]
-    before_s = {node: cpu_s(node.pid) for node in cluster.nodes}
-    report = json.loads(subprocess.run([*command, f"--mode={mode}"], stdout=subprocess.PIPE, check=True).stdout)
-    took_s = [cpu_s(node.pid) - before_s[node] for node in cluster.nodes]
-    spent_s = {"busiest": max(took_s), "all members": sum(took_s), "client": report["cpu_s"]}
-    return {"gets": report["ops_per_s"]} | {who: 1e6 * one / report["operations"] for who, one in spent_s.items()}
+async def load(cluster: Cluster, endpoints: str, options: argparse.Namespace) -> dict[str, float]:
+    """Return the gets a second, and the microseconds of CPU time for each. Connecting does not count."""
+    done = 0
+
+    async def run(client: coord.Client) -> None:
+        nonlocal done
+        while True:
+            await client.get(key(done % options.keys))
+            done += 1
+
+    def sample() -> list[float]:
+        return [done, time.monotonic(), time.process_time(), *(cpu_s(node.pid) for node in cluster.nodes)]
+
+    async with (
+        connected(argparse.Namespace(endpoints=endpoints), options.conns) as clients,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(callers, clients, options.clients, run)
+        await trio.sleep(options.warm_up)
+        before = sample()
+        await trio.sleep(options.seconds)
+        gets, took_s, client_s, *members_s = map(sub, sample(), before)
+        nursery.cancel_scope.cancel()
+    spent_s = {"busiest": max(members_s), "all members": sum(members_s), "client": client_s}
+    return {"gets": gets / took_s} | {who: 1e6 * one / gets for who, one in spent_s.items()}
 
 
 def main() -> int:
@@ -38,16 +58,22 @@ def main() -> int:
     parser.add_argument("--conns", type=int, default=10)
     parser.add_argument("--clients", type=int, default=1000)
     parser.add_argument("--keys", type=int, default=10_000)
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each load")
+    parser.add_argument("--seconds", type=float, default=3.0, help="of each load")
+    parser.add_argument("--warm-up", type=float, default=2.0, help="seconds before those")
     parser.add_argument("--pairs", type=int, default=5)
     parser.add_argument("--check", action="store_true")
     options = parser.parse_args()
     pairs = []
     print("gets a second, and microseconds of CPU time for each: without spreading, and with it")
     with running(3) as cluster:
-        load(cluster, cluster.endpoints, "fill", options)
+        trio.run(
+            fill,
+            argparse.Namespace(endpoints=cluster.endpoints, conns=1, clients=100, keys=options.keys, value_bytes=256),
+        )
         for _ in range(options.pairs):
-            alone, spread = (load(cluster, to, "get", options) for to in (cluster.leader().endpoint, cluster.endpoints))
+            alone, spread = (
+                trio.run(load, cluster, to, options) for to in (cluster.leader().endpoint, cluster.endpoints)
+            )
             print("; ".join(f"{name} {alone[name]:.0f}, {spread[name]:.0f}" for name in alone), flush=True)
             pairs.append({name: spread[name] / alone[name] for name in alone})
     ratios = {name: statistics.median(pair[name] for pair in pairs) for name in pairs[0]}
