@@ -169,6 +169,9 @@ async def many_callers_read(cluster: Cluster) -> None:
         async with _crowd(cluster, client, _CALLERS) as crowd:
             shares = await crowd.shares(0.4)
             assert max(shares.values()) < 1.3 / len(shares), f"reads are not spread: {shares}"
+            async with cluster.client() as lone:
+                members = [(await lone.range_response("k")).header.member_id for _ in range(30)]
+            assert len(set(members[-8:])) == 1, "a lone get goes to a follower"
         async with _crowd(cluster, client, 1) as crowd:
             shares = await crowd.shares(0.2)
             assert sum(shares.values()) == shares[leader], "a lone caller reads from followers"

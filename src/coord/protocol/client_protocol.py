@@ -84,11 +84,12 @@ class ShutdownNotice:
 
 @frozen
 class LeaderNotice:
-    """Who leads now. With `is_busy`, the sender does, and other members should get a share of the reads."""
+    """Who leads now."""
 
     raft_term: int
     leader_id: int
-    is_busy: bool
+    spread_from: int
+    """Unless it is 0, a client with so many open calls should read from other members too."""
 
 
 def bad_timeout(timeout: object) -> TypeError:

@@ -274,9 +274,9 @@ def hello(cluster: int, member: int, name: str, server_version: str, max_request
     )
 
 
-def leader_notice(term: int, leader: int, is_busy: bool) -> bytes:
-    """Return the message that says who leads. `is_busy` asks the client to read from other members too."""
-    return encode([int(ServerMessage.LEADER), term, leader, is_busy])
+def leader_notice(term: int, leader: int, spread_from: int) -> bytes:
+    """Return the message that says who leads. `spread_from` is 0 unless this node does, and is busy."""
+    return encode([int(ServerMessage.LEADER), term, leader, spread_from])
 
 
 def shutdown_notice(reason: str) -> bytes:

@@ -169,8 +169,8 @@ class Connection:
     awaited_term: int = 0
     term_deadline: float = NEVER
     """If the node has not shown that it knows `awaited_term` by then, all that waits for it goes elsewhere."""
-    is_busy: bool = False
-    """The node leads, and asks for fewer reads."""
+    spread_from: int = 0
+    """That of the node's last `LeaderNotice`."""
     timed_read: tuple[int, float] | None = None
     """While reads are spread: the id of one, and when it was sent."""
     read_s: float = 0.0

@@ -216,7 +216,12 @@ class ClientCore:
     def update_spreading(self) -> None:
         """Spread reads for as long as the active connection goes to a leader that is busy, but serves."""
         active = self.active
-        if active is None or not active.is_busy or active.is_degraded or active.member_id != self.rotation.leader_id:
+        if (
+            active is None
+            or not active.spread_from
+            or active.is_degraded
+            or active.member_id != self.rotation.leader_id
+        ):
             self.spreading = None
         elif self.spreading is None or self.spreading.leader is not active:
             members = min(len(self.rotation.targets), SPREAD_MEMBERS_MAX)
@@ -573,7 +578,7 @@ class ClientCore:
                     self.revision = max(self.revision, self.watches.receive(connection, message.items, now))
             elif type(message) is protocol.LeaderNotice:
                 connection.raft_term = max(connection.raft_term, message.raft_term)
-                connection.is_busy = message.is_busy and len(self.rotation.targets) > 1
+                connection.spread_from = int(message.spread_from) if len(self.rotation.targets) > 1 else 0
                 if (message.leader_id, message.raft_term) != (self.rotation.leader_id, self._leader_term):
                     self._note_leader(message.leader_id, message.raft_term, now, is_news=True)
             elif type(message) is protocol.ShutdownNotice:

@@ -53,13 +53,15 @@ class Spreading:
         return self._reads >= _READS_BEFORE_DIALING
 
     def choose(self, connections: list[Connection], reads: list[Call], now: float) -> Connection:
-        """Return the connection for these reads. The leader gets one share, and the followers all others."""
+        """Return the connection for these reads."""
         self._frames += 1
         self._turn += 1
         self._reads += len(reads)
         chosen = self.leader
-        rounds, place = divmod(self._turn, self.members)
-        is_due = place and self._frames > _FRAMES_BEFORE_SPREADING
+        # The leader gets the smallest share, because it also confirms the reads of the others.
+        rounds, place = divmod(self._turn, self.members + 1)
+        open_calls = len(reads) + sum(len(one.pending) for one in connections)
+        is_due = place and self._frames > _FRAMES_BEFORE_SPREADING and 2 * open_calls >= chosen.spread_from
         if is_due and (followers := [one for one in connections if self._serves(one, now)]):
             chosen = followers[(self._turn - rounds) % len(followers)]
             # A follower that hangs must not cost a read the usual time of an attempt.

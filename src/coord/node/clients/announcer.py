@@ -12,6 +12,7 @@ from attrs import define, field
 
 from coord.node.context import Part
 from coord.node.ports import Sink
+from coord.node.reads.reader import Reader
 from coord.protocol.server_protocol import leader_notice
 
 _PERIOD_S: Final = 0.2
@@ -21,21 +22,24 @@ _BUSY_PER_S: Final = 2_000
 _CALM_PER_S: Final = _BUSY_PER_S // 10
 """Far fewer, because the leader sees only its share of the reads that are spread."""
 _CALM_S: Final = 5.0
+_BATCH_CALLS: Final = 32
+"""Spread reads share fewer rounds. For a client with fewer open calls, that pays only if the leader is overloaded."""
 _NOTICES_PER_TURN: Final = 200
 """Each is a write to a socket. These take about 5 ms."""
 
 
 @define(eq=False)
 class Announcer(Part):
-    """Sends a notice at each change. `queued_reads` counts the reads that were served in a crowd."""
+    """Sends a notice at each change."""
 
-    queued_reads: Callable[[], int]
+    reader: Reader
     _clients: dict[Sink, Callable[[bytes], None]] = field(factory=dict)
     _due: list[Sink] = field(factory=list)
-    _announced: tuple[int, int, bool] = (0, 0, False)
+    _announced: tuple[int, int, int] = (0, 0, 0)
     _counted: int = 0
     _counted_at: float = 0.0
     _busy_until: float = 0.0
+    _spread_from: int = 0
 
     def __attrs_post_init__(self) -> None:
         self.schedule.tick.add(self._tick)
@@ -63,11 +67,14 @@ class Announcer(Part):
     def _tick(self) -> None:
         now, leader = self.clock(), self.raft.leader_id
         if (passed_s := now - self._counted_at) >= _PERIOD_S:
-            count = self.queued_reads()
+            count = self.reader.queued_reads
             if count - self._counted >= passed_s * (_CALM_PER_S if now < self._busy_until else _BUSY_PER_S):
                 self._busy_until = now + _CALM_S
-            self._counted, self._counted_at = count, now
-        news = self.raft.term, leader, leader == self.member_id and now < self._busy_until
+                self._spread_from = 1 if self.reader.is_overloaded else self._spread_from or _BATCH_CALLS
+            elif now >= self._busy_until:
+                self._spread_from = 0
+            self._counted, self._counted_at, self.reader.is_overloaded = count, now, False
+        news = self.raft.term, leader, self._spread_from if leader == self.member_id else 0
         if leader and news != self._announced:
             self._announced, self._due = news, list(self._clients)
             if self.turn():
