@@ -45,7 +45,7 @@ class Entry:
     program: str = ""
     pid: str = ""
     unit: str = ""
-    is_failure: bool = False
+    is_failure: bool = field(default=False, kw_only=True)
     """True if `message` is the error of a node that could not read its settings, and so does not know its name."""
 
 
