@@ -145,6 +145,7 @@ class _Crowd:
         readers = {name: self.cluster.node(name).reader for name in self.cluster.names}
         before, self.took_s = {name: reader.ranges_served for name, reader in readers.items()}, []
         await trio.sleep(seconds)
+        assert self.took_s, "no read is answered"
         return {name: (reader.ranges_served - before[name]) / len(self.took_s) for name, reader in readers.items()}
 
 

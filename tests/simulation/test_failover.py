@@ -1,4 +1,4 @@
-"""Whole nodes replace a silent leader early and no other, clients follow at once, and reads use all members."""
+"""Nodes replace only a silent leader early (S10), clients follow at once (S30), and reads use all members."""
 
 from __future__ import annotations
 

@@ -132,7 +132,8 @@ def raft_outages(logs: Logs) -> Iterator[Outage]:
         elif event.text("reason").startswith("no leader was heard"):
             leader = logs.name(event.text("leader"))
             # A leader that has stepped down or restarted sends nothing, although its links work.
-            if resigned_s.get((leader, event.term), inf) < at_s - 0.85:
+            silent_s = 0.0 if event.text("reason").endswith("by a quorum") else 0.85  # suspicion needs no timeout
+            if resigned_s.get((leader, event.term), inf) < at_s - silent_s:
                 continue
             unheard = _unheard_by_follower(logs, event, leader)
         else:
