@@ -6,6 +6,7 @@
     python bench/recipes.py waiters            1 000 waiters on one lock; how many requests each hand-off causes
     python bench/recipes.py expiry             10 000 leases end at one moment; the effect on others
     python bench/recipes.py sessions           10 000 sessions kept alive; the leader's share of a CPU
+    python bench/recipes.py partitions         1 000 names on 20 workers; how soon they settle after a join
 
 Open sessions are checked every 50 ms. A renewal counts as missed if a session has less time left than when its next
 renewal was due. With `--check`, the exit status is 1 if a limit is exceeded.
@@ -21,6 +22,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from functools import partial
 from multiprocessing.connection import Connection
 
 import trio
@@ -347,12 +349,55 @@ def measure_sessions(options: argparse.Namespace) -> list[Figure]:
         return trio.run(keep_alive, cluster, options)
 
 
+async def join_workers(cluster: Cluster, options: argparse.Namespace) -> list[Figure]:
+    names = [f"shard-{number}" for number in range(options.names)]
+    counts: list[int] = []
+    starts: list[str] = []
+
+    async def work(worker: int, partition: coord.Partition) -> None:
+        starts.append(partition.name)
+        counts[worker] += 1
+        try:
+            await trio.sleep_forever()
+        finally:
+            counts[worker] -= 1
+
+    async with (
+        many_clients(cluster, options.workers) as clients,
+        many_sessions(clients, options.workers, options.ttl) as sessions,
+        trio.open_nursery() as nursery,
+    ):
+        for joining in (sessions.all[:-1], sessions.all[-1:]):
+            await trio.sleep(2)
+            starts.clear()
+            began = time.perf_counter()
+            for session in joining:
+                nursery.start_soon(session.partitions, "bench/pool", names, partial(work, len(counts)))
+                counts.append(0)
+            with trio.fail_after(TIMEOUT_S):
+                while sum(counts) != len(names) or max(counts) - min(counts) > 1:  # noqa: ASYNC110
+                    await trio.sleep(0.01)
+        took_s = time.perf_counter() - began
+        nursery.cancel_scope.cancel()
+    name = f"partitions, {options.names} names on {options.workers} workers"
+    return [
+        Figure(f"{name}: settled after a join", took_s, "s", 2),
+        Figure(f"{name}: names that moved", len(starts), "", options.names // options.workers),
+    ]
+
+
+def measure_partitions(options: argparse.Namespace) -> list[Figure]:
+    with running(3) as cluster:
+        return trio.run(join_workers, cluster, options)
+
+
 FIGURES = {
     "lock": measure_lock,
     "handoff": measure_handoff,
     "waiters": measure_waiters,
     "expiry": measure_expiry,
     "sessions": measure_sessions,
+    "partitions": measure_partitions,
 }
 
 
@@ -362,6 +407,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=10.0, help="of lock and handoff")
     parser.add_argument("--contenders", type=int, default=20)
     parser.add_argument("--waiters", type=int, default=1_000)
+    parser.add_argument("--names", type=int, default=1_000)
+    parser.add_argument("--workers", type=int, default=20)
     parser.add_argument("--leases", type=int, default=10_000)
     parser.add_argument("--sessions", type=int, default=10_000, help="beside expiry, a tenth of them")
     parser.add_argument("--ttl", type=int, default=10, help="of leases and sessions, in seconds")

@@ -21,7 +21,7 @@ INTERNAL: Final = frozenset(
         "clone",
         "begin",
         "reset_after_fork",
-        "claim",
+        "Session.claim",
     }
     | {"mark_released", "mark_held", "end", "has_failed", "leave", "loss_error", "to_wire", "was_closed", "watch_key"}
 )

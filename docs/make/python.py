@@ -19,7 +19,8 @@ SECTIONS: Final = {
     "Transactions": ("version", "create_revision", "mod_revision", "value", "lease_of", "op"),
     "Watches": ("Watch",),
     "Sessions, locks and elections": ("Session", "Lock", "Leadership", "elected", "Observation", "Owner"),
-    "Barriers and queues": ("Barrier", "DoubleBarrier", "Queue"),
+    "Barriers and queues": ("Barrier", "DoubleBarrier", "Queue", "Item"),
+    "Jobs and partitions": ("Run", "RunRecord", "Partition"),
     "Settings and JSON": ("Settings", "to_json"),
     "Service discovery": ("Registration", "Discovery", "Instance"),
 }

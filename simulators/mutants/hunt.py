@@ -36,6 +36,7 @@ LISTS: Final = (
     "simulators.mutants.failover",
     "simulators.mutants.entries",
     "simulators.mutants.progress",
+    "simulators.mutants.jobs",
     "simulators.mutants.scripted",
 )
 """The default lists."""

@@ -208,7 +208,7 @@ async def _check_cleanup(report: Report, cluster: Cluster, observer: Observer) -
         await drain(client, lambda item: observer.consumed.update([item]))
         left = [pair.key async for pair in client.range("", prefix=True, keys_only=True)]
         leases = await client.leases()
-        await _check_effects(report, client)
+        await check_effects(report, client)
     report.found += observer.violations
     if not report.plan.tracks:
         # S30: if a client's node dies or is silent, it finds another in time.
@@ -229,7 +229,7 @@ async def _check_cleanup(report: Report, cluster: Cluster, observer: Observer) -
     )
 
 
-async def _check_effects(report: Report, client: Client) -> None:
+async def check_effects(report: Report, client: Client) -> None:
     """S27: fenced writes are in the order of their fences, whatever their owners believed."""
     newest = await client.range_response(EFFECT, prefix=True)
     if not newest.kvs:

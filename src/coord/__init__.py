@@ -33,7 +33,14 @@ if TYPE_CHECKING:
     from coord.client.recipes.observer.aio import Observation as Observation
     from coord.client.recipes.observer.state import Owner as Owner
     from coord.client.recipes.observer.sync import BlockingObservation as BlockingObservation
+    from coord.client.recipes.once.aio import Run as Run
+    from coord.client.recipes.once.records import RunRecord as RunRecord
+    from coord.client.recipes.once.sync import BlockingRun as BlockingRun
+    from coord.client.recipes.partitions.aio import Partition as Partition
+    from coord.client.recipes.partitions.sync import BlockingPartition as BlockingPartition
+    from coord.client.recipes.queue.aio import Item as Item
     from coord.client.recipes.queue.aio import Queue as Queue
+    from coord.client.recipes.queue.sync import BlockingItem as BlockingItem
     from coord.client.recipes.queue.sync import BlockingQueue as BlockingQueue
     from coord.client.recipes.registration.aio import Registration as Registration
     from coord.client.recipes.registration.sync import BlockingRegistration as BlockingRegistration
@@ -77,8 +84,13 @@ _NAMES = {
     "coord.client.recipes.observer.aio": "Observation",
     "coord.client.recipes.observer.state": "Owner",
     "coord.client.recipes.observer.sync": "BlockingObservation",
-    "coord.client.recipes.queue.aio": "Queue",
-    "coord.client.recipes.queue.sync": "BlockingQueue",
+    "coord.client.recipes.once.aio": "Run",
+    "coord.client.recipes.once.records": "RunRecord",
+    "coord.client.recipes.once.sync": "BlockingRun",
+    "coord.client.recipes.partitions.aio": "Partition",
+    "coord.client.recipes.partitions.sync": "BlockingPartition",
+    "coord.client.recipes.queue.aio": "Item Queue",
+    "coord.client.recipes.queue.sync": "BlockingItem BlockingQueue",
     "coord.client.recipes.registration.aio": "Registration",
     "coord.client.recipes.registration.sync": "BlockingRegistration",
     "coord.client.recipes.session.aio": "Session",

@@ -470,6 +470,10 @@ class LockTimeout(ClientError, TimeoutError):
     """The lock was not acquired within `wait` seconds; the message names the holder. No key is left behind."""
 
 
+class RunFailed(ClientError):
+    """A run of a job began and has not succeeded, and `at_most_once` forbids another."""
+
+
 class NoInstance(ClientError):
     """No instance of the service fits; the message says whether the list is current."""
 

@@ -380,3 +380,20 @@ def test_a_contender_that_may_wait_is_not_shown_as_the_holder(page: Page, client
     show(page, "#/locks?prefix=nested")
     expect(page.locator("[aria-label=Locks]")).to_contain_text(re.compile(r"nested/older.*unknown"))
     client.lease_revoke(lease)
+
+
+def test_the_runs_of_a_job_are_shown(page: Page, client: coord.BlockingClient) -> None:
+    rows = page.get_by_label("Runs", exact=True).locator("tbody tr")
+
+    def look_and_lose(run: coord.BlockingRun) -> None:
+        show(page, "#/locks?prefix=migr")
+        expect(rows).to_have_text([re.compile("migrate.*v2.*running")])
+        client.delete(run.key)
+
+    client.put_many({"once/migrant": b"", "migrant/once/runs": b"[null]"})
+    with client.session(ttl=60) as session:
+        session.once("migrate", lambda _: None, id="v1")
+        with pytest.raises(coord.errors.LockLost):
+            session.once("migrate", look_and_lose, id="v2")
+    rows.get_by_role("link").click()
+    expect(rows).to_have_text([re.compile("v2.*lost"), re.compile("v1.*succeeded")])

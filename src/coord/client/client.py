@@ -27,7 +27,9 @@ from coord.client.recipes.discovery.aio import Discovery
 from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT, KeepAlive
 from coord.client.recipes.lock.aio import KeyWatchers
 from coord.client.recipes.observer.aio import Observation
+from coord.client.recipes.once.records import RunRecord, last_runs
 from coord.client.recipes.queue.aio import Queue
+from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.settings.aio import Settings
 from coord.client.recipes.settings.state import Model
@@ -261,6 +263,10 @@ class Client(Methods):
     def queue(self, name: Key) -> Queue:
         """Return the queue `name`; its items are the keys below `name/`."""
         return Queue(self._driver, name, self._core.rotation.random)
+
+    async def runs(self, name: Key, *, timeout: float | None = None) -> list[RunRecord]:
+        """Return the last 20 runs of the job `name`, the newest first; see `Session.once`."""
+        return await run(self._driver, last_runs(name, timeout))
 
     def _probe(self, endpoint: str, timeout: float | None) -> connect:
         seconds = self._driver.seconds(timeout)

@@ -6,8 +6,9 @@ import os
 from typing import Final, TypedDict
 
 from coord.cli.command import Command
-from coord.cli.flags import Flag, Parsed, plain_int, refuse_extra_arguments, text_value
+from coord.cli.flags import Flag, Parsed, plain_int, refuse_extra_arguments, seconds_value, text_value
 from coord.cli.global_flags import Settings
+from coord.cli.signals import ttl_of
 from coord.cli.stdin import read_value
 from coord.cli.stdio import show
 from coord.tools.errors import bad_arguments
@@ -60,9 +61,10 @@ def parse_put(line: Parsed, *, may_read_stdin: bool) -> PutArguments:
 
 def _put(line: Parsed, settings: Settings) -> None:
     arguments = parse_put(line, may_read_stdin=True)
+    ttl_s = ttl_of(line) if "ttl" in line.given else None
     printer = settings.printer("put")
     with settings.writer() as client:
-        response = client.put_response(**arguments)
+        response = client.put_response(**arguments, ttl=ttl_s)
     show(printer.put(response))
 
 
@@ -81,7 +83,8 @@ put = Command(
     coord put cfg/motd < /etc/motd           # the value from standard input
     coord put -- cfg/offset -5               # a value that begins with '-'
     coord put cfg/color red --prev-kv
+    coord put maintenance on --ttl 30m       # a key that expires
     coord put node/7 up --lease=694d71ddacfda227
     """,
-    flags=PUT_FLAGS,
+    flags=(*PUT_FLAGS, Flag("ttl", "Delete the key after this time: 30, 30s or 5m.", 0, seconds_value, "SECONDS")),
 )

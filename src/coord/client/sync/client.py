@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.barrier.sync import BlockingBarrier
     from coord.client.recipes.discovery.sync import BlockingDiscovery
     from coord.client.recipes.observer.sync import BlockingObservation
+    from coord.client.recipes.once.records import RunRecord
     from coord.client.recipes.queue.sync import BlockingQueue
     from coord.client.recipes.session.sync import BlockingSession
     from coord.client.recipes.settings.state import Model
@@ -263,6 +264,13 @@ class BlockingClient(BlockingMethods):
         from coord.client.recipes.queue.sync import BlockingQueue
 
         return BlockingQueue(self._driver, name)
+
+    def runs(self, name: Key, *, timeout: float | None = None) -> list[RunRecord]:
+        """Return the last 20 runs of the job `name`, the newest first; see `Session.once`."""
+        from coord.client.recipes.once.records import last_runs
+        from coord.client.recipes.runner.sync import Runner
+
+        return Runner(self._driver).run(last_runs(name, timeout))
 
     def _probe(self, endpoint: str, timeout: float | None) -> BlockingClient:
         driver, parsed = self._driver, parse_endpoints(endpoint)

@@ -18,8 +18,16 @@ from coord.client.fence import Fence
 from coord.client.pages import is_too_large, read, read_all
 from coord.client.requests import Answer, Pairs, RangeOptions, Request
 from coord.client.sync.driver import BlockingDriver
-from coord.client.txn import Compare, Key, Operation, key_bytes, value_bytes
-from coord.errors import ResourceExhausted, Unimplemented
+from coord.client.txn import Compare, Key, Operation, integer, key_bytes, value_bytes
+from coord.errors import (
+    CoordError,
+    FenceLost,
+    InvalidArgument,
+    OwnershipLost,
+    PermissionDenied,
+    ResourceExhausted,
+    Unimplemented,
+)
 from coord.limits import DISK_USAGE_TIMEOUT_S
 from coord.protocol.ops import AlarmAction, Method, Op
 from coord.types import AlarmType, KeyValue, LeaseId, Revision
@@ -55,6 +63,7 @@ class BlockingMethods:
         value: bytes,
         *,
         lease: int = 0,
+        ttl: int | None = None,
         ignore_value: bool = False,
         ignore_lease: bool = False,
         fence: Fence | None = None,
@@ -65,9 +74,23 @@ class BlockingMethods:
         `lease` attaches the key to a lease; 0 detaches it. `ignore_value` and `ignore_lease` keep the present value or
         lease.
 
+        `ttl` makes the key expire after so many seconds, by a lease of its own.
+
         `fence` is a lock or a leadership. The write is applied only while that is held; otherwise `LockLost`,
         `LeadershipLost` or `FenceLost` is raised.
         """
+        if ttl is not None:
+            response = self.put_response(
+                key,
+                value,
+                lease=lease,
+                ttl=ttl,
+                ignore_value=ignore_value,
+                ignore_lease=ignore_lease,
+                fence=fence,
+                timeout=timeout,
+            )
+            return response.header.revision
         if lease or ignore_value or ignore_lease:
             arguments = requests.put_arguments(key, value, lease, False, ignore_value, ignore_lease)
         else:
@@ -98,6 +121,7 @@ class BlockingMethods:
         value: bytes,
         *,
         lease: int = 0,
+        ttl: int | None = None,
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
@@ -106,7 +130,21 @@ class BlockingMethods:
     ) -> r.PutResponse:
         """Put a key as `put` does, and return the whole response; `prev_kv` adds the previous pair."""
         request = requests.put(key, value, lease, prev_kv, ignore_value, ignore_lease, fence)
-        return self._driver.send(request, timeout)
+        if ttl is None:
+            return self._driver.send(request, timeout)
+        if integer(ttl) < 1:
+            raise ValueError(f"a TTL is 1 second or more, not {ttl}")
+        if lease or ignore_lease:
+            raise ValueError("a key with a TTL gets a lease of its own: give either a TTL or a lease")
+        deadline = self._driver.now() + self._driver.seconds(timeout)
+        lease = self.lease_grant(ttl, timeout=timeout).id
+        request = requests.put(key, value, lease, prev_kv, ignore_value, False, fence)
+        try:
+            return self._driver.send(request, deadline - self._driver.now())
+        except (InvalidArgument, PermissionDenied, FenceLost, OwnershipLost):
+            with suppress(CoordError):
+                self.lease_revoke(lease, timeout=self._driver.cleanup_timeout_s)
+            raise
 
     def get(
         self, key: Key, *, revision: int = 0, serializable: bool = False, timeout: float | None = None

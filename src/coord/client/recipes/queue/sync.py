@@ -4,15 +4,34 @@ from __future__ import annotations
 
 import threading
 import time
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
+from typing import cast
 
 from coord.client import forks
 from coord.client.clock import ends_at
+from coord.client.recipes.lock.sync import BlockingLock
 from coord.client.recipes.queue import steps
+from coord.client.recipes.queue.claim import ATTEMPTS, Consumer, consumer_of
 from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import Runner
+from coord.client.recipes.session.sync import BlockingSession
+from coord.client.recipes.work.sync import BlockingWorkContext
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, key_bytes, value_bytes
+
+
+class BlockingItem(BlockingLock):
+    """An item that this worker holds; made by `BlockingQueue.claim`. Pass it to writes as `fence=item`, like a lock."""
+
+    @property
+    def value(self) -> bytes:
+        """What was put."""
+        return self._contender.value
+
+    @property
+    def attempt(self) -> int:
+        """How often it was claimed, this time included."""
+        return cast("Consumer", self._contender).attempt
 
 
 class BlockingQueue:
@@ -24,8 +43,7 @@ class BlockingQueue:
 
     Any number of programs may put and take. Threads that share this object take turns.
 
-    An item that was taken is gone from the cluster. If the consumer crashes, the item is lost unless it is stored
-    elsewhere.
+    An item that `get` has taken is gone from the cluster, and is lost if the consumer crashes. `claim` loses none.
     """
 
     def __init__(self, driver: BlockingDriver, name: Key) -> None:
@@ -43,6 +61,21 @@ class BlockingQueue:
         value, random, runner = value_bytes(value), self._driver.rotation.random, Runner(self._driver)
         while not runner.run(steps.put(self._prefix, random.getrandbits(steps.ID_BITS), value)):
             pass
+
+    def claim(
+        self, session: BlockingSession, *, attempts: int = ATTEMPTS, wait: float | None = None
+    ) -> AbstractContextManager[BlockingItem]:
+        """Hold the first item while the block runs: `with queue.claim(session) as item: ...`.
+
+        The item is gone when the block ends without an error. After an error, a cancellation or a lost session it comes
+        back. After `attempts` such claims it moves to the queue `name/set-aside`.
+
+        Entering waits for an item. After `wait` seconds it raises `LockTimeout`, a `TimeoutError`. If the claim
+        is lost, the block raises `LockLost`, as that of a lock does. A session may hold many claims.
+        """
+        number = self._driver.rotation.random.getrandbits(steps.ID_BITS)
+        consumer = consumer_of(session.lease_deadline, self._prefix, number, attempts)
+        return BlockingWorkContext(session, BlockingItem, consumer, wait)
 
     def get(self, timeout: float | None = None) -> bytes:
         """Wait for the first item, remove it, and return it. It waits through any outage.

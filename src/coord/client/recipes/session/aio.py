@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
+from datetime import timedelta
 from typing import Any
 
 from coord.client.clock import Clock
@@ -15,10 +17,16 @@ from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.lease.keepalive import KeepAlive
 from coord.client.recipes.lock.aio import KeyWatchers, Lock, LockContext
 from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
+from coord.client.recipes.once.aio import Run
+from coord.client.recipes.once.steps import AlreadyDone, caller_of, class_name, job_of
+from coord.client.recipes.partitions.aio import Partition, work_on_share
+from coord.client.recipes.partitions.steps import worker_of
 from coord.client.recipes.registration.aio import Registration
 from coord.client.recipes.registration.checks import CheckFunction, Health, schedule_of
 from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
+from coord.client.recipes.work.aio import WorkContext
 from coord.client.txn import Key
+from coord.errors import LockLost
 from coord.runtime.loop import Nursery
 
 
@@ -150,6 +158,58 @@ class Session(LeaseHolder):
         Entering raises `SessionLost` if the session is lost; a loss inside the block does not end it.
         """
         return DoubleBarrier(self, party_of(self.lease_deadline, name, parties))
+
+    # -- jobs
+
+    async def once(
+        self,
+        name: Key,
+        work: Callable[[Run], Awaitable[object]],
+        *,
+        every: float | str | timedelta | None = None,
+        id: str | None = None,  # noqa: A002
+        at_most_once: bool = False,
+        wait: float | None = None,
+    ) -> bool:
+        """Run `work(run)` in one caller of many, once for each period or id. Return whether this caller has run it.
+
+        - `every`: the period, in seconds or as text such as `"1h"`. This host's clock says which period it is.
+        - `id`: a text in place of a period, such as the version of a migration.
+        - `at_most_once`: never repeat a run that began. If that has not succeeded, raise `RunFailed`.
+        - `wait`: as for `lock`.
+
+        The other callers wait for the success. If the work raises, its caller gets the error, and the next one runs it.
+        Runs of one name never overlap, because each holds a lock. Its loss raises `LockLost`.
+
+        A crash between the work and its record repeats the work.
+        """
+        caller = caller_of(self.lease_deadline, job_of(name, every, id, at_most_once, time.time), class_name)
+        try:
+            async with WorkContext(self, self._key_watchers, Run, caller, wait) as run:
+                await work(run)
+        except AlreadyDone:
+            return False
+        return True
+
+    async def partitions(
+        self, group: Key, names: Iterable[str], work: Callable[[Partition], Awaitable[object]]
+    ) -> None:
+        """Share `names` evenly with the other workers of `group`, and run `work(partition)` for each name of this one.
+
+        Each name gets a task. It is cancelled, and has ended, before the name moves.
+
+        All workers must give the same names. One that joins or leaves moves only its share. Work that returns keeps its
+        name. If work raises, this worker leaves the group, and the call raises that error.
+
+        The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the session is lost.
+        """
+        worker = worker_of(self.lease_deadline, group, names)
+        try:
+            async with LockContext(self, self._key_watchers, Lock, worker, None):
+                await work_on_share(self.driver, worker, work)
+        except LockLost:
+            if not self.was_closed:
+                raise
 
     # -- service discovery
 

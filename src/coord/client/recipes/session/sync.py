@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
+from datetime import timedelta
 from typing import Any
 
 from coord.client.recipes.barrier.steps import party_of
@@ -12,10 +14,16 @@ from coord.client.recipes.election.sync import BlockingLeadership
 from coord.client.recipes.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
 from coord.client.recipes.lock.sync import BlockingLock, BlockingLockContext
+from coord.client.recipes.once.steps import AlreadyDone, caller_of, class_name, job_of
+from coord.client.recipes.once.sync import BlockingRun
+from coord.client.recipes.partitions.steps import worker_of
+from coord.client.recipes.partitions.sync import BlockingPartition, work_on_share
 from coord.client.recipes.registration.checks import Health, schedule_of
 from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
 from coord.client.recipes.registration.sync import BlockingRegistration
+from coord.client.recipes.work.sync import BlockingWorkContext, require_plain
 from coord.client.txn import Key
+from coord.errors import LockLost
 
 
 class BlockingSession(BlockingLeaseHolder):
@@ -129,6 +137,58 @@ class BlockingSession(BlockingLeaseHolder):
         the end of the block.
         """
         return BlockingLockContext(self, BlockingLeadership, election_of(self.lease_deadline, name, value), wait)
+
+    # -- jobs
+
+    def once(
+        self,
+        name: Key,
+        work: Callable[[BlockingRun], object],
+        *,
+        every: float | str | timedelta | None = None,
+        id: str | None = None,  # noqa: A002
+        at_most_once: bool = False,
+        wait: float | None = None,
+    ) -> bool:
+        """Run `work(run)` in one caller of many, once for each period or id. Return whether this caller has run it.
+
+        - `every`: the period, in seconds or as text such as `"1h"`. This host's clock says which period it is.
+        - `id`: a text in place of a period, such as the version of a migration.
+        - `at_most_once`: never repeat a run that began. If that has not succeeded, raise `RunFailed`.
+        - `wait`: as for `lock`.
+
+        The other callers wait for the success. If the work raises, its caller gets the error, and the next one runs it.
+        Runs of one name never overlap, because each holds a lock. Its loss raises `LockLost`.
+
+        A crash between the work and its record repeats the work.
+        """
+        require_plain(work)
+        caller = caller_of(self.lease_deadline, job_of(name, every, id, at_most_once, time.time), class_name)
+        try:
+            with BlockingWorkContext(self, BlockingRun, caller, wait) as run:
+                work(run)
+        except AlreadyDone:
+            return False
+        return True
+
+    def partitions(self, group: Key, names: Iterable[str], work: Callable[[BlockingPartition], object]) -> None:
+        """Share `names` evenly with the other workers of `group`, and run `work(partition)` for each name of this one.
+
+        Each name gets a thread. It has to return when `partition.lost` is set, and only then does the name move.
+
+        All workers must give the same names. One that joins or leaves moves only its share. Work that returns keeps its
+        name. If work raises, this worker leaves the group, and the call raises that error.
+
+        The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the session is lost.
+        """
+        require_plain(work)
+        worker = worker_of(self.lease_deadline, group, names)
+        try:
+            with BlockingLockContext(self, BlockingLock, worker, None):
+                work_on_share(self, worker, work)
+        except LockLost:
+            if not self.was_closed:
+                raise
 
     # -- service discovery
 

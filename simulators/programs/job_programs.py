@@ -1,0 +1,154 @@
+"""Programs that run jobs once, claim items and share partitions, and what an outsider sees of them."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+import trio
+from attrs import define, field
+
+import coord
+from coord.errors import CoordError, RunFailed
+from coord.testing.cluster import Cluster
+from simulators.programs.beliefs import Belief, Observer, Owned
+from simulators.programs.recipe_programs import EFFECT, QUEUE, TTL_S
+
+NAMES: Final = tuple(f"shard-{number}" for number in range(7))
+ATTEMPTS: Final = 2
+PERIOD_S: Final = 4.0
+REPORT: Final = "report"
+PAYMENT: Final = "payment"
+"""The job that runs at most once."""
+
+
+class WorkFailed(Exception):
+    """An error of the program's own."""
+
+
+@define(eq=False)
+class JobObserver(Observer):
+    """Also knows what work has begun, and what has ended."""
+
+    began: Counter[str] = field(factory=Counter)
+    finished: set[str] = field(factory=set)
+    """The work that has run to its end."""
+    recorded: set[str] = field(factory=set)
+    """The work whose success a recipe has reported."""
+    working: dict[str, tuple[str, coord.Session]] = field(factory=dict)
+    """Who works on each name."""
+
+    @contextmanager
+    def owning(self, owned: Owned, name: str, kind: str, run: str, session: coord.Session) -> Iterator[None]:
+        """Check an owner. While a session lives, its work must have ended before the next owner's begins."""
+        self.enter(Belief(owned, name, kind, run))
+        if (other := self.working.get(name)) and other[0] in self.running.values() and not other[1].is_lost:
+            self.report_violation(f"{run} owns {name} while {other[0]} still works on it")
+        own = self.working[name] = run, session
+        try:
+            yield
+        finally:
+            if self.working.get(name) is own:
+                del self.working[name]
+
+    def begin(self, work: str, times_max: int) -> None:
+        """Check work that begins."""
+        self.began[work] += 1
+        self.happened["repeats"] += self.began[work] > 1
+        if work in self.recorded:
+            self.report_violation(f"{work} is repeated after its recorded success")
+        if self.began[work] > times_max:
+            self.report_violation(f"{work} began {self.began[work]} times")
+
+    def succeed(self, work: str) -> None:
+        """Check a success that a recipe reports."""
+        self.recorded.add(work)
+        if work not in self.finished:
+            self.report_violation(f"{work} counts as done, and nobody finished it")
+
+
+@define(eq=False)
+class JobProgram:
+    """One run of a program."""
+
+    cluster: Cluster
+    observer: JobObserver
+    randomness: random.Random
+    run: str
+
+    async def main(self) -> None:
+        """Use all three recipes under one session after the other, until the end."""
+        while not self.observer.is_over:
+            with suppress(CoordError):
+                async with (
+                    self.cluster.client(timeout=self.randomness.choice((1.0, 4.0))) as client,
+                    client.session(ttl=TTL_S) as session,
+                    trio.open_nursery() as nursery,
+                ):
+                    for step in (self._once, self._put, self._claim, self._claim, self._share):
+                        nursery.start_soon(self._repeat, step, client, session)
+                    while not (session.is_lost or self.observer.is_over):  # noqa: ASYNC110
+                        await trio.sleep(0.5)
+                    self.observer.happened["sessions lost"] += session.is_lost
+                    nursery.cancel_scope.cancel()
+            await trio.sleep(0.2)
+
+    async def _repeat(self, step: Callable[..., Awaitable[None]], client: coord.Client, session: coord.Session) -> None:
+        while True:
+            await trio.sleep(self.randomness.choice((0.1, 1.0, 3.0)))
+            limit_s = 1000.0 if self.observer.is_calm else self.randomness.choice((0.03, 1.0, 8.0, 8.0, 1000.0))
+            with trio.move_on_after(limit_s * self.randomness.uniform(0.3, 1)), suppress(CoordError, WorkFailed):
+                await step(client, session)
+
+    async def _work(self, work: str, times_max: int) -> None:
+        self.observer.begin(work, times_max)
+        await trio.sleep(self.randomness.choice((0.0, 0.1, 0.1 if self.observer.is_calm else 3.0)))
+        if self.randomness.random() < 0.35:
+            raise WorkFailed
+        self.observer.finished.add(work)
+
+    async def _once(self, client: coord.Client, session: coord.Session) -> None:
+        name = self.randomness.choice((REPORT, REPORT, PAYMENT))
+        period = str(int(trio.current_time() / PERIOD_S) + self.randomness.choice((0, 0, 0, -1, 1000)))
+
+        async def work(run: coord.Run) -> None:
+            with self.observer.owning(run, name, "job", self.run, session):
+                await self._work(f"{name} {period}", 1 if name == PAYMENT else 1000)
+                await client.put(EFFECT + name, b"%d" % run.fence, fence=run)
+
+        try:
+            has_run = await session.once(name, work, id=period, at_most_once=name == PAYMENT)
+        except RunFailed:
+            self.observer.happened["repeats refused"] += 1
+        else:
+            self.observer.happened["runs spared"] += not has_run
+            self.observer.succeed(f"{name} {period}")
+
+    async def _put(self, client: coord.Client, _: coord.Session) -> None:
+        if not self.observer.is_calm:
+            item = b"item %d" % len(self.observer.put)
+            self.observer.put[item] = False
+            await client.queue(QUEUE).put(item)
+            self.observer.put[item] = True
+
+    async def _claim(self, client: coord.Client, session: coord.Session) -> None:
+        async with client.queue(QUEUE).claim(session, attempts=ATTEMPTS) as item:
+            with self.observer.owning(item, item.value.decode(), "item", self.run, session):
+                await self._work(item.value.decode(), min(item.attempt, ATTEMPTS))
+        self.observer.succeed(item.value.decode())
+
+    async def _share(self, client: coord.Client, session: coord.Session) -> None:
+        async def work(partition: coord.Partition) -> None:
+            with self.observer.owning(partition, partition.name, "partition", self.run, session):
+                try:
+                    await client.put(EFFECT + partition.name, b"%d" % partition.fence, fence=partition)
+                    await trio.sleep_forever()
+                except trio.Cancelled:
+                    with trio.CancelScope(shield=True):
+                        await trio.sleep(0.25)
+                    raise
+
+        await session.partitions("pool", NAMES, work)

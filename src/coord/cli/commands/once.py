@@ -1,0 +1,136 @@
+"""`coord once` runs a command on one host of many, and `coord runs` shows its last runs."""
+
+from __future__ import annotations
+
+import os
+import time
+from typing import Final
+
+from attrs import asdict
+
+from coord.cli.command import Command
+from coord.cli.commands.lock import _run
+from coord.cli.flags import Flag, Parsed, duration_value, refuse_extra_arguments, text_value
+from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.output.printer import Report
+from coord.cli.output.rows import go_duration
+from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
+from coord.cli.stdio import show, show_message
+from coord.cli.waiting import holding
+from coord.client.recipes.once.records import FAILED, INDEX, SUCCEEDED, RunRecord
+from coord.client.recipes.once.steps import AlreadyDone, caller_of, class_name, job_of
+from coord.client.recipes.once.sync import BlockingRun
+from coord.client.recipes.session.sync import BlockingSession
+from coord.client.recipes.work.sync import BlockingWorkContext
+from coord.client.sync.client import BlockingClient
+from coord.errors import PermissionDenied
+from coord.moments import local_time
+from coord.printable import printable
+from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.guardian.launcher import check_executable
+
+_USAGE: Final = "<name> (--every PERIOD | --id ID) -- command [arguments]"
+_HEADER: Final = ("name", "for", "status", "client", "began", ">took", ">fence")
+
+
+def _once(line: Parsed, settings: Settings) -> None:
+    if len(line.words) < 2 or line.after_dashes not in (None, len(line.words) - 1):
+        raise bad_arguments("once takes one name and a command", f"coord once {_USAGE}")
+    if ("every" in line.given) == ("id" in line.given):
+        raise bad_arguments("once takes either --every or --id", f"coord once {_USAGE}")
+    name, *command = line.words
+    with cluster_errors():
+        job = job_of(name, line.given.get("every"), line.given.get("id"), line.on("at-most-once"), time.time)
+    ttl_s, wait_s = ttl_of(line), line.seconds("wait") if "wait" in line.given else None
+    check_executable(command)
+
+    def begin(session: BlockingSession, left_s: float | None) -> BlockingWorkContext[BlockingRun]:
+        return BlockingWorkContext(session, BlockingRun, caller_of(session.lease_deadline, job, _describe), left_s)
+
+    with interruptible(), settings.client(exactly_once=True) as client:
+        try:
+            with holding(client, ttl_s, begin, wait_s) as (session, run):
+                os.environ["COORD_ONCE_ID"] = run.id
+                _run(command, session, run)
+        except AlreadyDone:
+            pass  # in silence, because cron mails all output
+        except Interrupted:
+            raise interrupted_waiting() from None
+
+
+def _describe(error: BaseException) -> str:
+    return f"exit status {error.status}" if isinstance(error, CommandError) else class_name(error)
+
+
+def _runs(line: Parsed, settings: Settings) -> None:
+    refuse_extra_arguments(line, 1)
+    printer = settings.printer("report")
+    with settings.client() as client:
+        found = [(line.words[0], run) for run in client.runs(line.words[0])] if line.words else _newest(client)
+    rows, items = [_row(*one) for one in found], [{"name": name, **asdict(run)} for name, run in found]
+    show(printer.report(Report("runs", _HEADER, rows, {}, [] if rows else ["No run was found."], items)))
+
+
+def _newest(client: BlockingClient) -> list[tuple[str, RunRecord]]:
+    found = []
+    for kv in client.range(INDEX, prefix=True, keys_only=True):
+        name = os.fsdecode(kv.key.removeprefix(INDEX))
+        try:
+            found += [(name, run) for run in client.runs(name)[:1]]
+        except PermissionDenied:
+            continue
+        except ValueError as error:
+            show_message(printable(f"Warning: {error}"))
+    return found
+
+
+def _row(name: str, run: RunRecord) -> list[str]:
+    status = ", ".join(filter(None, (run.status, run.error, "early" * run.is_early)))
+    took = go_duration(run.took_ms / 1000) if run.status in (SUCCEEDED, FAILED) else ""
+    return [name, run.id, status, run.client, local_time(run.began_ms), took, str(run.fence)]
+
+
+once = Command(
+    "once",
+    _once,
+    usage=_USAGE,
+    text="""
+    Run a command on one host of many, once for each period or id.
+
+    The other callers wait for its success, and then exit with 0. So do those that come later. If the command fails, its
+    caller exits with its status. Then the next caller runs it, and also if the host dies. A crash between the
+    command and its record repeats the command.
+
+    Runs of one name never overlap. The command runs as under 'coord lock', with the fencing token in COORD_LOCK_REV.
+    COORD_ONCE_ID has the id or the start of the period. 'coord runs' shows the last runs.
+    """,
+    examples="""
+    coord once report --every 1h -- ./report.sh     # in the crontab of every host
+    coord once migrate --id v42 -- ./migrate.sh     # in the start script of every replica
+    """,
+    flags=(
+        Flag("every", "Once in each such period of this host's clock: 15m, 1h, 1d.", "", text_value, "PERIOD"),
+        Flag("id", "Once for this id.", "", text_value, "ID"),
+        Flag("at-most-once", "Never repeat a run that began. Exit with 1 if it has not succeeded."),
+        TTL,
+        Flag(
+            "wait",
+            "How long to wait for the cluster and other runs; by default for ever.",
+            "",
+            duration_value,
+            "DURATION",
+        ),
+    ),
+)
+
+runs = Command(
+    "runs",
+    _runs,
+    usage="[name]",
+    text="""
+    Show the last runs of a job of 'coord once', or the newest run of each job.
+
+    A run is "lost" if it lost its lock before it had recorded its end, for example because its host died.
+    """,
+    examples="coord runs\ncoord runs report -w json",
+)

@@ -1,0 +1,1 @@
+"""A job that runs once for each period or id, across hosts."""

@@ -1,0 +1,81 @@
+"""The keys of a job, and the records of its runs. Pure. `ui/views/runs.js` reads them too."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from attrs import asdict, evolve, fields, frozen
+
+from coord.client import op, requests
+from coord.client.recipes.runner.steps import Steps, call
+from coord.client.recipes.work.steps import checked_name, ranges_of
+from coord.client.txn import Key
+from coord.types import KeyValue
+
+INDEX: Final = b"once/"
+"""An empty key below this prefix names each job, so that jobs can be listed."""
+RUNS: Final = b"runs"
+LOCK: Final = b"lock/"
+RUNNING: Final = "running"
+SUCCEEDED: Final = "succeeded"
+FAILED: Final = "failed"
+LOST: Final = "lost"
+
+
+@frozen
+class RunRecord:
+    """A run of a job; see `Session.once`."""
+
+    id: str
+    """The id, or the start of the period."""
+    client: str
+    """The name of the client that ran it."""
+    fence: int
+    began_ms: int
+    """The Unix time on that client's clock."""
+    took_ms: int
+    """0 unless it has succeeded or failed."""
+    status: str
+    """`running`, `succeeded`, `failed`, or `lost` if it lost its lock before it had recorded its end."""
+    error: str
+    """The exit status, or the class of the exception."""
+    is_early: bool
+    """True if the client's clock was far ahead, and the period had not begun."""
+
+
+def prefix_of(name: Key) -> bytes:
+    """Return the prefix of a job's keys. Raises `ValueError` for a bad name."""
+    return checked_name(name, "the name of a job").encode() + b"/once/"
+
+
+def encode(runs: Sequence[RunRecord]) -> bytes:
+    """Return the value that holds some records."""
+    return json.dumps([asdict(run) for run in runs], separators=(",", ":")).encode()
+
+
+def decode(found: Sequence[KeyValue]) -> list[RunRecord]:
+    """Return the records in a key, if it was found. Raises `ValueError`, since a guess could repeat a job."""
+    if not found:
+        return []
+    with suppress(ValueError, TypeError, KeyError, RecursionError):
+        rows, known = json.loads(found[0].value), fields(RunRecord)
+        if all(type(row[one.name]).__name__ == one.type for row in rows for one in known):
+            return [RunRecord(*(row[one.name] for one in known)) for row in rows]
+    raise ValueError(f"the key {found[0].key.decode()!r} holds no record of runs: delete it, or choose another name")
+
+
+def ended(run: RunRecord) -> RunRecord:
+    """Return the record of a run that no longer has the lock."""
+    return evolve(run, status=LOST) if run.status == RUNNING else run
+
+
+def last_runs(name: Key, timeout: float | None) -> Steps[list[RunRecord]]:
+    """Return the last runs of a job, the newest first."""
+    prefix = prefix_of(name)
+    gets = [op.get(prefix + RUNS), op.get(prefix + LOCK, prefix=True, keys_only=True)]
+    runs, contenders = ranges_of((yield from call(requests.txn([], gets, []), timeout)).answer)
+    fences = {kv.create_revision for kv in contenders.kvs}
+    return [run if run.fence in fences else ended(run) for run in decode(runs.kvs)]

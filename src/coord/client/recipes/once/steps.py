@@ -1,0 +1,179 @@
+"""The steps of a job that runs once for each period or id. Pure: the clock is an argument.
+
+A caller takes the job's lock, and reads the mark of its period or id. The mark is the record of the last run for it.
+Marks are compared only for equality, and the first written is dropped first. So a wrong date hides no other period.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import timedelta
+from typing import Final
+
+from attrs import define, evolve, field, frozen
+
+from coord.client import locks, op, requests
+from coord.client.clock import Clock
+from coord.client.name import client_name
+from coord.client.recipes.lease.deadline import LeaseDeadline
+from coord.client.recipes.once import records
+from coord.client.recipes.once.periods import period_at, period_s
+from coord.client.recipes.once.records import FAILED, RUNNING, SUCCEEDED, RunRecord
+from coord.client.recipes.outages import WAIT_LOG
+from coord.client.recipes.runner.steps import Steps
+from coord.client.recipes.work.steps import Work, checked_name, ranges_of
+from coord.client.txn import Key, Operation, mod_revision
+from coord.errors import FenceLost, PermissionDenied, RunFailed, Unimplemented
+from coord.protocol.locks import LockKind
+from coord.types import SortOrder, SortTarget
+
+RUNS_KEPT: Final = 20
+PERIODS_KEPT: Final = 100
+IDS_KEPT: Final = 10_000
+_SKEW_S_MIN: Final = 30
+"""A clock is wrong if it is ahead of the cluster's by half a period, and at least by this time."""
+
+
+class AlreadyDone(Exception):
+    """A run for this period or id has succeeded."""
+
+
+@frozen
+class Job:
+    """What a caller asks for. `every_s` is 0 if the caller gave the id."""
+
+    name: str
+    id: str
+    every_s: int
+    at_most_once: bool
+    unix_time: Clock
+
+    @property
+    def prefix(self) -> bytes:
+        """The prefix of all its keys."""
+        return records.prefix_of(self.name)
+
+    @property
+    def marks(self) -> bytes:
+        """The prefix of its marks."""
+        return self.prefix + (b"period/" if self.every_s else b"id/")
+
+    @property
+    def mark(self) -> bytes:
+        """The key of the mark for this period or id."""
+        return self.marks + self.id.encode()
+
+
+def job_of(
+    name: Key, every: float | str | timedelta | None, run_id: str | None, at_most_once: bool, unix_time: Clock
+) -> Job:
+    """Check a caller's arguments, and fix the period before any wait. Raises `ValueError`."""
+    name = checked_name(name, "the name of a job")
+    if every is None and run_id is not None:
+        return Job(name, checked_name(run_id, "an id"), 0, at_most_once, unix_time)
+    if every is None or run_id is not None:
+        raise ValueError("give either every= or id=")
+    every_s = period_s(every)
+    return Job(name, period_at(unix_time(), every_s), every_s, at_most_once, unix_time)
+
+
+@define(eq=False, kw_only=True)
+class Caller(Work):
+    """A contender for a run of a job."""
+
+    job: Job
+    describe_error: Callable[[BaseException], str]
+    _runs: list[RunRecord] = field(factory=list, init=False)
+    """The last runs, with its own in front."""
+    _began_at: float = field(default=0.0, init=False)
+
+    def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
+        """Return True once its run has begun. Raises `AlreadyDone` or `RunFailed` if there is nothing to run."""
+        wrong_by_s = yield from self._clock_error_s(tries_once)
+        # A late caller need not wait for the run of another period or id.
+        yield from self._read_mark(wrong_by_s, tries_once)
+        if not (yield from super().enter(tries_once=tries_once, on_node=on_node)):
+            return False
+        last, revision = yield from self._read_mark(wrong_by_s, tries_once)
+        if last is not None and self.job.at_most_once:
+            raise RunFailed(
+                f"{self.name} began for {last.id} on {last.client} and has not succeeded "
+                f"({last.error or 'its end is unknown'}): it runs at most once, so check its work by hand"
+            )
+        try:
+            yield from self._begin(revision, wrong_by_s, tries_once)
+        except FenceLost:
+            raise self._key_deleted() from None
+        return True
+
+    def note_outcome(self, error: BaseException | None) -> None:
+        """Complete the record of its run."""
+        status, text = (SUCCEEDED, "") if error is None else (FAILED, self.describe_error(error))
+        took_ms = round((self.lease_deadline.clock() - self._began_at) * 1000)
+        self._runs[0] = evolve(self._runs[0], status=status, error=text, took_ms=took_ms)
+        self.unrecorded = requests.txn([], self._puts(), [], fence=self.guard)
+
+    def _clock_error_s(self, tries_once: bool) -> Steps[float]:
+        """Return how far the caller's clock is ahead of the cluster's if it is wrong, and else 0."""
+        if self.job.every_s:
+            # Read before the call, so that a slow answer makes no clock look wrong.
+            now_s = self.job.unix_time()
+            with suppress(Unimplemented, PermissionDenied):
+                reply = yield from self._call(locks.locks(self.job.prefix), tries_once)
+                if (ahead_s := now_s - reply.answer.now_ms / 1000) > max(self.job.every_s / 2, _SKEW_S_MIN):
+                    return ahead_s
+        return 0.0
+
+    def _read_mark(self, wrong_by_s: float, tries_once: bool) -> Steps[tuple[RunRecord | None, int]]:
+        """Return the mark and its revision. Raises `AlreadyDone`."""
+        found = (yield from self._call(requests.range_(self.job.mark, {}, 0), tries_once)).answer.kvs
+        last = next(iter(records.decode(found)), None)
+        if last is not None and last.status == SUCCEEDED:
+            # A run under a wrong date must not take the place of the real one.
+            is_void = last.is_early and not wrong_by_s and not self.job.at_most_once
+            if not is_void:
+                raise AlreadyDone
+        return last, found[0].mod_revision if found else 0
+
+    def _begin(self, mark_revision: int, wrong_by_s: float, tries_once: bool) -> Steps[None]:
+        job = self.job
+        oldest = op.get(
+            job.marks, prefix=True, keys_only=True, limit=1, sort_target=SortTarget.MOD, sort_order=SortOrder.ASCEND
+        )
+        read = requests.txn([], [op.get(job.prefix + records.RUNS), oldest], [])
+        runs, marks = ranges_of((yield from self._call(read, tries_once)).answer)
+        earlier = [records.ended(run) for run in records.decode(runs.kvs)]
+        if not earlier:
+            # A user who may write only below the job's name can still run it.
+            with suppress(PermissionDenied):
+                yield from self._call(requests.txn([], [op.put(records.INDEX + job.name.encode())], []), tries_once)
+        lease = yield from self._call(requests.lease_time_to_live(self.lease_deadline.lease, False), tries_once)
+        who, now_s = client_name(lease.answer.holder.name if lease.answer.holder else ""), job.unix_time()
+        is_early = wrong_by_s > 0 and period_at(now_s - wrong_by_s, job.every_s) < job.id
+        if is_early:
+            WAIT_LOG.warning("%s runs early: this clock is %d s ahead of the cluster's", self.name, wrong_by_s)
+        own = RunRecord(job.id, who, self.create_revision, int(now_s * 1000), 0, RUNNING, "", is_early)
+        self._runs = [own, *earlier][:RUNS_KEPT]
+        writes = self._puts()
+        if not mark_revision and marks.count >= (PERIODS_KEPT if job.every_s else IDS_KEPT):
+            writes.append(op.delete(marks.kvs[0].key))
+        # Without the compare, a late copy of this write could replace the record of the success.
+        is_first = mod_revision(job.mark) < mark_revision + 1
+        yield from self._call(requests.txn([is_first], writes, [], fence=self.guard), tries_once)
+        self._began_at = self.lease_deadline.clock()
+
+    def _puts(self) -> list[Operation]:
+        job, runs = self.job, self._runs
+        return [op.put(job.mark, records.encode(runs[:1])), op.put(job.prefix + records.RUNS, records.encode(runs))]
+
+
+def class_name(error: BaseException) -> str:
+    """Describe an error without its message, which may hold secrets."""
+    return type(error).__name__
+
+
+def caller_of(lease_deadline: LeaseDeadline, job: Job, describe_error: Callable[[BaseException], str]) -> Caller:
+    """Return a contender for a run."""
+    title, prefix, kind = f"job {job.name!r}", job.prefix + records.LOCK, int(LockKind.PLAIN)
+    return Caller(lease_deadline, title, prefix, kind, job.id.encode(), job=job, describe_error=describe_error)

@@ -1,0 +1,1 @@
+"""Names that workers share evenly."""

@@ -1,0 +1,30 @@
+"""Records the outcome of an `async with` block."""
+
+from __future__ import annotations
+
+from types import TracebackType
+from typing import cast
+
+from coord.client.recipes.lock.aio import LockContext, Owned
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.work.steps import Work
+
+
+class WorkContext(LockContext[Owned]):
+    """Holds a `Work`. Its block ends without an error only if the cluster has recorded the success."""
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        owned = self._held
+        if owned is not None and not owned.is_lost:
+            work = cast("Work", owned._contender)
+            try:
+                work.note_outcome(error)
+                # A failure is recorded on leaving, where no cancellation can take the place of its error.
+                if error is None:
+                    await run(self._session.driver, work.record())
+            except BaseException as raised:
+                await super().__aexit__(type(raised), raised, raised.__traceback__)
+                raise
+        return await super().__aexit__(kind, error, trace)

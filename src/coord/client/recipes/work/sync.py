@@ -1,0 +1,47 @@
+"""Records the outcome of a `with` block."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from inspect import iscoroutinefunction
+from types import TracebackType
+from typing import cast
+
+from coord.client.clock import ends_at
+from coord.client.recipes.lock.sync import BlockingLockContext, Owned
+from coord.client.recipes.runner.steps import StepsTimeout
+from coord.client.recipes.runner.sync import Runner
+from coord.client.recipes.work.steps import Work
+from coord.errors import CoordError
+
+
+def require_plain(work: object) -> None:
+    """Raise `TypeError` unless a thread can run `work`. An async function would seem to succeed, and do nothing."""
+    if not callable(work) or iscoroutinefunction(work):
+        raise TypeError(f"the blocking client takes a plain function as its work, not {work!r:.60}")
+
+
+class BlockingWorkContext(BlockingLockContext[Owned]):
+    """Holds a `Work`; like `WorkContext`, for threads."""
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            self._record(error)
+        except BaseException as raised:
+            super().__exit__(type(raised), raised, raised.__traceback__)
+            raise
+        super().__exit__(kind, error, trace)
+
+    def _record(self, error: BaseException | None) -> None:
+        owned, driver = self._this_thread.held or self._held, self._session.driver
+        if owned is None or owned.is_lost:
+            return
+        work = cast("Work", owned._contender)
+        work.note_outcome(error)
+        if error is None:
+            Runner(driver).run(work.record())
+        elif isinstance(error, Exception):
+            with suppress(CoordError, StepsTimeout):
+                Runner(driver).run(work.record(), ends_at(driver.timeout))

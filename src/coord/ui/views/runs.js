@@ -1,0 +1,67 @@
+// The last runs of the jobs of `coord once`. client/recipes/once/records.py defines their keys.
+
+import { h } from "../page/dom.js";
+import { duration, lenient, printable } from "../page/format.js";
+import { live } from "../page/live.js";
+import { NONE, allowed, badge, card, command, loaded, state, table, time } from "../page/parts.js";
+import { escapeKey, linkWith } from "../page/route.js";
+import { session } from "../page/session.js";
+
+const INDEX = "once/", JOBS_MAX = 50, RUNS_MAX = 20;
+const TONES = new Map([["running", "info"], ["succeeded", "good"], ["failed", "bad"], ["lost", "warn"]]);
+
+/** Shows all runs of the job called `search`, and the newest run of each job whose name begins so. */
+export function runsCard(search) {
+  const source = live("runs", () => load(search), { everyMs: 3000, isCostly: true, inputs: search });
+  return card("Runs", "of coord once", loaded(source, ({ rows, more }) => [
+    rows.length ? runTable(rows) : state("clock", `No run${allowed()} was found`, command("coord once report --every 1h -- date")),
+    more && h("p.note", "There are more jobs. Type the beginning of a name to find them."),
+  ]));
+}
+
+async function load(search) {
+  const index = await session.client.range(INDEX + search, { prefix: true, keysOnly: true, limit: JOBS_MAX }).catch(unlessDenied);
+  const names = new Set([search, ...(index?.pairs ?? []).map(({ key }) => lenient(key).slice(INDEX.length))]);
+  const rows = [];
+  for (const name of [...names].filter(Boolean)) {
+    rows.push(...((await runsOf(name).catch(unlessDenied)) ?? []).slice(0, name === search ? RUNS_MAX : 1));
+  }
+  return { rows, more: Boolean(index?.more) };
+}
+
+function unlessDenied(error) {
+  if (error.code !== "PermissionDenied") throw error;
+}
+
+async function runsOf(name) {
+  const { pairs, revision } = await session.client.range(`${name}/once/runs`);
+  const runs = pairs.flatMap(({ value }) => parse(value)).map((run, place) => ({ ...run, name, place }));
+  if (runs[0]?.status === "running") {
+    const lock = await session.client.range(`${name}/once/lock/`, { prefix: true, keysOnly: true, revision });
+    if (!lock.pairs.some((kv) => kv.createRevision === runs[0].fence)) runs[0].status = "lost";
+  }
+  return runs;
+}
+
+/** Anybody who may write the key chooses its value. */
+function parse(value) {
+  const isRun = (run) => [run.id, run.client, run.error].every((one) => typeof one === "string") && TONES.has(run.status)
+    && [run.fence, run.took_ms, run.began_ms, new Date(run.began_ms).getTime()].every(Number.isInteger);
+  try {
+    return JSON.parse(lenient(value)).filter(isRun);
+  } catch {
+    return [];
+  }
+}
+
+function runTable(rows) {
+  return table([
+    { title: "Name", cell: ({ name }) => h("a.mono", { href: linkWith({ prefix: escapeKey(name) }), title: "Show its last runs" }, printable(name)) },
+    { title: "For", cell: (run) => [h("span.mono", printable(run.id)), run.is_early === true && h(".detail", "early, by a wrong clock")] },
+    { title: "Status", cell: (run) => [badge(run.status, TONES.get(run.status)), run.error !== "" && h(".detail", printable(run.error))] },
+    { title: "Client", cell: (run) => printable(run.client) },
+    { title: "Began", class: "number", cell: (run) => time(run.began_ms) },
+    { title: "Took", class: "number", cell: (run) => (["succeeded", "failed"].includes(run.status) ? duration(run.took_ms) : NONE) },
+    { title: "Fence", class: "number", cell: (run) => run.fence },
+  ], rows, (run) => `${run.place} ${run.name}`);
+}

@@ -1,0 +1,56 @@
+"""Claims and partitions in threads."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from functools import partial
+
+import pytest
+import trio
+
+from coord.errors import LockLost
+from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
+
+
+def test_an_item_survives_a_loss_an_interrupt_and_an_error():
+    with served() as (node, listener), a_client(listener) as client, client.session() as session:
+        queue = client.queue("q")
+        queue.put(b"a")
+        with pytest.raises(LockLost), queue.claim(session) as item:
+            client.delete(item.key)
+        for error in (KeyboardInterrupt, KeyError):
+            with suppress(error), queue.claim(session, attempts=3):
+                raise error
+        with client.queue("q/set-aside").claim(session, wait=0) as item:
+            assert (item.value, item.attempt) == (b"a", 1)
+        assert node.rig.keys() == []
+        with pytest.raises(TypeError, match="plain function"):
+            session.once("job", trio.sleep, id="a")
+
+
+@pytest.mark.slow
+def test_a_name_moves_only_after_its_thread_has_returned():
+    owners = {}
+
+    def work(number, partition):
+        assert partition.name not in owners
+        owners[partition.name] = number
+        partition.lost.wait()
+        time.sleep(0.2)
+        del owners[partition.name]
+        partition.check()
+
+    def work_and_fail(partition):
+        assert partition.name not in owners
+        raise KeyError
+
+    with served() as (_, listener), a_client(listener) as client, client.session() as one, client.session() as other:
+        thread, raised = in_thread(lambda: one.partitions("g", ["a", "b"], partial(work, 1)))
+        wait_until(lambda: len(owners) == 2)
+        with pytest.raises(KeyError):
+            other.partitions("g", ["a", "b"], work_and_fail)
+        wait_until(lambda: len(owners) == 2)
+        one.close()
+        ended(thread)
+        assert (raised, owners) == ([], {})
