@@ -20,6 +20,7 @@ from .test_command import commands
 Run = Callable[[str], list[str]]
 
 REPORTS = (
+    "runs",
     "alarm list", "auth check", "auth status", "cert show", "check perf --duration=100ms", "clients", "diff --from=1",
     "discover api", "du", "endpoint hashkv", "endpoint health", "endpoint status", "explain", "get k", "history k",
     "lease list", "lease timetolive 1", "locks", "member list", "recover --show restored", "role get r", "role list",
@@ -29,7 +30,8 @@ REPORTS = (
 OTHERS = {
     "add", "ca", "client", "cluster", "compaction", "completion", "del", "delete", "dev", "disable", "disarm", "elect",
     "enable", "etcd", "export", "finish", "grant", "grant-permission", "grant-role", "help", "import", "keep-alive",
-    "lock", "lower", "mirror", "move-leader", "node", "passwd", "promote", "put", "register", "remove", "reset-root",
+    "once", "lock", "lower", "mirror", "move-leader", "node", "passwd", "promote", "put", "register", "remove",
+    "reset-root", "init", "invite", "join",
     "restore", "revert", "revoke", "revoke-permission", "revoke-role", "save", "serve", "txn", "update", "version",
     "watch",
 }  # fmt: skip

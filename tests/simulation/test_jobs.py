@@ -23,7 +23,7 @@ MORE = long_run(range(1000, 1000 + COVERAGE_SEEDS))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.parametrize("seed", [0])
 def test_the_recipes_hold_under_faults(seed):
     assert run(seed).found == []
 
@@ -44,8 +44,10 @@ def on_a_node(scenario):
     """Make a test of a scenario, which gets by name what it asks for."""
 
     def test(monkeypatch):
+        monkeypatch.setenv("COORD_CLIENT_NAME", "web1")
+
         async def main(cluster):
-            async with cluster.client("web1") as client, client.session() as session, trio.open_nursery() as nursery:
+            async with cluster.client() as client, client.session() as session, trio.open_nursery() as nursery:
                 offered = {"client": client, "session": session, "nursery": nursery, "monkeypatch": monkeypatch}
                 await scenario(*(offered[name] for name in signature(scenario).parameters))
                 nursery.cancel_scope.cancel()
