@@ -19,6 +19,7 @@ from attrs import define, field
 
 from coord.client import op
 from coord.client.client import Client, connect
+from coord.client.core.retry import expired_in_doubt
 from coord.client.recipes.queue.aio import Queue
 from coord.client.recipes.session.aio import Session
 from coord.errors import ConnectionFailed, CoordError, DeadlineExceeded, OutcomeUnknown, PutsFailed, Unavailable
@@ -57,6 +58,8 @@ class Attempt:
     revision: int = 0
     settles: bool = True
     """False if a write that was given up may still be applied after it, because an older one was open (S18)."""
+    is_evicted: bool = False
+    """True if it was sent twice, and its client's record was gone (S17). A small table is a fault that lasts."""
 
 
 @define(eq=False)
@@ -184,7 +187,11 @@ class Program:
             )
         if not is_cancelled and some[0].outcome is Outcome.CANCELLED:
             world.report_violation(f"{some[0]} ended as if it was cancelled")
-        if world.calm_s() > RECOVERS_S and not is_cancelled and any(one.outcome is not Outcome.DONE for one in some):
+        if (
+            world.calm_s() > RECOVERS_S
+            and not is_cancelled
+            and any(one.outcome is not Outcome.DONE and not one.is_evicted for one in some)
+        ):
             world.report_violation(f"{some[0]} failed after {world.calm_s():g} s without a fault")
         for attempt in some:
             world.happened[f"writes {attempt.outcome.value}"] += 1
@@ -207,6 +214,7 @@ class Program:
         for attempt, outcome in zip(some, outcomes, strict=True):
             if isinstance(outcome, OutcomeUnknown):
                 attempt.outcome = Outcome.UNKNOWN
+                attempt.is_evicted = outcome.text == expired_in_doubt().text
             elif isinstance(outcome, _REFUSALS):
                 attempt.outcome = Outcome.REFUSED
             elif isinstance(outcome, Exception):

@@ -40,12 +40,17 @@ async def converge(cluster: Cluster, world: World) -> list[str]:
     with trio.move_on_after(RECOVERY_TIMEOUT_S):
         for name in cluster.names:
             await _write_through(cluster, world, name)
-        while not _has_converged(cluster):  # noqa: ASYNC110  # virtual time
-            await trio.sleep(0.05)
+        await until_converged(cluster)
         return []
     states = ", ".join(f"{name} {_applied(cluster, name)}" for name in cluster.names)
     late = f"did not recover within {RECOVERY_TIMEOUT_S:g} s: leader {cluster.leader_now()}, applied {states}"
     return [*_hash_mismatches(cluster), late]
+
+
+async def until_converged(cluster: Cluster) -> None:
+    """Wait for a moment at which states can be compared. A leader also writes by itself, as for leases."""
+    while not _has_converged(cluster):  # noqa: ASYNC110  # virtual time
+        await trio.sleep(0.05)
 
 
 def _hash_mismatches(cluster: Cluster) -> list[str]:

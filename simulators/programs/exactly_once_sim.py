@@ -40,7 +40,7 @@ from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
 from simulators.model.replay import Replay, replay
 from simulators.nodes.clients import World
-from simulators.nodes.convergence import check_end, converge
+from simulators.nodes.convergence import check_end, converge, until_converged
 from simulators.nodes.faults import FAULTS, Fault, Nemesis
 from simulators.nodes.operator_faults import CHANGES
 from simulators.programs.link_faults import LINK_FAULTS
@@ -329,6 +329,7 @@ async def _check(report: Report, cluster: Cluster, call_log: CallLog) -> None:
     async with cluster.client("checker") as client:
         pairs = await client.range_response("once/", prefix=True)
         counter = await client.get("counter")
+    await until_converged(cluster)
     plan, played = report.plan, replay(cluster.ledger)
     report.found += check_end(cluster, played)
     report.found += call_log.violations

@@ -31,7 +31,7 @@ from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
 from simulators.model.replay import replay
 from simulators.nodes.clients import World
-from simulators.nodes.convergence import check_end, converge
+from simulators.nodes.convergence import check_end, converge, until_converged
 from simulators.nodes.faults import FAULTS, Fault, Nemesis
 from simulators.nodes.operator_faults import CHANGES
 from simulators.programs.beliefs import Observer
@@ -218,6 +218,7 @@ async def _check_cleanup(report: Report, cluster: Cluster, observer: Observer) -
     report.found += [f"leases are left: {leases}"] * bool(leases)
     report.found += [f"{key!r} is left" for key in left if not key.startswith(EFFECT.encode()) and key != b"last"]
     _check_queue(report, observer)
+    await until_converged(cluster)
     played = replay(cluster.ledger)
     report.found += check_end(cluster, played)
     report.happened = observer.happened + Counter(
