@@ -109,6 +109,15 @@ class Member:
         return self.host.directory.identity.member if self.starts else 0
 
 
+class _TestedNode(Node):
+    """Also has the names of its `service`, such as `status()`. Tests for 0.3 and before ask the node itself."""
+
+    __slots__ = ()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.replay if name == "caught_up" else self.service, name)
+
+
 class Cluster:
     """A simulated cluster in virtual time; made by `open_cluster`.
 
@@ -129,6 +138,7 @@ class Cluster:
         self.ledger = Ledger()
         self.freezer = Freezer()
         self.durability = DurabilityChecker()
+        self.chance, self.witness = self.randomness, self.durability  # their names in 0.1 and 0.2
         self.network = SimNetwork(fork(self.randomness), PING_TIMEOUTS, self._sent)
         self.programs = Programs(self.network, self.freezer, random.Random(seed))
         self.login = ANONYMOUS
@@ -446,6 +456,7 @@ class Cluster:
             with member.scope:
                 async with trio.open_nursery() as nursery:
                     node = await nursery.start(member.host.run)
+                    node.__class__ = _TestedNode  # in `Node`, a `__getattr__` would slow down every request
                     member.node = node
                     task_status.started()
                     await node.removed.wait()

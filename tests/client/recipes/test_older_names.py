@@ -1,6 +1,7 @@
-"""The names that programs for 0.1 and 0.2 call on sessions and locks do what they did then."""
+"""The names that programs for earlier releases call on sessions, locks and test clusters do what they did then."""
 
 from coord.errors import LeadershipLost, LockLost
+from coord.testing import open_cluster, run_seeded
 from tests.client.recipes.async_rig import run_scenario
 from tests.client.recipes.blocking_rig import a_client, served
 
@@ -23,3 +24,16 @@ def test_a_blocking_session_that_has_ended_makes_another_one():
         with first.again() as second, second.lead("job") as leadership:
             assert (first.was_ended, second.was_ended, second.ttl_s) == (True, False, 7)
         assert isinstance(leadership.loss(), LeadershipLost)
+
+
+def test_a_node_of_a_test_cluster_tells_its_state():
+    async def scenario():
+        async with open_cluster(1) as cluster:
+            node = cluster.node(await cluster.leader())
+            await node.caught_up.wait()
+            assert node.status()["leader"] == node.member_id
+            assert not any(node.health().values())
+            assert (node.has_leader, node.is_auth_on, node.alarm_names) == (True, False, set())
+            assert cluster.chance is cluster.randomness
+
+    run_seeded(0, scenario)
