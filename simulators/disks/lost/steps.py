@@ -210,7 +210,8 @@ def _calls(world: World, caller: Host) -> Iterator[tuple[Member, Member]]:
 
 def _view(world: World, leader: Host) -> conf_change.View:
     active = frozenset((leader.id, *(host.id for host in world.hosts if are_linked(leader, host))))
-    return conf_change.View(applied(leader), active, dict.fromkeys(leader.matched, len(leader.log)), len(leader.log))
+    match = dict.fromkeys(leader.matched, len(leader.log))
+    return conf_change.View(applied(leader), active, match, len(leader.log), stuck=frozenset())
 
 
 def _published(membership: Membership, hosts: tuple[Host, ...] | list[Host]) -> Membership:

@@ -208,14 +208,14 @@ class Client(Methods):
         return Watch(self._driver, state, timeout)
 
     async def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
-        """Check one endpoint: make a linearizable read there, and look for alarms."""
+        """Check one endpoint: make a linearizable read there, look for alarms, and ask whether it keeps up."""
         started = self._driver.now()
         error = ""
         try:
             async with self._probe(endpoint, timeout) as probe:
                 with suppress(PermissionDenied):  # the node checks permissions after the read
                     await probe.get("health")
-                error = r.describe_alarms((await probe.alarms()).alarms)
+                error = r.describe_alarms((await probe.alarms()).alarms) or r.why_not_current(await probe.status())
         except CoordError as failure:
             error = str(failure)
         return r.Health(endpoint, not error, self._driver.now() - started, error)

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from attrs import field, frozen
 
+from coord.errors import not_current
 from coord.protocol.entries import Member
 from coord.types import AlarmType, Event, EventType, Holder, KeyValue, LeaseId, PermissionType, Revision
 
@@ -372,6 +373,11 @@ def key_values(wire: Sequence[Sequence[Any]]) -> list[KeyValue]:
         # The same as `_make`, without a Python call for each of ten thousand pairs.
         return list(map(_new_pair, wire))
     return [_make_pair(item[:_PAIR_ITEMS]) for item in wire]
+
+
+def why_not_current(status: StatusResponse) -> str:
+    """Return why a member does not keep up, or "". With a hung disk, it may still answer reads for a while (S43)."""
+    return next((text for text in status.errors if text.startswith(not_current("").text)), "")
 
 
 def describe_alarms(found: Sequence[Alarm]) -> str:

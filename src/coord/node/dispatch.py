@@ -305,6 +305,9 @@ class Dispatcher(Part):
         watch = _parse_watch(request.sink, *arguments)
 
         def serve() -> bytes:
+            if self.reader.readiness.is_suspended:
+                # S43: the next tick would end it, and its client would call it live until then.
+                raise self.reader.readiness.refusal()
             start = self.watches.create(watch)
             return encode([watch.id, start])
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 import trio
 
-from coord.errors import InvalidArgument, Unavailable
+from coord.errors import FailedPrecondition, InvalidArgument, Unavailable
 from coord.mvcc.auth.store import Login
 from coord.protocol.ops import Method, Notification
 from coord.testing.cluster import Cluster
+from coord.testing.sim.node import client_url, peer_url
 from tests.node.cluster_rig import until
 from tests.node.members.test_clients_of_members import client, play, stable_roles, watch
 
@@ -44,6 +45,65 @@ def test_a_follower_with_a_bad_disk_sends_its_clients_away_and_counts_for_nothin
         cluster.repair_disk(name)
         await until(lambda: node.service.health()["linearizable_read"] is None, 30)
         assert await there.get(b"k")
+
+    play(scenario)
+
+
+async def hang_after_one_write(cluster: Cluster, leader: str, name: str) -> None:
+    """The member applies that write without its disk, so it still answers reads."""
+    cluster.hang_disk(name)
+    await client(cluster, leader).put(b"k", b"v")
+    await trio.sleep(6)
+
+
+def test_a_hung_member_of_a_quiet_cluster_is_not_healthy_and_no_watch_there_is_live() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        leader, (name, _) = await stable_roles(cluster)
+        async with cluster.client(endpoints=[name]) as there, there.watch("other") as changes:
+            await hang_after_one_write(cluster, leader, name)
+            for _ in range(100):
+                assert not changes.is_live
+                await trio.sleep(0.02)
+            assert "cannot write its log" in (await there.health(client_url(name))).error
+            cluster.repair_disk(name)
+            await until(lambda: changes.is_live, 5)
+            assert (await there.health(client_url(name))).is_healthy
+
+    play(scenario)
+
+
+def test_no_change_makes_the_cluster_depend_on_a_hung_voter() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        leader, (name, other) = await stable_roles(cluster)
+        await hang_after_one_write(cluster, leader, name)
+        async with cluster.client(endpoints=[leader]) as operator:
+            for healthy in (other, leader):
+                with pytest.raises(Unavailable, match=f"{name} cannot take entries"):
+                    await operator.member_remove(cluster.node(healthy).member_id)
+            with pytest.raises(FailedPrecondition, match=f"{name} cannot take entries"):
+                await operator.move_leader(cluster.node(name).member_id)
+            await operator.member_remove(cluster.node(name).member_id)
+            await operator.put("k", b"after")
+
+    play(scenario)
+
+
+def test_a_hung_learner_is_promoted_only_after_its_repair() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        leader, _ = await stable_roles(cluster)
+        async with cluster.client(endpoints=[leader]) as operator:
+            for _ in range(30):
+                await operator.put("k", b"v")
+            added = await operator.member_add([peer_url("n4")], is_learner=True)
+            cluster.add("n4")
+            await cluster.start("n4")
+            await trio.sleep(3)
+            await hang_after_one_write(cluster, leader, "n4")
+            with pytest.raises(FailedPrecondition, match="in sync with leader"):
+                await operator.member_promote(added.member.id)
+            cluster.repair_disk("n4")
+            await trio.sleep(0.5)
+            await operator.member_promote(added.member.id)
 
     play(scenario)
 

@@ -26,7 +26,7 @@ OLDER = Release("0.2.0", 2)
 def replaced(
     known: Member = KNOWN, empty: Member = EMPTY, row: Member | None = None, active: tuple[int, ...] = (1, 2)
 ) -> Membership | None:
-    view = View(Membership((*ROWS[:2], row or known), removed=frozenset({8})), frozenset(active), {}, 10)
+    view = View(Membership((*ROWS[:2], row or known), removed=frozenset({8})), frozenset(active), {}, 10, frozenset())
     return replace(view, known, empty, iter((8, 3, 4)).__next__)
 
 

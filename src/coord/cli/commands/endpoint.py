@@ -171,8 +171,8 @@ endpoint = Group(
             text="""
             Check that every endpoint answers a linearizable read.
 
-            The exit status is 1 if one does not, or if an alarm is on. Without a login, the node's page /health
-            answers.
+            The exit status is 1 if one does not, if it cannot write its log, or if an alarm is on. Without a login,
+            the node's page /health answers.
             """,
             examples="""
             coord endpoint health

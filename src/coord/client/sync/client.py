@@ -192,14 +192,14 @@ class BlockingClient(BlockingMethods):
         return watch
 
     def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
-        """Check one endpoint: make a linearizable read there, and look for alarms."""
+        """Check one endpoint: make a linearizable read there, look for alarms, and ask whether it keeps up."""
         started = time.monotonic()
         error = ""
         try:
             with self._probe(endpoint, timeout) as probe:
                 with suppress(PermissionDenied):  # the node checks permissions after the read
                     probe.get("health")
-                error = r.describe_alarms(probe.alarms().alarms)
+                error = r.describe_alarms(probe.alarms().alarms) or r.why_not_current(probe.status())
         except CoordError as failure:
             error = str(failure)
         return r.Health(endpoint, not error, time.monotonic() - started, error)

@@ -34,9 +34,14 @@ def unhealthy(why: str) -> ApiError:
     return Unavailable(f"etcdserver: unhealthy cluster: {why}")
 
 
-def bad_transferee() -> ApiError:
+def bad_transferee(why: str = "") -> ApiError:
     """Only another voter that is heard can become the transferee."""
-    return FailedPrecondition("etcdserver: bad leader transferee")
+    return FailedPrecondition("etcdserver: bad leader transferee" + (f": {why}" if why else ""))
+
+
+def describe_stuck(members: Sequence[Member]) -> str:
+    """Return why these members do not count, though they are heard."""
+    return f"{_names(members)} cannot take entries now; see 'coord top'"
 
 
 def transfer_failed(leader_id: int) -> ApiError:
@@ -58,13 +63,14 @@ class View:
     """The cluster as its leader sees it.
 
     `active` are the members that were heard within an election timeout, and the leader. `match` says how far each log
-    is known to agree with the leader's, which ends at `last_index`.
+    is known to agree with the leader's, which ends at `last_index`. `stuck` are heard, but take no entries.
     """
 
     membership: Membership
     active: frozenset[int]
     match: Mapping[int, int]
     last_index: int
+    stuck: frozenset[int]
 
     @property
     def voters(self) -> list[Member]:
@@ -81,7 +87,7 @@ class View:
     def is_in_sync(self, member_id: int) -> bool:
         """Return whether a learner is heard, and its log has nearly caught up with the leader's."""
         match = self.match.get(member_id, 0)
-        return member_id in self.active and match * 100 >= self.last_index * _IN_SYNC_PERCENT
+        return member_id in self.active - self.stuck and match * 100 >= self.last_index * _IN_SYNC_PERCENT
 
 
 def voters_of(membership: Membership) -> list[Member]:
@@ -121,6 +127,9 @@ def remove(view: View, ids: Sequence[int]) -> Membership:
         heard = sum(voter.id in view.active for voter in staying)
         if heard < len(staying) // 2 + 1:
             raise unhealthy(f"of the {len(staying)} voters that would stay only {heard} can be reached")
+        stuck = [voter for voter in staying if voter.id in view.stuck]
+        if heard - len(stuck) < len(staying) // 2 + 1:
+            raise unhealthy(describe_stuck(stuck))
     is_joint = len(leaving_voters) > 1
     gone = leaving - {voter.id for voter in leaving_voters} if is_joint else leaving
     return Membership(

@@ -20,6 +20,7 @@ from coord.node.context import Part
 from coord.node.members import conf_change
 from coord.node.members.conf_change import Introduced, View
 from coord.node.members.listing import Listing
+from coord.node.members.stuck_followers import StuckFollowers
 from coord.protocol.entries import Member, Membership, encode_members, initial_member_id
 from coord.protocol.ops import Method
 from coord.protocol.requests import check_request
@@ -109,6 +110,7 @@ class MembershipManager(Part):
     listing: Listing = field(factory=Listing)
     _introduced: dict[int, Introduced] = field(init=False)
     _known: dict[int, Member] = field(init=False)
+    _stuck: StuckFollowers = field(init=False)
     _rejoining: dict[int, tuple[int, int]] = field(factory=dict)
     """By rolled-back member: its published incarnation, and the new one."""
     _empty: dict[int, tuple[Member, Member]] = field(factory=dict)
@@ -124,6 +126,8 @@ class MembershipManager(Part):
     def __attrs_post_init__(self) -> None:
         self._introduced = {self.member_id: self.own}
         self._known = self.machine.members
+        self._stuck = StuckFollowers(self.election_s)
+        self.schedule.second.add(lambda: self._stuck.sample(self._match(), self.raft.log.committed, self.clock()))
 
     @property
     def is_idle(self) -> bool:
@@ -283,6 +287,9 @@ class MembershipManager(Part):
             return
         if to and all(voter.id != to for voter in view.voters):
             raise conf_change.bad_transferee()
+        if to in view.stuck:
+            # Each try would pause all writes for an election timeout.
+            raise conf_change.bad_transferee(conf_change.describe_stuck([view.get(to)]))
 
         def ended(leader_id: int) -> None:
             is_there = leader_id and to in (0, leader_id)
@@ -343,14 +350,14 @@ class MembershipManager(Part):
             self._queue.popleft()
         done(error)
 
+    def _match(self) -> dict[int, int]:
+        """Return how far the log of each follower that is heard agrees with this leader's."""
+        return {member: match for member, (match, is_active, _) in self.raft.progress().items() if is_active}
+
     def _view(self, membership: Membership) -> View:
-        progress = self.raft.progress()
-        return View(
-            membership,
-            frozenset((self.member_id, *(member for member, (_, is_active, _) in progress.items() if is_active))),
-            {member: match for member, (match, _, _) in progress.items()},
-            self.raft.log.last_index,
-        )
+        match = self._match()
+        active, stuck = frozenset((self.member_id, *match)), self._stuck.find(match, self.clock())
+        return View(membership, active, match, self.raft.log.last_index, stuck)
 
     def _members(self) -> list[Any]:
         members = sorted(self.machine.members.items())
