@@ -56,7 +56,7 @@ QUICK = {
         "let a watch outlive its permission",
     ),
     "simulators.mutants.progress": ("be ready by a round that is not applied",),
-    "simulators.mutants.jobs": ("delete an item after an error", "free a partition before its work has ended"),
+    "simulators.mutants.jobs": ("delete an item after an error",),
     "simulators.mutants.scripted": (
         "drop the rest of a compare's line",
         "drop a second transaction",
