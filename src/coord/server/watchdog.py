@@ -15,8 +15,8 @@ _SAMPLE_INTERVAL_S = 0.09
 """Just below the usual heartbeat interval, so that no heartbeat is skipped."""
 _STATUS_INTERVAL_S = 1.0
 """People read the status, in `systemctl status`."""
-_PAUSE_S = 0.5
-"""Half of the default election timeout. A longer pause is only logged."""
+_PAUSE_S = 0.4
+"""A longer pause can cost a leader its term, so it is logged."""
 _DISK_STALL_S = 5.0
 """After this time in one write, systemd's `WatchdogSec` begins to run out. That setting decides."""
 
