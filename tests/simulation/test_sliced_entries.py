@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from random import Random
 
 import pytest
@@ -38,6 +37,7 @@ def test_guarantees_hold_under_random_faults_while_entries_are_half_applied(
 
     monkeypatch.setattr(slicing, "SLICE_WORK", 2)
     monkeypatch.setattr(Applier, "turn", turn)
-    monkeypatch.setattr(verify, "check_durations", partial(verify.check_durations, applying=of_leaders))
+    check = verify.check_durations
+    monkeypatch.setattr(verify, "check_durations", lambda *of, applying: check(*of, applying=[*applying, *of_leaders]))
     assert not run(seed).found
     assert goes_on_at
