@@ -26,6 +26,7 @@ from attrs import evolve
 
 import coord
 from bench.launcher import free_port, until
+from coord.atomic_file import write_atomically
 from coord.cli.main import main
 from coord.client.profile import read_profile
 from coord.client.sync.client import BlockingClient
@@ -172,7 +173,7 @@ def test_three_hosts_join_lose_the_first_and_restore_a_backup(hosts: list[Host],
     for host in (two, three, four):
         host.close()
         shutil.rmtree(host.dir / "data")
-    three.spawn("-m", "coord", "serve", f"--config-file={three.dir}/coord.toml")
+    three.start("join")
     three.wait_for("node.arrival.waiting")
     assert main(["snapshot", "restore", str(backup), f"--config-file={two.dir}/coord.toml"]) == 0
     two.start("join")
@@ -255,6 +256,29 @@ def test_one_of_many_hosts_gets_a_token_and_only_it_may_ask_again(first: Host) -
     (winner,) = [claim for claim, answer in zip(claims, answers, strict=True) if "used already" not in answer]
     assert json.loads(first.redeem(token, winner)) == {"ca_key": (first.dir / "ca.key").read_text()}
     assert "used already" in first.redeem(token, "late")
+
+
+def test_invitations_at_once_get_different_names(first: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    barrier = threading.Barrier(3, timeout=WAIT_S)
+
+    def contact(*arguments: object) -> exchange.Contact:
+        barrier.wait()  # all have listed the names by now
+        return exchange.contact(*arguments)
+
+    monkeypatch.setattr(membership, "contact", contact)
+    with ThreadPoolExecutor(3) as pool:
+        assert len({token.name for token in pool.map(first.invite, [3600] * 3)}) == 3
+
+
+def test_a_key_in_the_ca_file_reaches_no_stranger_and_no_user(first: Host, tmp_path: Path) -> None:
+    file, saved = first.dir / "ca.crt", tmp_path / "web.toml"
+    ca = file.read_text()
+    write_atomically(file, ca + (first.dir / "ca.key").read_text(), 0o600)
+    try:
+        assert first.run("user", "add", "web", f"--save-profile={saved}", f"--cacert={file}") == 0
+        assert [exchange.contact(first.url, Tls(verify=False).context()).ca, read_profile(saved).cacert] == [ca, ca]
+    finally:
+        write_atomically(file, ca, 0o644)
 
 
 def test_an_expired_or_altered_token_gets_nothing(first: Host) -> None:
@@ -346,3 +370,5 @@ def test_one_command_makes_a_user_and_its_profile(first: Host, tmp_path: Path, c
                 call()
     assert main(["invite", f"--profile={path}", "--command-timeout=60s"]) == 1
     assert "needs the role root" in capsys.readouterr().err
+    assert first.run("user", "delete", "shop") == 0
+    assert first.run("user", "add", "shop", f"--save-profile={path}") == 1, "the old password must stay invalid"

@@ -14,6 +14,7 @@ from coord.client.responses import AuthResponse
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.errors import InvalidArgument
 from coord.tools.errors import CommandError, bad_arguments, file_errors
+from coord.transport.tls.context import certificates_in
 
 
 def add_user(
@@ -27,6 +28,9 @@ def add_user(
         raise bad_arguments(f"the role {name} is built in", "choose another name for this user")
     has_user, has_role = name in client.user_list().names, name in client.role_list().names
     is_resumed = bool(file) and Path(file).exists()
+    if is_resumed and not has_user:
+        # It may be for another cluster, or have the leaked password for which the user was deleted.
+        raise CommandError(f"{file} exists, but this cluster has no user {name}", hint="delete it, or name another")
     if is_resumed:
         password = _saved_password(file, name, password)
     if has_user and not (is_resumed and _can_log_in(settings, name, password)):
@@ -48,7 +52,7 @@ def add_user(
 def _save(client: BlockingClient, settings: Settings, name: str, password: str, path: Path) -> None:
     endpoints = tuple(sorted(url for member in client.member_list().members for url in member.client_urls))
     with file_errors():
-        profile = Profile(endpoints, pem_of(settings.profile.cacert), user=name, password=password)
+        profile = Profile(endpoints, certificates_in(pem_of(settings.profile.cacert)), user=name, password=password)
         write_atomically(path, render_profile(profile), 0o600)
 
 

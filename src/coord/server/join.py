@@ -22,7 +22,7 @@ from coord.protocol.ops import Method, Op
 from coord.server.admission import address_of
 from coord.server.own_requests import ask_own_node
 from coord.transport.http import HttpRequest, HttpResponse, RefusedError
-from coord.transport.tls.context import read_pem
+from coord.transport.tls.context import certificates_in, read_pem
 
 _TIMEOUT_S: Final = 20.0
 _DIAL_S: Final = 5.0
@@ -47,7 +47,7 @@ class AttemptLimit:
         return True
 
     def refund(self, address: str) -> None:
-        """Take back an attempt whose token was right."""
+        """Take back an attempt whose token was right, or was not judged."""
         if address in self._empty_at:
             self._empty_at[address] -= JOIN_FAILURE_PAUSE_S
 
@@ -65,7 +65,8 @@ class JoinService:
         """Answer a request that came by TLS. Raises `RefusedError`."""
         if request.method == "GET":
             peer_url = str(self.config.initial_advertise_peer_urls[0])
-            return _json(ca=_read(self.config.peer_trusted_ca_file), time=time.time(), peer_url=peer_url)
+            ca = certificates_in(_read(self.config.peer_trusted_ca_file))
+            return _json(ca=ca, time=time.time(), peer_url=peer_url)
         if request.method != "POST":
             raise RefusedError(405, "this path is for 'coord join'", ("Allow", "GET, POST"))
         if not self._attempts.admit(address_of(peer), trio.current_time()):
@@ -87,6 +88,7 @@ class JoinService:
             raise RefusedError(400, "this is no request of 'coord join'")
         # After a linearizable read, this member knows of each token that was made, used or revoked before.
         if error := await ask_own_node(node.service, self.metrics, Method.MEMBER_LIST, True):
+            self._attempts.refund(address_of(peer))
             raise RefusedError(503, error.text)
         self._is_claimed(token, claim)
         self._attempts.refund(address_of(peer))

@@ -6,22 +6,29 @@ import socket
 import time
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
+import trio
 
 from coord.cli.commands import setup
 from coord.cli.commands.serve import make_certificate
 from coord.cli.main import main
 from coord.config import ServeConfig
+from coord.errors import Unavailable
 from coord.limits import JOIN_FAILURE_PAUSE_S, JOIN_FAILURES_FREE
 from coord.protocol.invites import Token, parse_token
-from coord.server.join import AttemptLimit
+from coord.server.join import AttemptLimit, JoinService
 from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.tools.certs.files import read_certificates
 from coord.tools.certs.issue import is_signed
 from coord.tools.errors import CommandError
 from coord.tools.setup import checks
+from coord.tools.setup.progress import Progress, Stage
+from coord.tools.setup.steps import Setup
 from coord.tools.setup.systemd import Systemd
+from coord.transport.http import RefusedError
 
 TOKEN = Token("n2", 1, bytes(16), bytes(32), ["127.0.0.1:1"], 0)
 Capture = pytest.CaptureFixture[str]
@@ -46,6 +53,45 @@ def test_an_address_may_try_a_token_again_after_a_pause() -> None:
     limit = AttemptLimit()
     assert sum(limit.admit("a", 0) for _ in range(99)) == JOIN_FAILURES_FREE
     assert sum(limit.admit("a", JOIN_FAILURE_PAUSE_S) for _ in range(99)) == 1
+
+
+def test_a_token_is_not_counted_as_wrong_while_there_is_no_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.server.join.ask_own_node", AsyncMock(return_value=Unavailable("no leader")))
+    service = JoinService(ServeConfig(), SimpleNamespace(service=None), None)
+    headers = {"authorization": TOKEN.text(), "coord-claim": "a", "coord-name": "n2", "coord-peer-url": "127.0.0.1:1"}
+
+    async def ask() -> None:
+        for _ in range(2 * JOIN_FAILURES_FREE):
+            with pytest.raises(RefusedError, match="no leader"):
+                await service.answer(SimpleNamespace(method="POST", headers=headers), "127.0.0.1:2")
+
+    trio.run(ask)
+
+
+@pytest.mark.parametrize(
+    ("command", "stage", "has_data", "typed", "taken"),
+    [
+        ("init", Stage.DONE, True, ["TOKEN"], [TOKEN]),
+        ("join", Stage.DONE, True, [], [None]),
+        ("join", Stage.DONE, False, [], [None]),
+        ("join", Stage.WRITTEN, False, [], []),
+        ("join", Stage.DONE, False, ["Error: no leader"], []),
+        ("join", Stage.DONE, False, ["Run this on coord1:", "", "coord join TOKEN"], [TOKEN]),
+        ("join", Stage.DONE, False, ['{"token": "TOKEN"}'], [TOKEN]),
+    ],
+)
+def test_only_a_host_that_has_joined_needs_no_token(
+    monkeypatch: pytest.MonkeyPatch, command: str, stage: Stage, has_data: bool, typed: list[str], taken: list[object]
+) -> None:
+    Progress(command, stage).save(Path("setup.json"))
+    Path("ca.crt").touch()
+    Path("coord.toml").write_text(f'data-dir = "{Path.cwd()}/data"')
+    Path("data", "wal" if has_data else "").mkdir(parents=True)
+    lines, tokens = (line.replace("TOKEN", TOKEN.text()) for line in typed), []
+    monkeypatch.setattr(setup, "read_password", lambda: next(lines, None))
+    monkeypatch.setattr(Setup, "join", lambda _, token: tokens.append(token))
+    assert (main(["join", "--dir=."]) == 0) == bool(taken)
+    assert tokens == taken
 
 
 @pytest.mark.parametrize("words", [["init"], ["join", TOKEN.text()]], ids=["init", "join"])

@@ -7,6 +7,7 @@ import os
 import re
 import sys
 from collections.abc import Sequence
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -19,12 +20,13 @@ from coord.cli.stdio import report_ignored, show, show_message
 from coord.client.profile import render_profile
 from coord.config import OPTIONS, ServeConfig, Url, load, read_file
 from coord.config.options import CLIENT_URL_DEFAULT
-from coord.protocol.invites import Token, parse_token
+from coord.protocol.invites import TOKEN_PREFIX, Token, parse_token
 from coord.tools.cert_subjects import read_host
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 from coord.tools.setup import checks, membership
 from coord.tools.setup.exchange import members_in
 from coord.tools.setup.layout import Layout, render_settings
+from coord.tools.setup.progress import Stage, read_progress
 from coord.tools.setup.systemd import Systemd
 from coord.transport.tls.context import Tls
 
@@ -34,6 +36,8 @@ if TYPE_CHECKING:
 SYSTEMD: Final = Systemd(Path("/"))
 _TTL_S_MAX: Final = 86_400
 _PORT_MAX: Final = 65_534
+_LINES_MAX: Final = 100
+_TOKEN: Final = re.compile(TOKEN_PREFIX + r"\w{64,}")
 _FIXED: Final = frozenset((
     "auto-rejoin", "ca-key-file", "cert-file", "client-cert-auth", "client-cert-optional", "initial-cluster",
     "initial-cluster-state", "insecure", "peer-cert-file", "peer-tls", "peer-trusted-ca-file", "trusted-ca-file",
@@ -95,20 +99,47 @@ def _show_files(setup: Setup) -> None:
 
 
 def _token(line: Parsed) -> Token | None:
-    """Return the token of the line or of standard input. A member with its data needs none."""
+    """Return the token of the line or of standard input. A host that has joined needs none."""
     layout, hint = _layout(line), "'coord invite' on a member prints one"
     if len(line.words) > 1:
         raise bad_arguments("coord join takes one token", "the address comes after --address")
-    if not line.words and _has_settings(layout) and checks.has_data(_load(layout, read_file(str(layout.settings)))):
+    has_joined = not line.words and _has_joined(layout)
+    if has_joined and _has_data(layout):
+        show_message("This host has joined before, so no token is read. 'coord join -' reads one.")
         return None
     text = line.words[0] if line.words else "-"
     if text == "-":
-        text = ask_password("Token: ", hint) if sys.stdin.isatty() else read_password() or ""
-    if not (text := text.strip().removeprefix("coord join ")):
+        prompt = "Token, or Enter to start this member again: " if has_joined else "Token: "
+        text = ask_password(prompt, hint) if sys.stdin.isatty() else _read_up_to_token()
+    if not text.strip():
+        if has_joined:
+            return None  # after a restore on another member, it gets its data from there
         raise bad_arguments("coord join needs a token, as its argument or on standard input", hint)
-    if (token := parse_token(text)) is None:
+    if not (found := _TOKEN.search(text)) or (token := parse_token(found[0])) is None:
         raise bad_arguments("the join token is not valid: it was cut or changed", f"copy it again; {hint}")
     return token
+
+
+def _read_up_to_token() -> str:
+    """Read standard input. With `ssh -t`, the messages of `coord invite` come before its token."""
+    text = ""
+    for one in islice(iter(read_password, None), _LINES_MAX):
+        text += f"{one}\n"
+        if _TOKEN.search(one):
+            break
+    return text
+
+
+def _has_joined(layout: Layout) -> bool:
+    """Return True if `coord join` has made this host a member."""
+    found = read_progress(layout.progress) if _has_settings(layout) else None
+    if found is None or found.command != "join":
+        return False
+    return found.stage in (Stage.MEMBER, Stage.DONE) or _has_data(layout)
+
+
+def _has_data(layout: Layout) -> bool:
+    return checks.has_data(_load(layout, read_file(str(layout.settings))))
 
 
 def _layout(line: Parsed) -> Layout:
@@ -169,7 +200,10 @@ def _kept_settings(line: Parsed, layout: Layout) -> str:
     given = {**line.given, "address": _address(line)}
     for flag, value in (("address", url.host), ("port", url.port), ("peer-port", peer.port), ("name", config.name)):
         if (given.get(flag) or value) != value:
-            hint = f"leave out --{flag}; 'coord member update' moves a member"
+            hint = (
+                f"leave out --{flag}; 'coord member update' moves a member; to begin anew, remove the member if it "
+                f"has joined, stop it, and move {layout.home} and {config.data_dir} away"
+            )
             raise CommandError(f"{layout.settings} has the {flag} {value}, and is never overwritten", hint=hint)
     if _load(layout, text, _more(line)) != config:
         report_ignored([f"--set has no effect, because {layout.settings} exists: edit that file"])
@@ -241,7 +275,7 @@ join = Command(
     """,
     examples="""
     coord join TOKEN --address 10.0.0.2
-    ssh root@10.0.0.1 coord invite | coord join
+    ssh root@10.0.0.1 coord invite | coord join -
     coord join TOKEN --address 127.0.0.2 --dir n2
     """,
     flags=_FLAGS,

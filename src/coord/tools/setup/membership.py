@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import secrets
 import ssl
 import time
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
 TOKEN_TTL_S: Final = 3600.0
 _SECRET_BYTES: Final = 16
+_BACKOFF_S_MAX: Final = 1.0
 
 
 @contextmanager
@@ -61,11 +63,22 @@ def invite(client: BlockingClient, context: ssl.SSLContext, ttl_s: float, replac
                 revoke(client, record)
             else:
                 taken.add(found[0])
-    name = (dead and dead.name) or next(f"n{number}" for number in count(1) if f"n{number}" not in taken)
-    secret, endpoints = secrets.token_bytes(_SECRET_BYTES), [url.authority for url in urls]
-    token = Token(name, int(now + ttl_s), secret, ca_pin(member.ca), endpoints, dead.id if dead else 0)
-    client.role_add(token.record(listed.header.cluster_id))
-    return token
+    pin, endpoints = ca_pin(member.ca), [url.authority for url in urls]
+    while True:
+        name = (dead and dead.name) or next(f"n{number}" for number in count(1) if f"n{number}" not in taken)
+        secret = secrets.token_bytes(_SECRET_BYTES)
+        token = Token(name, int(now + ttl_s), secret, pin, endpoints, dead.id if dead else 0)
+        client.role_add(record := token.record(listed.header.cluster_id))
+        # Of two commands that choose one name at once, at least the later one sees the other's role.
+        if (dead and dead.name) or _invited(client).count(name) == 1:
+            return token
+        revoke(client, record)
+        time.sleep(random.uniform(0, _BACKOFF_S_MAX))
+        taken.update(_invited(client))
+
+
+def _invited(client: BlockingClient) -> list[str]:
+    return [found[0] for found in map(parse_record, client.role_list().names) if found is not None]
 
 
 def _first_contact(urls: Sequence[Url], context: ssl.SSLContext) -> Contact:

@@ -28,7 +28,7 @@ from coord.tools.setup.foreground import run_beside
 from coord.tools.setup.layout import Layout
 from coord.tools.setup.progress import Progress, Stage, read_progress
 from coord.tools.setup.systemd import Systemd
-from coord.transport.tls.context import Tls
+from coord.transport.tls.context import Tls, certificates_in
 
 Result = TypeVar("Result")
 _VOTERS: Final = 3
@@ -110,7 +110,7 @@ class Setup:
     # ---- join
 
     def join(self, token: Token | None) -> None:
-        """Become a voter of the token's cluster. A host that has its data needs no token."""
+        """Become a voter of the token's cluster. A host that is a member needs no token."""
         with self._begin("join"):
             if token is not None:
                 self._take(token)
@@ -128,13 +128,14 @@ class Setup:
         layout, digest = self.layout, sha256(token.text().encode()).hexdigest()
         if digest == self._progress.token_sha256:
             return
-        if layout.ca.exists() and ca_pin(read_file(str(layout.ca))) != token.ca_pin:
+        if layout.ca.exists() and ca_pin(certificates_in(read_file(str(layout.ca)))) != token.ca_pin:
             hint = f"to leave that cluster, stop the node, and move {layout.home} and {self.config.data_dir} away"
             raise CommandError(f"{layout.ca} is the CA of another cluster than the token's", hint=hint)
         if not checks.has_data(self.config):
             self._progress = Progress("join", token_sha256=digest, claim=self._progress.claim)
         elif self._progress.stage is not Stage.MEMBER or self._progress.command != "join":
-            hint = "'coord join' without a token starts it; to join anew, stop the node, and move its data away"
+            command = self._progress.command
+            hint = f"'coord {command}' without a token starts it; to join anew, stop the node, and move its data away"
             raise CommandError(f"this host is {self.config.name}, with data in {self.config.data_dir}", hint=hint)
 
     def _redeem(self, token: Token) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import ssl
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -186,6 +187,12 @@ def read_pem(file: str | Path) -> bytes:
     if len(data) > _FILE_BYTES_MAX:
         raise OSError(errno.EFBIG, f"it has more than {_FILE_BYTES_MAX // MIB} MiB, too much for certificates or a key")
     return data
+
+
+def certificates_in(pem: str) -> str:
+    """Return what others may get of a CA file. Such a file can have a private key too."""
+    blocks = re.finditer(r"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----[^-]*-----END \1-----", pem)
+    return "".join(f"{block[0]}\n" for block in blocks)
 
 
 def _stamp(file: str) -> tuple[int, int, int] | None:
