@@ -15,7 +15,7 @@ USUAL := not sim and not conformance and not torture
 # The tests of a file share a cluster, so one worker runs them.
 PROCESSES := tests/integration tests/docs/test_walkthrough.py tests/docs/test_members.py tests/docs/test_runbooks.py
 # These tests exercise coord's dependencies: links, CBOR, LMDB, logs, the command line, and a whole node.
-OF_LIBRARIES := tests/test_libraries.py tests/runtime tests/transport tests/protocol tests/observe tests/cli/test_flags.py \
+OF_LIBRARIES := tests/tools/services tests/test_libraries.py tests/runtime tests/transport tests/protocol tests/observe tests/cli/test_flags.py \
 	tests/cli/test_command.py tests/cli/commands/test_cert.py tests/client/sync/test_client.py tests/server/test_real_node.py \
 	tests/simulation/test_deterministic.py tests/store/test_backend.py tests/store/test_damage.py \
 	tests/store/snapshot/test_snapshot.py
@@ -70,6 +70,8 @@ lint: $(VENV)/.dev ## ruff and mypy
 	@$(BIN)/ruff format --check .
 	@echo '== mypy'
 	@$(BIN)/mypy --num-workers 2
+	@echo '== mypy for macOS'
+	@$(BIN)/mypy --num-workers 2 --config-file scripts/mypy-macos.ini
 
 generate: $(VENV)/.dev ## rewrite the blocking client's methods from the async ones
 	$(BIN)/python -m scripts.unasync

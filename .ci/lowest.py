@@ -7,6 +7,7 @@ import tomllib
 from pathlib import Path
 
 project = tomllib.loads(Path("pyproject.toml").read_text())["project"]
-for requirement in project["dependencies"] + project["optional-dependencies"]["tls"]:
+extras = project["optional-dependencies"]
+for requirement in project["dependencies"] + extras["dns"] + extras["render"]:
     name, lowest = re.fullmatch(r"([\w.-]+)>=([\w.]+)(?:,<[\w.]+)?", requirement).groups()
     print(f"{name}=={lowest}")

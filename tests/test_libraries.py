@@ -25,7 +25,7 @@ from coord.transport.websocket.frames import apply_mask
 ROOT = Path(__file__).parent.parent
 PRIVATE = {"trio._core", "trio._core._run"}
 """All private names that the source imports from libraries."""
-PROJECTS = {"attr": "attrs", "trio_websocket": "trio-websocket", "yaml": "pyyaml"}
+PROJECTS = {"dns": "dnspython", "attr": "attrs", "trio_websocket": "trio-websocket", "yaml": "pyyaml"}
 """Projects whose name differs from their module's."""
 OF_TESTS = {"pytest", "hypothesis"}
 OF_TYPES = {"_typeshed"}
@@ -47,7 +47,8 @@ def modules_of_others(tree: ast.Module) -> set[str]:
 @pytest.mark.slow
 def test_every_library_that_is_imported_is_declared() -> None:
     project = tomllib.loads(ROOT.joinpath("pyproject.toml").read_text())["project"]
-    requirements = project["dependencies"] + project["optional-dependencies"]["tls"]
+    extras = project["optional-dependencies"]
+    requirements = project["dependencies"] + extras["dns"] + extras["render"]
     declared = {re.split("[><=]", requirement)[0] for requirement in requirements}
     imported = {PROJECTS.get(name, name) for tree in TREES for name in modules_of_others(tree)}
     assert imported - OF_TESTS == declared

@@ -469,6 +469,9 @@ class LeadershipLost(OwnershipLost):
 class LockTimeout(ClientError, TimeoutError):
     """The lock was not acquired within `wait` seconds; the message names the holder. No key is left behind."""
 
+    _is_conflict = False
+    """True if the cluster has said that somebody else has the lock. Otherwise it may have been away."""
+
 
 class RunFailed(ClientError):
     """A run of a job began and has not succeeded, and `at_most_once` forbids another."""

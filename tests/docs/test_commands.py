@@ -20,8 +20,7 @@ PRINTED = (
     r"one host at a time\n",
     rf"key jobs/nightly/{KEY}, token \d+\nexit status 3\n",
     r"SUCCESS\n\nOK\n",
-    rf"Error: lock 'jobs/nightly' was not acquired within 0 s: jobs/nightly/{KEY} has it; "
-    r"its holder is coord\[\d+\]@\S+ from \S+\nsomebody has it\n"
+    r"somebody has it\n"
     rf"NAME .*\njobs/nightly +holds +coord.* {KEY}\n",
     rf'{{"key":"deploy/{KEY}","value":"","create_revision":\d+,.*}}\n',
     rf"db/primary/{KEY}\n10\.0\.0\.1:5432\ndb/primary/{KEY}\n10\.0\.0\.1:5432\n",

@@ -18,6 +18,7 @@ import pytest
 import coord
 from bench.launcher import until
 from coord.client.sync.client import BlockingClient
+from tests.cli.runners import clean_environ, run_here
 
 from .cluster import NodeProcess
 
@@ -56,13 +57,15 @@ def client(node: NodeProcess) -> Iterator[BlockingClient]:
 class Running:
     """`coord lock` in a process. When this context manager ends, neither `coord lock` nor its command is left."""
 
-    def __init__(self, node: NodeProcess, *words: str, terminal: int | None = None, program: str = "") -> None:
+    def __init__(
+        self, node: NodeProcess, *words: str, terminal: int | None = None, program: str = "", verb: str = "lock"
+    ) -> None:
         environ = {**os.environ, "COORD_ENDPOINTS": node.endpoint}
         program = program or ("" if terminal is None else IN_TERMINAL)
         python = [sys.executable, "-c", program] if program else [sys.executable, "-m", "coord"]
         self.process = subprocess.Popen(
-            [*python, "lock", *words],
-            stdin=terminal,
+            [*python, verb, *words],
+            stdin=subprocess.DEVNULL if terminal is None else terminal,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
@@ -145,7 +148,7 @@ def test_signals_are_passed_on(node: NodeProcess, client: BlockingClient, number
     assert contenders(client, "signals") == []
 
 
-def test_a_terminal_interrupts_the_command_by_way_of_coord_lock(node: NodeProcess) -> None:
+def test_a_terminal_interrupts_the_command(node: NodeProcess) -> None:
     ours, theirs = pty.openpty()
     try:
         with Running(node, "terminal", *command(POLITE), terminal=theirs) as running:
@@ -209,7 +212,8 @@ def test_a_command_that_ended_well_when_the_lock_was_lost_is_no_success(
 
 
 def test_the_command_is_killed_with_its_guardian(node: NodeProcess) -> None:
-    with Running(node, *lock_line("orphan"), *command(STUBBORN)) as running:
+    with Running(node, *lock_line("orphan"), *command(f"setsid sleep 60 & echo $!; {STUBBORN}")) as running:
+        daemon = int(running.line())
         process = running.begun()
         found = subprocess.run(["ps", "-o", "ppid=", "-p", str(process)], capture_output=True, text=True, check=True)
         guardian = int(found.stdout)
@@ -218,7 +222,7 @@ def test_the_command_is_killed_with_its_guardian(node: NodeProcess) -> None:
         status, said = running.ended()
         assert status == 1
         assert said.endswith('Error: the guardian of "sh" has gone, and so it was killed\n')
-        until(lambda: not is_there(process), WAIT_S, "the command is gone")
+        until(lambda: not is_there(process) and not is_there(daemon), WAIT_S, "the command is gone")
 
 
 def test_without_a_command_it_is_held_until_a_signal(node: NodeProcess, client: BlockingClient) -> None:
@@ -287,3 +291,85 @@ def test_as_a_containers_first_process_it_leaves_no_zombies_and_ends_with_its_co
         assert len(children) == 1  # the guardian
         assert running.ended() == (7, "")
     assert contenders(client, "first") == []
+
+
+AS_ON_MACOS = """#!{python}
+import os, runpy, sys
+del os.waitid, sys.argv[:3]
+sys.modules["ctypes"] = None
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+ASKS = """
+import signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+print(input(), open("/dev/tty").readline().strip(), flush=True)
+for _ in range(2):
+    signal.sigwait([signal.SIGINT])
+    print("twice" if signal.sigtimedwait([signal.SIGINT], 0.2) else "once", flush=True)
+"""
+
+
+@pytest.mark.parametrize("how", ["plain", "own group", "macOS"])
+def test_prompts_work_and_each_interrupt_arrives_once(node: NodeProcess, tmp_path: Path, how: str) -> None:
+    program, script = "", "import os; os.setpgid(0, 0)" * (how == "own group") + ASKS
+    if how == "macOS":
+        python = tmp_path / "python"
+        python.write_text(AS_ON_MACOS.format(python=sys.executable))
+        python.chmod(0o755)
+        program = IN_TERMINAL.partition("os.execv")[0]
+        program += f"sys.executable = {str(python)!r}; from coord.cli.main import main; sys.exit(main())"
+    ours, theirs = pty.openpty()
+    try:
+        with Running(node, "prompt", "--", sys.executable, "-c", script, terminal=theirs, program=program) as running:
+            os.write(ours, b"yes\nno\n")
+            assert running.line() == "yes no"
+            running.process.send_signal(signal.SIGINT)
+            assert running.line() == "once"
+            os.write(ours, b"\x03")
+            assert running.line() == "once"
+            assert running.ended() == (0, "")
+    finally:
+        os.close(ours)
+        os.close(theirs)
+
+
+def test_the_command_gets_open_files_and_on_request_the_input(node: NodeProcess) -> None:
+    script = 'echo a | "$0" -m coord lock files --stdin -- cat - <(echo b)'
+    environ = clean_environ(COORD_ENDPOINTS=node.endpoint)
+    assert subprocess.check_output(["bash", "-c", script, sys.executable], env=environ) == b"a\nb\n"
+
+
+def test_only_a_taken_lock_gives_the_conflict_status(node: NodeProcess, client: BlockingClient) -> None:
+    with client.session(60) as session, session.lock("conflict"):
+        for wait, status in (("0", 75), ("0.1s", 0)):
+            words = ["lock", "conflict", f"--wait={wait}", f"--conflict-exit-code={status}", "false"]
+            assert run_here(words, clean_environ(COORD_ENDPOINTS=node.endpoint)) == (status, b"", b"")
+        with Running(node, "conflict", "--wait=2s", "-E75", "--ttl=60", "--command-timeout=1s", "true") as running:
+            until(lambda: len(contenders(client, "conflict")) == 2, WAIT_S, "it waits")
+            node.send(signal.SIGSTOP)
+            try:
+                assert running.ended()[0] == 1
+            finally:
+                node.send(signal.SIGCONT)
+
+
+def test_the_command_of_a_leader_ends_with_the_leadership(node: NodeProcess, client: BlockingClient) -> None:
+    with Running(node, "leader", "me", "--ttl=60", *command(POLITE), verb="elect") as running:
+        running.begun()
+        client.delete(contenders(client, "leader")[0])
+        status, said = running.ended()
+        assert status == 3
+        assert said.endswith("is lost: its key was deleted\n")
+
+
+def test_the_command_of_an_instance_outlives_its_lease(node: NodeProcess, client: BlockingClient) -> None:
+    with Running(node, "api", "h:1", f"--ttl={TTL_S}", *command(POLITE), verb="register") as running:
+        process = running.begun()
+        (key,) = until(lambda: contenders(client, "api"), WAIT_S)
+        client.lease_revoke(int(key.rpartition(b"/")[2], 16))
+        time.sleep(TTL_S)
+        until(lambda: contenders(client, "api"), WAIT_S)
+        assert is_there(process)
+        running.process.terminate()
+        assert running.ended()[0] == 3
+    assert contenders(client, "api") == []

@@ -110,6 +110,8 @@ class Group(click.Group):
         """Return the command with this name or unique prefix, and import it if needed."""
         names = self.list_commands(ctx)
         found = [cmd_name] if cmd_name in names else [name for name in names if name.startswith(cmd_name)]
+        if found == ["serve", "services"]:
+            found.pop()  # scripts for 0.3 may say `coord serv`
         if len(found) != 1 or not cmd_name:
             return None
         if found[0] in self.commands:

@@ -42,7 +42,7 @@ def holding(
                 held = attempt.enter_context(recipe(session, wait_s))
                 break
             except CoordError as error:
-                if not _may_pass(error) or time.monotonic() + PAUSE_S >= deadline:
+                if not may_pass(error) or time.monotonic() + PAUSE_S >= deadline:
                     raise
                 report_wait("this command", error, outage)
                 outage = error
@@ -53,7 +53,8 @@ def holding(
         yield session, held
 
 
-def _may_pass(error: CoordError) -> bool:
+def may_pass(error: CoordError) -> bool:
+    """Return whether waiting can help."""
     if isinstance(error, ConnectionFailed) and "certificate" in str(error):
         return False  # it needs other flags or files
     return is_outage(error) or isinstance(error, SessionLost)

@@ -40,7 +40,7 @@ def render_process() -> str:
         # The command's name is in parentheses and may hold any character, so what counts comes after the last
         # one.
         stat = _PROC.joinpath("stat").read_text().rpartition(")")[2].split()
-        since_boot_s = time.clock_gettime(time.CLOCK_BOOTTIME)
+        since_boot_s = time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
         age_s = since_boot_s - int(stat[_START_FIELD]) / os.sysconf("SC_CLK_TCK")
         figures |= {
             "process_start_time_seconds": round(time.time() - age_s, 2),

@@ -27,7 +27,7 @@ class Notifier:
         """How often `watchdog` has to be called, half of what systemd allows; None if it does not watch."""
         self._socket: socket.socket | None = None
         if address:
-            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
+            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
             self._socket.setblocking(False)
             # An abstract socket is written with an at sign, and named with a NUL.
             self._address = "\0" + address[1:] if address.startswith("@") else address

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from coord.cli.commands.lock import _run
+from coord.cli.guarded import run_guarded
 from coord.cli.signals import interruptible
 from coord.client.clock import boot_time
 from coord.client.recipes.lease.deadline import LeaseDeadline
@@ -38,7 +38,7 @@ def test_a_command_that_starts_during_a_signal_does_not_outlive_the_lock(
     lock: Any = SimpleNamespace(key=b"a/7", fence=9, lost=threading.Event())
     session: Any = SimpleNamespace(lease_deadline=deadline)
     with interruptible(), pytest.raises(CommandError) as failure:
-        _run(["sleep", "30"], session, lock)
+        run_guarded(["sleep", "30"], session, lock)
     lock.lost.set()
     # The signal was passed on to the command, and the lock is released once the command has ended.
     assert failure.value.status == 128 + signal.SIGTERM

@@ -34,7 +34,7 @@ class RunningGuardian:
         arguments = [control, report, boot_time() + deadline_s, grace_s]
         words = [*under, sys.executable, "-I", "-S", guardian.__file__, *map(str, arguments), *command]
         self.process = subprocess.Popen(
-            words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, pass_fds=(control, report), process_group=0
+            words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, pass_fds=(control, report), start_new_session=True
         )
         os.close(control)
         os.close(report)
@@ -162,11 +162,11 @@ def test_a_stopped_command_is_terminated_too() -> None:
         assert running.ended() == (3, True)
 
 
+@pytest.mark.slow
 def test_the_whole_group_is_gone_before_the_end_is_reported() -> None:
     with RunningGuardian("sh", "-c", f'sh -c "{STUBBORN}" & exit 5', grace_s=0.2) as running:
         assert running.ended() == (5, False)
-        # The killed processes may still be zombies, until their new parent reaps them.
-        assert set(guardian._states_of(running.group)) <= {b"Z"}
+        assert not is_there(running.group)
 
 
 def test_the_signals_of_a_terminal_do_not_end_the_guardian() -> None:
@@ -205,7 +205,7 @@ def imports(path: str) -> Iterator[str]:
 
 
 def test_it_imports_nothing_that_takes_time() -> None:
-    assert set(imports(guardian.__file__)) <= {"__future__", "os", "select", "signal", "sys", "time"}
+    assert set(imports(guardian.__file__)) <= {"__future__", "ctypes", "os", "select", "signal", "sys", "time"}
 
 
 NEVER_WAITS = """
@@ -217,6 +217,35 @@ sys.exit(subprocess.run(sys.argv[1:], close_fds=False).returncode)
 
 def test_an_unreaped_orphan_is_not_waited_for() -> None:
     """In a container, the first process may be a program that never reaps orphans."""
-    script = "(exec sleep 0.1) & (exec sleep 30) & exit 6"
+    script = "(exec sleep 0.1) & exit 6"
     with RunningGuardian("sh", "-c", script, grace_s=30, under=[sys.executable, "-c", NEVER_WAITS]) as running:
         assert running.ended() == (6, False)
+
+
+@pytest.mark.parametrize("script", ["timeout 60 {}; true", "setsid {}; true", "(setsid {} &); sleep 60"])
+def test_a_lost_lock_ends_descendants_in_any_group_and_names_them(script: str, capfd) -> None:
+    worker = """sh -c 'trap "" TERM; echo $$; exec sleep 60'"""
+    with RunningGuardian("sh", "-c", script.format(worker), grace_s=0.05) as running:
+        pid = int(running.process.stdout.readline())
+        running.send("lost")
+        assert running.ended()[1]
+        assert not guardian.kill(pid, 0)
+    assert f"[{pid}]" in capfd.readouterr().err
+
+
+@pytest.mark.slow
+def test_a_filter_finishes_after_the_other_leftovers_are_terminated(capfd) -> None:
+    with RunningGuardian(
+        "bash", "-c", "exec > >(sort | (read x; sleep 0.3; echo $x)); sleep 600 & echo all"
+    ) as running:
+        running.said("all")
+        assert running.ended() == (0, False)
+    assert capfd.readouterr().err.startswith("Warning: coord has terminated sleep[")
+
+
+def test_a_command_that_ends_by_itself_may_leave_a_daemon(capfd) -> None:
+    with RunningGuardian("sh", "-c", "setsid sleep 600 & echo $!") as running:
+        pid = int(running.process.stdout.readline())
+        assert running.ended() == (0, False)
+        assert guardian.kill(pid, signal.SIGKILL)
+    assert "still run" in capfd.readouterr().err

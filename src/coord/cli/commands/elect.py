@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from typing import Final
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
+from coord.cli.guarded import run_guarded, split_command
 from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import exit_when_reader_closes, show
@@ -25,25 +27,29 @@ _BAD_NUMBER: Final = "elect takes one election name argument and an optional pro
 
 
 def _elect(line: Parsed, settings: Settings) -> None:
-    if not 1 <= len(line.words) <= 2:
-        raise bad_arguments(_BAD_NUMBER, "coord elect <name> <proposal>, or coord elect -l <name>")
-    name = os.fsencode(line.words[0])
+    words, command = split_command(line, 2)
+    if not 1 <= len(words) <= 2:
+        raise bad_arguments(_BAD_NUMBER, "coord elect <name> <proposal> [-- command], or coord elect -l <name>")
+    name = os.fsencode(words[0])
     if line.on("listen"):
-        if len(line.words) == 2:
+        if len(words) == 2:
             raise bad_arguments("proposal given but -l is set", "-l only observes the election")
         _listen(name, settings)
         return
-    if len(line.words) == 1:
+    if len(words) == 1:
         raise bad_arguments("no proposal argument but -l not set", "coord elect <name> <proposal>")
-    _campaign(name, os.fsencode(line.words[1]), ttl_of(line), settings)
+    _campaign(name, os.fsencode(words[1]), command, ttl_of(line), settings)
 
 
-def _campaign(name: bytes, proposal: bytes, ttl_s: int, settings: Settings) -> None:
+def _campaign(name: bytes, proposal: bytes, command: Sequence[str], ttl_s: int, settings: Settings) -> None:
     printer = settings.printer("get")
     with interruptible(), settings.client(exactly_once=True) as client:
         is_elected = False
         try:
-            with holding(client, ttl_s, lambda session, _: session.lead(name, proposal)) as (_, leadership):
+            with holding(client, ttl_s, lambda session, _: session.lead(name, proposal)) as (session, leadership):
+                if command:
+                    run_guarded(command, session, leadership)
+                    return
                 is_elected = True
                 response = client.range_response(leadership.key)
                 if not response.kvs:
@@ -79,16 +85,19 @@ def _show_owners(client: BlockingClient, prefix: bytes, printer: Printer) -> Non
 elect = Command(
     "elect",
     _elect,
-    usage="<name> [proposal] [flags]",
+    usage="<name> [proposal] [flags] [-- command [arguments]]",
     text="""
     Take part in an election: wait to be elected, print the key and the proposal, and lead until Ctrl-C.
 
     With -l print the current leader instead, and then each new one. Candidates are elected in the order in which they
     came. Listeners see the proposal, for example an address. The exit status is 0 after Ctrl-C or SIGTERM, and 1 if
-    the leadership is lost. To run a command only while you lead, use 'coord lock <name> -- command'.
+    the leadership is lost.
+
+    With a command after the proposal and --, print nothing, and lead while it runs. It runs as under 'coord lock'.
     """,
     examples="""
     coord elect db/primary 10.0.0.5:5432
+    coord elect scheduler host1 -- ./scheduler
     coord elect -l db/primary
     coord elect -l db/primary -w jsonl           # an object a line
     """,

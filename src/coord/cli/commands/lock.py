@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
 from typing import Final
 
 from coord.cli.command import Command
-from coord.cli.flags import Flag, Parsed, duration_value
-from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.flags import Flag, Parsed, duration_value, int_value
+from coord.cli.global_flags import Settings
+from coord.cli.guarded import run_guarded
 from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
-from coord.cli.stdio import show
+from coord.cli.stdio import report_ignored, show
 from coord.cli.waiting import holding
 from coord.client.recipes.lock.sync import BlockingLock
-from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
-from coord.errors import LockLost
+from coord.errors import LockTimeout
 from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.guardian.launcher import GuardedCommand, check_executable
+from coord.tools.guardian.launcher import check_executable
 
 _BAD_NUMBER: Final = "lock takes a lock name argument and an optional command to execute"
 
@@ -29,6 +28,7 @@ def _lock(line: Parsed, settings: Settings) -> None:
     name, *command = line.words
     key, ttl_s = os.fsencode(name), ttl_of(line)
     wait_s = line.seconds("wait") if "wait" in line.given else None
+    conflict_status = _conflict_status(line)
     printer = settings.printer("get")
     if command:
         check_executable(command)
@@ -38,13 +38,28 @@ def _lock(line: Parsed, settings: Settings) -> None:
             with holding(client, ttl_s, lambda one, left_s: one.lock(key, wait=left_s), wait_s) as (session, lock):
                 is_held = True
                 if command:
-                    _run(command, session, lock)
+                    # As under etcdctl, the command does not take the input of a `while read` loop.
+                    run_guarded(command, session, lock, has_stdin=line.given.get("stdin", os.isatty(0)))
                 else:
                     _hold(client, lock, printer)
+        except LockTimeout as error:
+            if conflict_status is None or not error._is_conflict:
+                raise
+            raise CommandError("", status=conflict_status) from error
         except Interrupted:
             # Once the command runs nothing interrupts: it gets the signal, and its end is awaited.
             if command or not is_held:
                 raise interrupted_waiting() from None
+
+
+def _conflict_status(line: Parsed) -> int | None:
+    if "conflict-exit-code" not in line.given:
+        return None
+    if not 0 <= (status := line.number("conflict-exit-code")) <= 255:
+        raise bad_arguments("--conflict-exit-code takes a number from 0 to 255")
+    if "wait" not in line.given:
+        report_ignored(["--conflict-exit-code has no effect without --wait"])
+    return status
 
 
 def _hold(client: BlockingClient, lock: BlockingLock, printer: Printer) -> None:
@@ -53,19 +68,6 @@ def _hold(client: BlockingClient, lock: BlockingLock, printer: Printer) -> None:
         raise CommandError("lock lost on init")
     show(printer.get(response))
     lock.lost.wait()
-
-
-def _run(command: Sequence[str], session: BlockingSession, lock: BlockingLock) -> None:
-    environ = {**os.environ, "COORD_LOCK_KEY": os.fsdecode(lock.key), "COORD_LOCK_REV": str(lock.fence)}
-    guarded = GuardedCommand(command, environ, lock, session.lease_deadline)
-    with guarded.forwarding_signals(), guarded:
-        ended = guarded.wait()
-    if ended.was_terminated:
-        with cluster_errors(ended.status or 1):
-            lock.check()
-            raise LockLost(f"{lock.name} was lost")
-    if ended.status:
-        raise CommandError("", status=ended.status)
 
 
 lock = Command(
@@ -77,12 +79,12 @@ lock = Command(
 
     The command finds the key in COORD_LOCK_KEY and the fencing token in COORD_LOCK_REV. Every new holder has a higher
     token, so that a resource can reject writes with an older one. The exit status is that of the command, or 128 + n
-    if signal n ended it. The command has no standard input. 'coord lock' passes signals on to it.
+    if signal n ended it. The command has the terminal of 'coord lock', and gets its signals.
 
-    The command runs in a process group of its own. When the lock is lost, the group gets SIGTERM, and SIGKILL before
-    anybody else can get the lock. A guardian process does the same if 'coord lock' is killed, or stopped for longer
-    than the TTL. It cannot reach children that leave the group, such as daemons. When the command ends, the rest of
-    its group is terminated before the lock is released.
+    When the lock is lost, the command and all its descendants get SIGTERM, and SIGKILL before the lease expires. On
+    macOS only its process group does. A guardian process does the same if 'coord lock' is killed, or stopped for
+    longer than the TTL. When the command ends, its output filters may finish. Other processes that it leaves are
+    terminated after 3 s, except daemons. A warning names them. Then the lock is released.
     """,
     examples="""
     coord lock jobs/nightly -- ./nightly.sh      # one host at a time
@@ -91,12 +93,21 @@ lock = Command(
     """,
     flags=(
         TTL,
+        Flag("stdin", "Pass standard input to the command, even if it is no terminal."),
         Flag(
             "wait",
             "How long to wait for the cluster and the lock. 0 tries once; without this flag there is no limit.",
             "",
             duration_value,
             "DURATION",
+        ),
+        Flag(
+            "conflict-exit-code",
+            "Exit silently with this status if somebody else has the lock after --wait. An outage still gives 1.",
+            "",
+            int_value,
+            "N",
+            short="E",
         ),
     ),
 )

@@ -9,9 +9,9 @@ from typing import Final
 from attrs import asdict
 
 from coord.cli.command import Command
-from coord.cli.commands.lock import _run
 from coord.cli.flags import Flag, Parsed, duration_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.guarded import run_guarded
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import go_duration
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
@@ -51,7 +51,7 @@ def _once(line: Parsed, settings: Settings) -> None:
         try:
             with holding(client, ttl_s, begin, wait_s) as (session, run):
                 os.environ["COORD_ONCE_ID"] = run.id
-                _run(command, session, run)
+                run_guarded(command, session, run)
         except AlreadyDone:
             pass  # in silence, because cron mails all output
         except Interrupted:

@@ -5,14 +5,16 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
 from coord.cli.global_flags import Settings
+from coord.cli.guarded import run_guarded, split_command
 from coord.cli.output.printer import RegistrationUpdate
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
-from coord.cli.stdio import show
+from coord.cli.stdio import show, show_message
 from coord.cli.waiting import holding
 from coord.client.recipes.registration.sync import BlockingRegistration
 from coord.client.recipes.session.sync import BlockingSession
@@ -24,9 +26,10 @@ _POLL_S: Final = 0.2
 
 
 def _register(line: Parsed, settings: Settings) -> None:
-    if len(line.words) != 2:
+    words, command = split_command(line, 2)
+    if len(words) != 2:
         raise bad_arguments("register takes a service and the address of an instance", "coord register api 10.0.0.5:80")
-    service, address = line.words
+    service, address = words
     check = _check_of(line)
     metadata = _metadata_of(line.texts("metadata"))
     ttl_s = ttl_of(line)
@@ -36,12 +39,26 @@ def _register(line: Parsed, settings: Settings) -> None:
     def registering(session: BlockingSession, _: float | None) -> BlockingRegistration:
         return session.register(name, address, metadata=metadata, check=check, check_interval=interval_s)
 
+    def show_as_message(update: RegistrationUpdate) -> None:
+        show_message(os.fsdecode(printer.registration(update)).rstrip())
+
     with interruptible(), settings.client(exactly_once=True) as client:
-        has_begun = False
+        has_begun, ended = False, threading.Event()
         try:
-            with holding(client, ttl_s, registering) as (_, registration):
-                has_begun = True
-                _show_registration(service, registration, lambda update: show(printer.registration(update)))
+            with holding(client, ttl_s, registering) as (session, registration):
+                follow = partial(_show_registration, service, registration, ended)
+                if command:
+                    # Standard output belongs to the command. S28: no loss of the session ends it.
+                    reporter = threading.Thread(target=follow, args=(show_as_message,), daemon=True)
+                    reporter.start()
+                    try:
+                        run_guarded(command, session, None)
+                    finally:
+                        ended.set()
+                        reporter.join()
+                else:
+                    has_begun = True
+                    follow(lambda update: show(printer.registration(update)))
         except Interrupted:
             if not has_begun:
                 raise interrupted_waiting() from None
@@ -65,39 +82,45 @@ def _metadata_of(items: tuple[str, ...]) -> Mapping[str, str]:
 
 
 def _show_registration(
-    service: str, registration: BlockingRegistration, show_update: Callable[[RegistrationUpdate], None]
+    service: str,
+    registration: BlockingRegistration,
+    ended: threading.Event,
+    show_update: Callable[[RegistrationUpdate], None],
 ) -> None:
-    """Show each change of the registration or of its reason, forever."""
+    """Show each change of the registration or of its reason, until `ended` is set."""
     known = False, registration.why_not
-    while True:
+    while not ended.is_set():
         now = registration.is_registered, "" if registration.is_registered else registration.why_not
         if now != known:
             known = now
             show_update(RegistrationUpdate(service, registration.instance, *now))
-        threading.Event().wait(_POLL_S)
+        ended.wait(_POLL_S)
 
 
 register = Command(
     "register",
     _register,
-    usage="<service> <address> [flags]",
+    usage="<service> <address> [flags] [-- command [arguments]]",
     text="""
     Register an instance of a service until Ctrl-C. Users find it with 'coord discover' or a client.
 
     With a check, the instance is registered only while the check passes. After Ctrl-C it is removed at once, after a
     crash when the TTL has passed. If the cluster is down or full, also at the start, the command says so, goes on, and
     registers as soon as it can.
+
+    With a command after --, the instance is registered while that runs, and the exit status is the command's. It starts
+    once the cluster has answered. No later outage ends it.
     """,
     examples="""
     coord register api 10.0.0.5:80
     coord register api 10.0.0.5:80 --metadata zone=a,version=2
-    coord register api 10.0.0.5:80 --check-http http://10.0.0.5:80/health
+    coord register api 10.0.0.5:80 --check-http http://10.0.0.5:80/health -- ./server
     """,
     flags=(
         Flag("metadata", "Metadata of the instance, for its users.", (), list_value, "NAME=VALUE,…"),
         Flag(
             "check-http",
-            "The instance is healthy if a GET of this URL returns a status from 200 to 399.",
+            "The instance is healthy if a GET of this http or https URL returns a status from 200 to 399.",
             "",
             text_value,
             "URL",

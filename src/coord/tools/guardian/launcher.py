@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import os
+import select
 import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -17,7 +20,7 @@ from typing import Final, Self
 from attrs import frozen
 
 from coord.client.recipes.lease.deadline import LeaseDeadline, margin_s
-from coord.client.recipes.lock.sync import BlockingLock
+from coord.client.recipes.lock.sync import BlockingOwnership
 from coord.tools.errors import CommandError
 from coord.tools.guardian import process
 from coord.tools.quoting import quote
@@ -26,6 +29,9 @@ _KILL_SHARE: Final = 0.8
 """The command has this share of the margin between SIGTERM and SIGKILL. The rest is for the kill to arrive."""
 _POLLS_PER_TTL: Final = 12
 """How often in a TTL the lease's deadline is checked, to pass a renewal on to the guardian."""
+_POLL_S: Final = 0.05
+_SI_KERNEL: Final = 0x80
+_TYPED: Final = (signal.SIGINT, signal.SIGQUIT)
 _FORWARDED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 
 
@@ -64,18 +70,24 @@ def check_executable(command: Sequence[str]) -> None:
 class GuardedCommand:
     """A command that runs while a lock is held. Leaving this context manager ends the command.
 
-    The guardian terminates its process group when the lock is lost, or at the local deadline of the lease (S24). It
-    does not depend on this process for that.
+    The guardian terminates it when the lock is lost, or at the local deadline of the lease (S24). It does not depend on
+    this process for that. Without a lock, it terminates the command only if this process ends.
     """
 
     def __init__(
-        self, command: Sequence[str], environ: Mapping[str, str], lock: BlockingLock, lease_deadline: LeaseDeadline
+        self,
+        command: Sequence[str],
+        environ: Mapping[str, str],
+        lock: BlockingOwnership | None,
+        lease_deadline: LeaseDeadline,
+        has_stdin: bool,
     ) -> None:
         self._command = command
         self._environ = environ
+        self._has_stdin = has_stdin
         self._lock = lock
         self._lease_deadline = lease_deadline
-        self._sent_deadline = lease_deadline.expires_at
+        self._sent_deadline = math.inf if lock is None else lease_deadline.expires_at
         self._guardians_end, self._control = os.pipe()
         self._group = 0
         self._ended: CommandExit | None = None
@@ -86,17 +98,23 @@ class GuardedCommand:
         self._report, report = os.pipe()
         grace_s = margin_s(self._lease_deadline.ttl_s) * _KILL_SHARE
         arguments = [self._guardians_end, report, self._sent_deadline, grace_s]
+        # If the guardian is killed, its descendants come to this process. Those that are here already are not its own.
+        self._others = {one.pid for one in process.descendants()} if process.set_subreaper(True) else None
+        for number in (self._guardians_end, report):
+            os.set_inheritable(number, True)
         self._guardian = subprocess.Popen(
             [sys.executable, "-I", "-S", process.__file__, *map(str, arguments), *self._command],
             env=self._environ,
-            stdin=subprocess.DEVNULL,
-            pass_fds=(self._guardians_end, report),
+            stdin=None if self._has_stdin else subprocess.DEVNULL,
+            # The command gets the files that this process was given, as in `diff <(a) <(b)`.
+            close_fds=False,
             # Neither in the group of the command, nor in that which a terminal interrupts.
             process_group=0,
         )
         os.close(self._guardians_end)
         os.close(report)
-        threading.Thread(target=self._send_deadlines, daemon=True).start()
+        if self._lock is not None:
+            threading.Thread(target=self._send_deadlines, args=(self._lock,), daemon=True).start()
         return self
 
     def __exit__(
@@ -106,6 +124,7 @@ class GuardedCommand:
         with suppress(CommandError):
             self.wait()
         self._guardian.wait()
+        process.set_subreaper(False)
         with self._send_lock:
             self._is_over = True
             os.close(self._control)
@@ -115,20 +134,19 @@ class GuardedCommand:
         """Wait for the end of the command. Raises `CommandError` if it could not be run."""
         if self._ended is not None:
             return self._ended
-        with os.fdopen(self._report, "rb", closefd=False) as report:
+        with os.fdopen(self._report, "rb", buffering=0, closefd=False) as report:
             for line in report:
                 word, *numbers = line.split()
                 if word == b"failed":
                     raise cannot_run(self._command, int(numbers[0]))
                 if word == b"began":
                     self._group = int(numbers[0])
+                    self._forward_typed_signals()
                 else:
                     self._ended = CommandExit(int(numbers[0]), numbers[1] == b"1")
                     return self._ended
         # Somebody has killed the guardian: the command must not run without one.
-        if self._group:
-            with suppress(ProcessLookupError):
-                os.killpg(self._group, signal.SIGKILL)
+        self._kill_orphans()
         raise CommandError(f"the guardian of {quote(self._command[0])} has gone, and so it was killed")
 
     @contextmanager
@@ -147,9 +165,32 @@ class GuardedCommand:
             for number in passed:
                 signal.signal(number, before[number])
 
-    def _send_deadlines(self) -> None:
+    def _forward_typed_signals(self) -> None:
+        """Until the next report, tell Ctrl-C from `kill -INT`. A command in this process group must not get it twice.
+
+        A handler does not learn the sender. Linux gives a signal to the main thread if that waits for it.
+        """
+        if sys.platform == "linux" and (terminal := process.open_terminal()) is not None:
+            os.close(terminal)
+            while not select.select([self._report], [], [], 0)[0]:
+                found = signal.sigtimedwait(_TYPED, _POLL_S)
+                # If Ctrl-Z has outlasted the timeout, Python may return an arbitrary result instead of None.
+                if found is not None and found.si_signo in _TYPED:
+                    self._send(f"{'typed' if found.si_code == _SI_KERNEL else 'signal'} {found.si_signo}")
+
+    def _kill_orphans(self) -> None:
+        self._guardian.wait()
+        if self._group:
+            process.kill(-self._group, signal.SIGKILL)
+        while self._others is not None:
+            orphans = process.without(process.descendants(), self._others)
+            if not [one for one in orphans if process.kill(one.pid, signal.SIGKILL) and one.state != b"Z"]:
+                return
+            time.sleep(_POLL_S)
+
+    def _send_deadlines(self, lock: BlockingOwnership) -> None:
         """Send each new deadline, until the lock is lost or released."""
-        while not self._lock.lost.wait(self._lease_deadline.ttl_s / _POLLS_PER_TTL):
+        while not lock.lost.wait(self._lease_deadline.ttl_s / _POLLS_PER_TTL):
             if self._lease_deadline.expires_at != self._sent_deadline:
                 self._sent_deadline = self._lease_deadline.expires_at
                 self._send(f"until {self._sent_deadline}")

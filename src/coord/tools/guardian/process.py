@@ -1,15 +1,17 @@
 """The guardian of `coord lock`: a process that runs the command, and ends it when the lock may be lost.
 
 It is a separate process because `coord lock` can end nothing once it is killed, or stopped for longer than its TTL. The
-pipe shows that `coord lock` has gone, and the clock that no renewal was acknowledged in time. The guardian is the
-parent of the command, so the id of the process group that it kills cannot have been reused.
+pipe shows that `coord lock` has gone, and the clock that no renewal was acknowledged in time. On Linux the guardian is
+a subreaper, so all that the command starts stays below it. Elsewhere it knows only the command's process group.
 
-It is started as a script, by its path and without site-packages. It imports only built-in modules, so it starts within
-milliseconds and stays small.
+It is started as a script, by its path and without site-packages. It imports only a few standard modules, so it starts
+within milliseconds and stays small.
 
-The control pipe brings lines: `until <deadline>`, `signal <number>`, `lost`. The report pipe takes lines: `began <pid>`
-or `failed <errno>`, and then `ended <exit code> <1 if the group was terminated>`.
+The control pipe brings lines: `until <deadline>`, `signal <number>`, `typed <number>` for a signal from the terminal,
+and `lost`. The report pipe takes lines: `began <pid>` or `failed <errno>`, and then `ended <exit code> <1 if lost>`.
 """
+
+# ruff: noqa: PTH115, PTH123, PTH208, SIM105  # pathlib and contextlib take time to load
 
 from __future__ import annotations
 
@@ -25,157 +27,301 @@ _POLL_S = 0.25
 """`select` does not count that time, so the clock is checked this often."""
 _POLL_MIN_S = 0.01
 """Far below the margin of a lease, but no busy loop."""
-_IGNORED_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTOU)
-"""What a terminal, or whoever ends all processes of a user's session, sends to the guardian too."""
+_LINGER_S = 3.0
+"""How long the processes that the command leaves behind may go on."""
+_FILTER_S = 600.0
+"""The same for those that read a pipe. They end by themselves once its writers have gone."""
+_UNKILLABLE_S = 5.0
+"""A process that survives SIGKILL for so long belongs to another user, or hangs in the kernel."""
+_NAMED_MAX = 20
+_NEVER = float("inf")
+_PR_SET_CHILD_SUBREAPER = 36
+_ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
+_IGNORED_SIGNALS = (*_ENDING_SIGNALS, signal.SIGHUP, signal.SIGTSTP, signal.SIGTTOU, signal.SIGUSR1, signal.SIGUSR2)
+"""What a terminal, or whoever signals all processes of a session or a service, sends to the guardian too."""
+
+
+class Process:
+    """A process, as Linux's /proc shows it. Raises `OSError` or `ValueError` if it has gone."""
+
+    def __init__(self, pid: int) -> None:
+        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+            # The name may hold any character.
+            name, _, rest = file.read(4096).partition(b"(")[2].rpartition(b")")
+        self.pid = pid
+        self.label = f"{repr(name)[2:-1]}[{pid}]"
+        state, *numbers = rest.split()[:4]
+        self.state: bytes = state
+        self.parent, self.group, self.session = map(int, numbers)
+
+
+def set_subreaper(is_on: bool) -> bool:
+    """Become the parent of orphaned descendants, or stop that. Return whether `descendants` works on this system."""
+    try:
+        import ctypes
+
+        arguments = map(ctypes.c_ulong, (is_on, 0, 0, 0))
+        # The /proc of another PID namespace would name other processes.
+        is_ours = os.readlink("/proc/self") == str(os.getpid())
+        return is_ours and not ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *arguments)
+    except (ImportError, OSError, AttributeError):
+        return False
+
+
+def descendants() -> list[Process]:
+    """Return all processes below this one, each after its parent."""
+    children: dict[int, list[Process]] = {}
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        try:
+            one = Process(int(name))
+        except (OSError, ValueError):
+            continue
+        children.setdefault(one.parent, []).append(one)
+    found = children.pop(os.getpid(), [])
+    for one in found:
+        found.extend(children.pop(one.pid, ()))
+    return found
+
+
+def without(processes: list[Process], pids: set[int]) -> list[Process]:
+    """Return the processes that neither have one of `pids`, nor descend from one."""
+    below = set(pids)
+    for one in processes:
+        if one.parent in below:
+            below.add(one.pid)
+    return [one for one in processes if one.pid not in below]
+
+
+def kill(pid: int, number: int) -> bool:
+    """Send a signal to a process, or to the group `-pid`. Return whether anybody got it."""
+    try:
+        os.kill(pid, number)
+    except (ProcessLookupError, PermissionError):
+        return False
+    return True
+
+
+def open_terminal() -> int | None:
+    """Open the controlling terminal, if there is one."""
+    try:
+        return os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK)
+    except OSError:
+        return None
+
+
+class Job:
+    """A command with all that it starts. Raises `OSError` if it cannot be run.
+
+    In a terminal it joins the process group of `coord lock`. Prompts, pagers and job control then work as without a
+    lock. Otherwise, and where descendants cannot be listed, it gets a group of its own.
+    """
+
+    def __init__(self, command: list[str]) -> None:
+        self._is_subreaper = set_subreaper(True)
+        self._terminal = open_terminal()
+        self._callers_group = os.getpgid(os.getppid())
+        self._is_stopped = False
+        self._terminated: dict[str, None] = {}
+        self.exit_code: int | None = None
+        self.spares_daemons = True
+        """A command that ends by itself may have been run to start a daemon."""
+        group = self._callers_group if self._is_subreaper and self._terminal is not None else 0
+        # Python ignores these two signals, and the command would inherit that.
+        defaults = [signal.SIGPIPE, signal.SIGXFSZ]
+        self.pid = os.posix_spawnp(command[0], command, os.environ, setpgroup=group, setsigdef=defaults)
+        # The guardian uses the terminal from the background.
+        signal.signal(signal.SIGTTOU, signal.SIG_IGN)
+
+    def poll(self) -> bool:
+        """Reap what has ended. Return whether anything is left to wait for."""
+        try:
+            while (found := os.waitpid(-1, os.WNOHANG | os.WUNTRACED))[0]:
+                if found[0] == self.pid and self.exit_code is None:
+                    self._is_stopped = os.WIFSTOPPED(found[1])
+                    if not self._is_stopped:
+                        self.exit_code = os.waitstatus_to_exitcode(found[1])
+                        self.spares_daemons &= self.exit_code >= 0
+        except ChildProcessError:
+            return not self._is_subreaper and kill(-self.pid, 0)
+        if self.exit_code is None:
+            return True
+        # There is a child, so an empty list has missed it.
+        everyone = self._everyone()
+        return not everyone or bool(self._workers(everyone))
+
+    def forward(self, number: int, is_typed: bool) -> None:
+        """Send a signal to the command's group. The terminal has sent a typed one to the caller's group already."""
+        shared = [] if is_typed else [one.pid for one in self._everyone() if one.group == self._callers_group]
+        for pid in (-self.pid, *shared):
+            _kill_and_continue(pid, number)
+
+    def terminate(self, number: int) -> None:
+        """Send SIGTERM or SIGKILL to all that works under the lock."""
+        workers = self._workers(self._everyone())
+        # No fork escapes a signal to a group.
+        if _kill_and_continue(-self.pid, number) and not self._is_subreaper:
+            self._terminated[f"process group {self.pid}"] = None
+        for one in workers:
+            if one.group == self.pid or _kill_and_continue(one.pid, number):
+                self._note(one)
+
+    def terminate_all_but_filters(self, number: int) -> bool:
+        """If a filter still runs, signal the rest, which may hold its pipe open. Return whether one runs."""
+        everyone = self._everyone()
+        workers = self._workers(everyone)
+        endless = {_pipe_of(one.pid, fd) for one in set(everyone) - set(workers) for fd in (1, 2)}
+        endless |= {"", _pipe_of(os.getpid(), 0)}
+        filters = {one.pid for one in workers if _pipe_of(one.pid, 0) not in endless}
+        for one in without(workers, filters) if filters else ():
+            if (number == signal.SIGKILL or one.label not in self._terminated) and _kill_and_continue(one.pid, number):
+                self._note(one)
+        return bool(filters)
+
+    def offer_terminal(self) -> None:
+        """Put the command's own group in the foreground once it has stopped, as it does at a prompt."""
+        if self._terminal is None or not kill(-self.pid, 0):
+            return
+        is_stopped = self._is_stopped or any(one.group == self.pid and one.state == b"T" for one in self._everyone())
+        if is_stopped and self._move_terminal((self._callers_group, self.pid), self.pid):
+            self._is_stopped = False
+            kill(-self.pid, signal.SIGCONT)
+
+    def close(self) -> None:
+        """Give the terminal back, and say what was terminated and what was not."""
+        self._move_terminal((self.pid,), self._callers_group)
+        left = [one.label for one in self._everyone() if one.state != b"Z"]
+        _warn("coord has terminated", [label for label in self._terminated if label not in left])
+        _warn("the command has ended, but these still run:", left)
+
+    def _everyone(self) -> list[Process]:
+        return descendants() if self._is_subreaper else []
+
+    def _workers(self, everyone: list[Process]) -> list[Process]:
+        session = os.getsid(0)
+        return without(everyone, {one.pid for one in everyone if self.spares_daemons and one.session != session})
+
+    def _note(self, one: Process) -> None:
+        if one.state != b"Z":
+            self._terminated[one.label] = None
+
+    def _move_terminal(self, owners: tuple[int, ...], group: int) -> bool:
+        try:
+            if self._terminal is None or os.tcgetpgrp(self._terminal) not in owners:
+                return False
+            os.tcsetpgrp(self._terminal, group)
+        except OSError:
+            return False  # the terminal or the group has gone
+        return True
 
 
 class Guardian:
-    """Runs one command in its own process group.
+    """Runs one job. It gets SIGTERM at `deadline`, or when the control pipe closes, and SIGKILL `grace_s` later."""
 
-    The group gets SIGTERM at `deadline`, or when the control pipe closes, and SIGKILL `grace_s` later.
-    """
-
-    def __init__(self, control: int, report: int, deadline: float, grace_s: float) -> None:
+    def __init__(self, job: Job, control: int, woken: int, deadline: float, grace_s: float) -> None:
+        self._job = job
         self._control = control
-        self._report = report
+        self._pipes = [woken, control]
         self._deadline = deadline
         self._grace_s = grace_s
-        self._kill_at: float | None = None
-        self._is_orphan = False
-        """`coord lock` has gone."""
-        self._group = 0
+        self._kill_at = _NEVER
+        self._ended_at = _NEVER
         self._received = b""
+        self.is_lost = False
 
-    def run(self, command: list[str]) -> None:
-        """Run the command to its end."""
-        woken = self._catch_signals()
-        try:
-            self._group = os.posix_spawnp(
-                command[0],
-                command,
-                os.environ,
-                file_actions=[(os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0)],
-                setpgroup=0,
-                # Python ignores these, and the command would inherit that.
-                setsigdef=[signal.SIGPIPE, signal.SIGXFSZ],
-            )
-        except OSError as error:
-            self._send_report(f"failed {error.errno}")
-            return
-        self._send_report(f"began {self._group}")
-        while not self._has_ended():
-            self._enforce_deadline()
-            waiting = [woken] if self._is_orphan else [woken, self._control]
-            ready, _, _ = select.select(waiting, [], [], self._select_timeout_s())
-            if woken in ready:
-                os.read(woken, 4096)
-            if self._control in ready:
-                self._read_control(os.read(self._control, 4096))
-        self._end_group()
-
-    def _catch_signals(self) -> int:
-        """Make signals only wake `select`. Return the wakeup pipe."""
-        woken, waking = os.pipe()
-        os.set_blocking(waking, False)
-        signal.set_wakeup_fd(waking, warn_on_full_buffer=False)
-        for number in (*_IGNORED_SIGNALS, signal.SIGCHLD):
-            # By a handler, which the command does not inherit; what was ignored before stays so for the command.
-            if signal.getsignal(number) is not signal.SIG_IGN or number == signal.SIGCHLD:
-                signal.signal(number, lambda *_: None)
-        return woken
-
-    def _enforce_deadline(self) -> None:
-        now = time.clock_gettime(_CLOCK)
-        if self._kill_at is None:
+    def run(self) -> None:
+        """Return when the job is over: the lock is released only when nobody works under it."""
+        while self._job.poll():
+            now = time.clock_gettime(_CLOCK)
+            if self._job.exit_code is not None:
+                self._ended_at = min(self._ended_at, now)
             if now >= self._deadline:
-                self._terminate()
-        elif now >= self._kill_at:
-            self._kill(signal.SIGKILL)
+                self._lose()
+            if now >= self._kill_at:
+                self._job.terminate(signal.SIGKILL)
+                if now >= max(self._kill_at, self._ended_at) + _UNKILLABLE_S:
+                    return
+            elif self._kill_at == _NEVER and now >= self._ended_at + _LINGER_S:
+                self._end_leftovers(now - self._ended_at)
+            self._job.offer_terminal()
+            self._wait()
 
-    def _select_timeout_s(self) -> float:
-        until = self._deadline if self._kill_at is None else self._kill_at
-        return min(max(until - time.clock_gettime(_CLOCK), _POLL_MIN_S), _POLL_S)
+    def _wait(self) -> None:
+        until = self._deadline if self._kill_at == _NEVER else self._kill_at
+        timeout_s = min(max(until - time.clock_gettime(_CLOCK), _POLL_MIN_S), _POLL_S)
+        for pipe in select.select(self._pipes, [], [], timeout_s)[0]:
+            data = os.read(pipe, 4096)
+            if pipe == self._control:
+                self._read_control(data)
+
+    def _end_leftovers(self, age_s: float) -> None:
+        number = signal.SIGTERM if age_s < _LINGER_S + self._grace_s + _POLL_S else signal.SIGKILL
+        if age_s >= _FILTER_S or not self._job.terminate_all_but_filters(number):
+            self._terminate()
 
     def _read_control(self, data: bytes) -> None:
         if not data:
-            self._is_orphan = True
-            self._terminate()
+            self._pipes.remove(self._control)
+            self._lose()
         *lines, self._received = (self._received + data).split(b"\n")
         for line in lines:
             word, _, text = line.partition(b" ")
             if word == b"until":
                 self._deadline = float(text)
-            elif word == b"signal":
-                self._kill(int(text))
+            elif word == b"lost":
+                self._lose()
             else:
-                self._terminate()
+                self._job.spares_daemons &= int(text) not in _ENDING_SIGNALS
+                self._job.forward(int(text), is_typed=word == b"typed")
+
+    def _lose(self) -> None:
+        self.is_lost, self._job.spares_daemons = True, False
+        self._terminate()
 
     def _terminate(self) -> None:
-        if self._kill_at is None:
+        if self._kill_at == _NEVER:
             self._kill_at = time.clock_gettime(_CLOCK) + self._grace_s
-            self._kill(signal.SIGTERM)
-            # A stopped process cannot handle the SIGTERM.
-            self._kill(signal.SIGCONT)
-
-    def _kill(self, number: int) -> bool:
-        """Send a signal to the group. Return False if the group is empty."""
-        try:
-            os.killpg(self._group, number)
-        except (ProcessLookupError, PermissionError):
-            return False
-        return True
-
-    def _has_ended(self) -> bool:
-        # Not reaped: as long as it is a zombie, its pid, which is the group's id, is not reused.
-        return os.waitid(os.P_PID, self._group, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
-
-    def _end_group(self) -> None:
-        """Terminate the rest of the group before the report: the lock is released only when nobody works under it."""
-        was_terminated = self._kill_at is not None
-        self._terminate()
-        _, status = os.waitpid(self._group, 0)
-        while self._is_group_alive():
-            self._enforce_deadline()
-            time.sleep(_POLL_MIN_S)
-        self._send_report(f"ended {os.waitstatus_to_exitcode(status)} {int(was_terminated)}")
-
-    def _is_group_alive(self) -> bool:
-        """Return True if a process of the group still runs.
-
-        An orphan that has ended stays in the group as a zombie until its new parent reaps it, and a container's first
-        process may never do so. Where the system does not show zombies as such, every process counts.
-        """
-        if not self._kill(0):
-            return False
-        states = _states_of(self._group)
-        return not states or any(state not in b"ZX" for state in states)
-
-    def _send_report(self, line: str) -> None:
-        try:
-            os.write(self._report, line.encode() + b"\n")
-        except BrokenPipeError:
-            return  # `coord lock` has gone, which is why the group ends
+            self._job.terminate(signal.SIGTERM)
 
 
-def _states_of(group: int) -> list[bytes]:
-    """Return the state letter of each process of a group, from Linux's /proc. Empty on other systems."""
-    states = []
-    for name in os.listdir("/proc") if os.access("/proc/self/stat", os.R_OK) else ():  # noqa: PTH208  # see above
-        if name.isdigit():
-            try:
-                file = os.open(f"/proc/{name}/stat", os.O_RDONLY)
-            except OSError:
-                continue  # gone meanwhile
-            try:
-                # Behind the name of the command, which may hold any character.
-                state, _, its_group, *_ = os.read(file, 4096).rpartition(b")")[2].split()
-            except (OSError, ValueError):
-                continue
-            finally:
-                os.close(file)
-            if int(its_group) == group:
-                states.append(state)
-    return states
+def _kill_and_continue(pid: int, number: int) -> bool:
+    is_sent = kill(pid, number)
+    kill(pid, signal.SIGCONT)  # a stopped process cannot handle a signal
+    return is_sent
+
+
+def _pipe_of(pid: int, fd: int) -> str:
+    """Return the name of the pipe that a process has open as `fd`; empty if it is something else."""
+    try:
+        name = os.readlink(f"/proc/{pid}/fd/{fd}")
+    except OSError:
+        return ""
+    return name if name.startswith("pipe:") else ""
+
+
+def _warn(text: str, labels: list[str]) -> None:
+    # The guardian says it, because `coord lock` may have gone. A full pipe must not keep the lock held.
+    if labels and select.select([], [2], [], _POLL_S)[1]:
+        more = f" and {len(labels) - _NAMED_MAX} more" * (len(labels) > _NAMED_MAX)
+        _write(2, f"Warning: {text} {', '.join(labels[:_NAMED_MAX])}{more}")
+
+
+def _write(fd: int, line: str) -> None:
+    try:
+        os.write(fd, line.encode() + b"\n")
+    except OSError:
+        pass  # the reader has gone
+
+
+def _catch_signals() -> int:
+    """Make signals only wake `select`. Return the wakeup pipe."""
+    woken, waking = os.pipe()
+    os.set_blocking(waking, False)
+    signal.set_wakeup_fd(waking, warn_on_full_buffer=False)
+    for number in (*_IGNORED_SIGNALS, signal.SIGCHLD):
+        # By a handler, which the command does not inherit; what was ignored before stays so for the command.
+        if signal.getsignal(number) is not signal.SIG_IGN or number == signal.SIGCHLD:
+            signal.signal(number, lambda *_: None)
+    return woken
 
 
 def main(arguments: list[str]) -> None:
@@ -183,7 +329,17 @@ def main(arguments: list[str]) -> None:
     control, report = int(arguments[0]), int(arguments[1])
     for number in (control, report):
         os.set_inheritable(number, False)
-    Guardian(control, report, float(arguments[2]), float(arguments[3])).run(arguments[4:])
+    woken = _catch_signals()
+    try:
+        job = Job(arguments[4:])
+    except OSError as error:
+        _write(report, f"failed {error.errno}")
+        return
+    _write(report, f"began {job.pid}")
+    guardian = Guardian(job, control, woken, float(arguments[2]), float(arguments[3]))
+    guardian.run()
+    job.close()
+    _write(report, f"ended {job.exit_code} {int(guardian.is_lost)}")
 
 
 if __name__ == "__main__":

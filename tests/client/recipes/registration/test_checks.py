@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import socket
+import ssl
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import pytest
 import trio
 import trio.lowlevel
+import trustme
 from attrs import evolve
 
 from coord.client.recipes.registration import checks
@@ -43,7 +46,6 @@ def test_checks_are_written_as_urls() -> None:
         ("tcp://db:80000", "out of range"),
         ("tcp://db:x", "invalid literal|could not be cast"),
         ("tcp://[::1:80", "Invalid IPv6"),
-        ("https://web", "this release cannot check https; pass a function"),
         ("http://me@web/", "cannot have a user or a fragment"),
         ("http://web/#top", "cannot have a user or a fragment"),
         ("http://web/a b", "without spaces"),
@@ -174,3 +176,31 @@ def test_a_socket_that_seems_readable_too_early_is_read_again(monkeypatch: pytes
         theirs.sendall(b"HTTP/1.1 200 OK\r\n")
 
     trio.run(main)
+
+
+@pytest.mark.parametrize(
+    ("name", "status", "why"),
+    [("127.0.0.1", 200, ""), ("127.0.0.1", 503, "status 503"), ("other.example", 200, "its certificate is refused")],
+)
+def test_an_https_check_verifies_the_certificate_and_the_status(name, status, why, tmp_path, monkeypatch) -> None:
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert(name).configure_cert(context)
+    authority.cert_pem.write_to_path(tmp_path / "ca")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca"))
+
+    async def answer(stream) -> None:
+        with suppress(trio.BrokenResourceError):
+            assert (await stream.receive_some()).startswith(b"GET /health ")
+            await stream.send_all(b"HTTP/1.1 %d\r\n\r\n" % status)
+
+    async def main() -> str:
+        listeners = await trio.open_ssl_over_tcp_listeners(0, context, host="127.0.0.1")
+        port = listeners[0].transport_listener.socket.getsockname()[1]
+        async with trio.open_nursery() as nursery:
+            await nursery.start(trio.serve_listeners, answer, listeners)
+            found = await run_check(parse_check(f"https://127.0.0.1:{port}/health"), 60)
+            nursery.cancel_scope.cancel()
+        return found
+
+    found = trio.run(main)
+    assert why in found if why else not found

@@ -179,7 +179,7 @@ class BlockingLockContext(Reusable, AbstractContextManager[Owned], Generic[Owned
             owned.leave("it was given up")
             raise
         session.check()
-        raise LockTimeout(_explain_timeout(session, contender, wait, is_removed))
+        raise _timeout_error(session, contender, wait, is_removed)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -226,11 +226,16 @@ def _is_inside(entered_in: tuple[int, FrameType] | None) -> bool:
     return frame is not None
 
 
-def _explain_timeout(session: BlockingLeaseHolder, contender: Contender, wait: float | None, is_answering: bool) -> str:
+def _timeout_error(
+    session: BlockingLeaseHolder, contender: Contender, wait: float | None, is_answering: bool
+) -> LockTimeout:
     owner = ""
     if is_answering:
         with suppress(CoordError, StepsTimeout):
             owner = Runner(session.driver).run(
                 contender.describe_owner(), time.monotonic() + session.driver.cleanup_timeout_s
             )
-    return timeout_text(contender, wait, owner)
+    error = LockTimeout(timeout_text(contender, wait, owner))
+    # A single try was refused, even if the owner has left since.
+    error._is_conflict = bool(owner) or (wait == 0 and contender.outage is None)
+    return error

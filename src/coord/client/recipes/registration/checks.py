@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import inspect
 import socket
+import ssl
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias
+from functools import partial
+from typing import Final, TypeAlias, TypeVar
 from urllib.parse import urlsplit
 
 from attrs import define, field, frozen
 
 from coord.runtime.current import current_loop
 from coord.transport.tcp import connect, write_all
+
+Result = TypeVar("Result")
 
 HEAD_BYTES_MAX: Final = 8 * 1024
 """How much of the answer to an HTTP check is read."""
@@ -36,9 +40,11 @@ class HttpCheck:
     port: int
     target: str
     """Path and query."""
+    tls: ssl.SSLContext | None = field(default=None, eq=bool)
 
     def __str__(self) -> str:
-        return f"http://{_host_and_port(self.host, self.port)}{self.target}"
+        scheme = "http" if self.tls is None else "https"
+        return f"{scheme}://{_host_and_port(self.host, self.port)}{self.target}"
 
     @property
     def request(self) -> bytes:
@@ -105,8 +111,8 @@ def _failure_of(check: Check, result: object) -> str:
 
 
 def parse_check(text: str) -> TcpCheck | HttpCheck:
-    """Parse `tcp://host:port` or `http://host:port/path`. Raises `ValueError`."""
-    allowed = "tcp://host:port or http://host:port/path"
+    """Parse `tcp://host:port`, or an http or https URL. Raises `ValueError`."""
+    allowed = "tcp://host:port or http://host:port/path, or the same with https"
     if not text.isascii() or not text.isprintable() or " " in text:
         raise ValueError(f"check {text!r}: expected {allowed}, in ASCII and without spaces")
     try:
@@ -114,14 +120,14 @@ def parse_check(text: str) -> TcpCheck | HttpCheck:
         host, port = url.hostname or "", url.port
     except ValueError as error:
         raise ValueError(f"check {text!r}: {error}") from None
-    if url.scheme == "https":
-        raise ValueError(f"check {text!r}: this release cannot check https; pass a function that does")
-    if url.scheme not in ("tcp", "http") or not host:
+    if url.scheme not in ("tcp", "http", "https") or not host:
         raise ValueError(f"check {text!r}: expected {allowed}")
     if url.username is not None or url.fragment:
         raise ValueError(f"check {text!r}: a check cannot have a user or a fragment")
-    if url.scheme == "http":
+    if url.scheme != "tcp":
         target = (url.path or "/") + (f"?{url.query}" if url.query else "")
+        if url.scheme == "https":
+            return HttpCheck(host, 443 if port is None else port, target, ssl.create_default_context())
         return HttpCheck(host, 80 if port is None else port, target)
     if port is None or url.path not in ("", "/") or url.query:
         raise ValueError(f"check {text!r}: expected tcp://host:port")
@@ -189,23 +195,49 @@ async def run_check(check: Check, timeout: float) -> str:
         return f"{_name_of(check)}: no answer within {timeout:g} s"
     except (BrokenPipeError, ConnectionResetError):
         return f"{_name_of(check)}: the connection was closed"
+    except ssl.SSLCertVerificationError as error:
+        return f"{_name_of(check)}: its certificate is refused: {error.verify_message} (SSL_CERT_FILE names the CAs)"
     except OSError as error:
         return f"{_name_of(check)}: {error.strerror or error}"
 
 
 async def _first_line(sock: socket.socket, check: HttpCheck) -> bytes:
-    await write_all(sock, check.request)
+    receive = await _send_request(sock, check)
     head = b""
-    while b"\n" not in head and len(head) < HEAD_BYTES_MAX:
-        await current_loop().wait_readable(sock.fileno())
-        try:
-            more = sock.recv(HEAD_BYTES_MAX)
-        except BlockingIOError:
-            continue
-        if not more:
-            break
+    while b"\n" not in head and len(head) < HEAD_BYTES_MAX and (more := await receive()):
         head += more
     return head
+
+
+async def _send_request(sock: socket.socket, check: HttpCheck) -> Callable[[], Awaitable[bytes]]:
+    """Send the request, and return a function that receives the next part of the answer."""
+    if check.tls is None:
+        await write_all(sock, check.request)
+        return partial(_receive, sock)
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    tls = check.tls.wrap_bio(incoming, outgoing, server_hostname=check.host.removesuffix("."))
+
+    async def complete(step: Callable[[], Result]) -> Result:
+        while True:
+            try:
+                return step()
+            except ssl.SSLWantReadError:
+                await write_all(sock, outgoing.read())
+                if not incoming.write(await _receive(sock)):
+                    raise ConnectionResetError from None
+
+    await complete(tls.do_handshake)
+    await complete(lambda: tls.write(check.request))
+    return lambda: complete(tls.read)
+
+
+async def _receive(sock: socket.socket) -> bytes:
+    while True:
+        await current_loop().wait_readable(sock.fileno())
+        try:
+            return sock.recv(HEAD_BYTES_MAX)
+        except BlockingIOError:
+            continue
 
 
 async def _call(check: CheckFunction) -> str:

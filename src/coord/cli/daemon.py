@@ -1,0 +1,85 @@
+"""What `coord dns` and `coord render` share: an optional library, an async client, warnings, and an end by signal."""
+
+from __future__ import annotations
+
+import shlex
+import signal
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from importlib.util import find_spec
+
+import trio
+
+import coord
+from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.stdio import show_message
+from coord.cli.waiting import may_pass
+from coord.client.client import Client
+from coord.client.recipes.outages import PAUSE_S
+from coord.errors import CoordError
+from coord.tools.errors import SHOWN_MAX, CommandError
+from coord.tools.services.status import Status
+
+
+def require(module: str, library: str) -> None:
+    """Raise `CommandError` if the library of an extra is missing."""
+    if find_spec(module) is None:
+        raise CommandError(f"this command needs {library}: {shlex.quote(sys.executable)} -m pip install {library}")
+
+
+def report(text: str) -> None:
+    """Show a message, which may quote data of any size."""
+    show_message(text[:SHOWN_MAX])
+
+
+def connected(settings: Settings, *, waits: bool) -> AbstractAsyncContextManager[Client]:
+    """Return a client to enter. If it `waits`, entering outlasts an outage, and says so (S45)."""
+    # A prompt for the password must come before the event loop runs.
+    with cluster_errors():
+        options = {"timeout": settings.command_timeout_s, "exactly_once": False, **settings.access}
+
+    @asynccontextmanager
+    async def connect() -> AsyncIterator[Client]:
+        status = Status(report, "the cluster has answered")
+        async with AsyncExitStack() as stack:
+            while True:
+                try:
+                    client = await stack.enter_async_context(coord.connect(settings.endpoints, **options))
+                    break
+                except CoordError as error:
+                    if not (waits and may_pass(error)):
+                        raise
+                    status.set(f"this command waits for the cluster: {error}")
+                await trio.sleep(PAUSE_S)
+            status.set("")
+            yield client
+
+    return connect()
+
+
+def run_until_signal(work: Callable[[], Awaitable[None]]) -> bool:
+    """Run `work`. Return True if it has finished, and False after Ctrl-C or SIGTERM."""
+
+    async def cancel_at_signal(scope: trio.CancelScope) -> None:
+        with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+            await anext(signals)
+            scope.cancel()
+
+    async def main() -> bool:
+        is_finished = False
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cancel_at_signal, nursery.cancel_scope)
+            await work()
+            is_finished = True
+            nursery.cancel_scope.cancel()
+        return is_finished
+
+    with cluster_errors():
+        try:
+            return trio.run(main)
+        except ExceptionGroup as group:
+            error: Exception = group
+            while isinstance(error, ExceptionGroup):
+                error = error.exceptions[0]
+            raise error from None

@@ -1,0 +1,40 @@
+"""Runs the command that follows `--`, for as long as something is held."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+from coord.cli.flags import Parsed
+from coord.cli.global_flags import cluster_errors
+from coord.client.recipes.lock.sync import BlockingOwnership
+from coord.client.recipes.session.sync import BlockingSession
+from coord.errors import LockLost
+from coord.tools.errors import CommandError
+from coord.tools.guardian.launcher import GuardedCommand, check_executable
+
+
+def split_command(line: Parsed, count: int) -> tuple[Sequence[str], Sequence[str]]:
+    """Return the arguments and the command. There is one only if `--` follows exactly `count` arguments."""
+    if not line.after_dashes or len(line.words) - line.after_dashes != count:
+        return line.words, ()
+    check_executable(line.words[count:])
+    return line.words[:count], line.words[count:]
+
+
+def run_guarded(
+    command: Sequence[str], session: BlockingSession, lock: BlockingOwnership | None, *, has_stdin: bool = True
+) -> None:
+    """Run a command until it ends or `lock` is lost. Raises `CommandError` with its status, unless it succeeds."""
+    environ = dict(os.environ)
+    if lock is not None:
+        environ |= {"COORD_LOCK_KEY": os.fsdecode(lock.key), "COORD_LOCK_REV": str(lock.fence)}
+    guarded = GuardedCommand(command, environ, lock, session.lease_deadline, has_stdin)
+    with guarded.forwarding_signals(), guarded:
+        ended = guarded.wait()
+    if ended.was_terminated and lock is not None:
+        with cluster_errors(ended.status or 1):
+            lock.check()
+            raise LockLost(f"{lock.name} was lost")
+    if ended.status:
+        raise CommandError("", status=ended.status)

@@ -1,0 +1,25 @@
+"""Finds the host and the port in an instance's address, which is free text. Pure."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from urllib.parse import urlsplit
+
+
+def ip_of(host: str | bytes) -> IPv4Address | IPv6Address | None:
+    """Return the IP address in a text or in packed bytes, without its zone; None if there is none."""
+    try:
+        return ip_address(ip_address(host).packed)
+    except ValueError:
+        return None
+
+
+def split_address(address: str) -> tuple[str, int]:
+    """Return the host and the port of `host`, `host:port` or a URL. What is missing is empty, or 0."""
+    if ip_of(address) is not None:
+        return address, 0
+    try:
+        url = urlsplit(address if "://" in address else f"//{address}")
+        return url.hostname or "", url.port or {"http": 80, "https": 443}.get(url.scheme, 0)
+    except ValueError:
+        return "", 0

@@ -1,0 +1,100 @@
+"""The loop of `coord render`: render at one revision, then watch what the template has read from there on."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import trio
+
+from coord.client.client import Client
+from coord.client.recipes.outages import PAUSE_S, is_outage
+from coord.errors import Compacted, CoordError
+from coord.tools.errors import CommandError
+from coord.tools.services.status import REACHABLE, UNREACHABLE, Status
+from coord.tools.services.target import Target
+from coord.tools.services.template import Template
+from coord.types import KeyValue
+
+READS_MAX: Final = 1000
+"""Each read becomes a watch."""
+SETTLE_S: Final = 0.2
+"""Changes within this time cause one reload."""
+RETRY_S: Final = 5.0
+"""A write, a check or a command may succeed later without any change in the cluster."""
+
+
+class Reads:
+    """The reads of one rendering. The first one fixes the revision."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._revision = 0
+        self.found: dict[tuple[bytes, bool], Sequence[KeyValue]] = {}
+
+    async def render(self, template: Template) -> bytes:
+        """Render in a thread, so that a slow template blocks neither the connection nor Ctrl-C."""
+
+        def read(key: bytes, is_prefix: bool) -> Sequence[KeyValue]:
+            return trio.from_thread.run(self._read, key, is_prefix)
+
+        return await trio.to_thread.run_sync(template.render, read, abandon_on_cancel=True)
+
+    async def changed(self, cluster: Status) -> None:
+        """Return once anything that was read may have changed."""
+
+        async def follow(key: bytes, is_prefix: bool) -> None:
+            try:
+                async with self._client.watch(key, prefix=is_prefix, since=self._revision + 1) as watch:
+                    cluster.set("")
+                    while not any(batch.events for batch in await watch.news()):
+                        cluster.set("" if watch.is_live else UNREACHABLE)
+            except CoordError as error:
+                cluster.set(str(error))
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for key, is_prefix in self.found:
+                nursery.start_soon(follow, key, is_prefix)
+            await trio.sleep_forever()
+
+    async def _read(self, key: bytes, is_prefix: bool) -> Sequence[KeyValue]:
+        if (key, is_prefix) not in self.found:
+            if len(self.found) >= READS_MAX:
+                raise ValueError(f"a template makes at most {READS_MAX} reads: keys() reads many keys in one")
+            response = await self._client.range_response(key, prefix=is_prefix, revision=self._revision)
+            self._revision = self._revision or response.header.revision
+            self.found[key, is_prefix] = response.kvs
+        return self.found[key, is_prefix]
+
+
+async def render_once(client: Client, template: Template, target: Target) -> None:
+    """Bring the file up to date. Raises `CommandError`, and the errors of the cluster."""
+    await target.update(await Reads(client).render(template))
+
+
+async def keep_rendering(client: Client, template: Template, target: Target, report: Callable[[str], None]) -> None:
+    """Keep the file up to date until cancelled. Raises only at the start, for what no change of a key can mend."""
+    cluster, file = Status(report, REACHABLE), Status(report, "the file is up to date again")
+    has_begun = False
+    while True:
+        reads, retry_s = Reads(client), math.inf
+        try:
+            await target.update(await reads.render(template))
+            file.set("")
+        except CoordError as error:
+            if not (has_begun or is_outage(error) or isinstance(error, Compacted)):
+                raise
+            cluster.set(str(error))
+            await trio.sleep(PAUSE_S)
+            continue
+        except CommandError as error:
+            if not (has_begun or reads.found):
+                raise
+            file.set(error.text)
+            retry_s = RETRY_S
+        has_begun = True
+        with trio.move_on_after(retry_s):
+            await reads.changed(cluster)
+        await trio.sleep(SETTLE_S)
