@@ -350,3 +350,35 @@ def test_a_failure_without_a_name_belongs_to_the_node_of_its_journal(form: str) 
     own = [wrap("coord", "05", line.decode()) for line in scene.output.lines]
     (failure,) = from_journal([wrap("coord", "01", json.dumps(failed)), *own])
     assert failure.summary == "n1 failed to start: a typo. A later start succeeded."
+
+
+def test_a_member_that_is_back_need_not_be_brought_back() -> None:
+    scene = Scene(5)
+    for member in (2, 3, 4, 5):
+        scene.end(member)
+    scene.start(2)
+    (quorum,) = (one for one in read(scene.lines)[0] if one.kind == "quorum_lost")
+    assert "Bring back n3, n4 and n5." in quorum.advice
+
+
+def test_each_failure_of_tls_has_its_own_advice() -> None:
+    scene = Scene(1)
+    for reason in ("the other side does not speak TLS", "the certificate of the other side has expired"):
+        scene.say(1, "client.connection.refused", peer="10.0.0.9:4000", reason=reason)
+    plain, expired = read(scene.lines)[0]
+    assert "https://" in plain.advice
+    assert expired.advice.startswith("Renew")
+
+
+def test_a_second_process_does_not_begin_a_later_outage() -> None:
+    scene = Scene(1)
+    serving = scene.running[1]
+    scene.begin(1)
+    scene.say(1, "node.process.failed", error="the directory is in use")
+    scene.running[1] = serving
+    scene.end(1, in_order=True)
+    scene.begin(1)
+    scene.say(1, "node.process.failed", error="the port is taken")
+    second, lasting = (one for one in read(scene.lines)[0] if one.kind == "start_failed")
+    assert second.summary.endswith("Another process of n1 ran meanwhile.")
+    assert lasting.summary.startswith("n1 failed to start: the port is taken.")

@@ -69,11 +69,12 @@ def _lost_quorum(logs: Logs, began_s: float, known_s: float, until_s: float, cau
         cause += _pause(known_s - began_s, is_exact=is_exact)
     advice = "Keep members on hosts and networks that do not fail together, and stop only one at a time."
     dead = {one.node for one in causes if one.ended_s == inf and one.kind in ("member_died", "start_failed")}
+    missing = [name for name in away if any(one.ended_s == inf and name in one.away for one in causes)]
     events = logs.named(*_NO_QUORUM, since_s=began_s, until_s=ended_s)
     events += [*back, *(one.events[0] for one in causes if one.events)]
     return Finding(
         "quorum_lost", None, began_s, ended_s, cause, advice, events, frozenset(voters), frozenset(away),
-        lasting="No write succeeds.", remedy=f"Bring back {listed(away)}.",
+        lasting="No write succeeds.", remedy=f"Bring back {listed(missing or away)}.",
         is_beyond_repair=len(voters) >= 2 * len(voters - dead),
     )  # fmt: skip
 

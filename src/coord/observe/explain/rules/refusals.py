@@ -22,6 +22,13 @@ def _tls_reason(event: Event) -> str:
     return text.rstrip(".") if is_tls else ""
 
 
+def _tls_advice(event: Event) -> str:
+    reason = _tls_reason(event)
+    if "certificate" not in reason or "no certificate" in reason or "got none" in reason:
+        return "Compare the TLS settings of both sides: http:// or https://, and the files."
+    return _TLS_ADVICE
+
+
 def refused_certificates(logs: Logs) -> Iterator[Finding]:
     """`tls_refused`, for members and for callers at any port."""
     dials = [event for event in logs.named("peer.link.failed", "peer.link.refused") if _tls_reason(event)]
@@ -38,20 +45,21 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
         cause = f"TLS between {name} and {listed(sorted(pairs.keys() - {name}))} was refused. "
         cause += f"{told.node} says: {_tls_reason(told)}."
         alone, ended_s = frozenset({name}), back[0].at_s if back else logs.end_of(run)
-        members.append(Finding("tls_refused", name, run[0].at_s, ended_s, cause, _TLS_ADVICE, run + back, alone, alone))
+        advice = _tls_advice(told)
+        members.append(Finding("tls_refused", name, run[0].at_s, ended_s, cause, advice, run + back, alone, alone))
     yield from members
-    callers: dict[str, list[Event]] = defaultdict(list)
+    callers: dict[tuple[str, str], list[Event]] = defaultdict(list)
     for event in logs.named("client.connection.refused", "peer.connection.refused"):
         is_member = event.name.startswith("peer.") and any(
             one.began_s - 5 <= event.at_s <= one.ended_s + 5 for one in members
         )
         if _tls_reason(event) and not is_member:
-            callers[event.text("peer").rpartition(":")[0]].append(event)
-    for host, events in callers.items():
+            callers[event.text("peer").rpartition(":")[0], _tls_reason(event)].append(event)
+    for (host, _), events in callers.items():
         for run in runs(events, 70, by_node=False):
             cause = f"TLS with a caller at {host or 'an unknown address'} failed at {listed(one.node for one in run)}: "
             cause += f"{_tls_reason(run[0])}. Refused connections: {count_of(run)}."
-            yield Finding("tls_refused", None, run[0].at_s, logs.end_of(run), cause, _TLS_ADVICE, run)
+            yield Finding("tls_refused", None, run[0].at_s, logs.end_of(run), cause, _tls_advice(run[0]), run)
 
 
 def refused_peers(logs: Logs) -> Iterator[Finding]:

@@ -18,11 +18,18 @@ def failed_starts(logs: Logs) -> Iterator[Finding]:
     for event in logs.named(*ERRORS, HOST_ENDED, "node.service.ready", *LINK_UP):
         name = logs.other(event) if event.name in LINK_UP else event.node
         if is_failed_start(logs, event) and event.text("cause") != "stop":
+            if name in failing and _is_second(logs, failing[name][-1]) and not _is_second(logs, event):
+                yield _failed_start(logs, name, failing.pop(name), event.at_s)
             failing[name].append(event)
         elif name in failing and event.name not in (*ERRORS, HOST_ENDED):
             yield _failed_start(logs, name, failing.pop(name), event.at_s)
     for name, events in failing.items():
         yield _failed_start(logs, name, events, next_sign_of_life(logs, name, events[-1].at_s))
+
+
+def _is_second(logs: Logs, failure: Event) -> bool:
+    """Return whether the member's own process ran beside the one that failed."""
+    return logs.coverage.ran_until(failure.node, failure.at_s) > failure.at_s + 1
 
 
 def waiting_starts(logs: Logs) -> Iterator[Finding]:
@@ -42,7 +49,7 @@ def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) ->
     tries = max(sum(one.name == ERRORS[0] for one in events), sum(one.text("cause") == "exit" for one in events))
     cause = f"{name} failed to start{' ' + counted(tries, 'time') if tries > 1 else ''}: {'; '.join(errors[-3:])}."
     alone, last_s = frozenset({name}), events[-1].at_s
-    if logs.coverage.ran_until(name, last_s) > last_s + 1:
+    if _is_second(logs, events[-1]):
         cause, ended_s, alone = f"{cause} Another process of {name} ran meanwhile.", last_s, frozenset()
     elif ended_s < inf:
         cause += " A later start succeeded."
