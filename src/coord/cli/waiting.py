@@ -42,7 +42,9 @@ def holding(
                 held = attempt.enter_context(recipe(session, wait_s))
                 break
             except CoordError as error:
-                if not may_pass(error) or time.monotonic() + PAUSE_S >= deadline:
+                # With a --dial-timeout, the caller has said how long the first connection may take.
+                is_absent = math.isinf(client._driver.refused_timeout) and not client._driver.core.cluster_id
+                if is_absent or not may_pass(error) or time.monotonic() + PAUSE_S >= deadline:
                     raise
                 report_wait("this command", error, outage)
                 outage = error
