@@ -160,10 +160,10 @@ MUTANTS: Final = (
         setting="owners",
     ),
     _mutant(
-        "keep a waiter at a member without a leader",
+        "keep a waiter at a member that is not current",
         "S30",
         ("coord.node.effects", "    if node.locks.load:\n", "    if False:\n"),
-        setting="a_waiter_keeps_its_place_after_isolate",
+        setting="the_disk_of_a_waiters_member_hangs",
         seeds_max=5,
     ),
     _mutant(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -36,5 +37,6 @@ def test_a_pause_is_the_work_between_two_polls_of_the_sockets(
                 pass
             await trio.lowlevel.checkpoint()
 
+    gc.collect()  # a full collection of the tests' heap would be the longest pause
     trio.run(work, instruments=[timed.Pauses(path)])
     assert 0.1 <= timed.numbers_of(path)[timed.LONGEST] < 0.16

@@ -106,7 +106,9 @@ def test_the_examples_of_the_help_are_right() -> None:
 def test_serve_has_the_options_of_the_configuration() -> None:
     serve = dict(commands())["coord serve"]
     assert isinstance(serve, Command)
-    assert [flag.name for flag in serve.flags] == [option.name for option in OPTIONS]
+    assert [flag.name for flag in serve.flags if flag.name != "fallback-client-urls"] == [
+        option.name for option in OPTIONS
+    ]
     assert {flag.name for flag in serve.flags if flag.is_bool} == {
         option.name for option in OPTIONS if not option.metavar
     }

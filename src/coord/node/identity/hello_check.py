@@ -322,8 +322,8 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
     if local.members and member not in local.members and not is_vouched_for:
         return Refusal(
             RefusalCode.UNKNOWN_MEMBER,
-            f"member {member:x} is not known here: add it with 'coord member add' and start it with an empty "
-            "--data-dir and --initial-cluster-state existing",
+            f"member {member:x} is not known here, which passes if it was just added: else add it with "
+            "'coord member add' and start it with an empty --data-dir and --initial-cluster-state existing",
         )
     boot_id = boot_id_of(hello)
     is_rejoining = hello.knowledge is not None and hello.knowledge.is_rejoining
