@@ -23,7 +23,7 @@ OF_LIBRARIES := tests/tools/services tests/test_libraries.py tests/runtime tests
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster test test-all ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture soak sim explain model mutants conformance clients docs clean
+.PHONY: help cluster test test-all ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture systemd soak sim explain model mutants conformance clients docs clean
 
 help: ## show this
 	@sed -n 's/^\([a-z-]*\):[^#]*## \(.*\)/  make \1|\2/p' Makefile | column -t -s '|'
@@ -107,6 +107,11 @@ bench-worst: $(VENV)/.dev ## send a node the worst requests that the limits allo
 torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes under load; needs strace
 	@command -v strace >/dev/null || { echo 'needs strace, to make syncs fail: apt-get install strace'; exit 1; }
 	SEED=$(SEED) ROUNDS=$(ROUNDS) $(BIN)/python -m pytest -q -m torture tests/integration
+
+systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (a quarter of an hour)
+	@command -v debootstrap >/dev/null && command -v qemu-system-x86_64 >/dev/null && [ "$$(id -u)" = 0 ] || \
+		{ echo 'needs root, debootstrap and qemu: apt-get install debootstrap qemu-system-x86'; exit 1; }
+	@$(BIN)/python -m tests.systemd.run
 
 soak: $(VENV)/.dev ## run all features at once on real nodes, under total and partial faults and an upgrade; MINUTES=n, SEED=n
 	@mkdir -p build
