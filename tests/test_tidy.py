@@ -64,6 +64,7 @@ RUNNING_NODES = {
     "tools.setup.layout",
     "tools.setup.membership",
     "tools.setup.steps",
+    "tools.setup.systemd",
     "tools.mirror.grpc_client",
     "cli.output.dev_screen",
     "cli.commands.upgrade.command",

@@ -119,6 +119,8 @@ def service() -> configparser.SectionProxy:
         ("Restart", "on-failure"),
         ("RestartPreventExitStatus", "78"),
         ("RestartForceExitStatus", "SIGHUP"),
+        ("LogRateLimitIntervalSec", "1s"),
+        ("LogRateLimitBurst", "10000000"),
         ("KillMode", "mixed"),
         ("DynamicUser", "yes"),
         ("StateDirectory", "coord"),

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from contextlib import suppress
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Final
 
 import trio
@@ -37,16 +36,21 @@ class Host:
     fstab: Path = Path("/etc/fstab")
     mountinfo: Path = Path("/proc/self/mountinfo")
 
+    def bare_mount_point(self, path: Path) -> PurePath | None:
+        """Return where the disk of `path` should be mounted, if it is not."""
+        try:
+            tables = [os.fsdecode(file.read_bytes()) for file in (self.fstab, self.mountinfo)]
+        except OSError:
+            return None
+        return missing_mount(Path(os.path.realpath(path)), *tables)
+
     def why_unmounted(self, path: Path) -> str:
         """Return what to do if the disk of `path` is not mounted, or else nothing."""
-        with suppress(OSError):
-            if self.is_service:
-                tables = [os.fsdecode(file.read_bytes()) for file in (self.fstab, self.mountinfo)]
-                if point := missing_mount(Path(os.path.realpath(path)), *tables):
-                    return (
-                        f"{self.fstab} has a disk for {point}, which is not mounted: mount it, and add "
-                        f"RequiresMountsFor={point} to the systemd unit"
-                    )
+        if self.is_service and (point := self.bare_mount_point(path)):
+            return (
+                f"{self.fstab} has a disk for {point}, which is not mounted: mount it, add RequiresMountsFor={point} "
+                "to the systemd unit, and restart it"
+            )
         return ""
 
     def why_temporary(self, path: Path) -> str:

@@ -13,8 +13,8 @@ from coord.observe.event_spec import Level
 from coord.observe.log import Log, is_journal, open_log
 from coord.observe.sdnotify import Notifier
 
-_PASSING: Final = (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
-"""A port becomes free, and a late network brings the address, while the settings stay as they are."""
+_PASSING: Final = (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.ENOSPC, errno.EDQUOT, errno.ENFILE, errno.ENOMEM)
+"""A port or a disk becomes free, and a late network brings the address, while the settings stay as they are."""
 
 
 def report_failure(errors: Sequence[BaseException], log: Log, notifier: Notifier) -> int:
@@ -40,5 +40,7 @@ def refuse_service(why: str, environ: MutableMapping[str, str]) -> int:
 
 
 def _is_wrong_setting(error: BaseException) -> bool:
-    cause = error.__cause__
-    return isinstance(error, ConfigError) and not (isinstance(cause, OSError) and cause.errno in _PASSING)
+    cause: BaseException | None = error
+    while cause is not None and not isinstance(cause, OSError):
+        cause = cause.__context__
+    return isinstance(error, ConfigError) and (cause is None or cause.errno not in _PASSING)

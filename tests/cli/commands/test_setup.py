@@ -49,6 +49,16 @@ def test_each_cut_or_changed_token_is_noticed() -> None:
         assert not any(parse_token(text[:at] + other + text[at + 1 :]) for other in set("abA1é") - {letter})
 
 
+def test_a_host_is_not_set_up_on_a_bare_mount_point(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    monkeypatch.setattr("coord.tools.setup.systemd._HIDDEN", ())
+    for name in ("run/systemd/system", "etc"):
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / "etc/fstab").write_text(f"LABEL=data {tmp_path}/disk ext4 nofail")
+    with pytest.raises(CommandError, match="disk, which is not mounted"):
+        Systemd(tmp_path).check([tmp_path / "disk/coord"])
+
+
 def test_an_address_may_try_a_token_again_after_a_pause() -> None:
     limit = AttemptLimit()
     assert sum(limit.admit("a", 0) for _ in range(99)) == JOIN_FAILURES_FREE

@@ -38,6 +38,13 @@ class Systemd:
             if any(path.resolve().is_relative_to(one) for one in _HIDDEN):
                 hint = f"keep coord, its Python and its data outside {', '.join(_HIDDEN)}"
                 raise CommandError(f"the service could not see {path.resolve()}", hint=hint)
+        from coord.server.directories import Host
+
+        host = Host(is_service=True, fstab=self.root / "etc/fstab")
+        for place in places:
+            # The unit would mount the disk over what is written now.
+            if point := host.bare_mount_point(place):
+                raise CommandError(f"{host.fstab} has a disk for {point}, which is not mounted", hint="mount it first")
 
     def earlier_data(self) -> list[Path]:
         """Return the data that the unit has kept with `DynamicUser`. systemd would move it into the new node's way."""
