@@ -41,6 +41,8 @@ def test_unknown_host() -> None:
 class Exhausted:
     """A listening socket whose first accepts fail."""
 
+    family = socket.AF_INET
+
     def __init__(self, real: socket.socket, errors: list[int]) -> None:
         self.real = real
         self.errors = errors

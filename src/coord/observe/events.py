@@ -120,7 +120,7 @@ _warn("config.variables.ignored",
 _info("config.settings.ignored", "These settings of etcd were accepted, and have no effect here.", names=TEXTS)
 _info("http.listener.opened", "The node serves health checks and metrics at this URL.", url=TEXT)
 _warn("config.unit.assumed", "A duration is a number without a unit. Check what it means, and add one: 30s, 12h or 1d.",
-      name=TEXT, value=TEXT, means=TEXT)
+      name=TEXT, given=TEXT, means=TEXT)
 _warn("config.flag.ignored", "A flag does not count, because something else overrides it.", reason=TEXT)
 _info("config.reload.finished", "After SIGHUP, the node has read its settings again, and checks its certificates.",
       log_level=TEXT)
