@@ -125,7 +125,7 @@ async def a_retried_write_is_answered_from_the_record(cluster: Cluster) -> None:
 
 async def the_node_of_a_session_stalls(cluster: Cluster) -> None:
     """S30: the session makes no other call that would show its client the failure."""
-    async with cluster.client() as client, client.session(TTL_S) as session:
+    async with cluster.client(HOLDER) as client, client.session(TTL_S) as session:
         await cluster.advance(2.0)
         for _ in cluster.names:
             active = client._core.active
@@ -136,6 +136,12 @@ async def the_node_of_a_session_stalls(cluster: Cluster) -> None:
             session.check()
             cluster.resume(silent)
             await cluster.advance(TTL_S)
+        # Silent to the client alone: no new leader tells it to move.
+        assert client._core.active is not None
+        cluster.cut(client._core.active.endpoint.host, HOLDER)
+        await cluster.advance(2 * TTL_S)
+        session.check()
+        cluster.heal()
 
 
 async def a_wait_that_times_out_leaves_no_key(cluster: Cluster) -> None:
