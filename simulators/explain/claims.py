@@ -16,7 +16,7 @@ MEANS: Final[dict[str, tuple[str, ...]]] = {
     "member_upgraded": ("stopped",),
     "member_paused": ("paused",),
     "start_failed": ("failed start",),
-    "disk_rollback": ("rolled back",),
+    "disk_rollback": ("rolled back", "returned disk"),
     "disk_lost": ("wiped",),
     "slow_disk": ("slow disk",),
     "disk_full": ("full disk",),

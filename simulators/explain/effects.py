@@ -8,7 +8,9 @@ from typing import Final
 from simulators.explain.truth import DOWN, NETWORK, Fact, Step, Truth
 
 _AWAY: Final = (*DOWN, "starting", "paused")
-_CAUSES: Final = (*_AWAY, *NETWORK, "slow disk", "rolled back", "wiped")
+_CAUSES: Final = (*_AWAY, *NETWORK, "slow disk", "rolled back", "wiped", "moved")
+_NOTICED: Final = 0.45
+"""In election timeouts. No member gives up another sooner, so an earlier loss has another cause."""
 _REAL_S: Final = 4.0
 """Nobody looks into a real process. A fault of its links or its disk counts if it lasts so long."""
 
@@ -43,7 +45,8 @@ def _had_effect(truth: Truth, fact: Fact) -> bool:
         case "cut" | "slow disk" | "full disk" if truth.is_real:
             return lasted_s >= _REAL_S
         case "paused":
-            return _longest_stall_s(truth, fact) >= truth.election_s or any(_blames(truth, s, fact) for s in own)
+            harmed = own + [step for step in during if _lost_leader(truth, step) in fact.members]
+            return _longest_stall_s(truth, fact) >= truth.election_s or any(_blames(truth, s, fact) for s in harmed)
         case "cut":
             return any(_misses_other_end(truth, step, fact) for step in own)
         case "disturbed":
@@ -53,7 +56,9 @@ def _had_effect(truth: Truth, fact: Fact) -> bool:
         case "rolled back":
             return _has_lost_writes(truth, fact) or any(step.after["is_rejoining"] for step in own)
         case "wiped":
-            return bool(truth.find(["starting"], fact.members[0], fact.began_s + 1e-6, fact.ended_s))
+            # If the operator replaces the member first, it has only died.
+            later = truth.find(["starting", "added"], None, fact.began_s, fact.ended_s)
+            return next((one.kind for one in later if one.members in ((), fact.members)), "") == "starting"
         case "at quota":
             return any(step.after["has_alarm"] for step in during)
         case "slow reader":
@@ -70,26 +75,28 @@ def _has_lost_writes(truth: Truth, rollback: Fact) -> bool:
     return bool(truth.find(["lost writes"], rollback.members[0], rollback.began_s, rollback.ended_s))
 
 
-def _is_trouble(step: Step) -> bool:
-    """The member has lost its readiness or a link."""
-    is_unlinked = bool(set(step.after["unlinked"]) - set(step.before["unlinked"]))
-    return is_unlinked or (step.before["is_ready"] and not step.after["is_ready"])
+def _lost_leader(truth: Truth, step: Step) -> str | None:
+    """Return the leader that a member no longer follows, or that no longer confirms its reads."""
+    has_lost = step.before["leader"] != step.after["leader"] or step.before["is_ready"] > step.after["is_ready"]
+    return truth.names.get(step.before["leader"]) if has_lost else None
+
+
+def _lost_links(step: Step) -> set[str]:
+    return set(step.after["unlinked"]) - set(step.before["unlinked"])
 
 
 def _blames(truth: Truth, step: Step, fact: Fact) -> bool:
-    """The member is in trouble, and no other fault can be the cause."""
-    if not _is_trouble(step) or step.at_s < fact.began_s + truth.election_s:
+    """The member is in trouble, and nothing else can be the cause."""
+    if not (_lost_leader(truth, step) or _lost_links(step)) or step.at_s < fact.began_s + _NOTICED * truth.election_s:
         return False
     near = truth.find(_CAUSES, None, step.at_s - 2 * truth.election_s, step.at_s)
     return all((one.kind, one.began_s) == (fact.kind, fact.began_s) for one in near)
 
 
 def _misses_other_end(truth: Truth, step: Step, link: Fact) -> bool:
-    """Both ends have run for an election timeout. Then one loses the link, or the leader that is one of them."""
-    since_s = step.at_s - 0.9 * truth.election_s
+    """Both ends have run for long enough to notice. Then one loses the link, or the leader that is one of them."""
+    since_s = step.at_s - _NOTICED * truth.election_s
     if since_s < link.began_s or any(truth.find(_AWAY, end, since_s, step.at_s) for end in link.members):
         return False
-    if set(link.members) & set(step.after["unlinked"]) - set(step.before["unlinked"]):
-        return True
-    has_lost = step.before["leader"] != step.after["leader"] or step.before["is_ready"] > step.after["is_ready"]
-    return has_lost and truth.names.get(step.before["leader"]) in link.members
+    is_moved = bool(truth.find(["moved"], None, since_s, step.at_s))
+    return bool(_lost_links(step) & set(link.members)) or (_lost_leader(truth, step) in link.members and not is_moved)

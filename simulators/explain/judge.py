@@ -107,7 +107,10 @@ def _logs_end_s(incident: Incident, reading: Reading) -> float:
     for line in chain(*reading.logs.values()):
         if line["node"] in ends and line["cluster"] == incident.cluster:
             ends[line["node"]] = max(ends[line["node"]], line["ts"])
-    return datetime.fromisoformat(min(ends.values())).timestamp() if ends else 0.0
+    # Each witness has a clock of its own.
+    time = datetime.fromisoformat
+    moved = (time(one["at"]) + (time(ends[one["node"]]) - time(one["ts"])) for one in incident.evidence)
+    return min((one.timestamp() for one in moved), default=0.0)
 
 
 def _count_named(verdict: Verdict, truth: Truth, incidents: list[Incident]) -> None:

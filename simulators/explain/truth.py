@@ -60,6 +60,8 @@ class Truth:
         self.commits_s = sorted(one["at"] for one in actions if one["what"] == "commit")
         self.names = {one["id"]: one["member"] for one in actions if one["what"] == "recovers"}
         self._states: dict[str, dict[str, Any]] = defaultdict(dict)
+        self._ids: dict[str, int] = {}
+        self._wiped_ids: set[int] = set()
         self._newest: dict[str, Any] = {"applied": 0, "locks": [], "cluster": 0}
         for action in actions:
             for read in (self._read_process, self._read_disk, self._read_network, self._read_state):
@@ -99,6 +101,8 @@ class Truth:
                     self._begin(at_s, "old release", member)
             case "serves":
                 self._end(at_s, [*DOWN, "starting"], member)
+            case "operator" if action.get("method") == "MOVE_LEADER":
+                self.facts.append(Fact("moved", (), at_s - 0.1, at_s))
             case "stops":
                 self.facts.append(Fact("stopped", (member,), at_s))
             case "kill" | "fails" | "leaves" as what if self._open(["running"], member):
@@ -128,14 +132,21 @@ class Truth:
                 self._end(at_s, _DISK, member)
             case "put back":
                 self._begin(at_s, "rolled back", member)
-            case "recovers" if action["index"] < self._states[member].get("applied", 0):
-                self.facts.append(Fact("lost writes", (member,), at_s, at_s))
+            case "recovers":
+                if action["index"] < self._states[member].get("applied", 0):
+                    self.facts.append(Fact("lost writes", (member,), at_s, at_s))
+                if action["index"] and action["id"] in self._wiped_ids:
+                    self.facts.append(Fact("returned disk", (member,), at_s, at_s))
+                self._ids[member] = action["id"]
+            case "operator" if action.get("method") == "MEMBER_ADD":
+                self.facts.append(Fact("added", (), at_s, at_s))
             case "wipe":
+                self._wiped_ids.add(self._ids.get(member, 0))
                 self._begin(at_s, "wiped", member)
             case "serves" if self.is_real:
                 self._end(at_s, ["rolled back", "wiped"], member)
             case "restored":
-                self.facts.append(Fact("restored", (member,), at_s, at_s))
+                self._wiped_ids.clear()
 
     def _read_network(self, action: Action, member: str, at_s: float) -> None:
         link = (action["sender"], action["receiver"]) if "sender" in action else ()

@@ -91,7 +91,8 @@ class Logs:
         self._voters: list[Event] = []
         for event in self.named("raft.configuration.applied", "raft.election.started", "raft.state.restored"):
             # A member that was away has old news.
-            if event.texts("voters") and (not self._voters or event.term >= self._voters[-1].term):
+            is_change = event.name == "raft.configuration.applied"
+            if event.texts("voters") and (not self._voters or event.term + is_change > self._voters[-1].term):
                 self._voters.append(event)
         self._removals: dict[str, dict[str, float]] = defaultdict(dict)
         for event in self.named("cluster.member.removed", "node.membership.ended", "peer.link.lost"):

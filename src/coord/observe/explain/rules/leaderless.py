@@ -10,10 +10,9 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final, NamedTuple
 
-from coord.observe.explain.event import Event
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.downtimes import STALLS
-from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S
+from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, unheard_since_s
 
 _JOINED_S: Final = 0.02
 """Two lines about one moment are so far apart."""
@@ -27,18 +26,13 @@ class Absence(NamedTuple):
     ended_s: float
 
 
-def unheard_since_s(lost: Event) -> float:
-    """Return since when a member was without the leader that it has lost."""
-    return lost.at_s - TIMEOUT_S * lost.text("reason").endswith("for an election timeout")
-
-
 def _without_leader(logs: Logs) -> Iterator[Absence]:
     found_s: dict[str, float] = {}
     for event in reversed(logs.named("raft.leader.lost", "raft.state.restored", *LEADER_KNOWN)):
         node, at_s = event.node, event.at_s
         if event.name in LEADER_KNOWN:
             found_s[node] = at_s
-        else:
+        elif event.text("leader") or event.texts("voters"):  # a member that joins has no vote yet
             known_s = max(at_s, logs.coverage.whole_until(node, at_s))
             yield Absence(node, unheard_since_s(event), min(found_s.get(node, inf), known_s))
 

@@ -10,8 +10,8 @@ from typing import Final
 
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.leaderless import known_until_s, leaderless_spans, unheard_since_s
-from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, VOTES
+from coord.observe.explain.rules.leaderless import known_until_s, leaderless_spans
+from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, VOTES, unheard_since_s
 
 ELECTION: Final = (
     "raft.quorum.lost", "raft.transfer.started", "raft.leader.full", "raft.leader.lost", "raft.election.started",
@@ -29,7 +29,9 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
         during = spans[bisect_right(spans, since_s, key=_ENDED) : bisect_left(spans, (until_s,))]
         told_s = -inf
         for began_s, known_s in during:
-            if began_s >= told_s and min(known_s, until_s) - max(began_s, since_s) >= 0.9 * TIMEOUT_S:
+            # Who does not know the voters may count members that never had a vote.
+            is_sure = logs.knows_voters(began_s) or logs.named(*_NO_QUORUM, since_s=began_s, until_s=known_s)
+            if is_sure and began_s >= told_s and min(known_s, until_s) - max(began_s, since_s) >= 0.9 * TIMEOUT_S:
                 found = _lost_quorum(logs, max(began_s, since_s), known_s, until_s, causes)
                 told_s = found.ended_s
                 yield found

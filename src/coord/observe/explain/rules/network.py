@@ -130,10 +130,10 @@ def _ran(logs: Logs, name: str, outage: Outage) -> bool:
     first, coverage = outage.events[0], logs.coverage
     if first.node == name:
         return True
-    if _known_until_s(logs, outage) < outage.began_s + 0.9 * TIMEOUT_S:
+    if first.name.startswith("peer.") and _known_until_s(logs, outage) < outage.began_s + 0.9 * TIMEOUT_S:
         return False
-    # A whole log would show a pause or a restart.
-    if coverage.ran_until(name, outage.began_s) >= first.at_s + PROMPT_S:
+    # A whole log would show a pause or a restart. A process that runs also logs a link that breaks.
+    if first.text("end") != "broken" and coverage.ran_until(name, outage.began_s) >= first.at_s + PROMPT_S:
         return True
     until_s = min(outage.ended_s - PROMPT_S, first.at_s + 5)
     signs = logs.named("peer.link.lost", "peer.link.failed", since_s=outage.began_s, until_s=until_s)

@@ -20,6 +20,7 @@ TIMEOUT_S: Final = 1.0
 """The default election timeout."""
 PROMPT_S: Final = 0.25
 """A message that takes longer has waited for the end of a fault."""
+_SUSPECTED: Final = "no leader was heard by a quorum"
 _START_S: Final = 60.0
 """Members of a new cluster start so far apart."""
 
@@ -99,6 +100,13 @@ def _next_leader(logs: Logs, event: Event) -> list[Event]:
     return []
 
 
+def unheard_since_s(lost: Event) -> float:
+    """Return since when a member was without the leader that it has lost."""
+    if lost.text("reason") == _SUSPECTED:
+        return lost.at_s - TIMEOUT_S / 2
+    return lost.at_s - TIMEOUT_S * (lost.name == "raft.quorum.lost" or " heard" in lost.text("reason"))
+
+
 def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     """A leader that hardly gets a processor sends no heartbeat either. So another voter must confirm a cut."""
     node, at_s = lost.node, lost.at_s
@@ -106,7 +114,7 @@ def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     own = [one for one in soon if one.node == node]
     heard = {logs.name(one.text("voter")) for one in own if one.text("voter")} - {node}
     is_alone = own and not heard and not any(one.name in LEADER_KNOWN for one in soon)
-    if is_alone and logs.coverage.is_whole(node, at_s, at_s + PROMPT_S):
+    if is_alone and lost.text("reason") != _SUSPECTED and logs.coverage.is_whole(node, at_s, at_s + PROMPT_S):
         later = logs.named("raft.vote.received", since_s=at_s, until_s=at_s + PROMPT_S)
         return logs.voters(at_s) - {node, *(logs.name(one.text("voter")) for one in later if one.node == node)}
     near = logs.named("raft.vote.refused", "raft.quorum.lost", since_s=at_s - TIMEOUT_S, until_s=at_s + TIMEOUT_S)
@@ -132,7 +140,7 @@ def raft_outages(logs: Logs) -> Iterator[Outage]:
         elif event.text("reason").startswith("no leader was heard"):
             leader = logs.name(event.text("leader"))
             # A leader that has stepped down or restarted sends nothing, although its links work.
-            silent_s = 0.0 if event.text("reason").endswith("by a quorum") else 0.85  # suspicion needs no timeout
+            silent_s = 0.0 if event.text("reason") == _SUSPECTED else 0.85  # suspicion needs no timeout
             if resigned_s.get((leader, event.term), inf) < at_s - silent_s:
                 continue
             unheard = _unheard_by_follower(logs, event, leader)
@@ -140,4 +148,4 @@ def raft_outages(logs: Logs) -> Iterator[Outage]:
             continue
         back = _next_leader(logs, event)
         for sender in sorted(unheard):
-            yield Outage(sender, node, at_s - TIMEOUT_S, back[0].at_s if back else inf, [event, *back])
+            yield Outage(sender, node, unheard_since_s(event), back[0].at_s if back else inf, [event, *back])
