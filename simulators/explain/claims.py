@@ -21,6 +21,7 @@ MEANS: Final[dict[str, tuple[str, ...]]] = {
     "slow_disk": ("slow disk",),
     "disk_full": ("full disk",),
     "quota_full": ("at quota",),
+    "alarm": ("at quota", "full disk"),
     "tls_refused": ("expired certificate",),
     "peer_refused": ("cloned", "wiped", "rolled back", "old release"),
     "partition": NETWORK,

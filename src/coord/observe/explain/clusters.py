@@ -10,6 +10,7 @@ from attrs import define, evolve, field
 
 from coord.observe.explain.coverage import Run
 from coord.observe.explain.event import Event
+from coord.observe.explain.fields import read_cluster
 
 _RESTORED_REVISION_MIN: Final = 10**9
 """S27: a restore raises the revision by so much."""
@@ -30,6 +31,9 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
     run_of = {event: run for event in events if (run := early.get((event.node, event.logged_s, event.seq)))}
     # A process that ends early never logs its cluster. Another run on its data directory tells it, or its name does.
     directories = {run: one.text("incarnation") for one, run in run_of.items() if one.name == "node.identity.loaded"}
+    for event, run in run_of.items():
+        if event.name == "node.arrival.joined" and not run.cluster and not run.is_mixed:
+            run.cluster = read_cluster(event.line.get("cluster_id"))
     known: dict[tuple[str, str], set[str]] = defaultdict(set)
     for run in runs:
         if run.cluster:
@@ -42,6 +46,7 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
 
     clusters: dict[str, Cluster] = defaultdict(Cluster)
     ids = {run: run.cluster or only_cluster(run.node, directories.get(run, "")) for run in runs}
+    _forget_outlived(ids, {run for run in runs if directories.get(run) and known[run.node, directories[run]]})
     for before, run, after in zip(runs, runs[1:], runs[2:], strict=False):
         if not ids[run] and before.node == after.node and ids[before] == ids[after]:
             ids[run] = ids[before] if run.stretches[0].first_place == before.stretches[-1].last_place + 1 else ""
@@ -55,6 +60,24 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
         clusters[cluster].events.append(event)
     _find_restores(clusters)
     return dict(clusters)
+
+
+def _forget_outlived(ids: dict[Run, str], certain: set[Run]) -> None:
+    """A name does not tell the cluster of a run, if that cluster has fallen silent and another has begun since."""
+    times: dict[str, list[float]] = defaultdict(list)
+    for run in ids:
+        if run.cluster:
+            times[run.cluster] += [run.stretches[0].first_s, run.stretches[-1].last_s]
+    last_s = {cluster: max(found) for cluster, found in times.items()}
+    newest_s = max(map(min, times.values()), default=-inf)
+    for run, cluster in ids.items():
+        if (
+            cluster
+            and not run.cluster
+            and run not in certain
+            and last_s[cluster] < min(newest_s, run.stretches[0].first_s)
+        ):
+            ids[run] = ""
 
 
 def _addresses(cluster: Cluster) -> set[str]:

@@ -31,10 +31,25 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
         for began_s, known_s in during:
             # Who does not know the voters may count members that never had a vote.
             is_sure = logs.knows_voters(began_s) or logs.named(*_NO_QUORUM, since_s=began_s, until_s=known_s)
-            if is_sure and began_s >= told_s and min(known_s, until_s) - max(began_s, since_s) >= 0.9 * TIMEOUT_S:
+            if not is_sure or _kept_leading(logs, began_s, known_s, causes):
+                continue
+            if began_s >= told_s and min(known_s, until_s) - max(began_s, since_s) >= 0.9 * TIMEOUT_S:
                 found = _lost_quorum(logs, max(began_s, since_s), known_s, until_s, causes)
                 told_s = found.ended_s
                 yield found
+
+
+def _kept_leading(logs: Logs, began_s: float, ended_s: float, causes: list[Finding]) -> bool:
+    """A leader without a quorum steps down. If it did not, it had other voters than the logs show."""
+    known = logs.named(*LEADER_KNOWN, since_s=began_s - 10 * _TOGETHER_S, until_s=began_s)
+    if not known:
+        return False
+    leader = _leader(logs, last := max(known, key=lambda one: one.term))
+    ends = logs.named("raft.leader.lost", "raft.state.restored", since_s=last.at_s, until_s=ended_s + PROMPT_S)
+    is_harmed = any(one.node == leader for one in ends) or any(
+        one.node == leader for one in causes if one.ended_s > began_s
+    )
+    return not is_harmed and logs.coverage.ran_until(leader, began_s) >= ended_s
 
 
 def _without_majority(logs: Logs) -> Iterator[tuple[float, float, list[Finding]]]:
