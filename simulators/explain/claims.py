@@ -26,7 +26,7 @@ MEANS: Final[dict[str, tuple[str, ...]]] = {
     "peer_refused": ("cloned", "wiped", "rolled back", "old release"),
     "partition": NETWORK,
     "one_way_link": NETWORK,
-    "lock_lost": ("lost lock",),
+    "lock_lost": ("lost lock", "lock after the last look"),
     "slow_reader": ("slow reader",),
 }
 """An incident needs one of these facts. One of a kind that is not listed anywhere here is invented."""
@@ -53,7 +53,9 @@ def facts_behind(incident: Incident, truth: Truth) -> list[Fact]:
         # Each has two sides.
         sides = _names(incident.summary.partition(". ")[0])
         return [one for one in facts if sides.issuperset(one.members)]
-    return [one for one in facts if incident.node in (None, *one.members) or not one.members]
+    # Without a line that tells its name, a member is called by its id.
+    node = {f"{member:x}": name for member, name in truth.names.items()}.get(incident.node or "", incident.node)
+    return [one for one in facts if node in (None, *one.members) or not one.members]
 
 
 def facts_named(incident: Incident, truth: Truth) -> Iterator[Fact]:

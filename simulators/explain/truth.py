@@ -66,6 +66,8 @@ class Truth:
         for action in actions:
             for read in (self._read_process, self._read_disk, self._read_network, self._read_state):
                 read(action, action.get("member", ""), action["at"])
+        if self._newest["locks"]:
+            self.facts.append(Fact("lock after the last look", (), self.ended_s - self.election_s / 10, self.ended_s))
         self.clusters = {step.after["cluster"] for step in self.steps}
 
     def find(self, kinds: Collection[str], member: str | None, since_s: float, until_s: float) -> list[Fact]:
@@ -181,7 +183,7 @@ class Truth:
             self._end(at_s, ["rolled back", "wiped"], member)
         if state["applied"] >= self._newest["applied"]:
             if state["cluster"] == self._newest["cluster"] and set(self._newest["locks"]) - set(state["locks"]):
-                self.facts.append(Fact("lost lock", (), at_s, at_s))
+                self.facts.append(Fact("lost lock", (), at_s - self.election_s / 5, at_s))
             self._newest = state
         if state["is_at_quota"]:
             self._begin(at_s, "at quota")

@@ -260,3 +260,18 @@ def test_a_flood_is_bounded_and_hides_no_other_incident(monkeypatch: pytest.Monk
     assert (disk.kind, reader.kind) == ("slow_disk", "slow_reader")
     assert len(reader.evidence) <= 40
     assert "too many events" in explainer.unseen[0]
+
+
+def test_a_log_that_begins_with_the_end_of_a_shutdown_shows_no_death() -> None:
+    lines = [line(0, "n1", "node.shutdown.finished", seq=90), line(5, "n1", "node.identity.loaded", member="a", boot=2)]
+    lines.append(line(6, "n1", "node.service.ready"))
+    assert [one.kind for one in explain(lines)] == ["member_restarted"]
+
+
+def test_a_farewell_that_was_held_up_does_not_date_a_stop() -> None:
+    lines = [
+        line(0, "n1", "peer.link.opened", name="n2", member="b", boot=1),
+        line(9, "n1", "peer.link.lost", name="n2", direction="in", end="peer", reason="the node stops"),
+        line(9.005, "n1", "peer.link.opened", name="n2", member="b", boot=2),
+    ]
+    assert [one.kind for one in explain(lines)] == ["unknown"]

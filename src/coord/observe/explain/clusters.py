@@ -99,17 +99,19 @@ def _find_restores(clusters: dict[str, Cluster]) -> None:
         olds = [one for one in olds if _addresses(one) & _addresses(new)]
         if len(olds) == 1:
             olds[0].replaced_s = ready.logged_s
-            _copy_starts(new, olds[0])
+            _copy_starts(new, olds[0], ready.node)
 
 
-def _copy_starts(new: Cluster, old: Cluster) -> None:
+def _copy_starts(new: Cluster, old: Cluster, restored: str) -> None:
     """A node's first start in the new cluster proves the end of its last process in the old one."""
     for node in sorted({run.node for run in old.runs}):
         first = next((run.stretches[0] for run in new.runs if run.node == node), None)
         start = next((one for one in new.events if (one.node, one.name) == (node, "node.identity.loaded")), None)
         last = [run for run in old.runs if run.node == node][-1].stretches[-1]
+        if start and node != restored and start.number("boot") > 1:
+            continue  # the lines of its first start are missing
         # Only within one file is it known that nothing came between the two.
         if first and start and first.first_seq == 1 and first.first_place == last.last_place + 1:
             old.runs.append(Run(node, [evolve(first, last_s=start.logged_s)]))
-            line = {name: value for name, value in start.line.items() if name != "member"}
+            line = {name: value for name, value in start.line.items() if name not in ("member", "incarnation")}
             old.events.append(evolve(start, line=line))

@@ -54,6 +54,7 @@ SAYS: Final = {
     "cluster.leader.missing": "has no leader: {reason}",
     "raft.state.restored": "restores its state",
     "raft.configuration.applied": "has new members",
+    "raft.term.advanced": "moves to a higher term",
     "raft.leader.found": "follows {leader} (term {term})",
     "raft.leader.lost": "loses the leader {leader}: {reason}",
     "raft.leader.stuck": "has waited {ms} for its disk, and hands over",

@@ -165,8 +165,10 @@ class Logs:
 
     def is_starting(self, event: Event) -> bool:
         """Return whether the process is known not to have served yet when it logged an event."""
-        since_s = self.coverage.run_at(event.node, event.at_s)[0]
-        steps = self.named("node.process.started", "node.service.ready", since_s=since_s, until_s=event.at_s)
+        # With a coarse clock, the next process can start at the same time.
+        before_s = event.at_s - 1e-6 * bool(event.text("role"))
+        since_s = self.coverage.run_at(event.node, before_s)[0]
+        steps = self.named("node.process.started", "node.service.ready", since_s=since_s, until_s=before_s)
         last = next((one for one in reversed(steps) if one.node == event.node), None)
         if last is None or event.line.get("role") == "":
             return "role" in event.line and (not event.text("role") or 0 < event.seq <= _STARTING_LINES_MAX)

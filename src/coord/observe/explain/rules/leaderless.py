@@ -52,6 +52,8 @@ def _complaints(logs: Logs) -> Iterator[Absence]:
 def _has_no_process(finding: Finding) -> bool:
     if finding.kind == "member_paused":
         return not any(event.name in STALLS for event in finding.events)
+    if finding.kind == "unknown" and finding.is_unwitnessed:
+        return False
     return finding.is_down or (finding.kind in ("start_failed", "disk_lost") and bool(finding.away))
 
 

@@ -28,7 +28,8 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
     for since_s, until_s, causes in _without_majority(logs):
         during = spans[bisect_right(spans, since_s, key=_ENDED) : bisect_left(spans, (until_s,))]
         told_s = -inf
-        for began_s, known_s in during:
+        for began_s, ended_s in during:
+            known_s = _first_leader_s(logs, max(began_s, since_s), ended_s)
             # Who does not know the voters may count members that never had a vote.
             is_sure = logs.knows_voters(began_s) or logs.named(*_NO_QUORUM, since_s=began_s, until_s=known_s)
             if not is_sure or _kept_leading(logs, began_s, known_s, causes):
@@ -37,6 +38,12 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
                 found = _lost_quorum(logs, max(began_s, since_s), known_s, until_s, causes)
                 told_s = found.ended_s
                 yield found
+
+
+def _first_leader_s(logs: Logs, began_s: float, ended_s: float) -> float:
+    """A new leader proves a quorum, whatever the rest suggests. Return when there was one at the latest."""
+    news = logs.named(*LEADER_KNOWN, "cluster.leader.missing", since_s=began_s + PROMPT_S, until_s=ended_s)
+    return next((one.at_s for one in news if one.name in LEADER_KNOWN or one.text("ended_by") == "event"), ended_s)
 
 
 def _kept_leading(logs: Logs, began_s: float, ended_s: float, causes: list[Finding]) -> bool:

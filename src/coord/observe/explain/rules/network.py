@@ -132,6 +132,10 @@ def _ran(logs: Logs, name: str, outage: Outage) -> bool:
         return True
     if first.name.startswith("peer.") and _known_until_s(logs, outage) < outage.began_s + 0.9 * TIMEOUT_S:
         return False
+    # A process that wakes up logs its stall only after the messages that have waited.
+    gap_s = coverage.whole_until(name, outage.began_s)
+    if -inf < gap_s < coverage.last_s(name) and not logs.has_logged(name, outage.began_s, gap_s - PROMPT_S):
+        return False
     # A whole log would show a pause or a restart. A process that runs also logs a link that breaks.
     if first.text("end") != "broken" and coverage.ran_until(name, outage.began_s) >= first.at_s + PROMPT_S:
         return True

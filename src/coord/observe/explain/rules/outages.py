@@ -85,6 +85,8 @@ def link_outages(logs: Logs) -> Iterator[Outage]:
                         yield outage
         elif is_inbound and event.at_s < accepted_s.get(link, -inf) + PROMPT_S:
             continue  # the end of the link that the new one has replaced
+        elif "has not joined yet" in event.text("error"):
+            continue  # that is an answer
         elif other and event.text("end") != "local":
             down.setdefault((*link, node), Outage(*link, _began_s(event), inf, [])).events.append(event)
     for outage in down.values():
@@ -114,6 +116,9 @@ def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     own = [one for one in soon if one.node == node]
     heard = {logs.name(one.text("voter")) for one in own if one.text("voter")} - {node}
     is_alone = own and not heard and not any(one.name in LEADER_KNOWN for one in soon)
+    # An answer with a higher term counts as no vote.
+    terms = logs.named("raft.term.advanced", since_s=at_s, until_s=at_s + PROMPT_S)
+    is_alone = is_alone and not any(one.node == node for one in terms)
     if is_alone and lost.text("reason") != _SUSPECTED and logs.coverage.is_whole(node, at_s, at_s + PROMPT_S):
         later = logs.named("raft.vote.received", since_s=at_s, until_s=at_s + PROMPT_S)
         return logs.voters(at_s) - {node, *(logs.name(one.text("voter")) for one in later if one.node == node)}

@@ -105,6 +105,8 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
         return "member_died", f"{{0}} ended because of an error: {errors[0]}.", _READ_LOG
     if "stop" in host or any(one.name == STOPS[0] for one in signs):
         return _stopped(logs, down)
+    if not host and _is_old_news(down):
+        return "unknown", "{0} had ended before. Cause unknown: its log lacks that time.", _ADD_LOG
     is_orderly = FAREWELLS[0] in farewells or any(one.name in STOPS for one in signs)
     if (is_orderly or FAREWELLS[1] in farewells) and not host and _may_be_removed(logs, down):
         return "unknown", "{0} ended by itself. Cause unknown: it may have been stopped or removed.", _ADD_LOG
@@ -118,14 +120,29 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
     # A process that stops in order says so in its log, and on each link that it has opened.
     if down.start and down.start.name == STARTED and not down.skips_boots:
         before_s = logs.coverage.run_at(name, down.start.at_s)[0] - 1e-6
+        ends = logs.named("node.shutdown.finished", since_s=down.served_s, until_s=down.start.at_s)
+        if any(
+            one.node == name and one.at_s > down.served_s and logs.coverage.is_whole(name, one.at_s, down.start.at_s)
+            for one in ends
+        ):
+            return _stopped(logs, down)
         since_s = down.served_s if _was_waiting(logs, name, before_s) else before_s
         if logs.coverage.is_whole(name, since_s, down.start.at_s):
             return "member_died", died, _LOOK_AT_HOST
     is_abrupt = any((one.text("direction"), one.text("end")) == ("in", "broken") for one in lost)
-    if is_abrupt and (down.start or any(one.name == GONE for one in signs)):
+    is_timed = down.start and (down.start.node == name or any(one.at_s < down.start.at_s - 0.1 for one in lost))
+    if is_abrupt and (is_timed or any(one.name == GONE for one in signs)):
         return "member_died", died, _LOOK_AT_HOST
     what = "{0} was started again." if down.start else "The port of {0} refused connections."
     return "unknown", f"{what} Cause unknown: no log shows how its process ended.", _ADD_LOG
+
+
+def _is_old_news(down: Downtime) -> bool:
+    """A member that was paused or cut off learns of an end late. The port then does not refuse it."""
+    events = [*down.signs, *filter(None, (down.start, down.back))]
+    if any(one.node == down.member or one.name == GONE for one in events):
+        return False
+    return events[-1].at_s < events[0].at_s + 0.1 and bool(down.signs)
 
 
 def _may_be_removed(logs: Logs, down: Downtime) -> bool:
@@ -133,6 +150,7 @@ def _may_be_removed(logs: Logs, down: Downtime) -> bool:
         return False
     at_s = down.signs[0].at_s
     is_watched = logs.knows_voters(at_s) and any(one.name == GONE for one in down.signs)
+    is_watched &= not logs.is_removed(down.member, at_s, slack_s=10)
     return not is_watched and logs.coverage.run_at(down.member, at_s)[1] == inf
 
 

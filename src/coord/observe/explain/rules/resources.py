@@ -24,7 +24,10 @@ def _was_paused(logs: Logs, event: Event) -> bool:
     stalls = logs.named(*STALLS, since_s=since_s, until_s=event.at_s + 1)
     is_long = any(one.node == event.node and one.seconds() > event.seconds() / 3 for one in stalls)
     near = [one for at_s in (since_s, event.at_s) for one in logs.causes([event.node], at_s)]
-    return any(one.kind == "member_paused" and (is_long or not one.is_down) for one in near)
+    pauses = [one for one in near if one.kind == "member_paused"]
+    # Further stalls are only counted, until their condition ends.
+    is_long |= any(logs.end_of([stall]) > since_s for one in pauses for stall in one.events if stall.at_s < since_s)
+    return any(is_long or not one.is_down for one in pauses)
 
 
 def slow_disks(logs: Logs) -> Iterator[Finding]:
