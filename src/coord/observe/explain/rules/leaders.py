@@ -52,7 +52,9 @@ def _kept_leading(logs: Logs, began_s: float, ended_s: float, causes: list[Findi
     if not known:
         return False
     leader = _leader(logs, last := max(known, key=lambda one: one.term))
-    ends = logs.named("raft.leader.lost", "raft.state.restored", since_s=last.at_s, until_s=ended_s + PROMPT_S)
+    ends = logs.named(
+        "raft.leader.lost", "raft.state.restored", *_NO_QUORUM, since_s=last.at_s, until_s=ended_s + PROMPT_S
+    )
     is_harmed = any(one.node == leader for one in ends) or any(
         one.node == leader for one in causes if one.ended_s > began_s
     )

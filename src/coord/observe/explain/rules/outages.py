@@ -126,6 +126,8 @@ def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     is_confirmed = any(
         one.node == leader if one.name == "raft.quorum.lost" else one.text("reason").startswith("it hears the leader")
         for one in (*near, *own)
+        # Before a quorum misses the leader, some voter has always heard it a little later than the first.
+        if one.name == "raft.quorum.lost" or lost.text("reason") != _SUSPECTED
     )
     may_be_away = logs.coverage.ran_until(leader, at_s - TIMEOUT_S) <= at_s
     return {leader} - heard if is_confirmed or may_be_away else set()

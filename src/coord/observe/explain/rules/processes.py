@@ -120,11 +120,7 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
     # A process that stops in order says so in its log, and on each link that it has opened.
     if down.start and down.start.name == STARTED and not down.skips_boots:
         before_s = logs.coverage.run_at(name, down.start.at_s)[0] - 1e-6
-        ends = logs.named("node.shutdown.finished", since_s=down.served_s, until_s=down.start.at_s)
-        if any(
-            one.node == name and one.at_s > down.served_s and logs.coverage.is_whole(name, one.at_s, down.start.at_s)
-            for one in ends
-        ):
+        if _follows_a_shutdown(logs, down.start, logs.coverage.run_at(name, before_s)[0]):
             return _stopped(logs, down)
         since_s = down.served_s if _was_waiting(logs, name, before_s) else before_s
         if logs.coverage.is_whole(name, since_s, down.start.at_s):
@@ -135,6 +131,13 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
         return "member_died", died, _LOOK_AT_HOST
     what = "{0} was started again." if down.start else "The port of {0} refused connections."
     return "unknown", f"{what} Cause unknown: no log shows how its process ended.", _ADD_LOG
+
+
+def _follows_a_shutdown(logs: Logs, start: Event, since_s: float) -> bool:
+    """Return whether the log of the process before, which begins at `since_s`, has only the end of its shutdown."""
+    steps = logs.named("node.shutdown.finished", STARTED, since_s=since_s, until_s=start.at_s)
+    own = [one.name for one in steps if one.node == start.node and one is not start]
+    return own == ["node.shutdown.finished"] and logs.coverage.is_whole(start.node, since_s, start.at_s)
 
 
 def _is_old_news(down: Downtime) -> bool:
