@@ -474,7 +474,7 @@ class LockTimeout(ClientError, TimeoutError):
 
 
 class RunFailed(ClientError):
-    """A run of a job began and has not succeeded, and `at_most_once` forbids another."""
+    """A run of a job has not succeeded or came too early, and `at_most_once` forbids another."""
 
 
 class NoInstance(ClientError):

@@ -373,3 +373,25 @@ def test_the_command_of_an_instance_outlives_its_lease(node: NodeProcess, client
         running.process.terminate()
         assert running.ended()[0] == 3
     assert contenders(client, "api") == []
+
+
+def test_a_script_without_an_interpreter_line_logs_through_a_fifo(node: NodeProcess, tmp_path: Path) -> None:
+    script = tmp_path / "job"
+    script.write_text('mkfifo "$0.fifo"; (sleep 4; cat) <"$0.fifo" & echo "$1" >"$0.fifo"\n')
+    script.chmod(0o755)
+    with Running(node, "fifo", "--ttl=60", "--", str(script), "a b") as running:
+        assert running.line() == "a b"
+        assert running.ended() == (0, "")
+
+
+def test_a_command_does_not_silently_replace_a_forgotten_argument(node: NodeProcess, tmp_path: Path) -> None:
+    template, script = tmp_path / "template", tmp_path / "reload"
+    template.write_text("new")
+    script.write_text("old")
+    words = ["render", str(template), "--once", "--", str(script)]
+    assert b"a template and a file" in run_here(words, clean_environ(COORD_ENDPOINTS=node.endpoint))[2]
+    assert script.read_text() == "old"
+    with Running(node, "forgotten", "--ttl=60", "--", "true", verb="elect") as running:
+        running.line()
+        running.process.terminate()
+        assert "is taken as an argument" in running.ended()[1]

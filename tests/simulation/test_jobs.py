@@ -114,13 +114,15 @@ async def test_records_are_bounded_and_failures_push_out_no_success(client, sess
 
 @on_a_node
 async def test_a_clock_that_is_ahead_blocks_no_period(session, monkeypatch):
-    async def once(ahead_s):
+    async def once(ahead_s, **options):
         clock = SimpleNamespace(time=lambda: trio.current_time() + ahead_s)
         monkeypatch.setattr("coord.client.recipes.session.aio.time", clock)
-        return await session.once("job", succeed, every=40)
+        return await session.once("job", succeed, every=40, **options)
 
     assert [await once(ahead_s) for ahead_s in (10**9, 40, 40, 0, 2)] == [True, True, False, True, False]
     await trio.sleep(40)
+    with pytest.raises(RunFailed, match="too early, on web1"):
+        await once(0, at_most_once=True)
     assert [await once(ahead_s) for ahead_s in (0, 0, -40)] == [True, False, False]
 
 

@@ -4,18 +4,24 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from shutil import which
 
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import cluster_errors
+from coord.cli.stdio import report_ignored
 from coord.client.recipes.lock.sync import BlockingOwnership
 from coord.client.recipes.session.sync import BlockingSession
 from coord.errors import LockLost
 from coord.tools.errors import CommandError
 from coord.tools.guardian.launcher import GuardedCommand, check_executable
+from coord.tools.quoting import quote
 
 
 def split_command(line: Parsed, count: int) -> tuple[Sequence[str], Sequence[str]]:
     """Return the arguments and the command. There is one only if `--` follows exactly `count` arguments."""
+    if line.after_dashes and len(line.words) == count and which(word := line.words[-line.after_dashes]):
+        # No refusal, because `--` before an argument has always been allowed.
+        report_ignored([f"{quote(word)} is taken as an argument: a command needs {count} arguments before --"])
     if not line.after_dashes or len(line.words) - line.after_dashes != count:
         return line.words, ()
     check_executable(line.words[count:])

@@ -29,6 +29,16 @@ def test_an_item_survives_a_loss_an_interrupt_and_an_error():
             session.once("job", trio.sleep, id="a")
 
 
+@pytest.mark.parametrize("work", [lambda _: trio.Event().wait(), lambda _: (yield)], ids=["coroutine", "generator"])
+def test_work_that_has_not_run_is_no_success(work):
+    with served() as (_, listener), a_client(listener) as client, client.session() as session:
+        with pytest.raises(TypeError, match="plain function"):
+            session.once("job", work, id="a")
+        assert session.once("job", repr, id="a")
+        with pytest.raises(TypeError, match="plain function"):
+            session.partitions("g", ["a"], work)
+
+
 @pytest.mark.slow
 def test_a_name_moves_only_after_its_thread_has_returned():
     owners = {}

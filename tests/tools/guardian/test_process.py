@@ -205,7 +205,8 @@ def imports(path: str) -> Iterator[str]:
 
 
 def test_it_imports_nothing_that_takes_time() -> None:
-    assert set(imports(guardian.__file__)) <= {"__future__", "ctypes", "os", "select", "signal", "sys", "time"}
+    quick = {"__future__", "ctypes", "errno", "os", "select", "signal", "stat", "sys", "time"}
+    assert set(imports(guardian.__file__)) <= quick
 
 
 NEVER_WAITS = """

@@ -19,9 +19,10 @@ _USAGE: Final = "<template> <file> [flags] [-- command [arguments]]"
 
 
 def _render(line: Parsed, settings: Settings) -> None:
-    words, command = split_command(line, 2)
-    if len(words) != 2:
+    # Otherwise a forgotten file would make the command's script the file to replace.
+    if len(line.words) - (line.after_dashes or 0) != 2:
         raise bad_arguments("render takes a template and a file", f"coord render {_USAGE}")
+    words, command = split_command(line, 2)
     check, timeout_s = line.text("check"), line.seconds("exec-timeout")
     if timeout_s <= 0:
         raise bad_arguments("--exec-timeout takes more than 0s")

@@ -11,13 +11,15 @@ The control pipe brings lines: `until <deadline>`, `signal <number>`, `typed <nu
 and `lost`. The report pipe takes lines: `began <pid>` or `failed <errno>`, and then `ended <exit code> <1 if lost>`.
 """
 
-# ruff: noqa: PTH115, PTH123, PTH208, SIM105  # pathlib and contextlib take time to load
+# ruff: noqa: PTH115, PTH116, PTH123, PTH208, SIM105  # pathlib and contextlib take time to load
 
 from __future__ import annotations
 
+import errno
 import os
 import select
 import signal
+import stat
 import sys
 import time
 
@@ -126,9 +128,13 @@ class Job:
         self.spares_daemons = True
         """A command that ends by itself may have been run to start a daemon."""
         group = self._callers_group if self._is_subreaper and self._terminal is not None else 0
-        # Python ignores these two signals, and the command would inherit that.
-        defaults = [signal.SIGPIPE, signal.SIGXFSZ]
-        self.pid = os.posix_spawnp(command[0], command, os.environ, setpgroup=group, setsigdef=defaults)
+        try:
+            self.pid = _spawn(command, group)
+        except OSError as error:
+            if error.errno != errno.ENOEXEC:
+                raise
+            # Shells, cron and flock run a script without a #! line too.
+            self.pid = _spawn(["/bin/sh", "-c", 'exec "$0" "$@"', *command], group)
         # The guardian uses the terminal from the background.
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)
 
@@ -283,6 +289,12 @@ class Guardian:
             self._job.terminate(signal.SIGTERM)
 
 
+def _spawn(command: list[str], group: int) -> int:
+    # Python ignores these two signals, and the command would inherit that.
+    defaults = [signal.SIGPIPE, signal.SIGXFSZ]
+    return os.posix_spawnp(command[0], command, os.environ, setpgroup=group, setsigdef=defaults)
+
+
 def _kill_and_continue(pid: int, number: int) -> bool:
     is_sent = kill(pid, number)
     kill(pid, signal.SIGCONT)  # a stopped process cannot handle a signal
@@ -290,12 +302,12 @@ def _kill_and_continue(pid: int, number: int) -> bool:
 
 
 def _pipe_of(pid: int, fd: int) -> str:
-    """Return the name of the pipe that a process has open as `fd`; empty if it is something else."""
+    """Return the identity of the pipe or FIFO that a process has open as `fd`; empty if it is something else."""
     try:
-        name = os.readlink(f"/proc/{pid}/fd/{fd}")
+        found = os.stat(f"/proc/{pid}/fd/{fd}")
     except OSError:
         return ""
-    return name if name.startswith("pipe:") else ""
+    return f"{found.st_dev}:{found.st_ino}" if stat.S_ISFIFO(found.st_mode) else ""
 
 
 def _warn(text: str, labels: list[str]) -> None:

@@ -131,7 +131,12 @@ class Caller(Work):
         last = next(iter(records.decode(found)), None)
         if last is not None and last.status == SUCCEEDED:
             # A run under a wrong date must not take the place of the real one.
-            is_void = last.is_early and not wrong_by_s and not self.job.at_most_once
+            is_void = last.is_early and not wrong_by_s
+            if is_void and self.job.at_most_once:
+                raise RunFailed(
+                    f"{self.name} ran for {last.id} too early, on {last.client}, whose clock was ahead: "
+                    "it runs at most once, so check its work by hand"
+                )
             if not is_void:
                 raise AlreadyDone
         return last, found[0].mod_revision if found else 0

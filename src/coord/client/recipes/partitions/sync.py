@@ -11,6 +11,7 @@ from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.partitions.steps import LEFT, MOVED, HeldName, Worker
 from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import Runner
+from coord.client.recipes.work.sync import require_done
 from coord.client.sync import threads
 
 
@@ -82,7 +83,7 @@ def _work_until_lost(partition: BlockingPartition, work: Callable[[BlockingParti
     try:
         with partition._working:
             partition.check()
-            work(partition)
+            require_done(work(partition))
     except Exception as error:
         if not partition._is_loss(error):
             raise

@@ -21,7 +21,7 @@ from coord.client.recipes.partitions.sync import BlockingPartition, work_on_shar
 from coord.client.recipes.registration.checks import Health, schedule_of
 from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
 from coord.client.recipes.registration.sync import BlockingRegistration
-from coord.client.recipes.work.sync import BlockingWorkContext, require_plain
+from coord.client.recipes.work.sync import BlockingWorkContext, require_done, require_plain
 from coord.client.txn import Key
 from coord.errors import LockLost
 
@@ -166,7 +166,7 @@ class BlockingSession(BlockingLeaseHolder):
         caller = caller_of(self.lease_deadline, job_of(name, every, id, at_most_once, time.time), class_name)
         try:
             with BlockingWorkContext(self, BlockingRun, caller, wait) as run:
-                work(run)
+                require_done(work(run))
         except AlreadyDone:
             return False
         return True
