@@ -86,6 +86,17 @@ def posted(node, path, body, **headers):
         return json.load(answer)
 
 
+def token_from(node: Server) -> str | None:
+    """Log in. Return None if the member says that it is unavailable."""
+    try:
+        return posted(node, "auth/authenticate", {"name": "root", "password": "root-password"})["token"]
+    except urllib.error.HTTPError as error:
+        error.close()
+        if error.code != 503:
+            raise
+    return None
+
+
 def client_of(node: Server) -> coord.BlockingClient:
     return coord.connect_sync(node.endpoint, timeout=START_TIMEOUT_S, user="root", password="root-password")
 
@@ -155,6 +166,7 @@ def test_three_restored_members_serve_and_one_is_forced_to_go_on_alone_once(tmp_
         assert one.spawn(f"--initial-cluster={listed}", "--election-timeout=30000").wait(START_TIMEOUT_S)
         wait_for_line(one, "restore the same backup on all members")
         assert READY not in two.log_path.read_text()
+        assert token_from(two) is None, "no member would ever accept it"
 
         restored(three.data, urls, 3)
         three.spawn()
@@ -163,7 +175,7 @@ def test_three_restored_members_serve_and_one_is_forced_to_go_on_alone_once(tmp_
         wait_for_line(two, READY)
         with client_of(two) as client:
             client.put("app/color", b"red")
-        token = posted(two, "auth/authenticate", {"name": "root", "password": "root-password"})["token"]
+        token = until(lambda: token_from(two), START_TIMEOUT_S, "a token")
         assert posted(two, "kv/range", {"key": "AA==", "range_end": "AA=="}, Authorization=token)["kvs"]
         with pytest.raises(urllib.error.HTTPError) as refused:
             posted(two, "kv/range", {"key": "AA=="})

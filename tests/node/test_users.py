@@ -704,3 +704,16 @@ def test_a_permission_without_keys_is_refused(keys: tuple[bytes, ...]) -> None:
         await client.write(Op.ROLE_GRANT, ["app", 0, b"", b"\0"])
 
     play(scenario, host())
+
+
+def test_a_login_gets_no_token_until_the_leader_has_chosen_a_key() -> None:
+    async def scenario(machine: SimHost, node: Node) -> None:
+        root = SimClient(node)
+        await secure(root)
+        node.machine.auth.token_key = b""
+        assert await root.request(Method.AUTHENTICATE, ["root", "secret"]) == ""
+        await trio.sleep(2)
+        token = await root.request(Method.AUTHENTICATE, ["root", "secret"])
+        assert node.service.verify_token(token, "").name == "root"
+
+    play(scenario, host())

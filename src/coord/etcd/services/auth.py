@@ -5,7 +5,7 @@ from __future__ import annotations
 from base64 import b64decode
 from contextlib import suppress
 
-from coord.errors import FailedPrecondition, InvalidArgument
+from coord.errors import FailedPrecondition, InvalidArgument, no_leader
 from coord.etcd.encoding.protobuf import Message
 from coord.etcd.services.multi_step import MultiStepCall, Request, Steps
 from coord.protocol.ops import Method, Op
@@ -20,6 +20,8 @@ class Authenticate(MultiStepCall):
 
     def steps(self, name: str, password: str) -> Steps[None]:
         revision, token = yield Request(Method.AUTHENTICATE, [name, password])
+        if not token and self.connection.node.logins.are_required:
+            raise no_leader()  # restored members get their token key from the first one
         if not token:
             self.connection.early_login = self._requester.login if self._requester.login.name else None
             raise FailedPrecondition("etcdserver: authentication is not enabled")

@@ -109,6 +109,11 @@ class Logins(Part):
         """See `LoginsPort`."""
         return self.connected.count
 
+    @property
+    def are_required(self) -> bool:
+        """See `LoginsPort`."""
+        return self.machine.auth.is_enabled
+
     def admit(self, login: Login) -> None:
         """Raise `ApiError` if authentication is enabled and this login is not valid."""
         self._check_current()
@@ -331,7 +336,7 @@ class Logins(Part):
 
     def _token(self, login: Login) -> str:
         auth = self.machine.auth
-        if not auth.is_enabled:
+        if not auth.is_enabled or not auth.token_key:
             return ""
         expires_at = int(self.wall_clock() + self.token_life_s)
         return tokens.sign(auth.token_key, [self.machine.cluster_id, login.name, login.generation, expires_at])

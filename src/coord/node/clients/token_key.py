@@ -1,7 +1,7 @@
 """Gives a key for auth tokens to a cluster whose members have each restored the same backup.
 
 Their stores must be equal, and a key that followed from the backup would let its readers sign tokens. So they begin
-without one, and accept no token.
+without one, and neither give nor accept a token.
 """
 
 from __future__ import annotations
