@@ -40,7 +40,10 @@ def _copied(path: str) -> Any:
 
 @define(eq=False, repr=False)
 class Part:
-    """A part of a node. It copies the context into attributes, which saves each request some lookups."""
+    """A part of a node. It copies the context into attributes, which saves each request some lookups.
+
+    Parts refer to each other in cycles. So each needs `repr=False`, or its repr would take gigabytes.
+    """
 
     context: Context = field(repr=False)
     options: Options = field(init=False, default=_copied("options"))

@@ -66,7 +66,7 @@ _AUTHORIZED_LATER: Final = frozenset(
 """These need at most a login, or the reader checks them by the state that they see. All others are checked at once."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Dispatcher(Part):
     """Gives each request to the actor that serves it. `status` returns the result of `Method.STATUS`.
 

@@ -44,7 +44,7 @@ class _Term:
     duties: Duties = field(init=False)
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Election(Part):
     """Owns this member's leadership, and hands it over. `founders` returns the first members of a new cluster."""
 

@@ -51,7 +51,7 @@ class _Pending:
         return self.sent_to != 0 and self.request.method not in IDEMPOTENT
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class LeaderProxy(Part):
     """Owns the calls of this member's clients."""
 

@@ -84,7 +84,7 @@ class CallbackSink:
         return False
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Responder(Part):
     """Ends requests, and decides which errors end the node instead (law 7)."""
 

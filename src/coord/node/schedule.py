@@ -9,7 +9,7 @@ from attrs import define, field
 from trio.lowlevel import ParkingLot
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Period:
     """Calls its jobs, and wakes the tasks that wait for it."""
 
@@ -41,7 +41,7 @@ class Period:
             self._tasks.unpark_all()
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Schedule:
     """`tick` leaves out the ticks that an idle node sleeps through. `late_s` is the delay of the current one."""
 

@@ -28,7 +28,7 @@ _NOTICES_PER_TURN: Final = 200
 """Each is a write to a socket. These take about 5 ms."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Announcer(Part):
     """Sends a notice at each change."""
 

@@ -58,7 +58,7 @@ class _Attempt:
     is_counted: bool = False
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Logins(Part):
     """Owned by the node's loop. `wall_clock` is in seconds since 1970."""
 

@@ -17,7 +17,7 @@ from coord.protocol.ops import Op, Resolved
 from coord.protocol.write_batches import encode_body
 
 
-@define
+@define(eq=False, repr=False)
 class TokenKey(Part):
     """A leader proposes the missing key, once in its term."""
 

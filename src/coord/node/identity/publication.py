@@ -17,7 +17,7 @@ from coord.node.peers.known_members import KnownMembers
 from coord.protocol.peer.hello import Welcome
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Publication(Part):
     """Asks the others whether this member is published, and calls `on_published` once it is."""
 

@@ -29,7 +29,7 @@ _LEADERLESS_TIMEOUTS: Final = 2
 """After so many election timeouts, members that can elect a leader by themselves have done so."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Rejoin(Part):
     """Knows who is rejoining. Called in the node's turns, like Raft. `incarnation` is this member's own."""
 

@@ -29,7 +29,7 @@ _ANSWER_TIMEOUT_S = 1.0
 """Twice the usual time, because a member goes over all its connections."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Connections(Part):
     """The handlers of `connections` and `member-connections`."""
 

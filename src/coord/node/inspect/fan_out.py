@@ -62,7 +62,7 @@ class _Round:
             self.answers.append(Answer(member, self.awaited.pop(member), result, problem))
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class FanOut(Part):
     """Owns the requests that this member has sent to all, and those that it got.
 

@@ -14,7 +14,7 @@ _STALL_S = 0.05
 """If a tick is later than this, the process has stalled, and its clients could not renew."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class LeaseReaper(Part):
     """Decides when leases expire. The lessor has their deadlines."""
 

@@ -56,7 +56,7 @@ def _checkpoint_interval_s(ttl_s: int) -> float:
     return min(max(ttl_s / 8, _CHECKPOINT_AGAIN_S), _CHECKPOINT_S_MAX)
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Lessor(Part):
     """The deadline of each lease, in seconds of `clock`. Only the leader has them, in memory.
 

@@ -37,7 +37,7 @@ _OWNED: Final = LockState.OWNED
 _GONE: Final = ApiError("the connection has gone")
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class LockWaits(Part):
     """Owns all contenders that wait at this member."""
 

@@ -21,7 +21,7 @@ from coord.node.request import Request, Responder
 _TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still happen")
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class ChangeRequests(Part):
     """Remembers who asked for which change. `change(method, arguments, done)` makes the change."""
 

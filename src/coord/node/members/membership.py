@@ -99,7 +99,7 @@ class _Transfer:
     ended: Callable[[int], None]
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class MembershipManager(Part):
     """Owned by the node's loop. `own` is what this member says of itself. `new_id` draws from 1 … 2⁶³−1."""
 

@@ -22,7 +22,7 @@ _ROUND_INTERVAL_S_MIN = 1.0
 """With a short election timeout, a busy machine would otherwise not be ready now and then."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Readiness(Part):
     """Checks at every tick who leads.
 

@@ -25,7 +25,7 @@ from coord.protocol.ops import Method
 _WITHOUT_DATA: Final = frozenset((Method.STATUS, Method.CANCEL, Method.WATCH_CANCEL))
 
 
-@define
+@define(eq=False, repr=False)
 class Replay(Part):
     """Knows whether this member began empty or was rolled back, and has not been current since."""
 

@@ -27,7 +27,7 @@ _WRITES_PER_ENTRY_MAX: Final = 1 << 20
 """No entry holds more changes of users. So its index times this is above every auth revision until then."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Upgrade(Part):
     """Owned by the node's loop, which calls `check` each second. `release` is this member's own."""
 

@@ -16,7 +16,7 @@ REMOVED_LINK_GRACE_S = 1.0
 """Links to a removed member stay at least this long, because an answer may be on its way to it."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class KnownMembers(Part):
     """Tells `peers` whom to keep links to."""
 

@@ -66,7 +66,7 @@ class BackupTurns:
         self._since = None
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class BackupSchedule(Part):
     """Runs on the node's loop. Without a directory, it does nothing.
 

@@ -60,7 +60,7 @@ class _Backup:
     failure: str = ""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Backups(Part):
     """Owns the backups of this node. `copier` reads the store, which takes long, and `reader` reads from files."""
 

@@ -23,7 +23,7 @@ from coord.raft.types import Configuration
 from coord.wal.batch import SnapshotMark
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Installation(Part):
     """Owns the switch to another state. `hold` and `resume` pause and resume everything that reads the state."""
 

@@ -80,7 +80,7 @@ class _PartFile:
             self._file = None
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class SnapshotReceiver(Part):
     """Serves links that bring a snapshot. `worker` writes the file. `store_worker`, the store's own, stages it."""
 

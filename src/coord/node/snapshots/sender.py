@@ -83,7 +83,7 @@ class _FileReader:
             self._file = None
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Snapshotter(Part):
     """Makes, sends and receives snapshots. `run` is its task.
 

@@ -52,7 +52,7 @@ class _Collected:
         return evolve(self, chunk=evolve(self.chunk, before=fingerprint(entries[old - 1]), entries=entries[old:]))
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Archiver(Part):
     """Owns the archive of this member. `release_wal(index)` lets the log writer drop segments."""
 

@@ -34,7 +34,7 @@ _BUSY_S = 0.1
 """For this long after some work, a member counts as busy."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Compactor(Part):
     """Physical compaction. `flush` asks the flusher to commit, and calls back when that is done.
 

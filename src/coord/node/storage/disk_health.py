@@ -51,7 +51,7 @@ class TimedWorker:
         return self.worker.close()
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class DiskHealth(Part):
     """Only reads from the parts that write."""
 

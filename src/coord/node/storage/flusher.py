@@ -30,7 +30,7 @@ _SLOW_S = 0.5
 """A longer flush is only logged."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Flusher(Part):
     """Owns flushes and syncs. `release_wal(index)` lets the log writer drop segments."""
 

@@ -141,7 +141,7 @@ class StateHasher:
         self._notify(hashes)
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class HashCheck(Part):
     """Starts checks on the leader, regularly and when a member has restarted. Every member hashes with `hasher`."""
 

@@ -46,7 +46,7 @@ class _Write:
         queued.extend(entries)
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class LogWriter(Part):
     """Owns the WAL.
 

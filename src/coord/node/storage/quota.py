@@ -28,7 +28,7 @@ SILENT_S = 3 * SPACE_REPORT_INTERVAL_S
 """A member that has reported nothing for this long is down, and its last report no longer counts."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class QuotaMonitor(Part):
     """Compares the store's size with the quota. If `quota_bytes` is not positive, only the size of the map is a bound.
 

@@ -20,7 +20,7 @@ _RETRY_S = 1.0
 """The pause after a proposal that may be lost, and after all history is gone."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class QuotaCompaction(Part):
     """Decides when to compact, and at which revision. `propose` takes that revision."""
 

@@ -29,7 +29,7 @@ _RETRY_FACTOR = 20
 """A try that failed is repeated after this many times its duration, if that is longer than `REPACK_RETRY_S`."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Repacker(Part):
     """Decides when the store is repacked, and how fast."""
 

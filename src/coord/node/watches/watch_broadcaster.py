@@ -46,7 +46,7 @@ _UNSYNCED_PER_STEP = 4096
 _DENIAL_WORK = 10
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class WatchBroadcaster(Part):
     """Owns all watches."""
 

@@ -36,7 +36,7 @@ from coord.protocol.ops import EntryKind
 from coord.raft.types import Entry
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Applier(Part):
     """Applies committed entries. `on_applied` notifies leases, watches and compaction."""
 

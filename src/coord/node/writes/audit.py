@@ -38,7 +38,7 @@ _PASSWORD_CHANGES: Final[dict[int, str]] = {
 }
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Audit(Part):
     """Logs applied entries and refused requests.
 

@@ -60,7 +60,7 @@ class ReadyHandlers:
     to_snapshotter: Callable[[int], None]
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Consensus(Part):
     """The consensus actor."""
 

@@ -43,7 +43,7 @@ DECODED_BYTES_MAX: Final = MIB
 """Frames that wait behind more bytes than this are decoded again when they are applied."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Forwarder(Part):
     """Owns the frames that are not in a log yet. `no_leader` makes the error for those that found no leader."""
 

@@ -14,7 +14,7 @@ _RETRY_S: Final = 1.0
 """A step is proposed again after this time. The first one still counts if it is only slow."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Importer(Part):
     """One part is in flight at a time, so that the writes of clients come in between."""
 
