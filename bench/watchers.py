@@ -58,6 +58,8 @@ def receive(client: RawClient, watches: int, puts: int, arrivals: Arrivals) -> N
         if frame[0] != ServerMessage.NOTIFICATIONS:
             continue
         for notification in frame[5]:
+            if notification[0] == Notification.PROGRESS:
+                continue
             if notification[0] != Notification.EVENTS:
                 raise RuntimeError(f"not an event: {notification}")
             ids, events = notification[1], notification[3]

@@ -31,7 +31,7 @@ def test_nodes_fail_and_restart_and_no_write_is_missing(tmp_path: Path) -> None:
         assert loss["missing"] == 0
         assert loss["gap_ms"] > 0
         assert loss["back_ms"] > 0
-    assert losses["pauses"][0]["gap_ms"] > 900, "it had to be missed for an election timeout"
+    assert losses["pauses"][0]["gap_ms"] > 400, "it had to be missed for the suspicion timeout"
     assert sum(loss["unknown"] + loss["refused"] for loss in losses["rolling"]) == 0
 
 
