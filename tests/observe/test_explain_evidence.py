@@ -382,3 +382,19 @@ def test_a_second_process_does_not_begin_a_later_outage() -> None:
     second, lasting = (one for one in read(scene.lines)[0] if one.kind == "start_failed")
     assert second.summary.endswith("Another process of n1 ran meanwhile.")
     assert lasting.summary.startswith("n1 failed to start: the port is taken.")
+
+
+@pytest.mark.parametrize("dialer", [2, 3])
+def test_a_dial_to_a_removed_member_says_nothing_of_its_successor(dialer: int) -> None:
+    scene = Scene()
+    scene.say(1, "cluster.member.removed", member=9, name="n3")
+    scene.now_s += 60
+    scene.say(dialer, "peer.link.failed", member=9, name="n3", error="refused", is_refused=True)
+    assert read(scene.lines)[0] == []
+
+
+def test_a_refusal_during_a_join_asks_for_no_action() -> None:
+    scene = Scene()
+    scene.say(1, "cluster.member.added", member=4, name="")
+    scene.say(1, "peer.link.refused", member=4, code="unknown-member", reason="start it with an empty --data-dir")
+    assert read(scene.lines)[1].warnings[0].advice.endswith("only if it goes on.")

@@ -98,6 +98,14 @@ class Logs:
         for event in self.named("cluster.member.removed", "node.membership.ended", "peer.link.lost"):
             if event.name != "peer.link.lost" or (event.text("end"), event.text("reason")) == _DISMISSED:
                 self._removals[self.other(event)].setdefault(event.text("member"), event.at_s)
+        for dial in ("peer.link.failed", "peer.process.gone"):
+            self._named[dial] = [one for one in self._named[dial] if not self._is_about_predecessor(one)]
+
+    def _is_about_predecessor(self, event: Event) -> bool:
+        """A member that replays the log dials removed members. That says nothing of one that has their name now."""
+        name = self.other(event)
+        removed_s = self._removals[name].get(event.text("member"), inf)
+        return name == event.node or (removed_s <= event.at_s + _NOTICED_S and not self.is_removed(name, event.at_s))
 
     def _learn_member(self, event: Event) -> None:
         member = event.text("member")

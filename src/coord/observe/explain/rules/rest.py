@@ -61,6 +61,9 @@ def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
     texts = "; ".join(own_fields(logs, event) for event in list(examples.values())[-_TEXTS_MAX:])
     cause += f" ({texts})." if texts else "."
     meaning = CATALOGUE[name].meaning if name in CATALOGUE else "This release of coord does not know that event."
+    if name in ("peer.hello.refused", "peer.link.refused"):
+        # `refused_peers` has let it pass, but its text may ask to empty the directory of a healthy member.
+        meaning = "Starts and changes of members cause this for a moment. Follow its text only if it goes on."
     is_passing = name in SAYS and name != "client.connection.refused"
     is_passing |= name.startswith(_OF_FAULTS) and _follows_faults(logs, run)
     is_minor = (kind == "warning" and (is_passing or name.startswith(_COMMON))) or name == "peer.link.refused"
