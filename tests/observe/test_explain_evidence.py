@@ -398,3 +398,33 @@ def test_a_refusal_during_a_join_asks_for_no_action() -> None:
     scene.say(1, "cluster.member.added", member=4, name="")
     scene.say(1, "peer.link.refused", member=4, code="unknown-member", reason="start it with an empty --data-dir")
     assert read(scene.lines)[1].warnings[0].advice.endswith("only if it goes on.")
+
+
+def test_a_member_that_was_removed_before_it_ever_ran_is_no_incident() -> None:
+    scene = Scene()
+    scene.say(1, "cluster.member.added", member=4, name="")
+    scene.say(1, "peer.link.failed", member=4, name="", error="refused")
+    scene.now_s += 60
+    scene.say(1, "cluster.member.removed", member=4, name="")
+    assert read(scene.lines)[0] == []
+
+
+def test_a_death_after_a_restart_is_no_second_stop_at_the_level_warn() -> None:
+    scene = Scene()
+    scene.end(3, in_order=True)
+    scene.start(3)
+    scene.end(3)
+    assert kinds(read(warnings_of(scene))[0]) == [("member_restarted", "n3"), ("member_died", "n3")]
+
+
+def test_a_bystander_sees_that_a_stop_moved_the_leader() -> None:
+    scene = Scene()
+    scene.say(3, "raft.leader.found", leader=1)
+    scene.now_s += 60
+    scene.running[3].context = lambda: LogContext("n3", scene.cluster, 2, "follower")
+    scene.say(3, "raft.leader.lost", leader=1, reason="another member stands for election")
+    scene.say(3, "raft.leader.found", leader=2)
+    scene.now_s -= 19.8  # the stop comes 0.2 s later
+    scene.end(1, in_order=True)
+    (stop,) = read(one for one in scene.lines if one["node"] == "n3")[0]
+    assert "n2 took over from n1" in stop.summary

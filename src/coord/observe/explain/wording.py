@@ -49,7 +49,8 @@ def _costs(logs: Logs, finding: Finding) -> list[str]:
     if finding.costs or not finding.away or not finding.kind.startswith(("member_", "partition", "one_way")):
         return finding.costs
     began_s, ended_s = finding.began_s, finding.ended_s
-    witnesses = [one for one in logs.voters(began_s) - finding.away if logs.coverage.is_whole(one, began_s, ended_s)]
+    since_s = began_s - (finding.kind == "member_restarted")  # a leader hands over in the second before it stops
+    witnesses = [one for one in logs.voters(began_s) - finding.away if logs.coverage.is_whole(one, since_s, ended_s)]
     is_leaderless = any(one.kind == "quorum_lost" for one in logs.causes(finding.members, began_s))
     if is_leaderless or finding.is_unwitnessed or not witnesses:
         return []

@@ -127,7 +127,8 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
     for stuck in logs.named("raft.leader.stuck", since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s):
         starts.append(stuck.at_s - stuck.seconds())
     since_s = min(starts, default=inf)
-    return _pause(elected.at_s - since_s, is_exact=not cause.is_unwitnessed) if since_s < elected.at_s else ""
+    is_exact = not cause.is_unwitnessed and cause.kind != "unknown"
+    return _pause(elected.at_s - since_s, is_exact=is_exact) if since_s < elected.at_s else ""
 
 
 def leader_changes(logs: Logs) -> Iterator[Finding]:
@@ -158,6 +159,7 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
         )
         # A leader that is stopped hands over first. Without its log, the stop shows only after that.
         near = logs.causes([old], lost_s)
+        is_asked |= any(one.kind == "member_restarted" and 0 < one.began_s - event.at_s < TIMEOUT_S for one in near)
         causes = [one for one in near if one.began_s <= event.at_s or (is_asked and one.is_down)]
         causes = [one for one in causes if not is_asked or lost_s <= one.ended_s + 0.5]
         if cause := next((one for one in causes if one.kind == "quorum_lost"), causes[0] if causes else None):

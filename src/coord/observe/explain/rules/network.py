@@ -31,8 +31,10 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
     if any(logs.is_removed(end, outage.events[0].at_s) for end in ends):
         return True
     first = outage.events[0]
+    has_joined = logs.joined_s(first.text("member")) < inf
     if first.name == "peer.link.failed" and any(
-        one.kind in ("member_added", "cluster_founded") and outage.ended_s <= one.ended_s + 5
+        (one.kind == "member_added" and not has_joined)
+        or (one.kind in ("member_added", "cluster_founded") and outage.ended_s <= one.ended_s + 5)
         for one in logs.about([outage.receiver], first.at_s)
     ):
         return True  # the member had not been started yet

@@ -54,11 +54,13 @@ def _began_s(event: Event) -> float:
 def silent_since(logs: Logs, member: str, at_s: float) -> tuple[float, list[Event]]:
     """Return since when the others had no link with a member that has just started, and their events."""
     lost: list[Event] = []
-    for event in reversed(logs.named("peer.link.lost", *LINK_UP, since_s=at_s - 86_400, until_s=at_s - 1e-6)):
+    names = ("peer.link.lost", "peer.link.failed", *LINK_UP)
+    for event in reversed(logs.named(*names, since_s=at_s - 86_400, until_s=at_s - 1e-6)):
         if logs.other(event) == member:
-            if event.name in LINK_UP:
+            if is_link_up(event):
                 break
-            lost.append(event)
+            if event.name == "peer.link.lost":
+                lost.append(event)
     return min(map(_began_s, lost), default=at_s), lost
 
 
