@@ -18,6 +18,7 @@ ELECTION: Final = (
     *VOTES, "raft.vote.received", "raft.election.lost", *LEADER_KNOWN,
 )  # fmt: skip
 _NO_QUORUM: Final = ("raft.quorum.lost", "cluster.leader.missing")
+_STANDS: Final = "another member stands for election"
 _ENDED: Final = itemgetter(1)
 _TOGETHER_S: Final = 60.0
 
@@ -113,7 +114,7 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
     """Say for how long writes paused before an election, if the logs show it."""
     own = next((one for one in lost if one.node == elected.node), elected)
     # A member that took no part in the election can hear of it much later.
-    is_prompt = own.text("reason") == "another member stands for election" and elected.at_s < own.at_s + PROMPT_S
+    is_prompt = own.text("reason") == _STANDS and elected.at_s < own.at_s + PROMPT_S
     if not (elected.name == LEADER_KNOWN[1] or is_prompt):
         return ""
     lost = [one for one in lost if logs.coverage.whole_until(one.node, one.at_s) >= elected.at_s - PROMPT_S]
@@ -159,7 +160,9 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
         )
         # A leader that is stopped hands over first. Without its log, the stop shows only after that.
         near = logs.causes([old], lost_s)
-        is_asked |= any(one.kind == "member_restarted" and 0 < one.began_s - event.at_s < TIMEOUT_S for one in near)
+        is_prompt = {(one.text("reason"), event.at_s < one.at_s + PROMPT_S) for one in lost} == {(_STANDS, True)}
+        if is_prompt and new != old and not logs.coverage.is_whole(old, lost_s, event.at_s):
+            is_asked |= any(one.kind == "member_restarted" and 0 < one.began_s - event.at_s < TIMEOUT_S for one in near)
         causes = [one for one in near if one.began_s <= event.at_s or (is_asked and one.is_down)]
         causes = [one for one in causes if not is_asked or lost_s <= one.ended_s + 0.5]
         if cause := next((one for one in causes if one.kind == "quorum_lost"), causes[0] if causes else None):
