@@ -196,4 +196,5 @@ def test_the_attempt_timeout_grows_with_each_attempt() -> None:
         with pytest.raises(DeadlineExceeded):
             client.lease_keep_alive_once(9, ttl_s=2, timeout=2.0)
         assert 1.9 < time.monotonic() - started < 2.8
-        assert 3 <= len([1 for kind, _ in node.frames if kind == "requests"]) <= 7
+        # Three frames came before, and cancels may follow. With a fixed timeout, six attempts would make nine.
+        assert 3 <= len([1 for kind, _ in node.frames if kind == "requests"]) <= 8
