@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from itertools import chain
+from typing import Final
 
 from attrs import define, evolve, field, frozen
 
@@ -17,6 +18,8 @@ from simulators.explain.damage import DAMAGES, shifted
 from simulators.explain.effects import faults_with_effect
 from simulators.explain.record import Logs, Run
 from simulators.explain.truth import NETWORK, Truth
+
+_OWN_ID: Final = ("node.identity.loaded", "node.arrival.joined")
 
 
 @define
@@ -75,6 +78,10 @@ def readings(run: Run, truth: Truth, other: Run | None) -> Iterator[Reading]:
 def judge(run: Run, other: Run | None = None) -> Verdict:
     """Judge a run. The logs of `other` are mixed in once: its members have the same names."""
     verdict, truth = Verdict(), Truth(run.actions)
+    if truth.is_real:
+        # Only its log tells the id of a real process.
+        own = (one for one in chain(*run.logs.values()) if one["event"] in _OWN_ID and "member" in one)
+        truth.names |= {int(line["member"], 16): line["node"] for line in own}
     for reading in readings(run, truth, other):
         explainer = Explainer()
         for line in chain(*reading.logs.values()):

@@ -51,7 +51,7 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
         if not ids[run] and before.node == after.node and ids[before] == ids[after]:
             ids[run] = ids[before] if run.stretches[0].first_place == before.stretches[-1].last_place + 1 else ""
     for run in runs:
-        if run.is_mixed and not only_cluster(run.node):
+        if run.is_mixed and not only_cluster(""):
             ids[run], run.stretches = "", [one for one in run.stretches if one.cluster]
         if run.stretches:
             clusters[run.cluster or ids[run]].runs.append(run)

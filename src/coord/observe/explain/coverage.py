@@ -50,7 +50,7 @@ class Run:
     stretches: list[Stretch] = field(factory=list)
     cluster: str = ""
     is_mixed: bool = False
-    """True if its first lines may be those of another process, which started under the same name at that time."""
+    """True if its first lines may be those of another process: a gap follows them, or two started under one name."""
 
 
 class Numbering:
@@ -92,6 +92,8 @@ class Numbering:
             run = _continued(runs[-_CONCURRENT_MAX:], one)
             if run is None:
                 runs.append(run := Run(self._node))
+            elif not run.cluster and run.stretches[-1].last_seq + 1 < one.first_seq:
+                run.is_mixed = True
             run.stretches.append(one)
             run.cluster = one.cluster
         return runs
@@ -156,6 +158,13 @@ class Coverage:
         if until_s == inf and self._has_info.get(node):
             until_s = self.last_s(node)
         return self.whole_until(node, since_s) >= until_s
+
+    def has_no_gap(self, node: str, since_s: float, until_s: float) -> bool:
+        """As `is_whole`, but the time may reach before a log that begins with line 1, and beyond its end."""
+        place = bisect_right(self._starts[node], until_s)
+        if place == 1 and self._runs[node][0].stretches[0].first_seq == 1:
+            since_s = max(since_s, self._starts[node][0])
+        return self.is_whole(node, since_s, min(until_s, self.last_s(node)))
 
     def ran_until(self, node: str, at_s: float) -> float:
         """Return up to when the process that ran at this time is known to have gone on."""

@@ -169,11 +169,12 @@ class Explainer:
 
     def _apply(self, rules: Sequence[Rule], name: str, cluster: Cluster) -> Generator[None, None, Logs]:
         yield
-        offsets = find_offsets(cluster.events) if rules is RULES else {}
+        kept_since_s = self._dropped_until_s.get("", -inf)
+        offsets = find_offsets(cluster.events, Coverage(cluster.runs, {}, kept_since_s)) if rules is RULES else {}
         for event in cluster.events:
             event.at_s = event.logged_s - offsets.get(event.node, 0.0) - event.seconds("quiet_ms")
         yield
-        logs = Logs(name, cluster, Coverage(cluster.runs, offsets, self._dropped_until_s.get("", -inf)), offsets)
+        logs = Logs(name, cluster, Coverage(cluster.runs, offsets, kept_since_s), offsets)
         last: list[Rule] = [partial(present_faults, now=self.present[name])] if name in self.present else []
         last.append(partial(rest.other_events, since_s=self._since_s, until_s=self._until_s))
         for rule in (*rules, *last):

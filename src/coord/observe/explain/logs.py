@@ -154,9 +154,10 @@ class Logs:
         event = self._voters[max(bisect_right(self._voters, at_s, key=AT) - 1, 0)]
         return {self.name(member) for member in event.texts("voters")}
 
-    def knows_voters(self, at_s: float) -> bool:
-        """Return whether no change of the voters up to this time can be missing."""
+    def knows_voters(self, at_s: float, *, among: str = "") -> bool:
+        """Return whether no change of the voters up to this time can be missing, and the id `among` is one of them."""
         news = self._voters[: bisect_right(self._voters, at_s, key=AT)][-1:]
+        news = [event for event in news if among in ("", *event.texts("voters"))]
         return any(self.coverage.is_whole(node, event.at_s, at_s) for event in news for node in self.nodes)
 
     def joined_s(self, member: str) -> float:
@@ -182,6 +183,11 @@ class Logs:
             return "role" in event.line and (not event.text("role") or 0 < event.seq <= _STARTING_LINES_MAX)
         until_s = event.at_s if event.seq else last.at_s
         return last.name == "node.process.started" and self.coverage.is_whole(event.node, last.at_s, until_s)
+
+    def is_unbroken(self, events: list[Event]) -> bool:
+        """Return whether the log with the last of these events is whole since the first. Only then is it one state."""
+        last = events[-1]
+        return self.coverage.is_whole(last.node, events[0].at_s, last.at_s)
 
     def would_show_end(self, finding: Finding) -> bool:
         """Return whether the log of a witness is whole from its last word on a finding to its end."""

@@ -49,7 +49,7 @@ def full_quotas(logs: Logs) -> Iterator[Finding]:
         kind, cause = "alarm", f"The alarm NOSPACE was raised for {listed(members)}."
         if reasons:
             kind, cause = "quota_full", f"The store of {listed(members)} reached its quota ({reasons[0]})."
-        if ended_s < inf:
+        if ended_s < inf and logs.is_unbroken(run):
             cause += f" Writes that need space were refused for {span(ended_s - began_s)}."
         lasting = "The alarm NOSPACE is on, so writes that need space are refused."
         yield Finding(kind, None, began_s, ended_s, cause, QUOTA_ADVICE, run, lasting=lasting, alarm="NOSPACE")
@@ -61,7 +61,7 @@ def corruptions(logs: Logs) -> Iterator[Finding]:
         began_s, cause = run[0].at_s, f"The alarm CORRUPT was raised for {listed(members)}."
         if any(event.name in (_RAISED, "state.check.failed") for event in run):
             cause += " The members' data differed."
-        if ended_s < inf:
+        if ended_s < inf and logs.is_unbroken(run):
             cause += f" Writes were refused for {span(ended_s - began_s)}."
         node, advice = members[0] if len(members) == 1 else None, "'coord endpoint hashkv --cluster' compares the data."
         yield Finding("alarm", node, began_s, ended_s, cause, advice, run,

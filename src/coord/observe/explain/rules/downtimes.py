@@ -56,14 +56,14 @@ def downtimes(logs: Logs) -> Iterator[Downtime]:
         yield from _downtimes(logs, member, events)
 
 
-def _is_read_late(logs: Logs, event: Event) -> bool:
+def is_read_late(logs: Logs, event: Event) -> bool:
     """Return whether a member has just woken up, and so may tell of links that ended long ago."""
     stalls = logs.named(*STALLS, since_s=event.at_s - _LATE_S, until_s=event.at_s + _LATE_S)
     return event.name != GONE and any(one.node == event.node and one.seconds() >= LONG_STALL_S for one in stalls)
 
 
 def _is_end(logs: Logs, member: str, event: Event) -> bool:
-    if event.node != member and _is_read_late(logs, event):
+    if event.node != member and is_read_late(logs, event):
         return False
     if event.name == GONE:
         # A firewall that rejects looks like a dead process. But then that process loses its links too, and says so.

@@ -11,9 +11,11 @@ from math import inf
 from typing import Final, NamedTuple
 
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.downtimes import STALLS
-from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, unheard_since_s
+from coord.observe.explain.rules.downtimes import GONE, STALLS
+from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, unheard_since_s
 
+_DIAL_S: Final = 5.0
+"""A dial has failed within this time."""
 _JOINED_S: Final = 0.02
 """Two lines about one moment are so far apart."""
 
@@ -38,34 +40,40 @@ def _without_leader(logs: Logs) -> Iterator[Absence]:
 
 
 def _complaints(logs: Logs) -> Iterator[Absence]:
-    """These are logged at the level warn too. They also show that a member which went down was still away."""
+    """These are logged at the level warn too."""
     for event in logs.named("cluster.leader.missing"):
         # A member whose reads are not confirmed may still acknowledge entries.
         if not event.text("reason").startswith("no quorum has confirmed"):
-            since_s = event.at_s - event.seconds()
-            yield Absence(event.node, since_s, event.at_s)
-            for down in logs.causes(event.texts("missing"), event.at_s):
-                if down.node and _has_no_process(down) and not logs.has_logged(down.node, since_s + 0.5, event.at_s):
-                    yield Absence(down.node, max(since_s, down.began_s), min(event.at_s, down.ended_s))
+            yield Absence(event.node, event.at_s - event.seconds(), event.at_s)
 
 
 def _has_no_process(finding: Finding) -> bool:
     if finding.kind == "member_paused":
         return not any(event.name in STALLS for event in finding.events)
-    if finding.kind == "unknown" and finding.is_unwitnessed:
-        return False
     return finding.is_down or (finding.kind in ("start_failed", "disk_lost") and bool(finding.away))
 
 
-def known_until_s(logs: Logs, finding: Finding) -> float:
-    """Return up to when a finding is known to have lasted: until then, a witness would have logged its end."""
-    first = [one for one in finding.events if one.at_s <= min(finding.ended_s, finding.began_s + 5)]
-    known = (logs.coverage.whole_until(one.node, min(one.at_s, finding.began_s + 0.5)) for one in first)
+def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
+    """Yield the parts of a finding in which its member's own log, or its port, shows that it did not run."""
+    name, began_s = finding.node or "", finding.began_s
     # Whatever its witnesses have missed, a member that has started or follows a leader has a process.
-    later = logs.named("raft.state.restored", since_s=finding.began_s - PROMPT_S, until_s=finding.ended_s)
-    later += logs.named(*LEADER_KNOWN, since_s=finding.began_s + 1, until_s=finding.ended_s)
-    runs_s = (one.at_s for one in later if one.node == finding.node)
-    return min(finding.ended_s, *runs_s, max(known, default=-inf))
+    later = logs.named("raft.state.restored", since_s=began_s - PROMPT_S, until_s=finding.ended_s)
+    later += logs.named(*LEADER_KNOWN, since_s=began_s + 1, until_s=finding.ended_s)
+    ended_s = min([finding.ended_s, *(one.at_s for one in later if one.node == name)])
+    if finding.kind != "unknown":
+        yield Absence(name, began_s, min(ended_s, logs.coverage.whole_until(name, began_s)))
+    proof = "is_unanswered" if finding.kind == "member_paused" else "is_refused"
+    # A witness that stalls, or whose dials fail in another way, would not notice a start.
+    blind_s: dict[str, float] = {}
+    for event in reversed(logs.named(GONE, "peer.link.failed", *STALLS, since_s=began_s, until_s=ended_s + _DIAL_S)):
+        node = event.node
+        if event.is_end or (event.seconds() < TIMEOUT_S if event.name in STALLS else logs.other(event) != name):
+            continue
+        if event.name == GONE or event.line.get(proof) is True:
+            until_s = min(ended_s, blind_s.get(node, inf), logs.coverage.ran_until(node, event.at_s))
+            yield Absence(name, max(began_s, event.at_s - PROMPT_S), until_s)
+        else:
+            blind_s[node] = event.at_s - min(event.seconds(), inf if event.name in STALLS else _DIAL_S)
 
 
 def _absences(logs: Logs) -> Iterator[Absence]:
@@ -77,7 +85,7 @@ def _absences(logs: Logs) -> Iterator[Absence]:
             yield Absence(stall.node, stall.at_s - stall.seconds(), stall.at_s)
     for down in logs.findings:
         if down.node and _has_no_process(down):
-            yield Absence(down.node, down.began_s, known_until_s(logs, down))
+            yield from known_down(logs, down)
 
 
 def leaderless_spans(logs: Logs) -> list[tuple[float, float]]:

@@ -10,7 +10,7 @@ from typing import Final
 
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.leaderless import known_until_s, leaderless_spans
+from coord.observe.explain.rules.leaderless import known_down, leaderless_spans
 from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, VOTES, unheard_since_s
 
 ELECTION: Final = (
@@ -32,7 +32,7 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
         for began_s, ended_s in during:
             known_s = _first_leader_s(logs, max(began_s, since_s), ended_s)
             # Who does not know the voters may count members that never had a vote.
-            is_sure = logs.knows_voters(began_s) or logs.named(*_NO_QUORUM, since_s=began_s, until_s=known_s)
+            is_sure = logs.knows_voters(began_s) or logs.knows_voters(known_s)
             if not is_sure or _kept_leading(logs, began_s, known_s, causes):
                 continue
             if began_s >= told_s and min(known_s, until_s) - max(began_s, since_s) >= 0.9 * TIMEOUT_S:
@@ -123,8 +123,8 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
     starts += [unheard_since_s(one) for one in lost if one.node == old]
     if own is not elected:
         starts.append(max(unheard_since_s(own), elected.at_s - TIMEOUT_S))  # voters that hear a leader refuse
-    if cause.is_down and cause.node == old and own.at_s <= known_until_s(logs, cause):
-        starts.append(cause.began_s)
+    if cause.is_down and cause.node == old:
+        starts += [one.began_s for one in known_down(logs, cause) if own.at_s <= one.ended_s]
     for stuck in logs.named("raft.leader.stuck", since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s):
         starts.append(stuck.at_s - stuck.seconds())
     since_s = min(starts, default=inf)

@@ -177,7 +177,7 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
     down = {(one.sender, one.receiver) for one in outages}
     pairs = {frozenset(link) for link in down}
     involved = frozenset(name for pair in pairs for name in pair)
-    is_timed = ended_s < inf and any(logs.coverage.is_whole(name, began_s, ended_s) for name in involved)
+    is_timed = ended_s < inf and all(logs.is_unbroken(one.events) for one in seen)
     lasted = f" It lasted {span(ended_s - began_s)}." if is_timed else ""
     found = partial(
         Finding, began_s=began_s, ended_s=ended_s, events=events, members=involved, lasting="It still lasts."
@@ -213,7 +213,8 @@ def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
     ends = {event.text("end") for event in events} - {""}
     cause = f"{name} did not answer {listed(sorted({one.events[0].node for one in outages}))}"
     # If only Raft has missed it, another leader does not show that it is back.
-    cause += f" for {span(ended_s - began_s)}." if ended_s < inf and any(map(is_link_up, events)) else "."
+    is_timed = ended_s < inf and all(logs.is_unbroken(one.events) for one in outages)
+    cause += f" for {span(ended_s - began_s)}." if is_timed and any(map(is_link_up, events)) else "."
     kind, advice = "unknown", f"Check that {name} runs and can be reached, and add its log."
     is_mute = not has_campaigned and not logs.has_logged(name, began_s + 1, ended_s)
     is_missed_by_all = {one.events[0].node for one in outages} >= logs.voters(began_s) - {name}

@@ -61,6 +61,8 @@ def silent_since(logs: Logs, member: str, at_s: float) -> tuple[float, list[Even
                 break
             if event.name == "peer.link.lost":
                 lost.append(event)
+    # A gap may hide that the link came back.
+    lost = [one for one in lost if logs.coverage.has_no_gap(one.node, one.at_s, at_s)]
     return min(map(_began_s, lost), default=at_s), lost
 
 

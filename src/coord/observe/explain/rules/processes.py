@@ -19,9 +19,10 @@ from coord.observe.explain.rules.downtimes import (
     STOPS,
     Downtime,
     downtimes,
+    is_read_late,
     next_sign_of_life,
 )
-from coord.observe.explain.rules.outages import silent_since
+from coord.observe.explain.rules.outages import LINK_UP, PROMPT_S, is_link_up, silent_since
 
 _MISSED_S_MIN: Final = 0.3
 """A quorum can give up a leader that is silent for so long."""
@@ -73,13 +74,17 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
         began_s = first.at_s
     elif last_s < first.at_s:
         began_s = max(began_s, last_s)
-    near = logs.named("peer.link.lost", since_s=first.at_s - 0.5, until_s=first.at_s + 0.1)
+    ups = logs.named(*LINK_UP, since_s=first.at_s - 0.5, until_s=first.at_s - 1e-6)
+    linked_s = max((one.at_s for one in ups if logs.other(one) == name), default=first.at_s - 0.5)
+    near = logs.named("peer.link.lost", since_s=linked_s, until_s=first.at_s + 0.1)
     lost = [one for one in lost if one.at_s >= began_s] + [one for one in near if logs.other(one) == name]
     kind, cause, advice = _how_it_ended(logs, down, lost)
+    if kind != "unknown" and not _has_own_log(logs, down):
+        began_s = max(began_s, first.at_s - PROMPT_S)  # it may have run behind a cut until then
     cause, advice = cause.replace("{0}", name, 1), advice.format(name)
     is_unwitnessed = not down.signs and not lost
     ended_s = down.back.at_s if down.back else inf if down.start else next_sign_of_life(logs, name, events[-1].at_s)
-    if down.back and not is_unwitnessed and logs.coverage.is_whole(down.back.node, first.at_s, ended_s):
+    if down.back and not is_unwitnessed and _has_own_log(logs, down) and logs.is_unbroken(events):
         cause += f" It was back after {span(ended_s - began_s)}."
     elif ended_s < inf and not is_unwitnessed:
         cause += f" It was back within {span(ended_s - began_s)}."
@@ -95,18 +100,18 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
 
 def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, str, str]:
     """Return the kind, the cause and the advice, with `{0}` for the name."""
-    name, signs = down.member, [one for one in down.signs if not down.start or one.at_s <= down.start.at_s]
+    signs = [one for one in down.signs if not down.start or one.at_s <= down.start.at_s]
     host = {event.text("cause"): event for event in signs if event.name == HOST_ENDED}
     errors = [event.text("error").rstrip(".") for event in signs if event.name in ERRORS]
-    farewells = {event.text("reason") for event in (*lost, *signs) if event.text("end") == "peer"}
+    told = [one for one in (*lost, *signs) if one.name == "peer.link.lost" and not is_read_late(logs, one)]
+    proven = [one for one in told if _is_confirmed(one, signs)]
+    farewells = {one.text("reason") for one in proven if one.text("end") == "peer"}
     for cause in sorted(host.keys() & _HOST_CAUSES.keys(), key=list(_HOST_CAUSES).index):
         return "member_died", *_HOST_CAUSES[cause]
     if errors:
         return "member_died", f"{{0}} ended because of an error: {errors[0]}.", _READ_LOG
     if "stop" in host or any(one.name == STOPS[0] for one in signs):
         return _stopped(logs, down)
-    if not host and _is_old_news(down):
-        return "unknown", "{0} had ended before. Cause unknown: its log lacks that time.", _ADD_LOG
     is_orderly = FAREWELLS[0] in farewells or any(one.name in STOPS for one in signs)
     if (is_orderly or FAREWELLS[1] in farewells) and not host and _may_be_removed(logs, down):
         return "unknown", "{0} ended by itself. Cause unknown: it may have been stopped or removed.", _ADD_LOG
@@ -117,44 +122,47 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
     died = f"The process of {{0}} {_DIED}."
     if exited := host.get("exit"):
         return "member_died", f"{died} systemd says: {exited.text('text').rstrip('.')}.", _LOOK_AT_HOST
+    if down.start and _has_own_log(logs, down) and _follows_a_shutdown(logs, down.start):
+        return _stopped(logs, down)
     # A process that stops in order says so in its log, and on each link that it has opened.
-    if down.start and down.start.name == STARTED and not down.skips_boots:
-        before_s = logs.coverage.run_at(name, down.start.at_s)[0] - 1e-6
-        if _follows_a_shutdown(logs, down.start, logs.coverage.run_at(name, before_s)[0]):
-            return _stopped(logs, down)
-        since_s = down.served_s if _was_waiting(logs, name, before_s) else before_s
-        if logs.coverage.is_whole(name, since_s, down.start.at_s):
-            return "member_died", died, _LOOK_AT_HOST
-    is_abrupt = any((one.text("direction"), one.text("end")) == ("in", "broken") for one in lost)
-    is_timed = down.start and (down.start.node == name or any(one.at_s < down.start.at_s - 0.1 for one in lost))
-    if is_abrupt and (is_timed or any(one.name == GONE for one in signs)):
+    is_abrupt = any((one.text("direction"), one.text("end")) == ("in", "broken") for one in proven)
+    if (is_abrupt or _has_own_log(logs, down)) and not any(one.text("reason") in FAREWELLS for one in told):
         return "member_died", died, _LOOK_AT_HOST
-    what = "{0} was started again." if down.start else "The port of {0} refused connections."
+    what = "The port of {0} refused connections." if any(one.name == GONE for one in signs) else "{0} closed its links."
+    what = "{0} was started again." if down.start else what
     return "unknown", f"{what} Cause unknown: no log shows how its process ended.", _ADD_LOG
 
 
-def _follows_a_shutdown(logs: Logs, start: Event, since_s: float) -> bool:
-    """Return whether the log of the process before, which begins at `since_s`, has only the end of its shutdown."""
+def _follows_a_shutdown(logs: Logs, start: Event) -> bool:
+    """Return whether the log of the process before has only the end of its shutdown."""
+    since_s = logs.coverage.run_at(start.node, logs.coverage.run_at(start.node, start.at_s)[0] - 1e-6)[0]
     steps = logs.named("node.shutdown.finished", STARTED, since_s=since_s, until_s=start.at_s)
-    own = [one.name for one in steps if one.node == start.node and one is not start]
-    return own == ["node.shutdown.finished"] and logs.coverage.is_whole(start.node, since_s, start.at_s)
+    return [one.name for one in steps if one.node == start.node and one is not start] == ["node.shutdown.finished"]
 
 
-def _is_old_news(down: Downtime) -> bool:
-    """A member that was paused or cut off learns of an end late. The port then does not refuse it."""
-    events = [*down.signs, *filter(None, (down.start, down.back))]
-    if any(one.node == down.member or one.name == GONE for one in events):
+def _has_own_log(logs: Logs, down: Downtime) -> bool:
+    """Return whether the member's log is whole from the process that ended to the next."""
+    if not down.start or down.start.name != STARTED or down.skips_boots:
         return False
-    return events[-1].at_s < events[0].at_s + 0.1 and bool(down.signs)
+    before_s = logs.coverage.run_at(down.member, down.start.at_s)[0] - 1e-6
+    since_s = down.served_s if _was_waiting(logs, down.member, before_s) else before_s
+    return logs.coverage.is_whole(down.member, min([since_s, *(one.at_s for one in down.signs)]), down.start.at_s)
+
+
+def _is_confirmed(lost: Event, signs: list[Event]) -> bool:
+    """The end of a link may be old news, or that of a copy. Only a port that refuses just then shows more."""
+    return any((one.name, one.node) == (GONE, lost.node) and abs(one.at_s - lost.at_s) < 0.5 for one in signs)
 
 
 def _may_be_removed(logs: Logs, down: Downtime) -> bool:
-    if down.start or down.back:
-        return False
-    at_s = down.signs[0].at_s
-    is_watched = logs.knows_voters(at_s) and any(one.name == GONE for one in down.signs)
-    is_watched &= not logs.is_removed(down.member, at_s, slack_s=10)
-    return not is_watched and logs.coverage.run_at(down.member, at_s)[1] == inf
+    """A removed member says the same farewell. But it is no voter, and its id never returns."""
+    gone = next((one for one in down.signs if one.name == GONE), None)
+    if gone is None:
+        return down.back is None
+    member, later = gone.text("member"), logs.named(*LINK_UP, "peer.link.failed", since_s=gone.at_s)
+    is_back = any(is_link_up(one) and one.text("member") == member for one in later)
+    is_voter = logs.knows_voters(gone.at_s, among=member) and not logs.is_removed(down.member, gone.at_s, slack_s=10)
+    return not is_back and not is_voter
 
 
 def _was_waiting(logs: Logs, name: str, at_s: float) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from coord.observe.event_spec import LONG_STALL_S
+from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.downtimes import STALLS
@@ -28,6 +28,12 @@ def _was_paused(logs: Logs, event: Event) -> bool:
     # Further stalls are only counted, until their condition ends.
     is_long |= any(logs.end_of([stall]) > since_s for one in pauses for stall in one.events if stall.at_s < since_s)
     return any(is_long or not one.is_down for one in pauses)
+
+
+def _excludes_pause(logs: Logs, event: Event) -> bool:
+    """Return whether the log would show a pause. Its line can come later, or be counted with an earlier one."""
+    since_s = event.at_s - event.seconds("lasted_ms") - event.seconds() - LONG_STALL_QUIET_S
+    return event.name in STALLS or not event.seq or logs.coverage.has_no_gap(event.node, since_s, event.at_s + 0.1)
 
 
 def slow_disks(logs: Logs) -> Iterator[Finding]:
@@ -58,7 +64,10 @@ def slow_disks(logs: Logs) -> Iterator[Finding]:
         # A loop that waits for the disk sends no heartbeats.
         away = alone if any(event.name in STALLS and event.seconds() >= LONG_STALL_S for event in run) else frozenset()
         advice, lasting = f"Check the disk of {name}.", "It still hangs." if hung else ""
-        yield Finding("slow_disk", name, began_s, ended_s, cause, advice, run, alone, away, lasting=lasting)
+        kind = "slow_disk"
+        if not any(_excludes_pause(logs, event) for event in run):
+            kind, cause = "unknown", f"{cause} Lines are missing, so the cause may also be a pause of {name}."
+        yield Finding(kind, name, began_s, ended_s, cause, advice, run, alone, away, lasting=lasting)
 
 
 def full_disks(logs: Logs) -> Iterator[Finding]:
@@ -75,7 +84,8 @@ def full_disks(logs: Logs) -> Iterator[Finding]:
         for run in times:
             is_over = run[-1].name == "alarm.disk.cleared" or run[-1].text("ended_by") == "quiet"
             began_s, ended_s = run[0].at_s, run[-1].at_s if is_over else inf
-            cause = f"The disk of {name} " + (f"was full for {span(ended_s - began_s)}." if is_over else "became full.")
+            state = f"was full for {span(ended_s - began_s)}" if is_over and logs.is_unbroken(run) else "became full"
+            cause = f"The disk of {name} {state}."
             alarms = logs.named("alarm.state.raised", since_s=began_s - 1, until_s=ended_s)
             if alarms := [one for one in alarms if "no room" in one.text("reason")]:
                 cause += " The cluster refused writes that need space."

@@ -25,10 +25,16 @@ _APART_S: Final = 86_400.0
 _TEXTS_MAX: Final = 3
 
 
+def _may_lack_quorum(logs: Logs, event: Event) -> bool:
+    """A gap keeps `quorum_lost` from being proved. A member that never found a leader again must still be shown."""
+    is_open = event.name == "cluster.leader.missing" and logs.end_of([event]) == inf
+    return is_open and not logs.coverage.has_no_gap(event.node, event.at_s - event.seconds() - 1, event.at_s)
+
+
 def _is_symptom(logs: Logs, event: Event) -> bool:
     if event.name in _OF_LINKS:
         members = {event.node, logs.other(event)}
-    elif event.name in _OF_LEADERS:
+    elif event.name in _OF_LEADERS and not _may_lack_quorum(logs, event):
         members = {event.node, logs.name(event.text("leader")), *event.texts("missing")}
     else:
         return False
@@ -64,7 +70,7 @@ def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
     if name in ("peer.hello.refused", "peer.link.refused"):
         # `refused_peers` has let it pass, but its text may ask to empty the directory of a healthy member.
         meaning = "Starts and changes of members cause this for a moment. Follow its text only if it goes on."
-    is_passing = name in SAYS and name != "client.connection.refused"
+    is_passing = name in SAYS and name != "client.connection.refused" and not _may_lack_quorum(logs, run[-1])
     is_passing |= name.startswith(_OF_FAULTS) and _follows_faults(logs, run)
     is_minor = (kind == "warning" and (is_passing or name.startswith(_COMMON))) or name == "peer.link.refused"
     ended_s = max(logs.end_of([event]) for event in run)
