@@ -205,6 +205,7 @@ def test_the_length_of_a_downtime_that_nobody_saw_is_not_guessed_at() -> None:
         line(911, "n1", "lease.holder.expired", term=7, **expired),
     ]
     death, loss = explain(lines)
+    assert "No log shows when it ended" in death.summary
     assert "Writes paused for at least 1.0 s." in death.summary
     assert "Cause unknown" in loss.summary
     assert [one.summary for one in explain(lines[2:])] == [loss.summary]

@@ -64,3 +64,13 @@ def test_an_alarm_has_no_length_across_a_gap() -> None:
         scene.say(1, event, alarm="NOSPACE", member=1)
     assert "refused for 10.0 s" in read(scene.lines)[0][0].summary
     assert "refused for" not in read(scene.lines[:-3] + scene.lines[-1:])[0][0].summary
+
+
+def test_a_sign_of_life_after_a_failed_start_is_no_later_start() -> None:
+    scene = Scene()
+    serving = scene.running[1]
+    scene.begin(1)
+    scene.say(1, "node.process.failed", error="the directory is in use")
+    scene.running[1] = serving
+    scene.end(3)
+    assert read(warnings_of(scene))[0][0].summary.endswith("is in use. n1 ran later.")

@@ -84,9 +84,11 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     cause, advice = cause.replace("{0}", name, 1), advice.format(name)
     is_unwitnessed = not down.signs and not lost
     ended_s = down.back.at_s if down.back else inf if down.start else next_sign_of_life(logs, name, events[-1].at_s)
-    if down.back and not is_unwitnessed and _has_own_log(logs, down) and logs.is_unbroken(events):
+    if is_unwitnessed:
+        cause += " No log shows when it ended, so the time is that of its return."
+    elif down.back and _has_own_log(logs, down) and logs.is_unbroken(events):
         cause += f" It was back after {span(ended_s - began_s)}."
-    elif ended_s < inf and not is_unwitnessed:
+    elif ended_s < inf:
         cause += f" It was back within {span(ended_s - began_s)}."
     remedy = (
         _READ_LOG.format(name) if down.start else f"Start {name} again. {'' if kind == 'member_restarted' else advice}"

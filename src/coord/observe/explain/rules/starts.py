@@ -52,7 +52,9 @@ def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) ->
     if _is_second(logs, events[-1]):
         cause, ended_s, alone = f"{cause} Another process of {name} ran meanwhile.", last_s, frozenset()
     elif ended_s < inf:
-        cause += " A later start succeeded."
+        # Without the lines of a start, the process that ran later may have run all along.
+        ready = logs.named("node.service.ready", since_s=last_s, until_s=ended_s + 1)
+        cause += " A later start succeeded." if any(one.node == name for one in ready) else f" {name} ran later."
     remedy = f"Mend what the error names, and start {name} again."
     return Finding("start_failed", name, events[0].at_s, ended_s, cause, "", events, alone, alone,
                    lasting="The logs show no later start.", remedy=remedy)  # fmt: skip
