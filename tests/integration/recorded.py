@@ -39,9 +39,12 @@ class RecordedServer(Server):
 
     def note_exit(self) -> None:
         """Nobody waits for a process that ends by itself. Its last line tells when it did."""
-        if self.process is not None and (status := self.process.poll()) is not None and self.log_path.exists():
-            at = max([self.log_path.stat().st_mtime, *(one["at"] for one in self.actions if one["what"] in _ALIVE)])
-            self.note("leaves" if status == 0 else "fails" if status > 0 else "kill", at=at)
+        path = self._log_paths[-1] if self._log_paths else self.log_path
+        if self.process is not None and (status := self.process.poll()) is not None and path.exists():
+            # A test may have renamed the node since.
+            name = next((one["member"] for one in reversed(self.actions) if one["what"] == "process"), self.name)
+            at = max([path.stat().st_mtime, *(one["at"] for one in self.actions if one["what"] in _ALIVE)])
+            self.note("leaves" if status == 0 else "fails" if status > 0 else "kill", at=at, member=name)
 
     def spawn(self, *flags: str, environ: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
         self.note_exit()

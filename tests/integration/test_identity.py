@@ -57,6 +57,7 @@ def test_a_wiped_directory_is_refused_with_a_remedy_that_works(cluster: ProcessC
     assert "coord member add" in advice
     cluster.put("served meanwhile")
 
+    cluster["n3"].note("fails")  # the kill can come before its own exit
     cluster["n3"].cleanup()
     cluster.wipe("n3")
     with coord.connect_sync(cluster.endpoints, timeout=30) as client:

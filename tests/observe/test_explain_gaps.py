@@ -74,3 +74,12 @@ def test_a_sign_of_life_after_a_failed_start_is_no_later_start() -> None:
     scene.running[1] = serving
     scene.end(3)
     assert read(warnings_of(scene))[0][0].summary.endswith("is in use. n1 ran later.")
+
+
+def test_a_shutdown_that_began_in_a_gap_is_no_death() -> None:
+    scene = Scene(1)
+    scene.end(1, in_order=True)
+    scene.now_s += 1
+    scene.start(1)
+    lines = [one for one in scene.lines if one["event"] != "node.shutdown.started"]
+    assert kinds(read(lines)[0]) == [("member_restarted", "n1")]

@@ -166,6 +166,10 @@ class Coverage:
             since_s = max(since_s, self._starts[node][0])
         return self.is_whole(node, since_s, min(until_s, self.last_s(node)))
 
+    def has_info(self, node: str) -> bool:
+        """Return whether a log would show a start. If not, the numbers of two processes can fit by chance."""
+        return self._has_info.get(node, False)
+
     def ran_until(self, node: str, at_s: float) -> float:
         """Return up to when the process that ran at this time is known to have gone on."""
         return _end_of(self._running[node], at_s)

@@ -69,7 +69,8 @@ def _is_end(logs: Logs, member: str, event: Event) -> bool:
         # A firewall that rejects looks like a dead process. But then that process loses its links too, and says so.
         near = logs.named(GONE, "peer.link.lost", since_s=event.at_s - _LATE_S, until_s=event.at_s + _LATE_S)
         is_mutual = any((one.node, logs.other(one), one.name) == (member, event.node, GONE) for one in near)
-        return not is_mutual and logs.coverage.ran_until(member, event.at_s - _LATE_S) < event.at_s + _LATE_S
+        has_run = logs.coverage.ran_until(member, event.at_s - _LATE_S) >= event.at_s + _LATE_S
+        return not is_mutual and not (has_run and logs.coverage.has_info(member))
     if event.name == "peer.link.lost":
         # A member that was cut off reads a farewell late. The process's own log is the better witness.
         is_late = logs.coverage.is_whole(member, event.at_s - _LATE_S, event.at_s + _LATE_S)

@@ -55,13 +55,14 @@ def _has_no_process(finding: Finding) -> bool:
 
 def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
     """Yield the parts of a finding in which its member's own log, or its port, shows that it did not run."""
+    if finding.kind == "unknown":
+        return  # it may have been removed
     name, began_s = finding.node or "", finding.began_s
     # Whatever its witnesses have missed, a member that has started or follows a leader has a process.
     later = logs.named("raft.state.restored", since_s=began_s - PROMPT_S, until_s=finding.ended_s)
     later += logs.named(*LEADER_KNOWN, since_s=began_s + 1, until_s=finding.ended_s)
     ended_s = min([finding.ended_s, *(one.at_s for one in later if one.node == name)])
-    if finding.kind != "unknown":
-        yield Absence(name, began_s, min(ended_s, logs.coverage.whole_until(name, began_s)))
+    yield Absence(name, began_s, min(ended_s, logs.coverage.whole_until(name, began_s)))
     proof = "is_unanswered" if finding.kind == "member_paused" else "is_refused"
     # A witness that stalls, or whose dials fail in another way, would not notice a start.
     blind_s: dict[str, float] = {}

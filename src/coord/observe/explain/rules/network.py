@@ -145,6 +145,7 @@ def _ran(logs: Logs, name: str, outage: Outage) -> bool:
     signs = logs.named("peer.link.lost", "peer.link.failed", since_s=outage.began_s, until_s=until_s)
     return first.name.startswith("peer.") and any(
         (one.node, logs.other(one)) == (name, first.node) and one.text("end") in ("silent", "broken", "")
+        and coverage.has_no_gap(name, outage.began_s, one.at_s + PROMPT_S)
         and coverage.run_at(name, one.at_s)[0] <= max(outage.began_s, one.at_s if one.text("end") else -inf)
         for one in signs
     )  # fmt: skip

@@ -136,10 +136,11 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
 
 
 def _follows_a_shutdown(logs: Logs, start: Event) -> bool:
-    """Return whether the log of the process before has only the end of its shutdown."""
+    """Return whether the log of the process before has the end of its shutdown."""
     since_s = logs.coverage.run_at(start.node, logs.coverage.run_at(start.node, start.at_s)[0] - 1e-6)[0]
     steps = logs.named("node.shutdown.finished", STARTED, since_s=since_s, until_s=start.at_s)
-    return [one.name for one in steps if one.node == start.node and one is not start] == ["node.shutdown.finished"]
+    last_s = {one.name: one.at_s for one in steps if one.node == start.node and one is not start}
+    return last_s.get("node.shutdown.finished", -inf) > last_s.get(STARTED, -inf)
 
 
 def _has_own_log(logs: Logs, down: Downtime) -> bool:
