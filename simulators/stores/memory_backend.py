@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 
 from coord.errors import DamageError
-from coord.mvcc.backend import Position, Table, join_ends
+from coord.mvcc.backend import Position, Table
 
 
 class MemoryBackend:
@@ -42,7 +42,8 @@ class MemoryBackend:
 
     def join_ends(self, positions: Sequence[Position], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
         """See `Backend`."""
-        return join_ends(self.read_many(positions), heads, sizes)
+        pairs = zip(heads, self.read_many(positions), sizes, strict=True)
+        return b"".join(head + record[len(record) - size :] for head, record, size in pairs)
 
     def sizes(self, positions: Sequence[Position]) -> list[int]:
         """Return the sizes of records. Raises `DamageError` if one is missing."""
