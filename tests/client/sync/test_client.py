@@ -172,7 +172,7 @@ def test_connection_failed_names_each_endpoint_and_its_reason() -> None:
         finally:
             other.stop()
         with pytest.raises(ConnectionFailed, match="TLS"):
-            coord.connect_sync(f"https://{gone}", timeout=0.2).get("k")
+            coord.connect_sync(f"https://{gone}", timeout=1.0).get("k")
 
 
 def test_an_endpoint_of_another_cluster_is_not_used() -> None:

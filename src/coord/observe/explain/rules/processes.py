@@ -26,6 +26,7 @@ from coord.observe.explain.rules.outages import LINK_UP, PROMPT_S, is_link_up, s
 
 _MISSED_S_MIN: Final = 0.3
 """A quorum can give up a leader that is silent for so long."""
+_FINISHED: Final = "node.shutdown.finished"
 _DIED: Final = "died without a shutdown"
 _ADD_LOG: Final = "Add the whole log of {0}."
 _READ_LOG: Final = "Read the last lines of the log of {0}, and mend what they name."
@@ -76,7 +77,10 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
         began_s = max(began_s, last_s)
     ups = logs.named(*LINK_UP, since_s=first.at_s - 0.5, until_s=first.at_s - 1e-6)
     linked_s = max((one.at_s for one in ups if logs.other(one) == name), default=first.at_s - 0.5)
-    near = logs.named("peer.link.lost", since_s=linked_s, until_s=first.at_s + 0.1)
+    # A busy host closes the sockets of a dead process slowly. But a link that came up since is its successor's.
+    again = logs.named(*LINK_UP, since_s=first.at_s, until_s=first.at_s + 0.5)
+    is_back = down.start or any(logs.other(one) == name for one in again)
+    near = logs.named("peer.link.lost", since_s=linked_s, until_s=first.at_s + (0.1 if is_back else 0.5))
     lost = [one for one in lost if one.at_s >= began_s] + [one for one in near if logs.other(one) == name]
     kind, cause, advice = _how_it_ended(logs, down, lost)
     if kind != "unknown" and not _has_own_log(logs, down):
@@ -138,9 +142,9 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
 def _follows_a_shutdown(logs: Logs, start: Event) -> bool:
     """Return whether the log of the process before has the end of its shutdown."""
     since_s = logs.coverage.run_at(start.node, logs.coverage.run_at(start.node, start.at_s)[0] - 1e-6)[0]
-    steps = logs.named("node.shutdown.finished", STARTED, since_s=since_s, until_s=start.at_s)
+    steps = logs.named(_FINISHED, STARTED, since_s=since_s, until_s=start.at_s)
     last_s = {one.name: one.at_s for one in steps if one.node == start.node and one is not start}
-    return last_s.get("node.shutdown.finished", -inf) > last_s.get(STARTED, -inf)
+    return last_s.get(_FINISHED, -inf) > last_s.get(STARTED, -inf)
 
 
 def _has_own_log(logs: Logs, down: Downtime) -> bool:
