@@ -373,3 +373,12 @@ def test_client_commands_load_neither_trio_nor_the_server(command: str) -> None:
     assert not {
         name for name in loaded if name.startswith(("coord.node", "coord.server", "coord.store", "coord.config"))
     }
+
+
+@pytest.mark.parametrize(
+    ("prefix", "name"),
+    [("i", "import"), ("serv", "serve"), ("servi", "services"), ("ini", "init"), ("in", None), ("r", None)],
+)
+def test_a_new_command_takes_no_abbreviation_from_an_older_one(prefix, name):
+    found = root.get_command(click.Context(root), prefix)
+    assert (found and found.name) == name

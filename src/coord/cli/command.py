@@ -80,6 +80,7 @@ class Group(click.Group):
     """Commands under one name. `commands` are given at once, and `lazy` ones are imported when they are used.
 
     `lazy` maps a name to `module:attribute` and its line in the list of commands. A unique prefix also names a command.
+    Scripts may use such a prefix, so the commands in `newer` get only those that fit no other.
     """
 
     def __init__(
@@ -89,12 +90,14 @@ class Group(click.Group):
         text: str,
         commands: Sequence[Command] = (),
         lazy: Mapping[str, tuple[str, str]] | None = None,
+        newer: Sequence[str] = (),
         flags: Sequence[Flag] = (),
         epilog: str = "",
     ) -> None:
         about = dedent(text).strip()
         super().__init__(name, help=about, commands=list(commands), short_help=about.split("\n\n")[0])
         self.lazy = dict(lazy or {})
+        self.newer = newer
         self.flags = tuple(flags)
         self.epilog = dedent(epilog).strip()
 
@@ -110,8 +113,7 @@ class Group(click.Group):
         """Return the command with this name or unique prefix, and import it if needed."""
         names = self.list_commands(ctx)
         found = [cmd_name] if cmd_name in names else [name for name in names if name.startswith(cmd_name)]
-        if found == ["serve", "services"]:
-            found.pop()  # scripts for 0.3 may say `coord serv`
+        found = [name for name in found if name not in self.newer] or found
         if len(found) != 1 or not cmd_name:
             return None
         if found[0] in self.commands:

@@ -75,6 +75,7 @@ root = Group(
     locks, leader election, service discovery and configuration.
     """,
     lazy=COMMANDS,
+    newer=("dns", "init", "invite", "join", "once", "render", "runs", "services"),
     epilog="""
 Try it:
   coord dev                         # three nodes in this terminal, with keys to kill and pause them
