@@ -67,14 +67,12 @@ MUTANTS: Final = (
 
 def hunt(seed: int, setting: str = "") -> SeedResult:
     """Run one seed of a scenario."""
+    from coord.testing.cluster import innermost
     from simulators.nodes.read_scenarios import READ_SCENARIOS
     from simulators.nodes.scenarios import play
 
     try:
         play(READ_SCENARIOS[setting], seed)
     except Exception as error:
-        inner: BaseException = error
-        while isinstance(inner, BaseExceptionGroup):
-            inner = inner.exceptions[0]
-        return SeedResult(0, repr(inner))
+        return SeedResult(0, repr(innermost(error)))
     return SeedResult(1, "")

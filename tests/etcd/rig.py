@@ -29,7 +29,7 @@ RESULTS: dict[int, Any] = {Method.ALARM_LIST: [[1, 1], [1, 2], [2, 1]], Method.P
 class RecordingNode(FakeNode):
     def __init__(self) -> None:
         super().__init__()
-        self.logins = SimpleNamespace(has_password=lambda name: True, are_required=False)
+        self.logins = SimpleNamespace(has_password=lambda name: True)
         self.asked: list[tuple[int, list[Any]]] = []
 
     def writes(self, sink: Sink, client: int, low: int, ids: Any, body: bytes, decoded: list[Any]) -> None:

@@ -339,12 +339,11 @@ class Reconnector:
             with self.driver.loop.within(timeout):
                 while answer is None:
                     for data in await link.recv_many():
-                        if answer is not None or isinstance(
-                            found := protocol.decode_message(data), protocol.LeaderNotice
-                        ):
-                            others.append(data)
+                        message = protocol.decode_message(data) if answer is None else None
+                        if answer is None and not isinstance(message, protocol.LeaderNotice):
+                            answer = message
                         else:
-                            answer = found
+                            others.append(data)
             if answer is None:
                 raise ProtocolViolation(f"no answer to the login within {timeout:g} s")
             if not isinstance(answer, protocol.Frame):

@@ -86,10 +86,6 @@ class LoginsPort(Protocol):
     def connection_count(self) -> int:
         """The open connections of all clients."""
 
-    @property
-    def are_required(self) -> bool:
-        """True if authentication is enabled."""
-
     def admit(self, login: Login) -> None:
         """Raise `ApiError` if authentication is enabled and this login is invalid. Called before decoding."""
 

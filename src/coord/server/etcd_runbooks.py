@@ -125,16 +125,16 @@ def _cluster_of(config: ServeConfig, restored: RestoredLog, digest: bytes) -> Ne
     """Return the new cluster. As in etcd, the restore has named its members, whatever `--initial-cluster` says now."""
     if len(restored.members) == 1 or config.force_new_cluster:
         # Many runbooks give the restore no flags, and so name a member `default` at localhost.
-        name, secret = config.name, secrets.token_bytes(32)
+        name, id_seed = config.name, secrets.token_bytes(32)
         listed = [(name, config.initial_advertise_peer_urls)]
     else:
         name = restored.name
-        secret = hashlib.sha256(digest + repr((restored.cluster_id, restored.members)).encode()).digest()
+        id_seed = hashlib.sha256(digest + repr((restored.cluster_id, restored.members)).encode()).digest()
         try:
             listed = [(member, parse_peer_urls(",".join(urls))) for member, urls in restored.members]
         except ValueError as error:
             raise DataDirError(f"restore again with another --initial-cluster: coord needs {error}") from None
-    members = initial_members(secret.hex(), [(member, tuple(map(str, urls))) for member, urls in listed])
+    members = initial_members(id_seed.hex(), [(member, tuple(map(str, urls))) for member, urls in listed])
     (own,) = (member for member in members if member.name == name)
     others = [member for member in members if member is not own]
     return NewCluster(config.initial_cluster_token, own, others, is_restored_by_each=True)

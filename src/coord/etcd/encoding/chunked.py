@@ -195,9 +195,10 @@ def _range_of(view: View, request: RangeRequest, revision: int, is_measured: boo
 
     def unread() -> Iterator[Batch | UnreadPairs]:
         for batch in _regrouped(batches(evolve(request, keys_only=True))):
-            yield from (
-                list(unread_pairs(batch, view.views.machine.backend)) if isinstance(batch, KeyStates) else [batch]
-            )
+            if isinstance(batch, KeyStates):
+                yield from unread_pairs(batch, view.views.machine.backend)
+            else:
+                yield batch
 
     reads_late = is_measured and request.range_end and is_in_key_order(request) and not request.keys_only
     yield _Repeated(unread() if reads_late else _regrouped(batches(request)), are_records=True)

@@ -20,7 +20,7 @@ class Authenticate(MultiStepCall):
 
     def steps(self, name: str, password: str) -> Steps[None]:
         revision, token = yield Request(Method.AUTHENTICATE, [name, password])
-        if not token and self.connection.node.logins.are_required:
+        if not token and self.connection.node.is_auth_on:
             raise no_leader()  # restored members get their token key from the first one
         if not token:
             self.connection.early_login = self._requester.login if self._requester.login.name else None

@@ -109,11 +109,6 @@ class Logins(Part):
         """See `LoginsPort`."""
         return self.connected.count
 
-    @property
-    def are_required(self) -> bool:
-        """See `LoginsPort`."""
-        return self.machine.auth.is_enabled
-
     def admit(self, login: Login) -> None:
         """Raise `ApiError` if authentication is enabled and this login is not valid."""
         self._check_current()
