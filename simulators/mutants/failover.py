@@ -34,7 +34,7 @@ MUTANTS: Final = (
         "announce no leader",
         "S30",
         "the_leader_hangs",
-        "node.clients.announcer",
+        "node.clients.leader_announcer",
         "news, list(self._clients)",
         "news, []",
     ),

@@ -70,9 +70,9 @@ def test_notices_are_opt_in_and_move_no_watch_from_a_healthy_node(
 
 
 def test_a_user_logs_in_at_a_busy_leader_and_sees_no_error_of_a_follower(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.node.clients.announcer._BUSY_PER_S", 0)
+    monkeypatch.setattr("coord.node.clients.leader_announcer._BUSY_PER_S", 0)
     monkeypatch.setattr("coord.node.reads.reader._OVERLOAD_CLIENTS", 1)
-    monkeypatch.setattr("coord.node.clients.announcer._CALM_PER_S", 0)
+    monkeypatch.setattr("coord.node.clients.leader_announcer._CALM_PER_S", 0)
 
     async def scenario(cluster: Cluster) -> None:
         leader, refused, queue = cluster.node(await cluster.leader()), [], Reader.linearizable

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from coord.cli.guarded import run_guarded
+from coord.cli.guarded_command import run_guarded
 from coord.cli.signals import interruptible
 from coord.client.clock import boot_time
 from coord.client.recipes.lease.deadline import LeaseDeadline

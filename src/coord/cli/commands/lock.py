@@ -8,7 +8,7 @@ from typing import Final
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, int_value
 from coord.cli.global_flags import Settings
-from coord.cli.guarded import run_guarded
+from coord.cli.guarded_command import run_guarded
 from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import report_ignored, show

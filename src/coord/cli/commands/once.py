@@ -11,7 +11,7 @@ from attrs import asdict
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings, cluster_errors
-from coord.cli.guarded import run_guarded
+from coord.cli.guarded_command import run_guarded
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import go_duration
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of

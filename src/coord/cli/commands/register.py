@@ -11,7 +11,7 @@ from typing import Final
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
 from coord.cli.global_flags import Settings
-from coord.cli.guarded import run_guarded, split_command
+from coord.cli.guarded_command import run_guarded, split_command
 from coord.cli.output.printer import RegistrationUpdate
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show, show_message

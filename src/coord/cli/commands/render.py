@@ -10,7 +10,7 @@ from coord.cli.command import Command
 from coord.cli.daemon import connected, report, require, run_until_signal
 from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings
-from coord.cli.guarded import split_command
+from coord.cli.guarded_command import split_command
 from coord.cli.signals import interrupted_waiting
 from coord.tools.errors import bad_arguments, file_errors
 from coord.tools.services.target import FILE_VARIABLE, Target

@@ -8,9 +8,9 @@ from typing import Final
 
 from coord.cli.command import Command
 from coord.cli.commands.past.output import Output, change_line, change_object, counts_text, kind_of
-from coord.cli.commands.past.plan import Plan, make_plan
+from coord.cli.commands.past.revert_plan import Plan, make_plan
+from coord.cli.commands.past.revert_write import write_plan
 from coord.cli.commands.past.revisions import moment_value, prefix_of, revision_of
-from coord.cli.commands.past.write import write_plan
 from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.stdin import LINE_BYTES_MAX

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from coord import errors
-from coord.cli.commands.past.plan import Plan, too_large
+from coord.cli.commands.past.revert_plan import Plan, too_large
 from coord.cli.flags import INT64_MAX
 from coord.cli.stdio import show_message
 from coord.client import op
