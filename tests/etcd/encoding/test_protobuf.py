@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import product
 from typing import Any
 
 import pytest
@@ -96,6 +97,13 @@ def test_encoding_round_trips_with_googles_protobuf_library(data: st.DataObject)
     theirs = fill(kind(), name, values)
     assert kind.FromString(write(name, values)) == theirs
     assert read(name, theirs.SerializeToString()) == values
+
+
+def test_a_key_value_keeps_any_choice_of_its_fields() -> None:
+    kind = GetMessageClass(POOL.FindMessageTypeByName("mvccpb.Event"))
+    for pair in product((b"", b"k"), (0, 1), (0, 1, 2), (0, 3), (b"", b"v"), (0, -4)):
+        values = [0, list(pair), None]
+        assert kind.FromString(write("Event", values)) == fill(kind(), "Event", values)
 
 
 @pytest.mark.parametrize("name", ["TxnRequest", "RangeRequest", "WatchRequest"])
