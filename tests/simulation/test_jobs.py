@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+from attrs import evolve
 
 from coord.client.driver import Driver
 from coord.client.recipes.once import steps
@@ -124,6 +125,38 @@ async def test_a_clock_that_is_ahead_blocks_no_period(session, monkeypatch):
     with pytest.raises(RunFailed, match="too early, on web1"):
         await once(0, at_most_once=True)
     assert [await once(ahead_s) for ahead_s in (0, 0, -40)] == [True, False, False]
+
+
+@pytest.mark.parametrize("at_most_once", [False, True])
+@pytest.mark.parametrize("wrong_by_s", [60, -60])
+@pytest.mark.parametrize("on_leader", [True, False])
+def test_a_wrong_date_on_a_members_host_skips_and_repeats_no_period(monkeypatch, on_leader, wrong_by_s, at_most_once):
+    async def scenario(cluster):
+        def clock(ahead_s):
+            return lambda: passed_s + trio.current_time() + ahead_s
+
+        async def once(ahead_s):
+            monkeypatch.setattr("coord.client.recipes.session.aio.time", SimpleNamespace(time=clock(ahead_s)))
+            return await session.once("job", succeed, every=60, at_most_once=at_most_once)
+
+        leader, passed_s = await cluster.leader(), 6000
+        wrong = next(name for name in cluster.names if (name == leader) == on_leader)
+        for name in cluster.names:
+            node = cluster.node(name)
+            node.env = evolve(node.env, wall_clock=clock(wrong_by_s if name == wrong else 0))
+            node.leases.wall_clock = node.env.wall_clock
+        async with cluster.client() as client, client.session() as session:
+            assert await once(0)
+            for _ in range(2):
+                passed_s += 60
+                if wrong_by_s > 0 and at_most_once:
+                    with pytest.raises(RunFailed, match="60 s ahead"):
+                        await once(wrong_by_s)
+                else:
+                    assert await once(wrong_by_s) == (wrong_by_s > 0)
+                assert [await once(0), await once(2)] == [True, False]
+
+    play(scenario)
 
 
 @on_a_node

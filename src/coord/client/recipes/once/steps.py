@@ -13,11 +13,12 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
-from coord.client import locks, op, requests
+from coord.client import locks, op, overview, requests
 from coord.client.clock import Clock
 from coord.client.name import client_name
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.once import records
+from coord.client.recipes.once.clocks import Skew, skew_of
 from coord.client.recipes.once.periods import period_at, period_s
 from coord.client.recipes.once.records import FAILED, RUNNING, SUCCEEDED, RunRecord
 from coord.client.recipes.outages import WAIT_LOG
@@ -31,8 +32,6 @@ from coord.types import SortOrder, SortTarget
 RUNS_KEPT: Final = 20
 PERIODS_KEPT: Final = 100
 IDS_KEPT: Final = 10_000
-_SKEW_S_MIN: Final = 30
-"""A clock is wrong if it is ahead of the cluster's by half a period, and at least by this time."""
 
 
 class AlreadyDone(Exception):
@@ -64,6 +63,10 @@ class Job:
         """The key of the mark for this period or id."""
         return self.marks + self.id.encode()
 
+    def is_early(self, ahead_s: float) -> bool:
+        """Return whether its period has not begun, if the caller's clock is so far ahead."""
+        return ahead_s > 0 and period_at(self.unix_time() - ahead_s, self.every_s) < self.id
+
 
 def job_of(
     name: Key, every: float | str | timedelta | None, run_id: str | None, at_most_once: bool, unix_time: Clock
@@ -90,7 +93,13 @@ class Caller(Work):
 
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
         """Return True once its run has begun. Raises `AlreadyDone` or `RunFailed` if there is nothing to run."""
-        wrong_by_s = yield from self._clock_error_s(tries_once)
+        skew = yield from self._skew(tries_once)
+        wrong_by_s = skew.ahead_s
+        if self.job.at_most_once and skew.is_certain and self.job.is_early(wrong_by_s):
+            raise RunFailed(
+                f"{self.name} would use up {self.job.id} before its time: "
+                f"this clock is {wrong_by_s:.0f} s ahead of the cluster's, so correct it"
+            )
         # A late caller need not wait for the run of another period or id.
         yield from self._read_mark(wrong_by_s, tries_once)
         if not (yield from super().enter(tries_once=tries_once, on_node=on_node)):
@@ -114,16 +123,15 @@ class Caller(Work):
         self._runs[0] = evolve(self._runs[0], status=status, error=text, took_ms=took_ms)
         self.unrecorded = requests.txn([], self._puts(), [], fence=self.guard)
 
-    def _clock_error_s(self, tries_once: bool) -> Steps[float]:
-        """Return how far the caller's clock is ahead of the cluster's if it is wrong, and else 0."""
+    def _skew(self, tries_once: bool) -> Steps[Skew]:
         if self.job.every_s:
             # Read before the call, so that a slow answer makes no clock look wrong.
             now_s = self.job.unix_time()
             with suppress(Unimplemented, PermissionDenied):
-                reply = yield from self._call(locks.locks(self.job.prefix), tries_once)
-                if (ahead_s := now_s - reply.answer.now_ms / 1000) > max(self.job.every_s / 2, _SKEW_S_MIN):
-                    return ahead_s
-        return 0.0
+                of_leader = yield from self._call(locks.locks(self.job.prefix), tries_once)
+                of_all = yield from self._call(overview.request(with_series=False), tries_once)
+                return skew_of(now_s - of_leader.answer.now_ms / 1000, of_all.answer, self.job.every_s)
+        return Skew()
 
     def _read_mark(self, wrong_by_s: float, tries_once: bool) -> Steps[tuple[RunRecord | None, int]]:
         """Return the mark and its revision. Raises `AlreadyDone`."""
@@ -155,7 +163,7 @@ class Caller(Work):
                 yield from self._call(requests.txn([], [op.put(records.INDEX + job.name.encode())], []), tries_once)
         lease = yield from self._call(requests.lease_time_to_live(self.lease_deadline.lease, False), tries_once)
         who, now_s = client_name(lease.answer.holder.name if lease.answer.holder else ""), job.unix_time()
-        is_early = wrong_by_s > 0 and period_at(now_s - wrong_by_s, job.every_s) < job.id
+        is_early = job.is_early(wrong_by_s)
         if is_early:
             WAIT_LOG.warning("%s runs early: this clock is %d s ahead of the cluster's", self.name, wrong_by_s)
         own = RunRecord(job.id, who, self.create_revision, int(now_s * 1000), 0, RUNNING, "", is_early)

@@ -1,0 +1,36 @@
+"""Compares a caller's clock with those of the members. No single clock decides, because a caller may share its host."""
+
+from __future__ import annotations
+
+import re
+from statistics import median_high
+from typing import Final
+
+from attrs import frozen
+
+from coord.client.overview import OverviewResponse
+
+_SKEW_S_MIN: Final = 30
+_SKEW_WARNING: Final = re.compile(r"its clock is (\d+) s (ahead of|behind) ")
+"""Only this warning of the overview gives the clocks of all members, to any user and since 0.3."""
+
+
+@frozen
+class Skew:
+    """How far a caller's clock is ahead of the cluster's. It is 0 unless the clock is wrong."""
+
+    ahead_s: float = 0.0
+    is_certain: bool = False
+    """False if only one member says so. Then that member's clock may be the wrong one."""
+
+
+def skew_of(ahead_of_leader_s: float, overview: OverviewResponse, every_s: int) -> Skew:
+    """A clock is wrong if it is ahead of half of the members: by half a period, and at least by `_SKEW_S_MIN`."""
+    offsets_s = {overview.node: 0} | {one.name: 0 for one in overview.members if one.release}
+    for name, text in overview.warnings:
+        if match := _SKEW_WARNING.match(text):
+            offsets_s[name] = -int(match[1]) if match[2] == "behind" else int(match[1])
+    leader = next((one.name for one in overview.members if one.role == "leader"), overview.node)
+    ahead_s = [ahead_of_leader_s + offsets_s.get(leader, 0) - offset_s for offset_s in offsets_s.values()]
+    limit_s, median_s = max(every_s / 2, _SKEW_S_MIN), median_high(ahead_s)
+    return Skew(median_s, sum(one > limit_s for one in ahead_s) > 1) if median_s > limit_s else Skew()
