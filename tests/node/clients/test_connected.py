@@ -71,6 +71,21 @@ def test_the_busiest_include_short_connections_until_two_periods_are_over() -> N
     assert connected.busiest(3) == []
 
 
+def test_a_period_ends_only_for_connections_with_traffic(monkeypatch) -> None:
+    connected = ConnectedClients(lambda: 0.0)
+    clients = [ConnectedClient("app", ANN) for _ in range(10)]
+    for client in clients:
+        connected.add(client)
+    connected.tick(PERIOD_S, bool)
+    visited, end_period, used = [], Activity.end_period, clients[0].activity
+    monkeypatch.setattr(Activity, "end_period", lambda one, exists: visited.append(one) or end_period(one, exists))
+    used.add_bytes(7, 3)
+    for period, traffic in enumerate([(0, 7, 3), (0, 0, 0), (0, 0, 0)], start=2):
+        connected.tick(period * PERIOD_S, bool)
+        assert used.traffic == traffic
+    assert visited == [used, used]
+
+
 def test_a_connection_forgets_ended_leases() -> None:
     activity = Activity()
     activity.note_leases(range(10_000))

@@ -1,7 +1,7 @@
 """What a connection does: its traffic in the last seconds, and its leases.
 
 The connection adds to plain numbers for each frame. Rates need no clock there, because the node ends a period for all
-connections at once.
+connections with traffic at once.
 """
 
 from __future__ import annotations
@@ -29,6 +29,8 @@ class Activity:
     """The period before."""
     leases: dict[int, None] = field(factory=dict)
     """Those that it has asked for or renewed. Some may have ended."""
+    on_traffic: Callable[[Activity], None] | None = None
+    """Called once, at the next bytes. So the node need not visit idle connections."""
     _leases_max: int = 2 * _NEWEST_LEASES
 
     @property
@@ -36,6 +38,14 @@ class Activity:
         """The sums of both periods."""
         requests, received_bytes, sent_bytes = self.before
         return requests + self.requests, received_bytes + self.received_bytes, sent_bytes + self.sent_bytes
+
+    def add_bytes(self, received_bytes: int, sent_bytes: int) -> None:
+        """Count what the connection has read or written."""
+        self.received_bytes += received_bytes
+        self.sent_bytes += sent_bytes
+        if self.on_traffic is not None:
+            self.on_traffic(self)
+            self.on_traffic = None
 
     def end_period(self, lease_exists: Callable[[int], bool]) -> None:
         """Begin the next period. Ended leases are dropped when the table has doubled."""
