@@ -57,6 +57,8 @@ class Service:
         self.process.send_signal(signal.SIGHUP)
 
     def status(self) -> int:
+        # As journald does, read to the end. Stacks come in so many small writes that they fill the socket.
+        self._journal.read()
         return self.process.wait(START_TIMEOUT_S)
 
 
