@@ -127,28 +127,37 @@ async def test_a_clock_that_is_ahead_blocks_no_period(session, monkeypatch):
     assert [await once(ahead_s) for ahead_s in (0, 0, -40)] == [True, False, False]
 
 
+class Dates:
+    """The clocks of all members and callers. The member `wrong` is `wrong_by_s` ahead."""
+
+    def __init__(self, monkeypatch, cluster, wrong, wrong_by_s):
+        self.monkeypatch, self.passed_s = monkeypatch, 6000
+        for name in cluster.names:
+            node = cluster.node(name)
+            node.env = evolve(node.env, wall_clock=self.clock(wrong_by_s if name == wrong else 0))
+            node.leases.wall_clock = node.env.wall_clock
+
+    def clock(self, ahead_s):
+        return lambda: self.passed_s + trio.current_time() + ahead_s
+
+    async def once(self, session, ahead_s, **options):
+        self.monkeypatch.setattr("coord.client.recipes.session.aio.time", SimpleNamespace(time=self.clock(ahead_s)))
+        return await session.once("job", succeed, every=60, **options)
+
+
 @pytest.mark.parametrize("at_most_once", [False, True])
 @pytest.mark.parametrize("wrong_by_s", [60, -60])
 @pytest.mark.parametrize("on_leader", [True, False])
 def test_a_wrong_date_on_a_members_host_skips_and_repeats_no_period(monkeypatch, on_leader, wrong_by_s, at_most_once):
     async def scenario(cluster):
-        def clock(ahead_s):
-            return lambda: passed_s + trio.current_time() + ahead_s
-
-        async def once(ahead_s):
-            monkeypatch.setattr("coord.client.recipes.session.aio.time", SimpleNamespace(time=clock(ahead_s)))
-            return await session.once("job", succeed, every=60, at_most_once=at_most_once)
-
-        leader, passed_s = await cluster.leader(), 6000
+        leader = await cluster.leader()
         wrong = next(name for name in cluster.names if (name == leader) == on_leader)
-        for name in cluster.names:
-            node = cluster.node(name)
-            node.env = evolve(node.env, wall_clock=clock(wrong_by_s if name == wrong else 0))
-            node.leases.wall_clock = node.env.wall_clock
+        dates = Dates(monkeypatch, cluster, wrong, wrong_by_s)
         async with cluster.client() as client, client.session() as session:
+            once = partial(dates.once, session, at_most_once=at_most_once)
             assert await once(0)
             for _ in range(2):
-                passed_s += 60
+                dates.passed_s += 60
                 if wrong_by_s > 0 and at_most_once:
                     with pytest.raises(RunFailed, match="60 s ahead"):
                         await once(wrong_by_s)
@@ -157,6 +166,50 @@ def test_a_wrong_date_on_a_members_host_skips_and_repeats_no_period(monkeypatch,
                 assert [await once(0), await once(2)] == [True, False]
 
     play(scenario)
+
+
+@pytest.mark.parametrize("wrong_by_s", [60, -60])
+def test_a_member_that_comes_back_settles_whether_a_run_was_early(monkeypatch, wrong_by_s):
+    async def scenario(cluster):
+        leader = await cluster.leader()
+        wrong, away = (name for name in cluster.names if name != leader)
+        await trio.sleep(3)
+        dates = Dates(monkeypatch, cluster, wrong, wrong_by_s)
+        await cluster.kill(away)
+        async with cluster.client() as client, client.session() as session:
+            assert await dates.once(session, max(wrong_by_s, 0))
+            await cluster.start(away)
+            await trio.sleep(3)
+            dates = Dates(monkeypatch, cluster, wrong, wrong_by_s)
+            assert await dates.once(session, 0) == (wrong_by_s > 0)
+            dates.passed_s += 60
+            assert await dates.once(session, min(wrong_by_s, 0)) == (wrong_by_s > 0)
+
+    play(scenario)
+
+
+def test_a_clock_that_is_behind_repeats_no_forgotten_period_in_silence(monkeypatch, caplog):
+    async def scenario(cluster):
+        dates = Dates(monkeypatch, cluster, await cluster.leader(), -180)
+        async with cluster.client() as client, client.session() as session:
+            for _ in range(3):
+                assert await dates.once(session, 0, at_most_once=True)
+                dates.passed_s += 60
+            with pytest.raises(RunFailed, match="180 s behind"):
+                await dates.once(session, -180, at_most_once=True)
+            assert await dates.once(session, -180)
+
+    monkeypatch.setattr(steps, "PERIODS_KEPT", 2)
+    play(scenario)
+    assert caplog.text.count("180 s behind") == 1
+
+
+@on_a_node
+async def test_more_callers_than_a_node_gives_overviews_need_no_wait(session, monkeypatch):
+    monkeypatch.setattr("coord.node.inspect.fan_out.FAN_OUTS_OPEN_MAX", 1)
+    async with trio.open_nursery() as callers:
+        for name in "abcd":
+            callers.start_soon(partial(session.once, name, succeed, every=60, wait=0))
 
 
 @on_a_node

@@ -21,17 +21,18 @@ from coord.client.recipes.once import records
 from coord.client.recipes.once.clocks import Skew, skew_of
 from coord.client.recipes.once.periods import period_at, period_s
 from coord.client.recipes.once.records import FAILED, RUNNING, SUCCEEDED, RunRecord
-from coord.client.recipes.outages import WAIT_LOG
-from coord.client.recipes.runner.steps import Steps
+from coord.client.recipes.outages import WAIT_LOG, is_outage
+from coord.client.recipes.runner.steps import Pause, Steps
 from coord.client.recipes.work.steps import Work, checked_name, ranges_of
 from coord.client.txn import Key, Operation, mod_revision
-from coord.errors import FenceLost, PermissionDenied, RunFailed, Unimplemented
+from coord.errors import CoordError, FenceLost, PermissionDenied, ResourceExhausted, RunFailed, Unimplemented
 from coord.protocol.locks import LockKind
 from coord.types import SortOrder, SortTarget
 
 RUNS_KEPT: Final = 20
 PERIODS_KEPT: Final = 100
 IDS_KEPT: Final = 10_000
+_BUSY_PAUSE_S: Final = 0.2
 
 
 class AlreadyDone(Exception):
@@ -94,24 +95,23 @@ class Caller(Work):
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
         """Return True once its run has begun. Raises `AlreadyDone` or `RunFailed` if there is nothing to run."""
         skew = yield from self._skew(tries_once)
-        wrong_by_s = skew.ahead_s
-        if self.job.at_most_once and skew.is_certain and self.job.is_early(wrong_by_s):
+        if self.job.at_most_once and skew.is_certain and self.job.is_early(skew.ahead_s):
             raise RunFailed(
                 f"{self.name} would use up {self.job.id} before its time: "
-                f"this clock is {wrong_by_s:.0f} s ahead of the cluster's, so correct it"
+                f"this clock is {skew.ahead_s:.0f} s ahead of the cluster's, so correct it"
             )
         # A late caller need not wait for the run of another period or id.
-        yield from self._read_mark(wrong_by_s, tries_once)
+        yield from self._read_mark(skew, tries_once)
         if not (yield from super().enter(tries_once=tries_once, on_node=on_node)):
             return False
-        last, revision = yield from self._read_mark(wrong_by_s, tries_once)
+        last, revision = yield from self._read_mark(skew, tries_once)
         if last is not None and self.job.at_most_once:
             raise RunFailed(
                 f"{self.name} began for {last.id} on {last.client} and has not succeeded "
                 f"({last.error or 'its end is unknown'}): it runs at most once, so check its work by hand"
             )
         try:
-            yield from self._begin(revision, wrong_by_s, tries_once)
+            yield from self._begin(revision, skew, tries_once)
         except FenceLost:
             raise self._key_deleted() from None
         return True
@@ -125,21 +125,31 @@ class Caller(Work):
 
     def _skew(self, tries_once: bool) -> Steps[Skew]:
         if self.job.every_s:
-            # Read before the call, so that a slow answer makes no clock look wrong.
             now_s = self.job.unix_time()
             with suppress(Unimplemented, PermissionDenied):
                 of_leader = yield from self._call(locks.locks(self.job.prefix), tries_once)
-                of_all = yield from self._call(overview.request(with_series=False), tries_once)
-                return skew_of(now_s - of_leader.answer.now_ms / 1000, of_all.answer, self.job.every_s)
+                ahead_s, took_s = now_s - of_leader.answer.now_ms / 1000, self.job.unix_time() - now_s
+                return skew_of(ahead_s, took_s, (yield from self._overview(tries_once)), self.job.every_s)
         return Skew()
 
-    def _read_mark(self, wrong_by_s: float, tries_once: bool) -> Steps[tuple[RunRecord | None, int]]:
+    def _overview(self, tries_once: bool) -> Steps[overview.OverviewResponse]:
+        """Cron starts all callers at once, and a node makes only a few overviews at a time. That is no outage."""
+        request = overview.request(with_series=False)
+        while True:
+            try:
+                return (yield from self._call(request, tries_once=True)).answer
+            except CoordError as error:
+                if not (isinstance(error, ResourceExhausted) and is_outage(error)):
+                    return (yield from self._call(request, tries_once)).answer
+            yield Pause(_BUSY_PAUSE_S)
+
+    def _read_mark(self, skew: Skew, tries_once: bool) -> Steps[tuple[RunRecord | None, int]]:
         """Return the mark and its revision. Raises `AlreadyDone`."""
         found = (yield from self._call(requests.range_(self.job.mark, {}, 0), tries_once)).answer.kvs
         last = next(iter(records.decode(found)), None)
         if last is not None and last.status == SUCCEEDED:
             # A run under a wrong date must not take the place of the real one.
-            is_void = last.is_early and not wrong_by_s
+            is_void = last.is_early and skew.repeats_early_runs
             if is_void and self.job.at_most_once:
                 raise RunFailed(
                     f"{self.name} ran for {last.id} too early, on {last.client}, whose clock was ahead: "
@@ -149,7 +159,7 @@ class Caller(Work):
                 raise AlreadyDone
         return last, found[0].mod_revision if found else 0
 
-    def _begin(self, mark_revision: int, wrong_by_s: float, tries_once: bool) -> Steps[None]:
+    def _begin(self, mark_revision: int, skew: Skew, tries_once: bool) -> Steps[None]:
         job = self.job
         oldest = op.get(
             job.marks, prefix=True, keys_only=True, limit=1, sort_target=SortTarget.MOD, sort_order=SortOrder.ASCEND
@@ -163,18 +173,28 @@ class Caller(Work):
                 yield from self._call(requests.txn([], [op.put(records.INDEX + job.name.encode())], []), tries_once)
         lease = yield from self._call(requests.lease_time_to_live(self.lease_deadline.lease, False), tries_once)
         who, now_s = client_name(lease.answer.holder.name if lease.answer.holder else ""), job.unix_time()
-        is_early = job.is_early(wrong_by_s)
+        is_early = job.is_early(skew.ahead_s)
         if is_early:
-            WAIT_LOG.warning("%s runs early: this clock is %d s ahead of the cluster's", self.name, wrong_by_s)
+            WAIT_LOG.warning("%s runs early: this clock is %d s ahead of the cluster's", self.name, skew.ahead_s)
         own = RunRecord(job.id, who, self.create_revision, int(now_s * 1000), 0, RUNNING, "", is_early)
         self._runs = [own, *earlier][:RUNS_KEPT]
         writes = self._puts()
         if not mark_revision and marks.count >= (PERIODS_KEPT if job.every_s else IDS_KEPT):
+            self._check_not_forgotten(skew)
             writes.append(op.delete(marks.kvs[0].key))
         # Without the compare, a late copy of this write could replace the record of the success.
         is_first = mod_revision(job.mark) < mark_revision + 1
         yield from self._call(requests.txn([is_first], writes, [], fence=self.guard), tries_once)
         self._began_at = self.lease_deadline.clock()
+
+    def _check_not_forgotten(self, skew: Skew) -> None:
+        """Once marks are dropped, a past period may have had a run although it has no mark."""
+        if skew.behind_s:
+            text = f"{self.name} may have run for {self.job.id} already"
+            text += f": this clock is {skew.behind_s:.0f} s behind the cluster's, so correct it"
+            if self.job.at_most_once and skew.is_certain:
+                raise RunFailed(text)
+            WAIT_LOG.warning("%s", text)
 
     def _puts(self) -> list[Operation]:
         job, runs = self.job, self._runs
