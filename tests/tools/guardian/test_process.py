@@ -223,7 +223,10 @@ def test_an_unreaped_orphan_is_not_waited_for() -> None:
         assert running.ended() == (6, False)
 
 
-@pytest.mark.parametrize("script", ["timeout 60 {}; true", "setsid {}; true", "(setsid {} &); sleep 60"])
+@pytest.mark.parametrize(
+    "script",
+    ["timeout 60 {}; true", "setsid {}; true", "(setsid {} &); sleep 60", "trap 'exit 0' TERM; setsid {} & wait"],
+)
 def test_a_lost_lock_ends_descendants_in_any_group_and_names_them(script: str, capfd) -> None:
     worker = """sh -c 'trap "" TERM; echo $$; exec sleep 60'"""
     with RunningGuardian("sh", "-c", script.format(worker), grace_s=0.05) as running:
