@@ -45,7 +45,9 @@ def connected(settings: Settings, *, waits: bool) -> AbstractAsyncContextManager
         async with AsyncExitStack() as stack:
             while True:
                 try:
-                    client = await stack.enter_async_context(coord.connect(settings.endpoints, **options))
+                    attempt = coord.connect(settings.endpoints, **options)
+                    attempt._connect_timeout = min(settings.dial_timeout_s, settings.command_timeout_s)
+                    client = await stack.enter_async_context(attempt)
                     break
                 except CoordError as error:
                     if not (waits and may_pass(error)):

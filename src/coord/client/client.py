@@ -85,7 +85,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
     ) -> None:
         parsed, tls, credentials = with_profile(profile, endpoints, tls, Credentials(user, password))
         self._core = ClientCore(Rotation(parsed, random or Random()), exactly_once, credentials=credentials)
-        self._timeout = timeout
+        self._timeout = self._connect_timeout = timeout
         self._name = name
         self._dial = dial if tls is None else partial(dial_websocket, tls=tls)
         self._clock = clock
@@ -100,9 +100,9 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         connected = self._driver.loop.event()
         try:
             nursery.start_soon(self._serve, connected)
-            await self._driver.wait_until(connected.is_set, connected.wait, self._timeout)
+            await self._driver.wait_until(connected.is_set, connected.wait, self._connect_timeout)
             if not connected.is_set():
-                raise unreachable(self._timeout, self._core.rotation)
+                raise unreachable(self._connect_timeout, self._core.rotation)
             if self._core.refusal is not None:
                 raise self._core.refusal
         except BaseException:

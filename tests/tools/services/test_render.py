@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 import sys
 from pathlib import Path
 
@@ -30,7 +31,7 @@ def client(coord_endpoints, tmp_path, monkeypatch):
 def render(client, coord_endpoints):
     def run(template, *words):
         Path("template").write_text(template)
-        environ = clean_environ(COORD_ENDPOINTS=coord_endpoints, COORD_COMMAND_TIMEOUT="60s")
+        environ = clean_environ(COORD_ENDPOINTS=coord_endpoints, COORD_COMMAND_TIMEOUT="60s", COORD_DIAL_TIMEOUT="60s")
         status, _, said = run_here(["render", "template", "file", "--once", *words], environ)
         return status, said.decode(), Path("file").read_text()
 
@@ -66,6 +67,16 @@ def test_a_failure_gets_one_sentence_and_changes_nothing(render, template, flags
     assert (status, said.count("\n"), content) == (1, 1, "old")
     assert why in said
     assert {path.name for path in Path().iterdir()} == {"file", "template"}
+
+
+def test_a_dial_timeout_ends_a_single_rendering(tmp_path):
+    (tmp_path / "template").touch()
+    words = ["render", f"{tmp_path}/template", f"{tmp_path}/file", "--once", "--dial-timeout=100ms"]
+    with socket.socket() as absent:
+        absent.bind(("127.0.0.1", 0))
+        status, _, said = run_here(words, clean_environ(COORD_ENDPOINTS=f"127.0.0.1:{absent.getsockname()[1]}"))
+    assert status == 1
+    assert b"no endpoint reached within 0.1 s" in said
 
 
 def test_an_instance_adds_no_line_and_no_statement(client, render):
