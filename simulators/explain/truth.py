@@ -58,7 +58,7 @@ class Truth:
         self.facts: list[Fact] = []
         self.steps: list[Step] = []
         self.commits_s = sorted(one["at"] for one in actions if one["what"] == "commit")
-        self.names = {one["id"]: one["member"] for one in actions if one["what"] == "recovers"}
+        self.names = {one["id"]: one["member"].removesuffix("-copy") for one in actions if one["what"] == "recovers"}
         self._states: dict[str, dict[str, Any]] = defaultdict(dict)
         self._ids: dict[str, int] = {}
         self._wiped_ids: set[int] = set()
@@ -66,8 +66,7 @@ class Truth:
         for action in actions:
             for read in (self._read_process, self._read_disk, self._read_network, self._read_state):
                 read(action, action.get("member", ""), action["at"])
-        if self._newest["locks"]:
-            self.facts.append(Fact("lock after the last look", (), self.ended_s - self.election_s / 10, self.ended_s))
+        self._stop_looking(self.ended_s)
         self.clusters = {step.after["cluster"] for step in self.steps}
 
     def find(self, kinds: Collection[str], member: str | None, since_s: float, until_s: float) -> list[Fact]:
@@ -89,6 +88,11 @@ class Truth:
     def _end(self, at_s: float, kinds: Collection[str], *members: str) -> None:
         for fact in self._open(kinds, *members):
             fact.ended_s = at_s
+
+    def _stop_looking(self, at_s: float) -> None:
+        """The members' memory is sampled. A lock may end between the last sample and the end of the last process."""
+        if self._newest["locks"]:
+            self.facts.append(Fact("lock after the last look", (), at_s - self.election_s / 10, at_s))
 
     def _read_process(self, action: Action, member: str, at_s: float) -> None:
         match action["what"]:
@@ -114,6 +118,8 @@ class Truth:
                     has_failed = what == "fails" and self._open(["starting"], member)
                     self.facts.append(Fact("failed start" if has_failed else "died", (member,), at_s))
                 self._end(at_s, ["running", "starting", "paused", "stalled", "slow disk", "old release"], member)
+                if not self._open(["running"]):
+                    self._stop_looking(at_s)
             case "pause":
                 for fact in self.find(["paused"], member, at_s - _STARVED_S, at_s):
                     fact.ended_s = inf
@@ -145,6 +151,8 @@ class Truth:
             case "wipe":
                 self._wiped_ids.add(self._ids.get(member, 0))
                 self._begin(at_s, "wiped", member)
+                if action.get("is_planned"):
+                    self.facts.append(Fact("added", (), at_s, at_s))
             case "serves" if self.is_real:
                 self._end(at_s, ["rolled back", "wiped"], member)
             case "restored":

@@ -144,11 +144,12 @@ class ProcessCluster:
         leader = self.leader()
         return [node.name for node in self.running if node.name != leader]
 
-    def wipe(self, name: str) -> None:
-        """Delete a node's data directory, as if its disk was lost."""
+    def wipe(self, name: str, *, is_planned: bool = False) -> None:
+        """Delete a node's data directory, as if its disk was lost, or as a step of a restore or a replacement."""
         assert self[name] not in self.running
         lost = self[name].directory / f"lost{time.monotonic_ns()}"
         self[name].data.rename(lost)
+        self[name].is_wipe_planned = is_planned
 
     def put(self, key: str, value: bytes = b"1", timeout_s: float = LEADER_TIMEOUT_S) -> int:
         """Write through any node."""

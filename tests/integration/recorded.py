@@ -32,6 +32,8 @@ class RecordedServer(Server):
     """A node that remembers its starts, signals and exits."""
 
     actions: list[Action] = field(factory=list, init=False, repr=False)
+    is_wipe_planned: bool = field(default=False, init=False)
+    """True if the last wipe was a step of a restore or a replacement, and so no fault."""
     _log_paths: list[Path] = field(factory=list, init=False, repr=False)
 
     def note(self, what: str, **fields: object) -> None:
@@ -49,7 +51,7 @@ class RecordedServer(Server):
     def spawn(self, *flags: str, environ: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
         self.note_exit()
         if self.lives and not self.data.exists():
-            self.note("wipe")
+            self.note("wipe", is_planned=self.is_wipe_planned)
         self.note("process")
         process = super().spawn(*flags, environ=environ)
         self._log_paths.append(self.log_path)

@@ -67,7 +67,7 @@ def test_a_restore_goes_back_to_the_moment_before_a_mistake(make_cluster: MakeCl
     time.sleep(3 * ARCHIVE_INTERVAL_S)
     for node in cluster.nodes.values():
         node.kill()
-        cluster.wipe(node.name)
+        cluster.wipe(node.name, is_planned=True)
 
     result = restore(cluster, backup, archive, f"--at={revision + 99}")
     assert result.returncode == 1
@@ -80,5 +80,5 @@ def test_a_restore_goes_back_to_the_moment_before_a_mistake(make_cluster: MakeCl
         cluster["n1"].wait_ready()
         assert state(cluster["n1"].endpoint) == before
         cluster["n1"].kill()
-        cluster.wipe("n1")
+        cluster.wipe("n1", is_planned=True)
     assert not [path for path in cluster["n1"].directory.iterdir() if path.name.startswith(".")]

@@ -62,7 +62,7 @@ def test_a_member_with_another_value_is_named_and_replaced(make_cluster: Callabl
         client.member_remove(int(ids[name], 16))
         assert node.process is not None
         assert node.process.wait(STOP_TIMEOUT_S) == 0
-        cluster.wipe(name)
+        cluster.wipe(name, is_planned=True)
         client.member_add([node.peer_url])
     node.spawn("--initial-cluster-state=existing")
     until(lambda: votes(cluster, name), TIMEOUT_S, f"{name} votes")

@@ -57,7 +57,7 @@ def test_the_last_node_is_recovered_after_the_loss_of_the_quorum(cluster: Proces
         for node in cluster.running:
             node.kill()
         for name in ("n1", "n2"):
-            cluster.wipe(name)
+            cluster.wipe(name, is_planned=True)
 
         for _ in range(2):
             n3.spawn()
@@ -99,7 +99,7 @@ def test_a_directory_of_an_earlier_release_is_recovered(make_cluster: MakeCluste
     run("recover", "--yes", f"--data-dir={cluster['n3'].data}")
     for name in ("n3", "n1", "n2"):
         if name != "n3":
-            cluster.wipe(name)
+            cluster.wipe(name, is_planned=True)
         TODAY.put_on(cluster[name])
         cluster[name].spawn()
         cluster[name].wait_ready()

@@ -47,7 +47,7 @@ def test_a_restored_node_does_not_serve_beside_another_cluster(cluster: ProcessC
     revision = cluster.put("kept", b"x")
     run("snapshot", "save", str(tmp_path / "file"), f"--endpoints={cluster.endpoints}")
     cluster["n1"].kill()
-    cluster.wipe("n1")
+    cluster.wipe("n1", is_planned=True)
     restore(cluster, "n1", tmp_path / "file")
     cluster["n1"].spawn()
     reason = cluster["n1"].wait_for_event("node.addresses.taken")["reason"]
@@ -57,7 +57,7 @@ def test_a_restored_node_does_not_serve_beside_another_cluster(cluster: ProcessC
         node.kill()
 
     for name in ("n2", "n3"):
-        cluster.wipe(name)
+        cluster.wipe(name, is_planned=True)
         cluster[name].spawn()
     for name in ("n2", "n3"):
         cluster[name].wait_ready()
@@ -67,7 +67,7 @@ def test_a_restored_node_does_not_serve_beside_another_cluster(cluster: ProcessC
     assert cluster["n1"].http("/readyz")[0] == 0
     for name in ("n2", "n3"):
         cluster[name].kill()
-        cluster.wipe(name)
+        cluster.wipe(name, is_planned=True)
         cluster[name].spawn()
     for node in cluster.nodes.values():
         node.wait_ready()
@@ -104,7 +104,7 @@ def test_one_restored_and_two_empty_nodes_have_everything(cluster: ProcessCluste
         with client.watch("key/", prefix=True) as watch:
             for node in cluster.running:
                 node.kill()
-                cluster.wipe(node.name)
+                cluster.wipe(node.name, is_planned=True)
             restore(cluster, "n1", tmp_path / "file")
             cluster["n1"].spawn()
             cluster["n1"].wait_ready()

@@ -66,6 +66,17 @@ def test_only_faults_with_an_effect_must_be_named() -> None:
     assert faults == [("died", "n1"), ("paused", "n3")]
 
 
+@pytest.mark.parametrize(("at_s", "why"), [(9.95, ""), (5, "no such fault")])
+def test_a_lock_may_end_unseen_only_just_before_the_last_process(at_s: float, why: str) -> None:
+    state = {"is_ready": False, "applied": 1, "cluster": 1, "locks": [7], "is_at_quota": False, "has_alarm": False}
+    truth = Truth([did(0, "process", "n1"), did(1, "state", "n1", state=state), did(10, "kill", "n1"), did(60, "end")])
+    assert next(untruths(Incident("lock_lost", None, at_s - 3, at_s, "", "", ()), truth, 60), "") == why
+
+
+def test_a_clone_does_not_take_the_id_of_its_member() -> None:
+    assert Truth([did(0, "recovers", name, id=7, index=0) for name in ("n1", "n1-copy")]).names == {7: "n1"}
+
+
 @pytest.fixture(scope="module")
 def run() -> Run:
     return play(1)

@@ -24,6 +24,7 @@ from bench.launcher import until
 from coord.protocol.features import NEWEST
 from coord.store.snapshot.contents import inspect
 from simulators.explain.judge import judge
+from simulators.explain.record import SUFFIX
 from tests.integration.fault_injector import DISK_COPY, Fault, FaultInjector, shut_down_gracefully
 from tests.integration.recorded import run_of
 from tests.integration.releases import SECOND, THIRD, unpack
@@ -258,6 +259,7 @@ class Soak:
         for node in (first, *others):
             node.kill()
             shutil.rmtree(node.data)
+            node.is_wipe_planned = True
             shutil.rmtree(node.directory / DISK_COPY, ignore_errors=True)
         self.checker.restore()
         flags = (f"--name={first.name}", f"--data-dir={first.data}", f"--initial-advertise-peer-urls={first.peer_url}")
@@ -300,7 +302,9 @@ def soak(directory: Path, seed: int, minutes: float) -> None:
         Soak(cluster, seed, FaultInjector(cluster, random.Random(seed)), RoundChecker(directory / "archive")).run(
             minutes
         )
-        verdict = judge(run_of(cluster.nodes.values()))
+        run = run_of(cluster.nodes.values())
+        run.save(directory / f"explain{SUFFIX}")
+        verdict = judge(run)
         print(f"coord explain: {verdict}", *verdict.missed, sep="\n")
         assert not verdict.invented, "\n".join(verdict.invented)
     except BaseException as failure:

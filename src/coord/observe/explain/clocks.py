@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterator, Sequence
 from itertools import combinations, product
 from math import inf
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from statistics import median_low
 from typing import Final
 
@@ -18,12 +18,14 @@ _SAME_S: Final = 0.05
 """Two nodes see the same thing within this time. Clocks that agree so well are left alone."""
 _NEAR_S: Final = 1.0
 """On a loaded host they need this time."""
+_HELD_S_MAX: Final = 10.0
+"""A cut or a short pause holds a message up for so long at most."""
+_LINK_UP: Final = ("peer.link.opened", "peer.link.accepted")
 _REPEATS_MAX: Final = 12
 
 
-def _moments(event: Event) -> Iterator[Hashable]:
+def _moments(event: Event, other: str) -> Iterator[Hashable]:
     """Yield names for the moment of an event. Another node's event with one of these names happened at that moment."""
-    other = event.text("name")
     match event.name:
         case "raft.election.won" | "raft.leader.found":
             yield "leader", event.term
@@ -41,8 +43,8 @@ def _moments(event: Event) -> Iterator[Hashable]:
             yield event.name, event.text("member")
 
 
-def _likeliest(found: list[tuple[float, Hashable, bool]]) -> tuple[int, float]:
-    """Return the difference that most moments agree on, after how many do.
+def _likeliest(found: list[tuple[float, Hashable, bool]]) -> tuple[bool, int, float]:
+    """Return whether two clocks are seen to agree, how many moments support their difference, and that difference.
 
     A node that was away sees a moment late, and links open again and again. So clocks are taken to agree, unless
     several moments say otherwise, and more than say so. One of them must be sure: no gap can hide its true partner.
@@ -56,52 +58,92 @@ def _likeliest(found: list[tuple[float, Hashable, bool]]) -> tuple[int, float]:
     near = len({moment for one, moment, _ in found if abs(one) < _NEAR_S})
     is_sure = any(is_sure for _, _, is_sure in found[first:end])
     if not is_sure or agreeing < 2 or (abs(difference) >= _NEAR_S and agreeing <= near):
-        return near, 0.0
-    return end - first, difference
+        return near > 1, near, 0.0
+    return abs(difference) < _NEAR_S, end - first, difference
+
+
+class _Partners:
+    """Knows which events of two nodes can be of one moment, and which must be."""
+
+    def __init__(self, events: Sequence[Event], coverage: Coverage) -> None:
+        self._names = {one.text("member"): one.text("name") for one in events if one.name == _LINK_UP[1]}
+        self._process: dict[Event, tuple[str, float]] = {}  # the id and the boot of the one that logged it
+        self._first_links: set[Event] = set()  # of their two processes
+        self._prompt_votes: set[tuple[str, int]] = set()
+        self._follow_links(events, coverage)
+        asked_s: dict[tuple[str, int], float] = {}
+        for event in (one for one in events if one.line.get("pre") is False):
+            election = event.node, event.term
+            if event.name == "raft.election.started":
+                asked_s[election] = event.logged_s
+                self._prompt_votes.add(election)
+            elif event.name == "raft.vote.received" and event.logged_s < asked_s.get(election, -inf) + _SAME_S:
+                self._prompt_votes.add((self._names.get(event.text("voter"), ""), event.term))
+
+    def _follow_links(self, events: Sequence[Event], coverage: Coverage) -> None:
+        starts: dict[str, Event] = {}
+        ids: dict[str, str] = {}
+        gone_s: dict[tuple[str, str], float] = {}
+        links: set[Hashable] = set()
+        for event in events:
+            node, at_s = event.node, event.logged_s
+            if event.name in ("node.identity.loaded", "node.arrival.joined"):
+                ids[node] = event.text("member")
+                self._names[ids[node]] = node
+                starts |= {node: event} if event.number("boot") else {}
+            elif event.name == "peer.process.gone":
+                gone_s[node, self.other(event)] = at_s
+            elif event.name in _LINK_UP and event.number("boot"):
+                since_s = gone_s.get((node, self.other(event)), -inf)
+                if (start := starts.get(node)) and coverage.ran_until(node, start.logged_s) >= at_s:
+                    self._process[event], since_s = (ids[node], start.number("boot")), start.logged_s
+                link = node, since_s, event.name, event.text("member"), event.number("boot")
+                if link not in links and coverage.ran_until(node, since_s) >= at_s:
+                    self._first_links.add(event)
+                links.add(link)
+
+    def other(self, event: Event) -> str:
+        """Return whom an event is about. A new member has no name yet where it is dialed."""
+        return event.text("name") or self._names.get(event.text("member"), "")
+
+    def may_be(self, one: Event, other: Event) -> bool:
+        """Return False if one of them tells of another process than that which logged the other."""
+        return all(
+            not our.number("boot") or self._process.get(their) in (None, (our.text("member"), our.number("boot")))
+            for our, their in ((one, other), (other, one))
+        )
+
+    def are_sure(self, one: Event, other: Event) -> bool:
+        """Return whether neither a gap nor a delay explains the difference of their times."""
+        if one.line.get("pre") is False:  # a term has one election
+            earlier, later = sorted((one, other), key=attrgetter("logged_s"))
+            return (later.node, later.term) in self._prompt_votes or later.logged_s > earlier.logged_s + _HELD_S_MAX
+        return self._first_links >= {one, other} and (one in self._process or other in self._process)
 
 
 def find_offsets(events: Sequence[Event], coverage: Coverage) -> dict[str, float]:
     """Return by how many seconds each node's clock is ahead of the clock in the middle. `coverage` has no offsets."""
+    partners = _Partners(events, coverage)
     seen: dict[Hashable, dict[str, list[Event]]] = defaultdict(lambda: defaultdict(list))
-    starts: dict[str, tuple[float, float]] = {}
-    gone_s: dict[tuple[str, str], float] = {}
-    own_boot: dict[Event, float] = {}
-    traced: set[Event] = set()  # links whose log is whole since one of their two processes began
     for event in events:
-        node, at_s, pair = event.node, event.logged_s, (event.node, event.text("name"))
-        if event.name == "node.identity.loaded":
-            starts[node] = at_s, event.number("boot")
-        elif event.name == "peer.process.gone":
-            gone_s[pair] = at_s
-        for moment in _moments(event):
-            seen[moment][node].append(event)
-            started_s, boot = starts.get(node, (-inf, 0))
-            own_boot[event] = boot if coverage.is_whole(node, started_s, at_s) else 0
-            if event.number("boot") and (own_boot[event] or coverage.is_whole(node, gone_s.get(pair, -inf), at_s)):
-                traced.add(event)
-
-    def is_sure(one: Event, other: Event) -> bool:
-        is_vote = one.line.get("pre") is False  # a term has one election
-        return is_vote or (traced >= {one, other} and bool(own_boot[one] or own_boot[other]))
-
-    def means(one: Event, other: Event) -> bool:
-        return not own_boot[other] or one.number("boot") in (0, own_boot[other])
-
+        for moment in _moments(event, partners.other(event)):
+            seen[moment][event.node].append(event)
     differences: dict[tuple[str, str], list[tuple[float, Hashable, bool]]] = defaultdict(list)
     for moment, times in seen.items():
         for one, other in combinations(sorted(times), 2):
             for our, their in product(times[one][-_REPEATS_MAX:], times[other][-_REPEATS_MAX:]):
-                if means(our, their) and means(their, our):
-                    differences[one, other].append((their.logged_s - our.logged_s, moment, is_sure(our, their)))
+                if partners.may_be(our, their):
+                    difference = their.logged_s - our.logged_s
+                    differences[one, other].append((difference, moment, partners.are_sure(our, their)))
     return _offsets(differences)
 
 
 def _offsets(differences: dict[tuple[str, str], list[tuple[float, Hashable, bool]]]) -> dict[str, float]:
-    """Join the clocks, first by the pairs that most moments support."""
+    """Join the clocks, first those that agree, then by the pairs that most moments support."""
     groups = {node: {node: 0.0} for pair in differences for node in pair}
     edges = sorted(((*_likeliest(found), pair) for pair, found in differences.items()), reverse=True)
-    for _, difference, (one, other) in edges:
-        if (group := groups[one]) is not (joining := groups[other]):
+    for _, support, difference, (one, other) in edges:
+        if support and (group := groups[one]) is not (joining := groups[other]):
             shift = group[one] + difference - joining[other]
             for node, offset in joining.items():
                 group[node], groups[node] = offset + shift, group

@@ -47,6 +47,9 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
     clusters: dict[str, Cluster] = defaultdict(Cluster)
     ids = {run: run.cluster or only_cluster(run.node, directories.get(run, "")) for run in runs}
     _forget_outlived(ids, {run for run in runs if directories.get(run) and known[run.node, directories[run]]})
+    # A founder on another directory than that of the cluster's member has begun another cluster.
+    founders = {run for one, run in run_of.items() if _founds(one) and run in directories and not run.cluster}
+    ids |= {run: "" for run in founders if known[run.node, ""] and not known[run.node, directories[run]]}
     for before, run, after in zip(runs, runs[1:], runs[2:], strict=False):
         if not ids[run] and before.node == after.node and ids[before] == ids[after]:
             ids[run] = ids[before] if run.stretches[0].first_place == before.stretches[-1].last_place + 1 else ""
@@ -60,6 +63,10 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
         clusters[cluster].events.append(event)
     _find_restores(clusters)
     return dict(clusters)
+
+
+def _founds(event: Event) -> bool:
+    return event.name == "raft.state.restored" and not event.term and bool(event.texts("voters"))
 
 
 def _forget_outlived(ids: dict[Run, str], certain: set[Run]) -> None:
@@ -99,7 +106,9 @@ def _find_restores(clusters: dict[str, Cluster]) -> None:
         olds = [one for one in olds if _addresses(one) & _addresses(new)]
         if len(olds) == 1:
             olds[0].replaced_s = ready.logged_s
-            _copy_starts(new, olds[0], ready.node)
+            # The restored node runs before all others.
+            first = next(one for one in new.events if one.cluster or one is ready)
+            _copy_starts(new, olds[0], ready.node if first.node == ready.node else "")
 
 
 def _copy_starts(new: Cluster, old: Cluster, restored: str) -> None:

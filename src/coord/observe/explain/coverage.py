@@ -132,6 +132,7 @@ class Coverage:
         self._whole: dict[str, list[Span]] = defaultdict(list)
         self._starts: dict[str, list[float]] = defaultdict(list)
         self._has_info: dict[str, bool] = {}
+        self._hidden: dict[str, list[Span]] = defaultdict(list)
         for run in runs:
             self._add(run, offsets.get(run.node, 0.0))
 
@@ -149,6 +150,16 @@ class Coverage:
             seq = one.last_seq
         self._has_info[node] = any(one.has_info for one in run.stretches)
 
+    def add_gap(self, node: str, since_s: float, until_s: float) -> None:
+        """Note that lines are missing between two times, although their numbers may fit."""
+        if since_s < until_s and self.is_whole(node, since_s, until_s):
+            self._hidden[node].append((since_s, until_s))
+            for spans in (self._running[node], self._whole[node]):
+                place = bisect_right(spans, since_s, key=itemgetter(0)) - 1
+                first_s, last_s = spans[place]
+                if last_s >= until_s:
+                    spans[place : place + 1] = (first_s, since_s), (until_s, last_s)
+
     def whole_until(self, node: str, at_s: float) -> float:
         """Return up to when no line of a node is missing from this time on."""
         return _end_of(self._whole[node], at_s) if at_s > self._kept_since_s else -inf
@@ -165,6 +176,19 @@ class Coverage:
         if place == 1 and self._runs[node][0].stretches[0].first_seq == 1:
             since_s = max(since_s, self._starts[node][0])
         return self.is_whole(node, since_s, min(until_s, self.last_s(node)))
+
+    def is_in_gap(self, node: str, at_s: float) -> bool:
+        """Return whether a log of the level info has lines before and after this time, and lacks some between."""
+        is_within = self.has_info(node) and self._starts[node][0] < at_s < self.last_s(node)
+        return is_within and not self.is_whole(node, at_s, at_s)
+
+    def ran_since(self, node: str, at_s: float) -> float:
+        """Return since when no line is missing of the last process up to this time: ever, if its first is there."""
+        place = bisect_right(self._running[node], at_s, key=itemgetter(0))
+        first_s = self._running[node][place - 1][0] if place else inf
+        run = bisect_right(self._starts[node], at_s) - 1
+        is_all = place and self._starts[node][run] == first_s and self._runs[node][run].stretches[0].first_seq == 1
+        return -inf if is_all else first_s
 
     def has_info(self, node: str) -> bool:
         """Return whether a log would show a start. If not, the numbers of two processes can fit by chance."""
@@ -210,6 +234,9 @@ class Coverage:
         if gaps:
             lines = counted(sum(gap[2] for gap in gaps), "line")
             yield f"The log of {node} lacks {lines} between {show_second(gaps[0][0])} and {show_second(gaps[-1][1])}."
+        if hidden := sorted(self._hidden[node]):
+            when = f"between {show_second(hidden[0][0])} and {show_second(hidden[-1][1])}"
+            yield f"The log of {node} may lack lines {when}: it does not fit what other lines tell."
 
 
 def _end_of(spans: list[Span], at_s: float) -> float:

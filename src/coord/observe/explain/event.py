@@ -14,6 +14,9 @@ from coord.printable import printable
 CONDITION_ENDED: Final = "log.condition.ended"
 HOST_ENDED: Final = "host.process.ended"
 """Stands for a line of systemd or the kernel about the end of a node's process."""
+ERRORS: Final = ("node.process.failed", "wal.sync.failed", "store.flush.failed")
+"""A process ends after each of these."""
+_LAST_WORDS: Final = frozenset({*ERRORS, "node.shutdown.started", "node.shutdown.finished"})
 _LEVELS: Final = {"warn": "warning", "warning": "warning", "error": "error"}
 _KNOWN_LEVELS: Final = {name: _LEVELS.get(spec.level.name.lower(), "") for name, spec in CATALOGUE.items()}
 _LISTED_MAX: Final = 5
@@ -59,6 +62,11 @@ class Event:
     def term(self) -> int:
         """The Raft term of the node."""
         return int(self.number("term"))
+
+    @property
+    def order(self) -> tuple[float, bool, int]:
+        """With a coarse clock, the last lines of a process have the time of the first lines of the next."""
+        return self.at_s, self.name not in _LAST_WORDS or not self.line.get("role"), self.seq
 
     @property
     def is_end(self) -> bool:

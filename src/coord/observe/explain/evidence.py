@@ -33,6 +33,8 @@ SAYS: Final = {
     "cluster.member.emptied": "finds the data directory of {member} empty",
     "cluster.version.changed": "has the cluster version {version}",
     "snapshot.state.installed": "installs a snapshot",
+    "snapshot.file.finished": "has copied its store at entry {index}",
+    "wal.segment.released": "has its store on disk up to entry {index}",
     "client.change.made": "ends a lease for {peer}: {detail}",
     "alarm.corruption.applied": "applies a change of the alarm CORRUPT",
     "node.identity.loaded": "starts (boot {boot})",

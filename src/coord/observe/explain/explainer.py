@@ -16,6 +16,7 @@ from coord.observe.explain.coverage import Coverage, Numbering, Run
 from coord.observe.explain.event import CONDITION_ENDED, Event, level_of, listed, parse_time, show_second, span
 from coord.observe.explain.evidence import SAYS
 from coord.observe.explain.fields import TEXT_MAX, read_cluster, read_fields, read_seq
+from coord.observe.explain.hidden_gaps import hidden_gaps
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.present import Present, present_faults
@@ -175,6 +176,9 @@ class Explainer:
             event.at_s = event.logged_s - offsets.get(event.node, 0.0) - event.seconds("quiet_ms")
         yield
         logs = Logs(name, cluster, Coverage(cluster.runs, offsets, kept_since_s), offsets)
+        yield
+        for before, after in hidden_gaps(logs) if rules is RULES else ():
+            logs.coverage.add_gap(before.node, before.at_s, after.at_s)
         last: list[Rule] = [partial(present_faults, now=self.present[name])] if name in self.present else []
         last.append(partial(rest.other_events, since_s=self._since_s, until_s=self._until_s))
         for rule in (*rules, *last):

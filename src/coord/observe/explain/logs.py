@@ -17,15 +17,14 @@ from coord.observe.explain.coverage import Coverage
 from coord.observe.explain.event import Event, listed, show_second
 
 AT: Final = attrgetter("at_s")
-_ORDER: Final = attrgetter("at_s", "seq")
+_ORDER: Final = attrgetter("order")
 _BEGAN: Final = attrgetter("began_s")
 _NOTICED_S: Final = 1.5
 """A symptom can seem to begin so much earlier than its cause, because an idle link is silent between its pings."""
 _RECOVERY_S: Final = 2.5
 """After a fault, members need up to this time to dial each other again."""
 _OVERLAPPING_MAX: Final = 32
-_STARTING_LINES_MAX: Final = 10
-"""No process serves before it has logged so many lines."""
+_NEWS_MAX: Final = 100
 _DISMISSED: Final = ("local", "no longer a member")
 ENDS: Final = ("member_died", "member_restarted", "member_upgraded", "disk_rollback", "disk_lost")
 
@@ -47,6 +46,8 @@ class Finding:
     members: frozenset[str] = frozenset()
     away: frozenset[str] = frozenset()
     costs: list[str] = field(factory=list)
+    elections: list[Event] = field(factory=list)
+    """The evidence for `costs`. Who logged it need not be a witness of the fault."""
     caused_by: Finding | None = None
     is_unwitnessed: bool = False
     """True for a death that only the next start shows. It came at an unknown time before `began_s`."""
@@ -89,10 +90,10 @@ class Logs:
                 self._starts[event] = start
         self._ends = {start: end for end, start in self._starts.items()}
         self._voters: list[Event] = []
-        for event in self.named("raft.configuration.applied", "raft.election.started", "raft.state.restored"):
-            # A member that was away has old news.
-            is_change = event.name == "raft.configuration.applied"
-            if event.texts("voters") and (not self._voters or event.term + is_change > self._voters[-1].term):
+        told = self.named("raft.configuration.applied", "raft.election.started", "raft.state.restored")
+        self._own_voters = [event for event in told if event.texts("voters")]
+        for event in self._own_voters:
+            if not self._voters or self._is_newer(event, self._voters[-1]):
                 self._voters.append(event)
         self._removals: dict[str, dict[str, float]] = defaultdict(dict)
         for event in self.named("cluster.member.removed", "node.membership.ended", "peer.link.lost"):
@@ -100,6 +101,14 @@ class Logs:
                 self._removals[self.other(event)].setdefault(event.text("member"), event.at_s)
         for dial in ("peer.link.failed", "peer.process.gone"):
             self._named[dial] = [one for one in self._named[dial] if not self._is_about_predecessor(one)]
+
+    def _is_newer(self, news: Event, known: Event) -> bool:
+        """A member that was away has old news of the voters. But a gap may hide that they have changed."""
+        if news.term != known.term:
+            return news.term > known.term
+        if news.name == "raft.election.started":
+            return not self.coverage.is_whole(known.node, known.at_s, news.at_s)
+        return news.name == "raft.configuration.applied"
 
     def _is_about_predecessor(self, event: Event) -> bool:
         """A member that replays the log dials removed members. That says nothing of one that has their name now."""
@@ -134,6 +143,10 @@ class Logs:
         """Return the events with these names, in order."""
         return list(merge(*(_between(self._named[name], since_s, until_s) for name in names), key=_ORDER))
 
+    def events_of(self, node: str, since_s: float = -inf, until_s: float = inf) -> list[Event]:
+        """Return what a node has logged, in order."""
+        return _between(self._own[node], since_s, until_s)
+
     def has_logged(self, node: str, since_s: float, until_s: float) -> bool:
         """Return whether a node has logged an event in this time."""
         events = self._own[node]
@@ -158,7 +171,13 @@ class Logs:
         """Return whether no change of the voters up to this time can be missing, and the id `among` is one of them."""
         news = self._voters[: bisect_right(self._voters, at_s, key=AT)][-1:]
         news = [event for event in news if among in ("", *event.texts("voters"))]
-        return any(self.coverage.is_whole(node, event.at_s, at_s) for event in news for node in self.nodes)
+        # The news may be that of a member that replays old changes. Only a log that does not differ vouches for it.
+        own = {one.node: set(one.texts("voters")) for one in _between(self._own_voters, -inf, at_s)[-_NEWS_MAX:]}
+        return any(
+            self.coverage.is_whole(node, event.at_s, at_s) and own.get(node) in (None, set(event.texts("voters")))
+            for event in news
+            for node in self.nodes
+        )
 
     def joined_s(self, member: str) -> float:
         """Return when the member with this id is first known to have run, or infinity."""
@@ -172,6 +191,10 @@ class Logs:
             for member, joined_s in self._joined_s.items()
         )
 
+    def was_ever_removed(self, name: str) -> bool:
+        """Return whether any member of this name was removed."""
+        return bool(self._removals[name])
+
     def is_starting(self, event: Event) -> bool:
         """Return whether the process is known not to have served yet when it logged an event."""
         # With a coarse clock, the next process can start at the same time.
@@ -180,19 +203,19 @@ class Logs:
         steps = self.named("node.process.started", "node.service.ready", since_s=since_s, until_s=before_s)
         last = next((one for one in reversed(steps) if one.node == event.node), None)
         if last is None or event.line.get("role") == "":
-            return "role" in event.line and (not event.text("role") or 0 < event.seq <= _STARTING_LINES_MAX)
+            return "role" in event.line and (not event.text("role") or event.text("error").startswith("ConfigError"))
         until_s = event.at_s if event.seq else last.at_s
-        return last.name == "node.process.started" and self.coverage.is_whole(event.node, last.at_s, until_s)
+        return last.name == "node.process.started" and self.coverage.ran_until(event.node, last.at_s) >= until_s
 
     def is_unbroken(self, events: list[Event]) -> bool:
         """Return whether the log with the last of these events is whole since the first. Only then is it one state."""
         last = events[-1]
         return self.coverage.is_whole(last.node, events[0].at_s, last.at_s)
 
-    def would_show_end(self, finding: Finding) -> bool:
-        """Return whether the log of a witness is whole from its last word on a finding to its end."""
+    def would_show_end(self, finding: Finding, until_s: float = inf) -> bool:
+        """Return whether the log of a witness is whole from its last word on a finding to this time, or to its end."""
         latest = {event.node: event.at_s for event in sorted(finding.events, key=AT) if event.seq}
-        return not latest or any(self.coverage.is_whole(node, at_s, inf) for node, at_s in latest.items())
+        return not latest or any(self.coverage.is_whole(node, at_s, until_s) for node, at_s in latest.items())
 
     def add(self, finding: Finding) -> None:
         """Keep a finding, so that later rules leave its symptoms alone. The removal of its member ends it."""

@@ -38,7 +38,7 @@ def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
     summary = " ".join(filter(None, [finding.cause, state, *_costs(logs, finding)]))
     if not holds and _CHECK not in advice and _LOSES_DATA.search(f"{summary} {advice}"):
         advice = f"{_CHECK} {advice}"
-    began_s, lines = max(finding.began_s, 0), evidence(logs, finding.events)
+    began_s, lines = max(finding.began_s, 0), evidence(logs, finding.events + finding.elections)
     ended = None if ended_s == inf else max(ended_s, began_s)
     return Incident(finding.kind, finding.node, began_s, ended, summary, advice.strip(), lines, logs.cluster)
 

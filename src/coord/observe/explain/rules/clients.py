@@ -55,7 +55,8 @@ def _outage_s(logs: Logs, fault: Finding, expiry: Event) -> float:
         return 0
     if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
         return min(fault.ended_s, expiry.at_s) - fault.began_s
-    if is_inherited and any(one.name in LEADER_KNOWN and one.term == expiry.term for one in fault.events):
+    terms = {one.term for one in fault.events + fault.elections if one.name in LEADER_KNOWN}
+    if is_inherited and expiry.term in terms:
         return since_s - fault.began_s
     return expiry.seconds("stalled_ms") if expiry.node in fault.away else 0
 

@@ -7,44 +7,55 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from coord.observe.explain.event import Event
+from coord.observe.explain.event import ERRORS, Event
 from coord.observe.explain.logs import AT, Finding, Logs, runs
-from coord.observe.explain.rules.downtimes import ERRORS, STARTED
+from coord.observe.explain.rules.downtimes import STARTED
 from coord.observe.explain.rules.outages import LINK_UP
 
+_STORED: Final = ("snapshot.file.finished", "wal.segment.released")
+"""These tell an index of the store. S3: the log has it on disk."""
+_KNOWN: Final = "another data directory"
+"""The cluster says so when it refuses a member that has lost its own."""
 _ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
 
 
 def _own_proofs(logs: Logs) -> Iterator[tuple[str, Event]]:
     """Yield the starts on a directory that lacks what the member's own log has shown of it."""
     boots: set[tuple[str, float]] = set()
-    won: dict[str, int] = {}
+    synced: dict[str, tuple[float, float]] = {}  # by directory: a term and an index
     starts: dict[str, Event] = {}
     served: set[str] = set()
-    for event in logs.named(STARTED, "raft.election.won", "raft.state.restored", "raft.leader.found"):
+    restored: set[Event] = set()  # a process restores its state once
+    for event in logs.named(STARTED, "raft.election.won", "raft.state.restored", "raft.leader.found", *_STORED):
         node, before = event.node, starts.get(event.node)
         directory = before.text("incarnation") if before else ""
         is_same_run = before is not None and logs.coverage.ran_until(node, before.at_s) >= event.at_s
+        term, index = synced.get(directory, (0, 0))
         if event.name == STARTED:
             if before and logs.coverage.ran_until(node, before.at_s) > event.at_s:
+                del starts[node]
                 continue  # a second process, beside the member's own
             starts[node], boot = event, (event.text("incarnation"), event.number("boot"))
             created = logs.named("node.identity.created", since_s=event.at_s - 1, until_s=event.at_s)
             if boot[0] and boot in boots:
                 boots = {one for one in boots if one[0] != boot[0] or one[1] < boot[1]}
-                won.pop(boot[0], None)
+                synced.pop(boot[0], None)
                 yield "older", event
             elif node in served and boot[1] == 1 and any(one.node == node for one in created):
                 served.remove(node)
                 yield "empty", event
             boots.add(boot)
         elif event.name != "raft.state.restored":
-            served.add(node)
-            if event.name == "raft.election.won" and directory and is_same_run:
-                won[directory] = event.term  # a candidate syncs its term before it asks for votes
-        elif before and is_same_run and event.term < won.get(directory, 0):
-            del won[directory]
-            yield "older", before
+            served |= {node} if event.cluster == logs.cluster else set()
+            if directory and is_same_run:
+                # A candidate syncs its term before it asks for votes.
+                term = event.term if event.name == "raft.election.won" else term
+                synced[directory] = term, max(index, event.number("index"))
+        elif before and is_same_run and before not in restored:
+            restored.add(before)
+            if event.term < term or event.number("last_index") < index:
+                del synced[directory]
+                yield "older", before
 
 
 def _is_copy(logs: Logs, name: str, at_s: float) -> bool:
@@ -66,7 +77,7 @@ def lost_disks(logs: Logs) -> Iterator[Finding]:
             # A process that names no cluster may be meant for another one.
             until_s = min(logs.coverage.ran_until(start.node, start.at_s), start.at_s + 60)
             later = logs.named("cluster.member.added", *ERRORS, since_s=start.at_s, until_s=until_s)
-            is_ours = any(one.node == start.node and (one.cluster or one.name in ERRORS) for one in later)
+            is_ours = any(one.node == start.node and (one.cluster or _KNOWN in one.text("error")) for one in later)
             about[start.node] += [start] if is_ours and start.text("member") != "0" else []
     for event in logs.named("cluster.member.emptied"):
         about[logs.other(event)].append(event)

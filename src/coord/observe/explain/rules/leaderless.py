@@ -62,7 +62,9 @@ def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
     later = logs.named("raft.state.restored", since_s=began_s - PROMPT_S, until_s=finding.ended_s)
     later += logs.named(*LEADER_KNOWN, since_s=began_s + 1, until_s=finding.ended_s)
     ended_s = min([finding.ended_s, *(one.at_s for one in later if one.node == name)])
-    yield Absence(name, began_s, min(ended_s, logs.coverage.whole_until(name, began_s)))
+    # While its links are only silent, it may still run behind a cut.
+    signs_s = (one.at_s - (one.seconds() if one.name in STALLS else 0) for one in finding.events)
+    yield Absence(name, max(began_s, min(signs_s)), min(ended_s, logs.coverage.whole_until(name, began_s)))
     proof = "is_unanswered" if finding.kind == "member_paused" else "is_refused"
     # A witness that stalls, or whose dials fail in another way, would not notice a start.
     blind_s: dict[str, float] = {}

@@ -32,7 +32,8 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
         for began_s, ended_s in during:
             known_s = _first_leader_s(logs, max(began_s, since_s), ended_s)
             # Who does not know the voters may count members that never had a vote.
-            is_sure = logs.knows_voters(began_s) or logs.knows_voters(known_s)
+            is_same = logs.voters(began_s) == logs.voters(known_s)
+            is_sure = logs.knows_voters(began_s) or (is_same and logs.knows_voters(known_s))
             if not is_sure or _kept_leading(logs, began_s, known_s, causes):
                 continue
             if began_s >= told_s and min(known_s, until_s) - max(began_s, since_s) >= 0.9 * TIMEOUT_S:
@@ -43,7 +44,8 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
 
 def _first_leader_s(logs: Logs, began_s: float, ended_s: float) -> float:
     """A new leader proves a quorum, whatever the rest suggests. Return when there was one at the latest."""
-    news = logs.named(*LEADER_KNOWN, "cluster.leader.missing", since_s=began_s + PROMPT_S, until_s=ended_s)
+    news = logs.named(*LEADER_KNOWN, "cluster.leader.missing", since_s=began_s, until_s=ended_s)
+    news = [one for one in news if one.name == LEADER_KNOWN[1] or one.at_s >= began_s + PROMPT_S]
     return next((one.at_s for one in news if one.name in LEADER_KNOWN or one.text("ended_by") == "event"), ended_s)
 
 
@@ -93,6 +95,7 @@ def _lost_quorum(logs: Logs, began_s: float, known_s: float, until_s: float, cau
     cause = f"Without {listed(away)}, too few of the {len(voters)} voters could reach each other."
     if ended_s < inf:
         is_exact = ended_s < known_s + PROMPT_S and not any(one.is_unwitnessed for one in causes)
+        is_exact &= any(one.began_s > began_s - 2 * TIMEOUT_S for one in causes)
         cause += _pause(known_s - began_s, is_exact=is_exact)
     advice = "Keep members on hosts and networks that do not fail together, and stop only one at a time."
     dead = {one.node for one in causes if one.ended_s == inf and one.kind in ("member_died", "start_failed")}
@@ -118,6 +121,12 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
     if not (elected.name == LEADER_KNOWN[1] or is_prompt):
         return ""
     lost = [one for one in lost if logs.coverage.whole_until(one.node, one.at_s) >= elected.at_s - PROMPT_S]
+    # A term in between may have had a leader. The next one has followed it, if it committed anything.
+    lost = [
+        one
+        for one in lost
+        if one.term + 1 >= elected.term or logs.coverage.is_whole(elected.node, one.at_s, elected.at_s)
+    ]
     # The old leader could commit until it, or half of the voters, had given up.
     starts = sorted(map(unheard_since_s, lost))[(len(logs.voters(elected.at_s)) - 1) // 2 :]
     starts += [unheard_since_s(one) for one in lost if one.node == old]
@@ -155,19 +164,17 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
         new = _leader(logs, event)
         change = f"{new} took over from {old}" if new != old else f"{new} was elected again"
         change += f" (term {event.term})."
-        is_asked = any(
-            one.name == "raft.transfer.started" or "hands over" in one.text("reason") for one in events[-30:]
-        )
+        earlier = [one for one in events[-30:] if one.term < event.term or one.at_s <= event.at_s]
+        is_asked = any(one.name == "raft.transfer.started" or "hands over" in one.text("reason") for one in earlier)
         # A leader that is stopped hands over first. Without its log, the stop shows only after that.
-        near = logs.causes([old], lost_s)
+        near = [one for one in logs.causes([old], lost_s) if _is_current(logs, one, lost_s)]
         is_prompt = {(one.text("reason"), event.at_s < one.at_s + PROMPT_S) for one in lost} == {(_STANDS, True)}
         if is_prompt and new != old and not logs.coverage.is_whole(old, lost_s, event.at_s):
             is_asked |= any(one.kind == "member_restarted" and 0 < one.began_s - event.at_s < TIMEOUT_S for one in near)
         causes = [one for one in near if one.began_s <= event.at_s or (is_asked and one.is_down)]
         causes = [one for one in causes if not is_asked or lost_s <= one.ended_s + 0.5]
         if cause := next((one for one in causes if one.kind == "quorum_lost"), causes[0] if causes else None):
-            events = [one for one in events if one.at_s >= cause.began_s - TIMEOUT_S]
-            cause.events += events
+            cause.elections += [one for one in events if one.at_s >= cause.began_s - TIMEOUT_S]
             if not cause.costs and cause.kind != "quorum_lost":
                 change += _failover(logs, cause, old, event, _still_lost(lost, events, event))
             cause.costs.append(change)
@@ -178,6 +185,12 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
             advice = f"Add the logs of all members, above all that of {old}."
             summary = f"{change} Cause unknown."
             yield Finding("unknown", None, lost[0].at_s, event.at_s, summary, advice, events)
+
+
+def _is_current(logs: Logs, fault: Finding, at_s: float) -> bool:
+    """A fault whose end may be among the missing lines causes nothing long after its last sign."""
+    is_recent = any(one.at_s > at_s - 3 * TIMEOUT_S for one in fault.events)
+    return fault.ended_s < inf or is_recent or logs.would_show_end(fault, at_s)
 
 
 def _still_lost(lost: list[Event], events: list[Event], elected: Event) -> list[Event]:

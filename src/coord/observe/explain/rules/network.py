@@ -6,22 +6,28 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from functools import partial
 from math import inf
+from typing import Final
 
+from coord.limits import PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S
+from coord.observe.event_spec import LONG_STALL_QUIET_S
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.downtimes import STALLS
 from coord.observe.explain.rules.outages import (
     LEADER_KNOWN,
+    LINK_UP,
     PROMPT_S,
     TIMEOUT_S,
     VOTES,
     Outage,
     is_link_up,
+    link_of,
     link_outages,
     raft_outages,
 )
-from coord.observe.explain.rules.processes import pause_advice
+from coord.observe.explain.rules.processes import pause_advice, was_waiting
 
+_ELECTION_OVER: Final = (*LEADER_KNOWN, "raft.election.lost", "raft.term.advanced")
 Link = tuple[str, str]
 """A sender and a receiver."""
 
@@ -38,15 +44,28 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
         for one in logs.about([outage.receiver], first.at_s)
     ):
         return True  # the member had not been started yet
+    if first.text("end") != "silent" and _is_refused(logs, outage):
+        return True
     causes = [one for at_s in (outage.began_s, first.at_s) for one in logs.causes(ends, at_s) if one.away]
     if first.name.startswith("raft.") or first.text("end") == "silent":
         stalls = logs.named(*STALLS, since_s=first.at_s - TIMEOUT_S, until_s=first.at_s + TIMEOUT_S)
         if first.name.startswith("raft.") and any(one.node in ends and one.seconds() > 0.4 for one in stalls):
             return True
+        # A member that has just started first asks the others what they know. Raft's messages wait meanwhile.
+        starts = logs.named("raft.state.restored", since_s=first.at_s - 2 * TIMEOUT_S, until_s=first.at_s)
+        if first.name.startswith("raft.") and any(one.node == outage.sender and one.term for one in starts):
+            return True
         # Members that both run hear each other within a second. So only a fault in that time explains a timeout.
         return any(one.began_s <= first.at_s <= _may_last_until_s(logs, one) + TIMEOUT_S for one in causes)
     # A link that breaks after a fault has ended is a new symptom.
     return any(outage.began_s <= one.ended_s + 0.5 for one in causes)
+
+
+def _is_refused(logs: Logs, outage: Outage) -> bool:
+    """Members that refuse each other have no link, but their network works."""
+    at_s, ends = outage.events[0].at_s, {outage.sender, outage.receiver}
+    refusals = logs.named("peer.link.refused", since_s=at_s - 3_600, until_s=at_s + PROMPT_S)
+    return any({one.node, logs.other(one)} == ends and logs.end_of([one]) >= outage.began_s for one in refusals)
 
 
 def _may_last_until_s(logs: Logs, fault: Finding) -> float:
@@ -75,12 +94,12 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
     working = set()
     until_s = min(began_s + 3.5, ended_s - PROMPT_S)
     for asked in logs.named("raft.election.started", since_s=began_s + 0.3, until_s=until_s):
-        # A request that was answered came after the fault.
-        answers = logs.named("raft.vote.received", since_s=asked.at_s, until_s=asked.at_s + PROMPT_S)
+        # A request that was answered came after the fault. An answer that repeats is logged only once.
+        answers = logs.named("raft.vote.received", since_s=began_s + 0.3, until_s=asked.at_s + PROMPT_S)
         answered = {logs.name(one.text("voter")) for one in answers if one.node == asked.node}
-        found = logs.named(*LEADER_KNOWN, since_s=asked.at_s, until_s=asked.at_s + PROMPT_S)
+        found = logs.named(*_ELECTION_OVER, since_s=asked.at_s, until_s=asked.at_s + PROMPT_S)
         is_over = asked.is_end or any(one.node == asked.node for one in found)
-        if is_over or not logs.coverage.is_whole(asked.node, asked.at_s, asked.at_s + PROMPT_S):
+        if is_over or not logs.coverage.is_whole(asked.node, began_s, asked.at_s + PROMPT_S):
             continue
         for vote in logs.named(*VOTES, since_s=asked.at_s - 0.06, until_s=min(asked.at_s + 0.1, until_s)):
             if logs.name(vote.text("candidate")) == asked.node and vote.node not in answered and not vote.is_end:
@@ -100,11 +119,19 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
         # A follower that keeps its leader hears it, and that shows sooner.
         is_quiet = not any((one.sender, one.receiver) == (receiver, sender) for one in outages)
         keeps = is_quiet and all(_follows(logs, sender, receiver, at_s) for at_s in (began_s, began_s + 2.2))
-        proof_s = 2.2 if keeps else 3.5
-        is_seen = all(logs.coverage.is_whole(end, began_s, began_s + proof_s) for end in (sender, receiver))
+        proof_s = 2.2 if keeps else PEER_PING_IDLE_S + PEER_PING_TIMEOUT_S + PROMPT_S
+        is_seen = _stays_up(logs, (receiver, sender), began_s, max(began_s + proof_s, told_s))
         if (receiver, sender) not in links and ended_s - began_s > proof_s and is_seen:
             working.add((receiver, sender))
     return working
+
+
+def _stays_up(logs: Logs, link: Link, since_s: float, until_s: float) -> bool:
+    """Return whether both processes ran in this time, and neither has logged anything about this link."""
+    for event in logs.named("peer.link.lost", "peer.link.failed", *LINK_UP, since_s=since_s, until_s=until_s):
+        if link_of(logs, event) == link:
+            return False
+    return all(logs.coverage.ran_until(end, since_s) >= until_s for end in link)
 
 
 def _has_told_its_end(ours: list[Event], theirs: list[Event]) -> bool:
@@ -112,12 +139,14 @@ def _has_told_its_end(ours: list[Event], theirs: list[Event]) -> bool:
     silent = [one.at_s for one in ours if one.text("end") == "silent"]
     if not silent or {one.text("end") for one in theirs} != {"broken"}:
         return False
-    return len(silent) == 2 or any(abs(one.at_s - silent[0]) < PROMPT_S / 4 for one in theirs)
+    within_s = PROMPT_S if len(silent) == 2 else PROMPT_S / 4
+    return any(abs(one.at_s - at_s) < within_s for one in theirs for at_s in silent)
 
 
 def _follows(logs: Logs, node: str, leader: str, at_s: float) -> bool:
-    known = (one for one in reversed(logs.named(*LEADER_KNOWN, until_s=at_s)) if one.node == node)
-    return next((logs.name(one.text("leader")) for one in known), "") == leader
+    news = reversed(logs.named(*LEADER_KNOWN, "raft.leader.lost", until_s=at_s))
+    last = next((one for one in news if one.node == node), None)
+    return last is not None and last.name in LEADER_KNOWN and logs.name(last.text("leader")) == leader
 
 
 def _known_until_s(logs: Logs, outage: Outage) -> float:
@@ -127,6 +156,20 @@ def _known_until_s(logs: Logs, outage: Outage) -> float:
     return min(outage.ended_s, max(first.at_s, logs.coverage.whole_until(first.node, first.at_s), *dials))
 
 
+def _excludes_pause(logs: Logs, name: str, outage: Outage) -> bool:
+    """Return whether a member's log would show a stall during an outage, or what else has kept it silent."""
+    first, coverage = outage.events[0], logs.coverage
+    # A stall may only be counted with an earlier one.
+    if coverage.ran_since(name, first.at_s) > outage.began_s - LONG_STALL_QUIET_S:
+        return False
+    # A process that wakes up logs its stall only after the messages that have waited.
+    since_s = (outage.began_s + first.at_s) / 2
+    last_s = coverage.whole_until(name, since_s)
+    own = [one for one in logs.events_of(name, since_s, min(last_s, outage.ended_s + 60)) if not one.is_end]
+    # Only a process that runs counts the ticks of a timeout.
+    return not own or own[0].at_s < max(first.at_s, last_s - PROMPT_S) or own[0].text("end") == "silent"
+
+
 def _ran(logs: Logs, name: str, outage: Outage) -> bool:
     """Return whether a member is known to have run during an outage. Only then can the network be blamed."""
     first, coverage = outage.events[0], logs.coverage
@@ -134,9 +177,7 @@ def _ran(logs: Logs, name: str, outage: Outage) -> bool:
         return True
     if first.name.startswith("peer.") and _known_until_s(logs, outage) < outage.began_s + 0.9 * TIMEOUT_S:
         return False
-    # A process that wakes up logs its stall only after the messages that have waited.
-    gap_s = coverage.whole_until(name, outage.began_s)
-    if -inf < gap_s < coverage.last_s(name) and not logs.has_logged(name, outage.began_s, gap_s - PROMPT_S):
+    if was_waiting(logs, name, first.at_s) or not _excludes_pause(logs, name, outage):
         return False
     # A whole log would show a pause or a restart. A process that runs also logs a link that breaks.
     if first.text("end") != "broken" and coverage.ran_until(name, outage.began_s) >= first.at_s + PROMPT_S:
@@ -157,6 +198,9 @@ def _judge(logs: Logs, outages: list[Outage]) -> Iterator[Finding]:
     for outage in outages:
         absent = [name for name in (outage.sender, outage.receiver) if not _ran(logs, name, outage)]
         (mute[absent[0]] if absent else proven).append(outage)
+    # A vote can be late for many reasons. It only shows how far a cut reaches that has other proof.
+    if all(one.events[0].text("leader") and logs.name(one.events[0].text("leader")) != one.sender for one in proven):
+        proven = []
     for name, missed in sorted(mute.items()):
         if not any(name in (one.sender, one.receiver) for one in proven):
             yield _without_log(logs, name, missed)
@@ -183,7 +227,9 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
     found = partial(
         Finding, began_s=began_s, ended_s=ended_s, events=events, members=involved, lasting="It still lasts."
     )
-    working = _working(logs, outages, began_s, ended_s)
+    # What arrives after the first new link says nothing about the fault.
+    healed_s = min([ended_s, *(one.at_s for one in events if is_link_up(one))])
+    working = _working(logs, outages, began_s, healed_s)
     one_way = {(sender, receiver) for sender, receiver in down - working if (receiver, sender) in working}
     if one_way and not any((receiver, sender) in down - working for sender, receiver in down - working):
         senders, receivers = (sorted({link[end] for link in one_way}) for end in (0, 1))

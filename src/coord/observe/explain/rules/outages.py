@@ -41,6 +41,12 @@ def is_link_up(event: Event) -> bool:
     return event.name in LINK_UP or (event.name == "peer.link.failed" and event.text("ended_by") == "event")
 
 
+def link_of(logs: Logs, event: Event) -> tuple[str, str]:
+    """Return the member that dials the link of an event, and the one that accepts it."""
+    is_inbound = event.name == "peer.link.accepted" or event.text("direction") == "in"
+    return (logs.other(event), event.node) if is_inbound else (event.node, logs.other(event))
+
+
 def _began_s(event: Event) -> float:
     if event.name == "peer.link.lost":
         if event.text("end") != "silent":
@@ -71,9 +77,8 @@ def link_outages(logs: Logs) -> Iterator[Outage]:
     down: dict[tuple[str, str, str], Outage] = {}
     accepted_s: dict[tuple[str, str], float] = {}
     for event in logs.named("peer.link.lost", "peer.link.failed", *LINK_UP):
-        is_inbound = event.name == "peer.link.accepted" or event.text("direction") == "in"
-        node, other = event.node, logs.other(event)
-        link = (other, node) if is_inbound else (node, other)
+        node, other, link = event.node, logs.other(event), link_of(logs, event)
+        is_inbound = link[1] == node
         if is_link_up(event):
             if is_inbound:
                 accepted_s[link] = event.at_s
@@ -120,8 +125,8 @@ def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     own = [one for one in soon if one.node == node]
     heard = {logs.name(one.text("voter")) for one in own if one.text("voter")} - {node}
     is_alone = own and not heard and not any(one.name in LEADER_KNOWN for one in soon)
-    # An answer with a higher term counts as no vote.
-    terms = logs.named("raft.term.advanced", since_s=at_s, until_s=at_s + PROMPT_S)
+    # An answer with a higher term counts as no vote, nor does one after the end of the election.
+    terms = logs.named("raft.term.advanced", "raft.election.lost", since_s=at_s, until_s=at_s + PROMPT_S)
     is_alone = is_alone and not any(one.node == node for one in terms)
     if is_alone and lost.text("reason") != _SUSPECTED and logs.coverage.is_whole(node, at_s, at_s + PROMPT_S):
         later = logs.named("raft.vote.received", since_s=at_s, until_s=at_s + PROMPT_S)
@@ -147,7 +152,9 @@ def raft_outages(logs: Logs) -> Iterator[Outage]:
     for event in logs.named("raft.quorum.lost", "raft.leader.lost"):
         node, at_s = event.node, event.at_s
         if event.name == "raft.quorum.lost":
-            unheard = logs.voters(at_s) - {node, *map(logs.name, event.texts("heard"))}
+            heard = set(map(logs.name, event.texts("heard")))
+            # An id without a name may be that of any member.
+            unheard = logs.voters(at_s) - {node, *heard} if heard <= logs.voters(at_s) | logs.nodes else set()
         elif event.text("reason").startswith("no leader was heard"):
             leader = logs.name(event.text("leader"))
             # A leader that has stepped down or restarted sends nothing, although its links work.

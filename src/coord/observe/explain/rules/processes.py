@@ -7,11 +7,10 @@ from math import inf
 from typing import Final
 
 from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
-from coord.observe.explain.event import HOST_ENDED, Event, span
+from coord.observe.explain.event import ERRORS, HOST_ENDED, Event, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.directories import lost_disks, rollbacks
 from coord.observe.explain.rules.downtimes import (
-    ERRORS,
     FAREWELLS,
     GONE,
     STALLS,
@@ -26,6 +25,7 @@ from coord.observe.explain.rules.outages import LINK_UP, PROMPT_S, is_link_up, s
 
 _MISSED_S_MIN: Final = 0.3
 """A quorum can give up a leader that is silent for so long."""
+_SHUTDOWN_S: Final = 2.0
 _FINISHED: Final = "node.shutdown.finished"
 _DIED: Final = "died without a shutdown"
 _ADD_LOG: Final = "Add the whole log of {0}."
@@ -56,6 +56,7 @@ def ended_processes(logs: Logs) -> Iterator[Finding]:
                 loss.began_s, loss.events = down.began_s, down.events + loss.events
                 loss.ended_s = max(loss.ended_s, down.ended_s)
                 downs.remove(down)
+            if is_same or is_near:
                 break
         yield loss
     yield from downs
@@ -75,6 +76,9 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
         began_s = first.at_s
     elif last_s < first.at_s:
         began_s = max(began_s, last_s)
+    if first.name == STARTED:
+        lived = logs.events_of(name, began_s, logs.coverage.run_at(name, first.at_s)[0] - 1e-6)
+        began_s = lived[-1].at_s if lived else began_s
     ups = logs.named(*LINK_UP, since_s=first.at_s - 0.5, until_s=first.at_s - 1e-6)
     linked_s = max((one.at_s for one in ups if logs.other(one) == name), default=first.at_s - 0.5)
     # A busy host closes the sockets of a dead process slowly. But a link that came up since is its successor's.
@@ -119,6 +123,7 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
     if "stop" in host or any(one.name == STOPS[0] for one in signs):
         return _stopped(logs, down)
     is_orderly = FAREWELLS[0] in farewells or any(one.name in STOPS for one in signs)
+    is_orderly |= bool(down.start and not host and _has_own_log(logs, down) and _follows_a_shutdown(logs, down.start))
     if (is_orderly or FAREWELLS[1] in farewells) and not host and _may_be_removed(logs, down):
         return "unknown", "{0} ended by itself. Cause unknown: it may have been stopped or removed.", _ADD_LOG
     if is_orderly:
@@ -128,11 +133,10 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
     died = f"The process of {{0}} {_DIED}."
     if exited := host.get("exit"):
         return "member_died", f"{died} systemd says: {exited.text('text').rstrip('.')}.", _LOOK_AT_HOST
-    if down.start and _has_own_log(logs, down) and _follows_a_shutdown(logs, down.start):
-        return _stopped(logs, down)
     # A process that stops in order says so in its log, and on each link that it has opened.
     is_abrupt = any((one.text("direction"), one.text("end")) == ("in", "broken") for one in proven)
-    if (is_abrupt or _has_own_log(logs, down)) and not any(one.text("reason") in FAREWELLS for one in told):
+    is_abrupt &= not farewells  # a process that dies closes no link in order
+    if (is_abrupt or _would_show_shutdown(logs, down)) and not any(one.text("reason") in FAREWELLS for one in told):
         return "member_died", died, _LOOK_AT_HOST
     what = "The port of {0} refused connections." if any(one.name == GONE for one in signs) else "{0} closed its links."
     what = "{0} was started again." if down.start else what
@@ -140,11 +144,12 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
 
 
 def _follows_a_shutdown(logs: Logs, start: Event) -> bool:
-    """Return whether the log of the process before has the end of its shutdown."""
-    since_s = logs.coverage.run_at(start.node, logs.coverage.run_at(start.node, start.at_s)[0] - 1e-6)[0]
-    steps = logs.named(_FINISHED, STARTED, since_s=since_s, until_s=start.at_s)
-    last_s = {one.name: one.at_s for one in steps if one.node == start.node and one is not start}
-    return last_s.get(_FINISHED, -inf) > last_s.get(STARTED, -inf)
+    """Return whether the log of the process before has a part of its shutdown."""
+    before_s = logs.coverage.run_at(start.node, start.at_s)[0] - 1e-6
+    since_s = max(logs.coverage.run_at(start.node, before_s)[0], logs.coverage.ran_since(start.node, before_s))
+    steps = logs.named(STOPS[0], _FINISHED, STARTED, since_s=since_s, until_s=start.at_s)
+    own = [one.name for one in steps if one.node == start.node and one is not start]
+    return bool(own) and own[-1] != STARTED
 
 
 def _has_own_log(logs: Logs, down: Downtime) -> bool:
@@ -152,8 +157,19 @@ def _has_own_log(logs: Logs, down: Downtime) -> bool:
     if not down.start or down.start.name != STARTED or down.skips_boots:
         return False
     before_s = logs.coverage.run_at(down.member, down.start.at_s)[0] - 1e-6
-    since_s = down.served_s if _was_waiting(logs, down.member, before_s) else before_s
+    since_s = down.served_s if was_waiting(logs, down.member, before_s) else before_s
     return logs.coverage.is_whole(down.member, min([since_s, *(one.at_s for one in down.signs)]), down.start.at_s)
+
+
+def _would_show_shutdown(logs: Logs, down: Downtime) -> bool:
+    """Return whether the log has more of the process than a moment, which could be a part of its shutdown."""
+    if not down.start or not _has_own_log(logs, down):
+        return False
+    # What took the lines of another member at that time may have taken the last ones of this process too.
+    if not down.signs and any(logs.coverage.is_in_gap(node, down.start.at_s) for node in logs.nodes):
+        return False
+    since_s = logs.coverage.ran_since(down.member, logs.coverage.run_at(down.member, down.start.at_s)[0] - 1e-6)
+    return since_s == -inf or logs.coverage.ran_until(down.member, since_s) > since_s + _SHUTDOWN_S
 
 
 def _is_confirmed(lost: Event, signs: list[Event]) -> bool:
@@ -165,14 +181,15 @@ def _may_be_removed(logs: Logs, down: Downtime) -> bool:
     """A removed member says the same farewell. But it is no voter, and its id never returns."""
     gone = next((one for one in down.signs if one.name == GONE), None)
     if gone is None:
-        return down.back is None
+        is_new = down.start is not None and down.start.number("boot") == 1
+        return down.back is None or is_new or logs.was_ever_removed(down.member)
     member, later = gone.text("member"), logs.named(*LINK_UP, "peer.link.failed", since_s=gone.at_s)
     is_back = any(is_link_up(one) and one.text("member") == member for one in later)
     is_voter = logs.knows_voters(gone.at_s, among=member) and not logs.is_removed(down.member, gone.at_s, slack_s=10)
     return not is_back and not is_voter
 
 
-def _was_waiting(logs: Logs, name: str, at_s: float) -> bool:
+def was_waiting(logs: Logs, name: str, at_s: float) -> bool:
     """Return whether a process did not serve yet. It then logs no shutdown."""
     steps = logs.named(
         "node.process.started", "node.service.ready", since_s=logs.coverage.run_at(name, at_s)[0], until_s=at_s

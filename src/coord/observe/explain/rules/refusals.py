@@ -13,6 +13,8 @@ from coord.observe.explain.rules.outages import LINK_UP
 _PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-added", "other-name")
 _PASSING_S: Final = 10.0
 """These refusals are a part of each start or change of members, until all have the news."""
+_SILENT: Final = "no hello came"
+"""A cut or a pause of the caller causes this. It is listed among the warnings."""
 _TLS_ADVICE: Final = "Renew or replace that certificate, or add its CA to the CA file. Nodes read new files themselves."
 
 
@@ -70,7 +72,7 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
         near = logs.causes(_sides(logs, event), event.at_s)
         if cause := next((one for one in near if one.kind in ("disk_rollback", "disk_lost")), None):
             cause.events.append(event)
-        elif event not in told:
+        elif event not in told and not event.text("reason").startswith(_SILENT):
             by_code[event.text("code")].append(event)
     for code, events in by_code.items():
         for run in runs(events, 70, by_node=False):
@@ -79,24 +81,35 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             # With another cluster's data both sides refuse. The odd one is in most pairs.
             pairs = Counter(name for pair in set(map(frozenset, sides)) for name in pair)
             name = max(sorted({refused for refused, _ in sides}), key=pairs.__getitem__)
-            if _may_pass(logs, name, run):
+            if _may_pass(logs, name, run) or _may_be_old_hello(logs, name, run):
                 continue
             reason = next(one.text("reason") for one, side in zip(run, sides, strict=True) if side[0] == name)
             refusing = listed(sorted(by for one, by in sides if one == name))
             text = f"{refusing} refused {name} ({code}): {reason.rstrip('.')}."
             alone, remedy = frozenset({name}), "Mend what the refusal names."
+            away = frozenset() if code == "copied" else alone  # the member itself goes on beside its copy
             yield Finding("peer_refused", None if code == "malformed" else name, began_s, ended_s, text, "", run,
-                          alone, alone, lasting="It still lasts.", remedy=remedy)  # fmt: skip
+                          alone, away, lasting="It still lasts.", remedy=remedy)  # fmt: skip
+
+
+def _may_be_old_hello(logs: Logs, name: str, run: list[Event]) -> bool:
+    """A cut can hold up the hello of a process until its successor runs. It then looks like that of a copy."""
+    first = run[0]
+    if (first.name, first.text("code")) != ("peer.hello.refused", "copied") or count_of(run) > 1:
+        return False
+    links = logs.named(*LINK_UP, "peer.link.failed", since_s=first.at_s - 1, until_s=first.at_s + 1)
+    return any(logs.other(one) == name for one in links) or any(one.is_down for one in logs.causes([name], first.at_s))
 
 
 def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
     """Return whether refusals may only be a part of a change. They are then listed among the warnings."""
     first, code = run[0], run[0].text("code")
-    if (
-        code not in _PASSING
-        or _tls_reason(first)
-        or (code == "removed" and logs.is_removed(name, first.at_s - _PASSING_S))
-    ):
+    # A member that never had a link has a clock that nothing aligns. So the log with the refusal dates the removal.
+    recent = logs.events_of(first.node, first.at_s - _PASSING_S, first.at_s + _PASSING_S)
+    is_recent = any(one.name == "cluster.member.removed" for one in recent)
+    is_recent |= bool(logs.offsets) and first.node == name
+    is_long_gone = code == "removed" and not is_recent and logs.is_removed(name, first.at_s - _PASSING_S)
+    if code not in _PASSING or _tls_reason(first) or is_long_gone:
         return False
     # A condition's end is logged only when it has been quiet for `_PASSING_S`.
     known_s = (

@@ -47,7 +47,7 @@ def _follows_faults(logs: Logs, run: list[Event]) -> bool:
 
 def other_events(logs: Logs, since_s: float, until_s: float) -> Iterator[Finding]:
     """`warning` and `error`. They claim no cause."""
-    told = {event for finding in logs.findings for event in finding.events}
+    told = {event for finding in logs.findings for event in finding.events + finding.elections}
     left: dict[str, list[Event]] = defaultdict(list)
     for event in logs.events:
         is_wanted = event.at_s <= until_s and (event.at_s >= since_s or logs.end_of([event]) >= since_s)
@@ -69,7 +69,7 @@ def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
     meaning = CATALOGUE[name].meaning if name in CATALOGUE else "This release of coord does not know that event."
     if name in ("peer.hello.refused", "peer.link.refused"):
         # `refused_peers` has let it pass, but its text may ask to empty the directory of a healthy member.
-        meaning = "Starts and changes of members cause this for a moment. Follow its text only if it goes on."
+        meaning = "Starts, cuts and changes of members cause this for a moment. Follow its text only if it goes on."
     is_passing = name in SAYS and name != "client.connection.refused" and not _may_lack_quorum(logs, run[-1])
     is_passing |= name.startswith(_OF_FAULTS) and _follows_faults(logs, run)
     is_minor = (kind == "warning" and (is_passing or name.startswith(_COMMON))) or name == "peer.link.refused"

@@ -6,9 +6,9 @@ from collections import defaultdict
 from collections.abc import Iterator
 from math import inf
 
-from coord.observe.explain.event import HOST_ENDED, Event, counted
+from coord.observe.explain.event import ERRORS, HOST_ENDED, Event, counted
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.downtimes import ERRORS, STARTED, is_failed_start, next_sign_of_life
+from coord.observe.explain.rules.downtimes import STARTED, is_failed_start, next_sign_of_life
 from coord.observe.explain.rules.outages import LINK_UP
 
 

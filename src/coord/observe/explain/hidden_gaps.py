@@ -1,0 +1,78 @@
+"""Finds the gaps that the numbers of the lines do not show.
+
+Such a gap takes the last lines of a process, or the numbers of two processes fit by chance. It shows if something has
+happened that the node would have logged.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import defaultdict
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import Final
+
+from coord.limits import PEER_DIAL_TIMEOUT_S
+from coord.observe.explain.event import Event
+from coord.observe.explain.logs import AT, Logs
+
+Gap = tuple[Event, Event]
+"""The events of one node before and after it."""
+_ANSWER_S: Final = 0.05
+_STARTED: Final = "node.identity.loaded"
+
+
+def hidden_gaps(logs: Logs) -> Iterator[Gap]:
+    """Yield the gaps. The numbers may show some of them too."""
+    opened: dict[str, list[Event]] = defaultdict(list)
+    for event in logs.named("peer.link.opened"):
+        opened[logs.other(event)].append(event)
+    logs_terms = bool(logs.named("raft.term.advanced"))
+    for node in sorted(logs.nodes):
+        # The end of a condition has an earlier time than its line.
+        own = [one for one in logs.events_of(node) if one.seq and not one.is_end]
+        yield from _skipped_boots(own)
+        yield from _unlogged_starts(own, opened[node])
+        yield from _unlogged_links(own, opened[node])
+        if logs_terms:
+            yield from _unlogged_terms(own)
+
+
+def _skipped_boots(own: list[Event]) -> Iterator[Gap]:
+    boots: dict[str, float] = {}
+    restart: Gap | None = None
+    for before, event in pairwise([*own[:1], *own]):
+        if event.seq <= before.seq:
+            restart = before, event
+        if event.name == _STARTED:
+            directory, boot = event.text("incarnation"), event.number("boot")
+            if restart and boot > boots.get(directory, boot) + 1:
+                yield restart
+            boots[directory], restart = boot, None
+
+
+def _unlogged_starts(own: list[Event], opened: list[Event]) -> Iterator[Gap]:
+    starts = [one for one in own if one.name == _STARTED]
+    boots = {0, *(one.number("boot") for one in starts)}
+    for link in opened:
+        start, place = bisect_left(starts, link.at_s, key=AT), bisect_left(own, link.at_s - _ANSWER_S, key=AT)
+        if start and place < len(own) and link.number("boot") not in boots:
+            yield starts[start - 1], own[place]
+
+
+def _unlogged_terms(own: list[Event]) -> Iterator[Gap]:
+    entered = {one.number("to_term") for one in own if one.name == "raft.term.advanced"}
+    entered |= {one.term for one in own if one.name == "raft.election.started" and one.line.get("pre") is False}
+    for before, after in pairwise(one for one in own if one.term):
+        if before.term < after.term and after.term not in entered:
+            yield before, after
+        entered.add(before.term)
+
+
+def _unlogged_links(own: list[Event], opened: list[Event]) -> Iterator[Gap]:
+    accepted_s = [one.at_s for one in own if one.name == "peer.link.accepted"]
+    for link in opened:
+        place = bisect_left(own, link.at_s, key=AT)
+        first = bisect_left(accepted_s, link.at_s - PEER_DIAL_TIMEOUT_S)
+        if 0 < place < len(own) and first == bisect_right(accepted_s, link.at_s + 1):
+            yield own[place - 1], own[place]

@@ -1,0 +1,382 @@
+"""Logs that suggest more than they prove. `coord explain` must not say it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from coord.observe.explain.event import show_time
+
+from .test_explain_evidence import Line, kinds, read
+
+IDS = {"n1": "a", "n2": "b", "n3": "c"}
+UNHEARD = "no leader was heard for an election timeout"
+
+
+class Story:
+    """Lines at chosen times. All members start at 0 s, and n1 leads."""
+
+    def __init__(self, size: int = 2) -> None:
+        self.lines: list[Line] = []
+        self.seq: dict[str, int] = {}
+        self.names = list(IDS)[:size]
+        for name in self.names:
+            self.start(0, name, boot=1)
+        self.say(0.1, "n1", "raft.election.won")
+        for name in self.names[1:]:
+            self.say(0.1, name, "raft.leader.found", leader="a")
+
+    def say(self, at_s: float, node: str, event: str, about: str = "", **fields: Any) -> None:
+        self.seq[node] += 1
+        frame = {"ts": show_time(1000 + at_s), "node": node, "event": event, "seq": self.seq[node], "cluster": "c1"}
+        other = {"name": about, "member": IDS[about]} if about else {}
+        self.lines.append({**frame, "term": 1, "role": "follower", **other, **fields})
+
+    def start(self, at_s: float, node: str, **identity: Any) -> None:
+        self.seq[node] = 0
+        early: dict[str, Any] = {"cluster": "0", "role": "", "term": 0}
+        self.say(at_s, node, "node.process.started", **early)
+        self.say(at_s, node, "node.identity.loaded", **early | {"member": IDS[node], "incarnation": node} | identity)
+        self.say(at_s, node, "raft.state.restored", voters=[IDS[name] for name in self.names])
+        self.say(at_s, node, "node.service.ready")
+
+    def link(self, at_s: float, node: str, other: str, **fields: Any) -> None:
+        for event in ("peer.link.opened", "peer.link.accepted"):
+            self.say(at_s, node, event, other, **{"boot": 1} | fields)
+
+    def go_on(self, at_s: float) -> None:
+        for name in self.names:
+            self.say(at_s, name, "wal.segment.rolled")
+
+    def lose_log(self, node: str) -> None:
+        self.lines = [line for line in self.lines if line["node"] != node]
+
+    @property
+    def kinds(self) -> list[str]:
+        return [one.kind for one in read(self.lines)[0]]
+
+    @property
+    def text(self) -> str:
+        incidents, explainer = read(self.lines)
+        return " ".join([*explainer.unseen, *explainer.notes, *(one.summary for one in incidents)])
+
+
+def test_a_restart_within_one_tick_of_the_clock_is_over() -> None:
+    story = Story(1)
+    story.say(10, "n1", "node.process.failed", error="DiskError")
+    story.start(10, "n1", boot=2)
+    assert [(one.kind, one.ended_s) for one in read(story.lines)[0]] == [("member_died", 1010)]
+
+
+@pytest.mark.parametrize(("error", "kind"), [("DiskError", "member_died"), ("ConfigError", "start_failed")])
+def test_a_low_number_does_not_prove_that_a_process_never_served(error: str, kind: str) -> None:
+    story = Story(1)
+    story.say(10, "n1", "node.process.failed", error=error)
+    assert kinds(read(story.lines[-1:])[0]) == [(kind, "n1")]
+
+
+def test_a_vote_that_a_cut_held_up_moves_no_clock() -> None:
+    story = Story()
+    story.say(10, "n1", "raft.election.started", pre=False, term=2)
+    story.say(10, "n1", "raft.election.won", term=2)
+    story.say(12, "n2", "raft.vote.granted", pre=False, term=2)
+    story.say(12, "n2", "raft.leader.found", leader="a", term=2)
+    assert "clock" not in story.text
+
+
+def test_the_links_of_a_successor_with_the_same_name_move_no_clock() -> None:
+    story = Story()
+    story.link(1, "n2", "n1")
+    story.link(8, "n1", "n2", member="f")
+    assert "clock" not in story.text
+
+
+def test_a_new_member_is_aligned_before_its_name_is_known() -> None:
+    story = Story()
+    story.lose_log("n2")
+    story.start(200, "n2", boot=1)
+    story.link(201, "n2", "n1")
+    story.say(1, "n1", "peer.link.opened", "n2", boot=1, name="")
+    story.say(1, "n1", "peer.link.accepted", "n2", boot=1)
+    assert "The clock of n2 is 3 min ahead." in story.text
+
+
+@pytest.mark.parametrize("sign", ["boot", "term", "link", "start"])
+def test_a_gap_is_found_although_the_numbers_fit(sign: str) -> None:
+    story = Story()
+    story.say(5, "n1", "raft.term.advanced", to_term=2)
+    if sign == "link":
+        story.link(10, "n1", "n2")
+    if sign == "start":
+        story.link(10, "n2", "n1")
+        story.link(10, "n1", "n2", boot=7)
+    story.say(20, "n2", "raft.leader.found", leader="a", term=1 + (sign == "term"))
+    story.start(30, "n2", boot=2 + (sign == "boot"))
+    assert "The log of n2 may lack lines" in story.text
+
+
+def test_a_log_that_ends_as_its_process_wakes_up_proves_no_cut() -> None:
+    story = Story()
+    story.say(9.1, "n2", "raft.configuration.applied")
+    story.say(12, "n1", "peer.link.lost", "n2", direction="out", end="silent")
+    story.say(14, "n2", "peer.link.lost", "n1", direction="in", end="broken")
+    story.link(14, "n1", "n2")
+    assert story.kinds == ["unknown"]
+
+
+def test_a_member_that_has_just_started_is_not_cut_off() -> None:
+    story = Story()
+    story.lose_log("n2")
+    story.start(10, "n2", boot=2)
+    story.say(11.1, "n1", "raft.quorum.lost", heard=["a"])
+    story.go_on(30)
+    assert "partition" not in story.kinds
+
+
+def test_members_that_refuse_each_other_are_not_cut_off() -> None:
+    story = Story()
+    story.say(10.5, "n1", "peer.link.refused", "n2", code="returning")
+    story.say(11, "n1", "raft.quorum.lost", heard=["a"])
+    story.go_on(30)
+    assert "partition" not in story.kinds
+
+
+def test_a_voter_without_a_known_name_may_be_the_one_that_seems_unheard() -> None:
+    story = Story()
+    story.say(11, "n1", "raft.quorum.lost", heard=["a", "f"])
+    story.go_on(30)
+    assert "partition" not in story.kinds
+
+
+def test_a_link_that_ended_for_another_reason_proves_no_direction() -> None:
+    story = Story()
+    story.say(12, "n1", "peer.link.lost", "n2", direction="out", end="silent")
+    story.say(12.1, "n2", "peer.link.lost", "n1", direction="out", end="local")
+    story.link(15, "n1", "n2")
+    story.link(15, "n2", "n1")
+    assert story.kinds == ["partition"]
+
+
+def test_an_answer_that_was_logged_only_once_proves_no_direction() -> None:
+    story = Story()
+    story.say(11, "n1", "raft.quorum.lost", heard=["a"])
+    story.say(12, "n1", "raft.vote.received", voter="b")
+    story.say(12, "n2", "raft.vote.refused", candidate="a")
+    story.say(12.02, "n1", "raft.election.started")
+    story.go_on(30)
+    assert story.kinds == ["partition"]
+
+
+def test_later_elections_neither_prove_that_a_fault_lasts_nor_are_its_cost() -> None:
+    story = Story()
+    story.say(11, "n1", "raft.quorum.lost", heard=["a"])
+    story.say(12, "n2", "raft.election.won", term=2)
+    story.say(50, "n2", "raft.election.won", term=3)
+    story.seq["n1"] += 5
+    story.go_on(60)
+    assert "do not show whether this is over" in story.text
+    assert "2 times" not in story.text
+
+
+def test_a_handover_does_not_explain_the_election_before_it() -> None:
+    story = Story()
+    story.say(10, "n1", "raft.election.won", term=2)
+    story.say(10.2, "n1", "node.shutdown.started", term=2)
+    story.say(10.2, "n1", "raft.transfer.started", term=2)
+    assert "elected again" not in story.text
+
+
+def test_a_member_behind_a_cut_may_have_run_until_it_was_missed() -> None:
+    story = Story(3)
+    story.lose_log("n3")
+    story.say(9, "n1", "wal.segment.rolled")
+    story.say(10, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    for name in ("n1", "n3"):
+        story.say(12, "n2", "peer.link.lost", name, direction="in", end="silent")
+    story.start(12.2, "n1", boot=2)
+    story.say(12.3, "n2", "raft.leader.found", leader="c", term=2)
+    assert "quorum_lost" not in story.kinds
+
+
+def test_the_end_of_a_shutdown_may_be_that_of_a_removal() -> None:
+    story = Story(1)
+    story.lose_log("n1")
+    story.say(10, "n1", "node.shutdown.finished")
+    story.start(20, "n1", boot=1, incarnation="new")
+    assert story.kinds == ["unknown"]
+
+
+def test_a_shutdown_before_a_gap_is_not_that_of_the_next_process() -> None:
+    story = Story(1)
+    story.lose_log("n1")
+    story.say(10, "n1", "node.shutdown.finished")
+    story.seq["n1"] += 5
+    story.go_on(15)
+    story.start(20, "n1", boot=3)
+    assert story.kinds == ["unknown"]
+
+
+def test_a_process_did_not_die_before_its_last_line() -> None:
+    story = Story()
+    story.say(5, "n1", "peer.link.lost", "n2", direction="out", end="peer")
+    story.seq["n2"] += 5
+    for at_s in (10, 20):
+        story.say(at_s, "n2", "raft.configuration.applied")
+    story.start(30, "n2", boot=2)
+    assert [one.began_s >= 1020 for one in read(story.lines)[0] if one.kind == "member_died"] == [True]
+
+
+def test_a_process_that_began_its_shutdown_did_not_die_without_one() -> None:
+    story = Story()
+    story.link(1, "n1", "n2", member="f")
+    story.say(10, "n2", "node.shutdown.started", reason="this member was removed")
+    story.link(10.1, "n2", "n1")
+    story.link(10.1, "n1", "n2")
+    story.start(11, "n2", boot=1, incarnation="new")
+    assert "member_died" not in story.kinds
+
+
+def test_a_caller_that_said_nothing_was_not_refused_for_a_fault() -> None:
+    story = Story()
+    story.say(10, "n1", "peer.hello.refused", code="malformed", reason="no hello came within 2 s")
+    incidents, explainer = read(story.lines)
+    assert (incidents, kinds(explainer.warnings)) == ([], [("warning", "n1")])
+
+
+def test_a_follower_that_has_lost_its_leader_proves_no_direction() -> None:
+    story = Story()
+    story.say(10.5, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(12, "n2", "peer.link.lost", "n1", direction="out", end="silent")
+    story.link(12.3, "n1", "n2")
+    story.link(12.3, "n2", "n1")
+    story.go_on(30)
+    assert story.kinds == ["partition"]
+
+
+def test_a_late_vote_alone_is_no_cut() -> None:
+    story = Story(3)
+    story.lose_log("n1")
+    story.say(10, "n2", "raft.leader.lost", leader="a", reason=UNHEARD)
+    story.say(10, "n2", "raft.election.started", pre=True)
+    story.say(30, "n2", "wal.segment.rolled")
+    story.say(30, "n3", "wal.segment.rolled")
+    assert story.kinds == ["unknown"]
+
+
+def test_a_process_that_waits_for_its_cluster_is_not_cut_off() -> None:
+    story = Story()
+    story.lines = [line for line in story.lines if line["node"] == "n1" or line["seq"] <= 2]
+    story.seq["n2"] = 2
+    story.say(11, "n1", "raft.quorum.lost", heard=["a"])
+    story.go_on(30)
+    assert story.kinds == ["unknown"]
+
+
+def test_a_member_whose_copy_is_refused_still_counts_for_the_quorum() -> None:
+    story = Story()
+    story.say(5, "n1", "peer.hello.refused", "n2", code="copied", began=True)
+    story.say(11, "n1", "raft.quorum.lost", heard=["a"])
+    story.go_on(14)
+    assert story.kinds == ["peer_refused", "partition"]
+
+
+@pytest.mark.parametrize(("last_index", "kind"), [(8, "disk_rollback"), (9, "member_died")])
+def test_a_log_that_is_shorter_than_its_store_once_was_is_a_rollback(last_index: int, kind: str) -> None:
+    story = Story(1)
+    story.say(5, "n1", "snapshot.file.finished", index=9)
+    story.start(10, "n1", boot=2)
+    story.lines[-2]["last_index"] = last_index
+    assert story.kinds == [kind]
+
+
+def test_a_state_that_is_restored_a_second_time_is_of_another_process() -> None:
+    story = Story(1)
+    story.say(10, "n1", "raft.state.restored", term=0)
+    assert story.kinds == []
+
+
+def test_a_link_that_is_closed_in_order_refutes_a_death() -> None:
+    story = Story()
+    story.say(10, "n1", "peer.link.lost", "n2", direction="in", end="broken")
+    story.say(10.2, "n1", "peer.link.lost", "n2", direction="out", end="peer")
+    story.say(10.2, "n1", "peer.process.gone", "n2")
+    assert story.kinds == ["unknown"]
+
+
+def test_a_death_that_nobody_saw_is_doubted_where_another_log_has_a_gap() -> None:
+    story = Story()
+    story.seq["n1"] += 5
+    story.start(10, "n2", boot=2)
+    story.go_on(20)
+    assert story.kinds == ["unknown"]
+
+
+def test_writes_may_have_gone_on_in_a_term_that_no_log_shows() -> None:
+    story = Story(3)
+    story.say(10, "n1", "loop.wake.delayed", ms=1000)
+    story.say(10, "n1", "raft.leader.lost", leader="a")
+    story.seq["n2"] += 5
+    story.say(15, "n2", "raft.election.won", term=3)
+    story.go_on(20)
+    assert "Writes paused" not in story.text
+
+
+def test_an_election_tells_of_voters_whose_change_is_in_a_gap() -> None:
+    story = Story()
+    story.seq["n1"] += 5
+    story.say(10, "n2", "raft.election.started", voters=["a", "b", "c"])
+    story.say(30, "n1", "loop.wake.delayed", ms=5000)
+    story.go_on(40)
+    assert story.kinds == ["member_paused"]
+
+
+def test_the_clock_of_a_removed_member_does_not_date_its_refusal() -> None:
+    story = Story()
+    story.say(10, "n2", "node.membership.ended", "n2")
+    story.say(80, "n1", "cluster.member.removed", "n2")
+    story.say(80.1, "n1", "peer.hello.refused", "n2", code="removed")
+    assert story.kinds == []
+
+
+def test_news_that_arrives_after_a_cut_proves_no_direction() -> None:
+    story = Story()
+    for direction in ("in", "out"):
+        story.say(12, "n1", "peer.link.lost", "n2", direction=direction, end="silent")
+    story.say(12.1, "n2", "peer.link.lost", "n1", direction="in", end="broken")
+    for at_s, dialer, other in ((12.1, "n1", "n2"), (14, "n2", "n1")):
+        story.say(at_s, dialer, "peer.link.opened", other)
+        story.say(at_s, other, "peer.link.accepted", dialer)
+    assert story.kinds == ["partition"]
+
+
+def test_old_voters_that_a_member_replays_before_a_gap_cost_no_quorum() -> None:
+    story = Story(3)
+    story.say(5, "n2", "raft.configuration.applied", voters=["a", "b"])
+    story.seq["n2"] += 5
+    story.say(30, "n1", "loop.wake.delayed", ms=5000)
+    story.go_on(40)
+    assert story.kinds == ["member_paused"]
+
+
+def test_other_voters_at_its_end_do_not_prove_a_lost_quorum() -> None:
+    story = Story()
+    story.seq = {"n1": 50, "n2": 50}
+    story.say(29, "n2", "raft.configuration.applied", voters=["a", "b", "c"])
+    story.say(30, "n1", "loop.wake.delayed", ms=5000)
+    story.go_on(40)
+    assert story.kinds == ["member_paused"]
+
+
+def test_a_hello_that_arrives_after_a_restart_proves_no_copy() -> None:
+    story = Story()
+    story.start(10, "n2", boot=2)
+    story.say(10.1, "n1", "peer.hello.refused", "n2", code="copied")
+    assert story.kinds == ["member_died"]
+
+
+def test_a_founder_that_never_logged_its_cluster_is_not_of_a_later_one() -> None:
+    story = Story(1)
+    story.lines = [line | {"cluster": "0", "term": 0} for line in story.lines]
+    story.start(20, "n1", boot=1, incarnation="new")
+    assert story.kinds == []
