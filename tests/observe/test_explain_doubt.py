@@ -369,9 +369,10 @@ def test_other_voters_at_its_end_do_not_prove_a_lost_quorum() -> None:
 
 
 def test_a_hello_that_arrives_after_a_restart_proves_no_copy() -> None:
-    story = Story()
+    story = Story(3)
     story.start(10, "n2", boot=2)
-    story.say(10.1, "n1", "peer.hello.refused", "n2", code="copied")
+    for name in ("n1", "n3"):
+        story.say(10.1, name, "peer.hello.refused", "n2", code="copied")
     assert story.kinds == ["member_died"]
 
 

@@ -95,7 +95,8 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
 def _may_be_old_hello(logs: Logs, name: str, run: list[Event]) -> bool:
     """A cut can hold up the hello of a process until its successor runs. It then looks like that of a copy."""
     first = run[0]
-    if (first.name, first.text("code")) != ("peer.hello.refused", "copied") or count_of(run) > 1:
+    is_one_moment = all(one.name == "peer.hello.refused" and one.at_s < first.at_s + 1 for one in run)
+    if first.text("code") != "copied" or not is_one_moment:
         return False
     links = logs.named(*LINK_UP, "peer.link.failed", since_s=first.at_s - 1, until_s=first.at_s + 1)
     return any(logs.other(one) == name for one in links) or any(one.is_down for one in logs.causes([name], first.at_s))
