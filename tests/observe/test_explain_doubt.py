@@ -322,6 +322,16 @@ def test_writes_may_have_gone_on_in_a_term_that_no_log_shows() -> None:
     assert "Writes paused" not in story.text
 
 
+def test_a_death_is_not_blamed_for_an_election_after_terms_that_no_log_shows() -> None:
+    story = Story(3)
+    story.say(10, "n1", "node.process.failed", error="DiskError")
+    story.say(10, "n2", "raft.leader.lost", leader="a")
+    story.seq["n2"] += 5
+    story.say(15, "n2", "raft.election.won", term=4)
+    assert story.kinds == ["member_died"]
+    assert "took over" not in story.text
+
+
 def test_an_election_tells_of_voters_whose_change_is_in_a_gap() -> None:
     story = Story()
     story.seq["n1"] += 5

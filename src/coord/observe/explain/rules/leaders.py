@@ -121,12 +121,6 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
     if not (elected.name == LEADER_KNOWN[1] or is_prompt):
         return ""
     lost = [one for one in lost if logs.coverage.whole_until(one.node, one.at_s) >= elected.at_s - PROMPT_S]
-    # A term in between may have had a leader. The next one has followed it, if it committed anything.
-    lost = [
-        one
-        for one in lost
-        if one.term + 1 >= elected.term or logs.coverage.is_whole(elected.node, one.at_s, elected.at_s)
-    ]
     # The old leader could commit until it, or half of the voters, had given up.
     starts = sorted(map(unheard_since_s, lost))[(len(logs.voters(elected.at_s)) - 1) // 2 :]
     starts += [unheard_since_s(one) for one in lost if one.node == old]
@@ -153,11 +147,10 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
         events = [one for one in events if event.term - 3 <= one.term <= event.term]
         lost = [one for one in events if one.name == "raft.leader.lost" and one.at_s <= event.at_s]
         # A member that lost the leader and found it again has no part in this change.
-        lost = list({one.node: one for one in lost}.values())
-        is_next = before and (
-            before.term + 1 == event.term or logs.coverage.is_whole(event.node, before.at_s, event.at_s)
-        )
-        old = _leader(logs, before) if before and is_next else logs.name(lost[-1].text("leader")) if lost else ""
+        lost = [one for one in {one.node: one for one in lost}.values() if _is_next(logs, one, event)]
+        old = logs.name(lost[-1].text("leader")) if lost else ""
+        if before and _is_next(logs, before, event):
+            old = _leader(logs, before)
         if not old or (before and before.term >= event.term):
             continue
         lost_s = max((one.at_s for one in lost), default=event.at_s)
@@ -185,6 +178,11 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
             advice = f"Add the logs of all members, above all that of {old}."
             summary = f"{change} Cause unknown."
             yield Finding("unknown", None, lost[0].at_s, event.at_s, summary, advice, events)
+
+
+def _is_next(logs: Logs, earlier: Event, elected: Event) -> bool:
+    """Return whether no gap can hide a term with another leader between two events."""
+    return earlier.term + 1 >= elected.term or logs.coverage.is_whole(elected.node, earlier.at_s, elected.at_s)
 
 
 def _is_current(logs: Logs, fault: Finding, at_s: float) -> bool:
