@@ -222,7 +222,8 @@ def clone_error(member: int, responder: Responder) -> str:
     return (
         f"member {member:x} lives at {responder.url}, and this process runs on a copy of its data directory: stop it; "
         "to make this host a member of its own, empty its --data-dir and add it with 'coord member add'; if the "
-        f"member is to move here, stop the other one first and use 'coord member update {member:x} --peer-urls=…'"
+        f"member is to move here, stop the other one first and use 'coord member update {member:x} --peer-urls=…'; "
+        f"leave the data at {responder.url} as it is"
     )
 
 
