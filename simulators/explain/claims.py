@@ -42,7 +42,7 @@ _LATE_S: Final = 1.0
 _PAUSE_ERROR_S: Final = 1.0
 _OVER_S: Final = 12.0
 """Members log the end of a condition when it has been quiet for ten seconds."""
-_LASTING: Final = re.compile("It still lasts|It is not back|No write succeeds")
+_LASTING: Final = re.compile("It still lasts|No end is logged|It is not back|No write succeeds")
 
 
 def facts_behind(incident: Incident, truth: Truth) -> list[Fact]:

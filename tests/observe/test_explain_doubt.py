@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from coord.node.identity.hello_check import clone_error
 from coord.observe.explain.event import show_time
 
 from .test_explain_evidence import Line, kinds, read
@@ -391,3 +393,55 @@ def test_a_founder_that_never_logged_its_cluster_is_not_of_a_later_one() -> None
     story.lines = [line | {"cluster": "0", "term": 0} for line in story.lines]
     story.start(20, "n1", boot=1, incarnation="new")
     assert story.kinds == []
+
+
+def test_a_second_start_beside_an_idle_member_asks_for_nothing() -> None:
+    story = Story()
+    story.seq["n1"] = 0
+    story.say(10, "n1", "node.process.started", cluster="0", role="")
+    story.say(10, "n1", "node.process.failed", cluster="0", role="", error="/d is in use by process 7: stop it")
+    (second,) = read(story.lines)[0]
+    assert (second.ended_s, second.advice) == (1010, "Leave that one and its data alone, if it serves.")
+
+
+def test_the_end_of_a_copy_is_no_death_of_an_idle_member() -> None:
+    story = Story()
+    story.start(10, "n2", boot=2)
+    story.say(11, "n2", "node.process.failed", error=clone_error(11, SimpleNamespace(url="http://n2")))
+    assert story.kinds == ["start_failed"]
+    assert "Another process of n2 ran" in story.text
+
+
+def test_a_removed_member_that_starts_is_not_back() -> None:
+    story = Story(3)
+    story.say(10, "n3", "node.process.failed", error="DiskError")
+    story.say(15, "n1", "cluster.member.removed", "n3")
+    story.start(20, "n3", boot=2)
+    assert "was back" not in story.text
+    assert "Then n3 was removed." in story.text
+
+
+def test_a_long_time_without_a_leader_shows_also_where_a_gap_hides_its_cause() -> None:
+    story = Story(3)
+    story.say(10, "n1", "node.process.failed", error="DiskError")
+    story.seq["n3"] += 5
+    story.say(12, "n3", "cluster.leader.missing", ms=1000, missing=["n1"], began=True)
+    ended = {"condition": "cluster.leader.missing", "began_seq": story.seq["n3"], "count": 18, "lasted_ms": 18000}
+    story.say(30, "n3", "log.condition.ended", ms=19000, missing=["n1"], **ended)
+    assert "cluster.leader.missing 18 times" in story.text
+
+
+def test_a_founder_was_not_added_also_if_the_founding_is_cut_off() -> None:
+    story = Story()
+    story.say(0.2, "n2", "raft.state.restored", term=0, voters=["a", "b"])
+    story.say(1, "n1", "cluster.member.added", "n2", role="leader")
+    assert read(story.lines)[1].changes == []
+
+
+def test_a_witness_that_died_does_not_vouch_for_the_leader() -> None:
+    story = Story(3)
+    story.say(10, "n2", "node.shutdown.started")
+    story.start(30, "n2", boot=2)
+    story.start(40, "n3", boot=2)
+    story.lose_log("n1")
+    assert "did not change" not in story.text

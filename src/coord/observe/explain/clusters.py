@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import re
+from bisect import bisect_left, bisect_right
 from collections import defaultdict
+from itertools import pairwise
 from math import inf
+from operator import attrgetter
 from typing import Final
 
 from attrs import define, evolve, field
 
 from coord.observe.explain.coverage import Run
-from coord.observe.explain.event import Event
+from coord.observe.explain.event import ERRORS, Event, level_of
 from coord.observe.explain.fields import read_cluster
 
+_LOGGED: Final = attrgetter("logged_s")
 _RESTORED_REVISION_MIN: Final = 10**9
 """S27: a restore raises the revision by so much."""
+_BESIDE_ITS_MEMBER: Final = re.compile(r"is in use by process \w+: |runs on a copy of its data directory")
 
 
 @define
@@ -48,7 +54,7 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
     ids = {run: run.cluster or only_cluster(run.node, directories.get(run, "")) for run in runs}
     _forget_outlived(ids, {run for run in runs if directories.get(run) and known[run.node, directories[run]]})
     # A founder on another directory than that of the cluster's member has begun another cluster.
-    founders = {run for one, run in run_of.items() if _founds(one) and run in directories and not run.cluster}
+    founders = {run for one, run in run_of.items() if founds(one) and run in directories and not run.cluster}
     ids |= {run: "" for run in founders if known[run.node, ""] and not known[run.node, directories[run]]}
     for before, run, after in zip(runs, runs[1:], runs[2:], strict=False):
         if not ids[run] and before.node == after.node and ids[before] == ids[after]:
@@ -61,11 +67,38 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
     for event in events:
         cluster = event.cluster or (ids[run_of[event]] if event in run_of else only_cluster(event.node))
         clusters[cluster].events.append(event)
+    for one in clusters.values():
+        _drop_second_processes(one)
     _find_restores(clusters)
     return dict(clusters)
 
 
-def _founds(event: Event) -> bool:
+def ends_second_process(event: Event) -> bool:
+    """Return whether a process says that its member runs already. An idle member logs nothing that would show it."""
+    return event.name in ERRORS and bool(_BESIDE_ITS_MEMBER.search(event.text("error")))
+
+
+def _drop_second_processes(cluster: Cluster) -> None:
+    """Keep only their warnings and errors. Their other lines would read as a restart of the member."""
+    ends = {(one.node, one.logged_s, one.seq) for one in cluster.events if ends_second_process(one)}
+    second = {
+        run
+        for run in cluster.runs
+        if (run.node, run.stretches[-1].last_s, run.stretches[-1].last_seq) in ends
+        and all(one.last_seq + 1 == later.first_seq for one, later in pairwise(run.stretches))
+    }
+    lines: set[Event] = set()
+    for run in second:
+        first, last = run.stretches[0], run.stretches[-1]
+        begin = bisect_left(cluster.events, first.first_s, key=_LOGGED)
+        during = cluster.events[begin : bisect_right(cluster.events, last.last_s, key=_LOGGED)]
+        lines.update(one for one in during if one.node == run.node and first.first_seq <= one.seq <= last.last_seq)
+    cluster.runs = [run for run in cluster.runs if run not in second]
+    cluster.events = [one for one in cluster.events if one not in lines or level_of(one.name, one.line)]
+
+
+def founds(event: Event) -> bool:
+    """Return whether an event names the first voters of a cluster."""
     return event.name == "raft.state.restored" and not event.term and bool(event.texts("voters"))
 
 

@@ -51,6 +51,12 @@ def _costs(logs: Logs, finding: Finding) -> list[str]:
     began_s, ended_s = finding.began_s, finding.ended_s
     since_s = began_s - (finding.kind == "member_restarted")  # a leader hands over in the second before it stops
     witnesses = [one for one in logs.voters(began_s) - finding.away if logs.coverage.is_whole(one, since_s, ended_s)]
+    # The log of a member that died is whole too, but shows nothing of the time until its next start.
+    witnesses = [
+        one
+        for one in witnesses
+        if logs.coverage.ran_until(one, began_s) >= min(ended_s, began_s + 5, logs.coverage.last_s(one))
+    ]
     is_leaderless = any(one.kind == "quorum_lost" for one in logs.causes(finding.members, began_s))
     if is_leaderless or finding.is_unwitnessed or not witnesses:
         return []

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
+from coord.observe.explain.clusters import founds
 from coord.observe.explain.event import Event, listed
 from coord.observe.explain.logs import Finding, Logs
 
@@ -33,7 +34,7 @@ def _is_news(logs: Logs, event: Event) -> bool:
 
 def member_changes(logs: Logs) -> Iterator[Finding]:
     """`cluster_founded`, `member_added`, `member_promoted`, `member_updated` and `member_removed`."""
-    founders: list[str] = []
+    founders = next((one.texts("voters") for one in logs.named("raft.state.restored") if founds(one)), [])
     for event in logs.named("cluster.identity.created")[:1]:
         founders = event.texts("members")
         names = frozenset(map(logs.name, founders))

@@ -10,6 +10,7 @@ from typing import Final
 from attrs import define, field
 
 from coord.observe.event_spec import LONG_STALL_S
+from coord.observe.explain.clusters import ends_second_process
 from coord.observe.explain.event import ERRORS, HOST_ENDED, Event
 from coord.observe.explain.logs import Logs
 from coord.observe.explain.rules.outages import LINK_UP, is_link_up
@@ -39,7 +40,7 @@ class Downtime:
 
 def is_failed_start(logs: Logs, event: Event) -> bool:
     """Return whether an event tells the end of a process that never served."""
-    if event.name == HOST_ENDED and event.line.get("is_start") is True:
+    if ends_second_process(event) or (event.name == HOST_ENDED and event.line.get("is_start") is True):
         return True
     return event.name in (*ERRORS, HOST_ENDED) and logs.is_starting(event)
 

@@ -94,6 +94,8 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     ended_s = down.back.at_s if down.back else inf if down.start else next_sign_of_life(logs, name, events[-1].at_s)
     if is_unwitnessed:
         cause += " No log shows when it ended, so the time is that of its return."
+    elif down.back and logs.is_removed(name, ended_s, slack_s=0):
+        ended_s = inf  # `Logs.add` ends it with the removal
     elif down.back and _has_own_log(logs, down) and logs.is_unbroken(events):
         cause += f" It was back after {span(ended_s - began_s)}."
     elif ended_s < inf:

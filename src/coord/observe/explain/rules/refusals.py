@@ -88,8 +88,9 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             text = f"{refusing} refused {name} ({code}): {reason.rstrip('.')}."
             alone, remedy = frozenset({name}), "Mend what the refusal names."
             away = frozenset() if code == "copied" else alone  # the member itself goes on beside its copy
+            lasting = "It still lasts." if away else "No end is logged."  # a copy ends by itself
             yield Finding("peer_refused", None if code == "malformed" else name, began_s, ended_s, text, "", run,
-                          alone, away, lasting="It still lasts.", remedy=remedy)  # fmt: skip
+                          alone, away, lasting=lasting, remedy=remedy)  # fmt: skip
 
 
 def _may_be_old_hello(logs: Logs, name: str, run: list[Event]) -> bool:

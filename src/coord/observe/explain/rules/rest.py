@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from coord.observe.events import CATALOGUE
+from coord.observe.events import CATALOGUE, CONDITIONS
 from coord.observe.explain.event import Event, counted, level_of, listed
 from coord.observe.explain.evidence import SAYS, own_fields
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
@@ -21,14 +21,17 @@ _COMMON: Final = (
 """Healthy clusters log these warnings too, as they do those that a rule has read and let pass."""
 _OF_FAULTS: Final = ("node.service.", "node.past.", "node.directory.full", "snapshot.", "peer.link.congested")
 """During a fault of their member, these are no second incident."""
+_ELECTION_S_MAX: Final = 3.0
 _APART_S: Final = 86_400.0
 _TEXTS_MAX: Final = 3
 
 
 def _may_lack_quorum(logs: Logs, event: Event) -> bool:
-    """A gap keeps `quorum_lost` from being proved. A member that never found a leader again must still be shown."""
-    is_open = event.name == "cluster.leader.missing" and logs.end_of([event]) == inf
-    return is_open and not logs.coverage.has_no_gap(event.node, event.at_s - event.seconds() - 1, event.at_s)
+    """A gap keeps `quorum_lost` from being proved. A member that had no leader for long must still be shown."""
+    if event.name != "cluster.leader.missing":
+        return False
+    is_long = logs.end_of([event]) - event.at_s + event.seconds() > _ELECTION_S_MAX
+    return is_long and not logs.coverage.has_no_gap(event.node, event.at_s - event.seconds() - 1, event.at_s)
 
 
 def _is_symptom(logs: Logs, event: Event) -> bool:
@@ -74,5 +77,7 @@ def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
     is_passing |= name.startswith(_OF_FAULTS) and _follows_faults(logs, run)
     is_minor = (kind == "warning" and (is_passing or name.startswith(_COMMON))) or name == "peer.link.refused"
     ended_s = max(logs.end_of([event]) for event in run)
-    node, lasting = nodes[0] if len(nodes) == 1 else None, "" if is_minor or ended_s < inf else "It still lasts."
+    # A condition that no event ends is logged as over only after a quiet time.
+    state = "It still lasts." if name in CONDITIONS and CONDITIONS[name].until else "No end is logged."
+    node, lasting = nodes[0] if len(nodes) == 1 else None, "" if is_minor or ended_s < inf else state
     return Finding(kind, node, run[0].at_s, ended_s, cause, meaning, run, lasting=lasting, is_minor=is_minor)

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from math import inf
 
+from coord.observe.explain.clusters import ends_second_process
 from coord.observe.explain.event import ERRORS, HOST_ENDED, Event, counted
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.downtimes import STARTED, is_failed_start, next_sign_of_life
@@ -29,7 +30,7 @@ def failed_starts(logs: Logs) -> Iterator[Finding]:
 
 def _is_second(logs: Logs, failure: Event) -> bool:
     """Return whether the member's own process ran beside the one that failed."""
-    return logs.coverage.ran_until(failure.node, failure.at_s) > failure.at_s + 1
+    return ends_second_process(failure) or logs.coverage.ran_until(failure.node, failure.at_s) > failure.at_s + 1
 
 
 def waiting_starts(logs: Logs) -> Iterator[Finding]:
@@ -48,13 +49,14 @@ def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) ->
     errors = list(dict.fromkeys((one.text("error") or one.text("text")).rstrip(".") for one in told))
     tries = max(sum(one.name == ERRORS[0] for one in events), sum(one.text("cause") == "exit" for one in events))
     cause = f"{name} failed to start{' ' + counted(tries, 'time') if tries > 1 else ''}: {'; '.join(errors[-3:])}."
-    alone, last_s = frozenset({name}), events[-1].at_s
+    alone, last_s, advice = frozenset({name}), events[-1].at_s, ""
     if _is_second(logs, events[-1]):
         cause, ended_s, alone = f"{cause} Another process of {name} ran meanwhile.", last_s, frozenset()
+        advice = "Leave that one and its data alone, if it serves."
     elif ended_s < inf:
         # Without the lines of a start, the process that ran later may have run all along.
         ready = logs.named("node.service.ready", since_s=last_s, until_s=ended_s + 1)
         cause += " A later start succeeded." if any(one.node == name for one in ready) else f" {name} ran later."
     remedy = f"Mend what the error names, and start {name} again."
-    return Finding("start_failed", name, events[0].at_s, ended_s, cause, "", events, alone, alone,
+    return Finding("start_failed", name, events[0].at_s, ended_s, cause, advice, events, alone, alone,
                    lasting="The logs show no later start.", remedy=remedy)  # fmt: skip
