@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from coord.testing.cluster import innermost
 from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 if TYPE_CHECKING:
@@ -448,7 +447,7 @@ def hunt(seed: int, setting: str = "") -> SeedResult:
             return SeedResult(1, "")
         report = run(seed, plan=_plan(seed, setting))
     except Exception as error:
-        return SeedResult(0, f"a node failed: {innermost(error)!r}")
+        return SeedResult(0, f"a node failed: {_innermost(error)!r}")
     found = [what for what in report.found if not what.startswith(VACUOUS)]
     return SeedResult(report.lines, found[0] if found else "")
 
@@ -469,3 +468,11 @@ def _plan(seed: int, setting: str) -> Plan:
         else:
             plan.options[name] = value
     return plan
+
+
+def _innermost(error: Exception) -> BaseException:
+    """To import that of `coord.testing` would load coord before a bug is planted."""
+    inner: BaseException = error
+    while isinstance(inner, BaseExceptionGroup):
+        inner = inner.exceptions[0]
+    return inner
