@@ -124,7 +124,7 @@ sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one 
 
 explain: $(VENV)/.dev ## judge `coord explain` on 500 simulated runs, and on the logs of the process tests (half an hour)
 	rm -rf build/explain
-	$(BIN)/python -m simulators.explain.sim --seeds 11000:11500 --runs build/explain/seeds
+	$(BIN)/python -m simulators.explain.sim --seeds 13000:13500 --runs build/explain/seeds
 	EXPLAIN_RUNS=$(abspath build/explain/tests) $(PYTEST) --dist loadfile -m "$(USUAL)" tests/integration </dev/null
 	$(BIN)/python -m simulators.explain.sim --runs build/explain/tests
 
