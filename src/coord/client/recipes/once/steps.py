@@ -18,7 +18,7 @@ from coord.client.clock import Clock
 from coord.client.name import client_name
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.once import records
-from coord.client.recipes.once.clocks import Skew, skew_of
+from coord.client.recipes.once.clock_skew import Skew, skew_of
 from coord.client.recipes.once.periods import period_at, period_s
 from coord.client.recipes.once.records import FAILED, RUNNING, SUCCEEDED, RunRecord
 from coord.client.recipes.outages import WAIT_LOG, is_outage
