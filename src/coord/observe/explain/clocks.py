@@ -12,7 +12,7 @@ from statistics import median_low
 from typing import Final
 
 from coord.observe.explain.coverage import Coverage
-from coord.observe.explain.event import Event
+from coord.observe.explain.event import LINK_UP, Event
 
 _SAME_S: Final = 0.05
 """Two nodes see the same thing within this time. Clocks that agree so well are left alone."""
@@ -20,7 +20,6 @@ _NEAR_S: Final = 1.0
 """On a loaded host they need this time."""
 _HELD_S_MAX: Final = 10.0
 """A cut or a short pause holds a message up for so long at most."""
-_LINK_UP: Final = ("peer.link.opened", "peer.link.accepted")
 _REPEATS_MAX: Final = 12
 
 
@@ -66,7 +65,7 @@ class _Partners:
     """Knows which events of two nodes can be of one moment, and which must be."""
 
     def __init__(self, events: Sequence[Event], coverage: Coverage) -> None:
-        self._names = {one.text("member"): one.text("name") for one in events if one.name == _LINK_UP[1]}
+        self._names = {one.text("member"): one.text("name") for one in events if one.name == LINK_UP[1]}
         self._process: dict[Event, tuple[str, float]] = {}  # the id and the boot of the one that logged it
         self._first_links: set[Event] = set()  # of their two processes
         self._prompt_votes: set[tuple[str, int]] = set()
@@ -93,7 +92,7 @@ class _Partners:
                 starts |= {node: event} if event.number("boot") else {}
             elif event.name == "peer.process.gone":
                 gone_s[node, self.other(event)] = at_s
-            elif event.name in _LINK_UP and event.number("boot"):
+            elif event.name in LINK_UP and event.number("boot"):
                 since_s = gone_s.get((node, self.other(event)), -inf)
                 if (start := starts.get(node)) and coverage.ran_until(node, start.logged_s) >= at_s:
                     self._process[event], since_s = (ids[node], start.number("boot")), start.logged_s

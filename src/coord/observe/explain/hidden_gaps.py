@@ -13,13 +13,12 @@ from itertools import pairwise
 from typing import Final
 
 from coord.limits import PEER_DIAL_TIMEOUT_S
-from coord.observe.explain.event import Event
+from coord.observe.explain.event import STARTED, Event
 from coord.observe.explain.logs import AT, Logs
 
 Gap = tuple[Event, Event]
 """The events of one node before and after it."""
 _ANSWER_S: Final = 0.05
-_STARTED: Final = "node.identity.loaded"
 
 
 def hidden_gaps(logs: Logs) -> Iterator[Gap]:
@@ -44,7 +43,7 @@ def _skipped_boots(own: list[Event]) -> Iterator[Gap]:
     for before, event in pairwise([*own[:1], *own]):
         if event.seq <= before.seq:
             restart = before, event
-        if event.name == _STARTED:
+        if event.name == STARTED:
             directory, boot = event.text("incarnation"), event.number("boot")
             if restart and boot > boots.get(directory, boot) + 1:
                 yield restart
@@ -52,7 +51,7 @@ def _skipped_boots(own: list[Event]) -> Iterator[Gap]:
 
 
 def _unlogged_starts(own: list[Event], opened: list[Event]) -> Iterator[Gap]:
-    starts = [one for one in own if one.name == _STARTED]
+    starts = [one for one in own if one.name == STARTED]
     boots = {0, *(one.number("boot") for one in starts)}
     for link in opened:
         start, place = bisect_left(starts, link.at_s, key=AT), bisect_left(own, link.at_s - _ANSWER_S, key=AT)

@@ -6,14 +6,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from coord.observe.event_spec import LIST_ITEMS_SHOWN
-from coord.observe.explain.event import Event, listed, span
+from coord.observe.explain.event import STARTED, Event, listed, span
 from coord.observe.explain.logs import Finding, Logs, runs
 from coord.observe.explain.rules.outages import LEADER_KNOWN
 
 EXPIRIES: Final = ("lease.holder.expired", "lease.mass.expired")
 AUDITED: Final = "client.change.made"
 BREAK: Final = ", to break the lock "
-_STARTED: Final = "node.identity.loaded"
 
 
 def _who(event: Event) -> list[str]:
@@ -67,9 +66,9 @@ def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
         one.node == expiry.node and not one.is_unwitnessed for one in faults
     ):
         return False
-    before = reversed(logs.named(_STARTED, *LEADER_KNOWN, until_s=expiry.at_s))
-    own = (one.name for one in before if one.node == expiry.node and (one.name == _STARTED or one.term < expiry.term))
-    return next(own, "") == _STARTED
+    before = reversed(logs.named(STARTED, *LEADER_KNOWN, until_s=expiry.at_s))
+    own = (one.name for one in before if one.node == expiry.node and (one.name == STARTED or one.term < expiry.term))
+    return next(own, "") == STARTED
 
 
 def lost_locks(logs: Logs) -> Iterator[Finding]:

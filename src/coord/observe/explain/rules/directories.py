@@ -7,10 +7,8 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from coord.observe.explain.event import ERRORS, Event
+from coord.observe.explain.event import ERRORS, LINK_UP, STARTED, Event
 from coord.observe.explain.logs import AT, Finding, Logs, runs
-from coord.observe.explain.rules.downtimes import STARTED
-from coord.observe.explain.rules.outages import LINK_UP
 
 _STORED: Final = ("snapshot.file.finished", "wal.segment.released")
 """These tell an index of the store. S3: the log has it on disk."""

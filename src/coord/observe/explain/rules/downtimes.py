@@ -11,12 +11,11 @@ from attrs import define, field
 
 from coord.observe.event_spec import LONG_STALL_S
 from coord.observe.explain.clusters import ends_second_process
-from coord.observe.explain.event import ERRORS, HOST_ENDED, Event
+from coord.observe.explain.event import ERRORS, HOST_ENDED, LINK_UP, STARTED, Event
 from coord.observe.explain.logs import Logs
-from coord.observe.explain.rules.outages import LINK_UP, is_link_up
+from coord.observe.explain.rules.outages import is_link_up
 
 STALLS: Final = ("loop.wake.delayed", "lease.clock.delayed", "loop.turn.stalled")
-STARTED: Final = "node.identity.loaded"
 STOPS: Final = ("node.shutdown.started", "node.shutdown.forced")
 FAREWELLS: Final = ("the node stops", "the node has failed")
 GONE: Final = "peer.process.gone"

@@ -10,12 +10,11 @@ from typing import Final
 
 from coord.limits import PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S
 from coord.observe.event_spec import LONG_STALL_QUIET_S
-from coord.observe.explain.event import Event, listed, span
+from coord.observe.explain.event import LINK_UP, Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.downtimes import STALLS
 from coord.observe.explain.rules.outages import (
     LEADER_KNOWN,
-    LINK_UP,
     PROMPT_S,
     TIMEOUT_S,
     VOTES,

@@ -10,10 +10,9 @@ from typing import Final
 from attrs import define
 
 from coord.limits import PEER_PING_TIMEOUT_S
-from coord.observe.explain.event import Event
+from coord.observe.explain.event import LINK_UP, Event
 from coord.observe.explain.logs import Logs
 
-LINK_UP: Final = ("peer.link.opened", "peer.link.accepted")
 LEADER_KNOWN: Final = ("raft.leader.found", "raft.election.won")
 VOTES: Final = ("raft.vote.granted", "raft.vote.refused")
 TIMEOUT_S: Final = 1.0

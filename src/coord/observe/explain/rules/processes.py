@@ -7,21 +7,20 @@ from math import inf
 from typing import Final
 
 from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
-from coord.observe.explain.event import ERRORS, HOST_ENDED, Event, span
+from coord.observe.explain.event import ERRORS, HOST_ENDED, LINK_UP, STARTED, Event, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.directories import lost_disks, rollbacks
 from coord.observe.explain.rules.downtimes import (
     FAREWELLS,
     GONE,
     STALLS,
-    STARTED,
     STOPS,
     Downtime,
     downtimes,
     is_read_late,
     next_sign_of_life,
 )
-from coord.observe.explain.rules.outages import LINK_UP, PROMPT_S, is_link_up, silent_since
+from coord.observe.explain.rules.outages import PROMPT_S, is_link_up, silent_since
 
 _MISSED_S_MIN: Final = 0.3
 """A quorum can give up a leader that is silent for so long."""

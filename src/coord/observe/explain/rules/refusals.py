@@ -6,9 +6,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from coord.observe.explain.event import Event, listed
+from coord.observe.explain.event import LINK_UP, Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
-from coord.observe.explain.rules.outages import LINK_UP
 
 _PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-added", "other-name")
 _PASSING_S: Final = 10.0

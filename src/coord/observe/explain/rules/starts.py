@@ -7,10 +7,9 @@ from collections.abc import Iterator
 from math import inf
 
 from coord.observe.explain.clusters import ends_second_process
-from coord.observe.explain.event import ERRORS, HOST_ENDED, Event, counted
+from coord.observe.explain.event import ERRORS, HOST_ENDED, LINK_UP, STARTED, Event, counted
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.downtimes import STARTED, is_failed_start, next_sign_of_life
-from coord.observe.explain.rules.outages import LINK_UP
+from coord.observe.explain.rules.downtimes import is_failed_start, next_sign_of_life
 
 
 def failed_starts(logs: Logs) -> Iterator[Finding]:
