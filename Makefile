@@ -134,6 +134,11 @@ model: $(VENV)/.dev ## visit every state of the models of disk rollback and of l
 mutants: $(VENV)/.dev ## plant known bugs, one by one, and check that the simulators find each (a quarter of an hour)
 	$(BIN)/python -m simulators.mutants.hunt
 
+.PHONY: mutate
+mutate: $(VENV)/.dev ## plant bugs in the lines that are new since BASE=rev, and run their tests; MINUTES=n, PATHS=..., TESTS=...
+	@[ -n "$(BASE)" ] || { echo 'name the revision to compare with: make mutate BASE=main'; exit 2; }
+	@$(BIN)/python -m scripts.mutate '$(BASE)' --minutes $(MINUTES) --paths $(PATHS) --tests $(TESTS) </dev/null
+
 conformance: $(VENV)/.dev ## compare with etcd 3.7 and with the installed etcd and etcdctl, and check the systemd unit
 	@command -v etcd >/dev/null || { echo 'needs etcd and etcdctl: apt-get install etcd-server etcd-client'; exit 1; }
 	cd bench && $(abspath $(BIN))/python -c 'import sys, sides; sys.exit(sides.missing() or sides.build_etcd())'
