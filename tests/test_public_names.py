@@ -1,4 +1,4 @@
-"""Everything that releases 0.1 and 0.2 offered by name is still there. `public_names.txt` lists it."""
+"""Everything that earlier releases offered by name is still there. `public_names.txt` lists it."""
 
 from __future__ import annotations
 
@@ -9,55 +9,17 @@ import sys
 from importlib import import_module
 from importlib.metadata import distribution
 from importlib.util import module_from_spec
-from pathlib import Path
 
-import click
 import pytest
-from attrs import fields
 
 from coord import errors, moved
-from coord.cli.global_flags import GLOBAL_FLAGS
-from coord.cli.main import root
-from coord.config import OPTIONS
-from coord.observe.events import CATALOGUE
-from coord.observe.metrics import Metrics
-from coord.observe.process import PROCESS_FIGURES
+from tests.public_names import LINES, offered
 
-TEXT = Path(__file__).with_name("public_names.txt").read_text(encoding="utf-8")
-LINES = [line.split() for line in TEXT.splitlines() if line and not line.startswith("#")]
 PYTHON = [line for line in LINES if line[0].startswith("coord")]
 PICKLED = (
     b"ccoord.errors\n_remade\np0\n(ccoord.errors\nCompacted\np1\n(lp2\n(Vcompacted\n"
     b"p3\ntp4\ntp5\nRp6\n(dp7\nVtext\np8\ng3\nsVdetails\np9\n(I7\ntp10\nsVargs\np11\ng4\nsb."
 )
-
-
-def flags_of(flags):
-    return {f"--{flag.name}" for flag in flags} | {f"-{flag.short}" for flag in flags if flag.short}
-
-
-def commands(name, command):
-    yield name, flags_of(getattr(command, "flags", ()))
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for word in command.list_commands(context):
-            yield from commands(f"{name}/{word}", command.get_command(context, word))
-
-
-def offered():
-    """Return what is offered outside Python: for each kind and name, its flags, label or fields."""
-    return {
-        **{f"command:{name}": flags for name, flags in commands("coord", root)},
-        "flags:global": flags_of(GLOBAL_FLAGS),
-        "settings:serve": {option.name for option in OPTIONS},
-        **{
-            f"metric:coord_{one.name}": {one.metadata["type"], one.metadata["label"]} - {""}
-            for one in fields(Metrics)
-            if one.metadata
-        },
-        **{f"metric:{name}": {kind} for name, (kind, _) in PROCESS_FIGURES.items()},
-        **{f"event:{name}": set(spec.fields) for name, spec in CATALOGUE.items()},
-    }
 
 
 def check_calls(function, old):

@@ -1,4 +1,4 @@
-"""Checks a run against the real state machines of releases 0.2 and 0.3 (S15, S39).
+"""Checks a run against the real state machines of the releases since 0.2 (S15, S39).
 
 A simulated member of an older release is today's code with a limit on what it knows, so it cannot show that apply has
 changed. Here a process with the old source replays the ledger, as long as the cluster version allows such a member.
@@ -35,7 +35,7 @@ from coord.testing.cluster import Cluster
 from coord.testing.sim.backend import SimState
 from simulators.model.replay import Replay
 
-COMMITS: Final = {"0.2": "018c179", "0.3": "5754793"}
+COMMITS: Final = {"0.2": "018c179", "0.3": "5754793", "0.4": "ae44e430"}
 COMPARED: Final = "stores compared with a real older release"
 _PROGRAM: Final = Path(__file__).with_name("old_release_program.py")
 

@@ -22,7 +22,9 @@ SECOND: Final = "018c1798d0136572b260e94d80789074a03f7b97"
 """Release 0.2.0."""
 THIRD: Final = "5754793aec7c0537c7f8cef101a59b1fbf93662e"
 """Release 0.3.0."""
-EARLIER: Final = {"0.1": FIRST, "0.2": SECOND, "0.3": THIRD}
+FOURTH: Final = "ae44e43048c4c9298d2a8c84d0651f614bb94b7e"
+"""Release 0.4.0."""
+EARLIER: Final = {"0.1": FIRST, "0.2": SECOND, "0.3": THIRD, "0.4": FOURTH}
 _PROGRAM: Final = Path(__file__).with_name("release_program.py")
 _PROGRAM_TIMEOUT_S: Final = 120.0
 _REPOSITORY: Final = Path(__file__).parents[2]

@@ -15,7 +15,7 @@ import coord
 from bench.launcher import free_port, until
 from coord.errors import PermissionDenied
 from coord.limits import MIB
-from coord.protocol.features import NEWEST
+from coord.protocol.features import NEWEST, RELEASES
 from tests.cli.runners import clean_environ, run_here
 
 from .cluster import NodeProcess
@@ -74,9 +74,9 @@ def test_a_data_directory_is_upgraded_and_downgraded_without_loss(node: NodeProc
     assert loaded["applied"] < recovered["last_index"], "the kill left something to replay"
 
 
-@pytest.mark.parametrize(("name", "is_read_back"), [("0.2", False), ("0.3", True)])
+@pytest.mark.parametrize(("name", "is_read_back"), [("0.2", False), ("0.3", True), ("0.4", True)])
 def test_a_backup_of_an_earlier_release_is_restored(node: NodeProcess, name: str, is_read_back: bool) -> None:
-    """A release with today's cluster version also restores today's backups. The first release made none."""
+    """Releases since 0.3 also restore today's backups of their cluster version. The first release made none."""
     earlier, file = unpack(EARLIER[name], node.directory / "earlier"), node.directory / "backup"
 
     def snapshot(release: Release, *words: str) -> None:
@@ -88,6 +88,10 @@ def test_a_backup_of_an_earlier_release_is_restored(node: NodeProcess, name: str
         with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
             write(client, saving.name)
             before = list(client.range("", prefix=True)), sorted(client.leases())
+        if saving is TODAY:
+            environ = clean_environ(COORD_ENDPOINTS=node.endpoint, COORD_COMMAND_TIMEOUT="60s")
+            status, _, stderr = run_here(["upgrade", "lower", "--to", name], environ)
+            assert status == 0, stderr
         snapshot(saving, "save", f"--endpoints={node.endpoint}", "--command-timeout=60s", "--dial-timeout=60s")
         node.kill()
         shutil.rmtree(node.data)
@@ -157,7 +161,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_again(make_cluster: MakeClu
     cluster.check_agreement()
 
 
-@pytest.mark.parametrize(("name", "version"), [("0.1", 1), ("0.2", 2), ("0.3", 3)])
+@pytest.mark.parametrize(("name", "version"), [("0.1", 1), ("0.2", 2), ("0.3", 3), ("0.4", 3)])
 def test_the_command_guides_an_upgrade_and_a_downgrade(
     make_cluster: MakeCluster, tmp_path: Path, name: str, version: int
 ) -> None:
@@ -189,7 +193,7 @@ def test_the_command_guides_an_upgrade_and_a_downgrade(
     status, output = upgrade("status")
     assert (status, "next: 'coord upgrade finish'" in output) == ((1, True) if version < NEWEST else (0, False)), output
     status, output = upgrade("finish")
-    assert (status, output.splitlines()[0]) == (0, "cluster version 3 (coord 0.3)"), output
+    assert (status, output.splitlines()[0]) == (0, f"cluster version {NEWEST} (coord {RELEASES[NEWEST]})"), output
     assert upgrade("status")[0] == 0
     cluster.put("written by", b"today")
 
@@ -198,7 +202,7 @@ def test_the_command_guides_an_upgrade_and_a_downgrade(
         output
     )
     status, output = upgrade(f"lower --to {name}")
-    assert (status, output.splitlines()[0]) == (0, f"cluster version {version} (coord {name})"), output
+    assert (status, output.splitlines()[0]) == (0, f"cluster version {version} (coord {RELEASES[version]})"), output
     replace_as_advised(earlier, "--to", name)
     assert upgrade(f"status --to {name}")[0] == 0
     cluster.check_agreement()

@@ -153,7 +153,7 @@ def test_two_releases_with_one_cluster_version_need_only_restarts(fake: FakeClus
     assert "next: install coord 0.3 on n3, then on n1;" in fake.coord("status --to 0.3")[1]
     assert fake.coord("check --to 0.3")[0] == 0
     fake.nodes["n2"].release = __version__
-    for line in ("status", "status --to 0.4", "finish", "lower --to 0.3", "lower --to 0.4"):
+    for line in ("status", f"status --to {__version__}", "finish", "lower --to 0.3", "lower --to 0.4"):
         status, output, _ = fake.coord(line)
         assert (status, "cluster version 3 " in output) == (0, True), line
 
@@ -286,7 +286,7 @@ def test_check_says_which_members_are_down_and_that_there_is_no_leader(fake: Fak
     assert (alone[0], "cluster, has no leader, " in alone[1]) == (1, True)
 
 
-@pytest.mark.parametrize("release", ["0.5", "1", "0.0", "new", "-1", "2.0"])
+@pytest.mark.parametrize("release", ["0.99", "1", "0.0", "new", "-1", "2.0"])
 def test_a_release_that_is_not_known_gets_one_sentence(fake: FakeCluster, release: str) -> None:
     for command in ("check", "status", "lower"):
         status, said, stderr = fake.coord(f"{command} --to={release}")
