@@ -34,7 +34,7 @@ LAYERS = (
     {"transport"},
     {"runtime"},
     {"_version", "types", "errors", "limits", "printable", "durations", "moments", "codec", "config", "disk", "moved"}
-    | {"atomic_file", "members_file"},
+    | {"reasons", "atomic_file", "members_file"},
 )
 """A package imports only from the layers below its own. The lowest layer may import from itself."""
 
@@ -47,6 +47,7 @@ OF_CLIENTS = {
     "errors",
     "limits",
     "printable",
+    "reasons",
     "durations",
     "moments",
     "codec",

@@ -6,6 +6,7 @@ from typing import Final
 
 from coord.observe.event_spec import LIMITED_PER_S, EventSpec
 from coord.observe.events import CATALOGUE, CONDITIONS
+from coord.reasons import ReasonCode
 
 from .markdown import prose, table
 
@@ -32,6 +33,8 @@ Every line has these fields:
 
 - Ids are hexadecimal. Fields that end in `ms` are milliseconds. A field that does not apply is left out.
 - `seq` also counts the lines from `info` upwards that `--log-level` hides. The node keeps those in memory.
+- The words of a `reason` or an `error` are for people. Some have a stable `reason_code` beside them:
+  {", ".join(f"`{code}`" for code in ReasonCode)}.
 - Keys are escaped, and cut if they are long. Values are never logged.
 - Clients can cause *limited* events. At most {LIMITED_PER_S} a second are written; `suppressed` in the next one is the
   number of those left out.

@@ -16,6 +16,7 @@ from coord.errors import NodeError
 from coord.node.node import Node
 from coord.observe.event_spec import Level
 from coord.observe.log import LogContext, RecordingLog
+from coord.reasons import Reason, ReasonCode
 from coord.testing.cluster import leaves
 from coord.testing.sim.node import SimHost, Workers, client_url, peer_url
 
@@ -117,9 +118,9 @@ class _Host(SimHost):
 
     async def shut_down(self, node: Node) -> None:
         is_removed, began = node.removed.is_set(), trio.current_time()
-        reason = "this member was removed from the cluster" if is_removed else "SIGTERM"
+        removal = Reason("this member was removed from the cluster", ReasonCode.MEMBER_REMOVED)
         self._recorder("leaves" if is_removed else "stops", member=self.settings.location)
-        self.log("node.shutdown.started", reason=reason)
+        self.log("node.shutdown.started", reason=removal if is_removed else "SIGTERM")
         await super().shut_down(node)
         self.log.end_conditions()
         self.log("node.shutdown.finished", ms=(trio.current_time() - began) * 1000)

@@ -25,6 +25,7 @@ from typing import Final, Protocol
 
 from coord.errors import DataDirBusyError, DataDirError, DiskError, DiskFullError
 from coord.limits import MIB
+from coord.reasons import Reason, ReasonCode
 
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
@@ -366,7 +367,8 @@ def _flock(descriptor: int, path: Path) -> None:
         used = f"{path.parent} is in use by process {holder or 'unknown'}"
         if command:
             raise DataDirBusyError(f"{used}, which runs '{command}': wait until it has ended") from error
-        raise DataDirError(f"{used}: stop it, or choose another data directory") from error
+        text = f"{used}: stop it, or choose another data directory"
+        raise DataDirError(Reason(text, ReasonCode.SECOND_PROCESS)) from error
     except OSError as error:
         os.close(descriptor)
         raise disk_error("lock", path, error) from error

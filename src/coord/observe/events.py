@@ -256,7 +256,7 @@ _info("raft.snapshot.ignored", "This member ignored a snapshot, because its log 
 _info("peer.link.opened", "This node connected to a member.", member=ID, name=TEXT, url=TEXT, boot=INT)
 _info("peer.link.accepted", "A member connected to this node.", member=ID, name=TEXT, peer=TEXT, boot=INT)
 _warn("peer.link.lost", "A connection with a member ended. This node had opened it (`out`), or the member had (`in`).",
-      member=ID, name=TEXT, direction=TEXT, end=TEXT, reason=TEXT)
+      member=ID, name=TEXT, direction=TEXT, end=TEXT, reason=TEXT, silent_ms=FLOAT)
 _warn("peer.link.failed",
       "This node cannot connect to a member. With "
       "`is_unanswered`, the host accepted the connection but no process answered, as when that is paused.",
@@ -435,8 +435,8 @@ _info("client.change.made",
       "A client of this member has changed something, or was refused: `outcome` is `done`, or the reason. Logged "
       "with `--audit`, and always for `coord locks break`. Members log only their own clients. For a transaction, "
       "`branch` is `success` or `failure`, and `keys` are those that this branch writes. `detail` names a lease, an "
-      "alarm, or the like.",
-      user=TEXT, peer=TEXT, operation=TEXT, keys=TEXTS, revision=INT, outcome=TEXT, branch=TEXT, detail=TEXT)
+      "alarm, or the like. `lock` is the key of a lock that was broken.",
+      user=TEXT, peer=TEXT, operation=TEXT, keys=TEXTS, revision=INT, outcome=TEXT, branch=TEXT, detail=TEXT, lock=TEXT)
 _info("client.order.given",
       "A client of this member has asked to change the members, the leader or the cluster version, or to save a "
       "backup. Logged with `--audit`. `client.order.ended` follows.",

@@ -28,6 +28,7 @@ from coord.observe.event_spec import LIMITED_PER_S, RENDER, EventSpec, Level, cl
 from coord.observe.events import CATALOGUE, CONDITIONS, check_event
 from coord.observe.output import DescriptorOutput, MemoryOutput, Output
 from coord.observe.recent import RecentEvents
+from coord.reasons import code_of
 
 _LEVEL_NAMES: Final = {level: level.name.lower() for level in Level}
 _PRIORITIES: Final = {Level.DEBUG: b"<7>", Level.INFO: b"<6>", Level.WARN: b"<4>", Level.ERROR: b"<3>"}
@@ -232,8 +233,11 @@ class _LibraryHandler(logging.Handler):
 
 
 def _show_fields(_: object, __: str, record: EventDict) -> EventDict:
-    given = record["fields"].items()
-    return {**record, "fields": {name: _show(record["spec"], name, one) for name, one in given if one is not None}}
+    given = record["fields"]
+    shown = {name: _show(record["spec"], name, one) for name, one in given.items() if one is not None}
+    if code := code_of(given.get("reason") or given.get("error")):
+        shown["reason_code"] = code.value
+    return {**record, "fields": shown}
 
 
 def _show(spec: EventSpec | None, name: str, value: object) -> object:

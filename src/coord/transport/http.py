@@ -25,6 +25,7 @@ from websockets.utils import accept_key
 
 from coord.config.addresses import is_certified
 from coord.limits import CLOSE_TIMEOUT_S, FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT_S, HTTP_HEAD_BYTES_MAX, PROGRESS_BYTES
+from coord.reasons import Reason, ReasonCode
 from coord.transport.http2.events import Called, Ended, Requested
 from coord.transport.http2.server import Http2Server
 from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, PingTimeouts
@@ -144,10 +145,11 @@ class AllowedNames:
         """Raise `RefusedError` unless a certificate with these names is allowed."""
         if self.hosts and self.hosts.isdisjoint(_host_names(hosts)):
             named = ", ".join(sorted(hosts)) or "no host"
-            raise RefusedError(403, f"this node takes no certificate for {named}: see {self.flags}-hostname")
+            text = f"this node takes no certificate for {named}: see {self.flags}-hostname"
+            raise RefusedError(403, Reason(text, ReasonCode.TLS_SETTINGS))
         if self.common_names and common_name not in self.common_names:
             text = f"this node takes no certificate with the common name {common_name!r}: see {self.flags}-cn"
-            raise RefusedError(403, text)
+            raise RefusedError(403, Reason(text, ReasonCode.TLS_SETTINGS))
 
 
 @define
@@ -348,7 +350,8 @@ class Router:
         if isinstance(sock, TlsSocket) and (names := sock.names()) is not None:
             self.allowed.check(names, sock.common_name())
         elif self.requires_certificate and not self.waives_certificate():
-            raise RefusedError(403, "this node wants a certificate from each client: give one, with --cert and --key")
+            text = "this node wants a certificate from each client: give one, with --cert and --key"
+            raise RefusedError(403, Reason(text, ReasonCode.TLS_SETTINGS))
 
     def _check_host_and_origin(self, request: HttpRequest, sock: socket.socket) -> None:
         """Refuse requests that a foreign web page sends through the browser of a user.

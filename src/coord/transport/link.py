@@ -16,6 +16,7 @@ from attrs import frozen
 
 from coord.errors import CoordError
 from coord.limits import PING_IDLE_S, PING_TIMEOUT_S, SEND_BUFFER_HARD_BYTES
+from coord.reasons import Reason, code_of
 from coord.transport.budget import BufferBudget
 
 CLOSE_NORMAL: Final = 1000
@@ -51,10 +52,15 @@ class LinkEnd(Enum):
 
 
 class LinkClosed(CoordError):
-    """The link has ended. `code` and `reason` are those of RFC 6455 §7.4, and `end` says how it ended."""
+    """The link has ended. `code` and `reason` are those of RFC 6455 §7.4, and `end` says how it ended.
 
-    def __init__(self, code: int, reason: str, end: LinkEnd) -> None:
-        super().__init__(f"link closed ({end.value}, {code})" + (f": {reason}" if reason else ""))
+    `silent_ms` is for how long pings went unanswered, if that ended it.
+    """
+
+    def __init__(self, code: int, reason: str, end: LinkEnd, silent_s: float | None = None) -> None:
+        text = f"link closed ({end.value}, {code})" + (f": {reason}" if reason else "")
+        super().__init__(Reason(text, code_of(reason)))
+        self.silent_ms = silent_s and silent_s * 1000
         self.code = code
         self.reason = reason
         self.end = end

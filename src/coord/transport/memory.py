@@ -152,7 +152,7 @@ class MemoryLink(Link):
             self._heard_at = tick
         elif tick - self._heard_at > ticks(self._ping_timeouts.give_up_s):
             reason = f"silent for {self._ping_timeouts.give_up_s:g} s"
-            self.finish(LinkClosed(CLOSE_ABNORMAL, reason, LinkEnd.SILENT))
+            self.finish(LinkClosed(CLOSE_ABNORMAL, reason, LinkEnd.SILENT, self._ping_timeouts.give_up_s))
             self._drop_unsent()
         elif tick - self._heard_at > ticks(self._ping_timeouts.idle_s) and not self._is_pinged:
             self._is_pinged = True

@@ -16,6 +16,7 @@ from coord.node.identity.hello_check import LocalView, Responder, clone_error
 from coord.node.ports import Prober
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Refusal, Welcome, decode_answer, encode_hello
+from coord.reasons import Reason, ReasonCode
 from coord.transport.link import Link, LinkClosed, LinkFailed
 
 Dial = Callable[[str], Awaitable[Link]]
@@ -92,4 +93,4 @@ async def check_not_a_clone(peers: Prober, local: LocalView, *, is_single_voter:
     own_boot_id = local.incarnation, local.boot, local.nonce
     responder = await peers.find_responder(local.member_id)
     if responder is not None and responder.boot_id != own_boot_id and responder.boot_id[0] == local.incarnation:
-        raise DataDirError(clone_error(local.member_id, responder))
+        raise DataDirError(Reason(clone_error(local.member_id, responder), ReasonCode.SECOND_PROCESS))

@@ -13,10 +13,11 @@ from attrs import define, field
 from coord.errors import DataDirError
 from coord.protocol.peer.hello import Refusal, RefusalCode
 from coord.raft.types import Configuration
+from coord.reasons import Reason, ReasonCode
 
 _DATA_DIR_CODES = {
-    RefusalCode.OTHER_INCARNATION,
-    RefusalCode.COPIED,
+    RefusalCode.OTHER_INCARNATION: ReasonCode.OTHER_DIRECTORY,
+    RefusalCode.COPIED: ReasonCode.SECOND_PROCESS,
 }
 """Other final refusals are about URLs and flags. Somebody may correct those elsewhere."""
 
@@ -50,4 +51,5 @@ class Refusals:
         others = self.configuration().all_voters - {self.member_id}
         against = [self._refusals[member] for member in sorted(others & self._refusals.keys())]
         if len(against) > len(others) // 2:
-            raise DataDirError(f"{len(against)} of {len(others)} other voters refuse this member: {against[0].text}")
+            text = f"{len(against)} of {len(others)} other voters refuse this member: {against[0].text}"
+            raise DataDirError(Reason(text, _DATA_DIR_CODES[against[0].code]))

@@ -15,6 +15,7 @@ from coord.errors import ApiError, Unavailable
 from coord.node.context import Part
 from coord.node.members.apply_lag import ApplyLag, Progress
 from coord.node.storage.disk_health import DiskHealth
+from coord.reasons import Reason, ReasonCode
 
 _REPEAT_S = 1.0
 """The log counts a missing leader this often."""
@@ -159,7 +160,8 @@ class Readiness(Part):
     def _why_unconfirmed(self) -> str:
         missing = self.missing()
         why = f": it does not reach {', '.join(missing)}" if missing else ""
-        return f"no quorum has confirmed a read of {self.name} for {self.clock() - self._confirmed_at:.0f} s{why}"
+        text = f"no quorum has confirmed a read of {self.name} for {self.clock() - self._confirmed_at:.0f} s{why}"
+        return Reason(text, ReasonCode.READ_UNCONFIRMED)
 
     def why_not_ready(self) -> ApiError | None:
         """Return why linearizable requests cannot be served here now, or None."""

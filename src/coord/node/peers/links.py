@@ -49,6 +49,7 @@ from coord.protocol.peer.hello import (
     encode_hello,
 )
 from coord.protocol.peer.messages import PeerMessage
+from coord.reasons import Reason, ReasonCode
 from coord.transport.link import (
     CLOSE_GOING_AWAY,
     CLOSE_INTERNAL,
@@ -110,7 +111,7 @@ class Peers:
             self._drop_other_incarnations(member, incarnation)
         for gone in self._replicators.keys() - members.keys():
             self._replicators.pop(gone).scope.cancel()
-            self._close_inbound(gone, "no longer a member")
+            self._close_inbound(gone, Reason("no longer a member", ReasonCode.MEMBER_REMOVED))
             del self._received_bytes[gone]
         for member, urls in members.items():
             replicator = self._replicators.get(member)
@@ -311,7 +312,8 @@ class Peers:
         if answer.empty is not None:
             if known is not None:
                 self.handler.on_empty(known, answer.empty)
-            raise LinkFailed(f"{url}: {answer.empty.name} has an empty data directory, and has not joined yet")
+            text = f"{url}: {answer.empty.name} has an empty data directory, and has not joined yet"
+            raise LinkFailed(Reason(text, ReasonCode.MEMBER_NOT_JOINED))
         refusal = check_welcome(answer, member, self.handler.local_view())
         if refusal is not None:
             if refusal.code in ROLLBACK_CODES:
@@ -351,7 +353,7 @@ class Peers:
 
     async def _handshake(self, link: Link) -> Hello | None:
         """Receive the hello and answer it. Return None if its sender is refused."""
-        why = f"no hello came within {self.timeouts.dial_s:g} s"
+        why: str = Reason(f"no hello came within {self.timeouts.dial_s:g} s", ReasonCode.HELLO_TIMEOUT)
         hello: Hello | None = None
         try:
             with trio.move_on_after(self.timeouts.dial_s):
@@ -454,6 +456,7 @@ class Peers:
             direction="in",
             end=end.end.value,
             reason=end.reason,
+            silent_ms=end.silent_ms,
         )
         self.handler.link_broken(member, False)
         replicator = self._replicators.get(member)

@@ -205,7 +205,13 @@ class Replicator:
             # Silence is not a break: a process that is paused or cut off may still lead (S10).
             self._broke_at = now
         self._owner.log(
-            "peer.link.lost", member=self.member, name=self.name, direction="out", end=end.end.value, reason=end.reason
+            "peer.link.lost",
+            member=self.member,
+            name=self.name,
+            direction="out",
+            end=end.end.value,
+            reason=end.reason,
+            silent_ms=end.silent_ms,
         )
         self._owner.handler.link_broken(self.member, False)
 

@@ -19,6 +19,7 @@ from coord.node.context import Part
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import AlarmAction, EntryKind
 from coord.protocol.peer.messages import SpaceReport
+from coord.reasons import Reason, ReasonCode
 from coord.store.port import Space
 from coord.types import AlarmType
 
@@ -253,7 +254,7 @@ class QuotaMonitor(Part):
             event = "alarm.state.raised" if action is AlarmAction.ACTIVATE else "alarm.state.cleared"
             reason = f"{report.in_use_bytes} bytes in use, the quota is {report.quota_bytes}"
             if report.is_full:
-                reason += ", and there is no room for more"
+                reason = Reason(f"{reason}, and there is no room for more", ReasonCode.DISK_FULL)
             self.log(event, alarm="NOSPACE", member=member, reason=reason)
 
 

@@ -129,12 +129,11 @@ class Audit(Part):
             yield from self._log_change(user, address, name, keys, revision, DONE, branch=branch)
         else:
             keys = _keys_of(changed) if op in (Op.LEASE_REVOKE, Op.REVERT) else _subjects(op, arguments)
-            detail = _detail(op, arguments, answer)
+            detail, lock = _detail(op, arguments, answer), None
             if op == Op.LEASE_REVOKE and guard is not None:
-                detail = (
-                    f"{detail}, to break the lock {_format_interval(*interval(guard[0], b''))} with fence {guard[1]}"
-                )
-            yield from self._log_change(user, address, name, keys, revision, DONE, detail=detail)
+                lock = _format_interval(*interval(guard[0], b""))
+                detail = f"{detail}, to break the lock {lock} with fence {guard[1]}"
+            yield from self._log_change(user, address, name, keys, revision, DONE, detail=detail, lock=lock)
 
     def _log_change(
         self,
@@ -147,6 +146,7 @@ class Audit(Part):
         *,
         branch: str | None = None,
         detail: str | None = None,
+        lock: str | None = None,
     ) -> Iterator[None]:
         """Log a change, with more lines if it has many keys."""
         rest = iter(keys)
@@ -162,6 +162,7 @@ class Audit(Part):
                 outcome=outcome,
                 branch=branch,
                 detail=detail,
+                lock=lock,
             )
             yield
             if not (shown := list(islice(rest, _KEYS_SHOWN))):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from itertools import pairwise
@@ -13,13 +12,13 @@ from typing import Final
 from attrs import define, evolve, field
 
 from coord.observe.explain.coverage import Run
-from coord.observe.explain.event import ERRORS, Event, level_of
+from coord.observe.explain.event import Event, level_of
 from coord.observe.explain.fields import read_cluster
+from coord.reasons import ReasonCode
 
 _LOGGED: Final = attrgetter("logged_s")
 _RESTORED_REVISION_MIN: Final = 10**9
 """S27: a restore raises the revision by so much."""
-_BESIDE_ITS_MEMBER: Final = re.compile(r"is in use by process \w+: |runs on a copy of its data directory")
 
 
 @define
@@ -75,7 +74,7 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
 
 def ends_second_process(event: Event) -> bool:
     """Return whether a process says that its member runs already. An idle member logs nothing that would show it."""
-    return event.name in ERRORS and bool(_BESIDE_ITS_MEMBER.search(event.text("error")))
+    return event.reason_code == ReasonCode.SECOND_PROCESS
 
 
 def _drop_second_processes(cluster: Cluster) -> None:

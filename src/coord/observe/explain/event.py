@@ -61,6 +61,11 @@ class Event:
         return self.number(field) / 1000
 
     @property
+    def reason_code(self) -> str:
+        """A `ReasonCode`, or an empty text."""
+        return self.text("reason_code")
+
+    @property
     def term(self) -> int:
         """The Raft term of the node."""
         return int(self.number("term"))

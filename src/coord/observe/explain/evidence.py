@@ -14,7 +14,7 @@ _SKEW_S: Final = 0.06
 """Clocks may still differ by so much, which is longer than an election."""
 
 _FRAME: Final = frozenset({
-    "ts", "level", "event", "node", "cluster", "term", "role", "seq", "began", "suppressed",
+    "ts", "level", "event", "node", "cluster", "term", "role", "seq", "began", "suppressed", "reason_code",
     "condition", "began_seq", "count", "lasted_ms", "total_ms", "quiet_ms", "ended_by",
 })  # fmt: skip
 

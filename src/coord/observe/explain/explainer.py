@@ -19,6 +19,7 @@ from coord.observe.explain.fields import TEXT_MAX, read_cluster, read_fields, re
 from coord.observe.explain.hidden_gaps import hidden_gaps
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Finding, Logs
+from coord.observe.explain.old_texts import translated
 from coord.observe.explain.present import Present, present_faults
 from coord.observe.explain.rules import (
     alarms,
@@ -111,7 +112,8 @@ class Explainer:
         cluster, seq, level = read_cluster(line.get("cluster")), read_seq(line.get("seq")), level_of(name, line)
         if seq:
             self._nodes[node].add(cluster, at_s, seq, not level)
-        if level or (name in SAYS and (name != clients.AUDITED or clients.BREAK in str(line.get("detail")))):
+        line = translated(name, line)
+        if level or (name in SAYS and (name != clients.AUDITED or "lock" in line)):
             self._keep(Event(printable(name[:TEXT_MAX]), node, at_s, at_s, read_fields(name, line), cluster, seq))
         return True
 

@@ -15,6 +15,7 @@ from attrs import define, field
 from coord.observe.explain.clusters import Cluster
 from coord.observe.explain.coverage import Coverage
 from coord.observe.explain.event import Event, listed, show_second
+from coord.reasons import ReasonCode
 
 AT: Final = attrgetter("at_s")
 _ORDER: Final = attrgetter("order")
@@ -25,8 +26,14 @@ _RECOVERY_S: Final = 2.5
 """After a fault, members need up to this time to dial each other again."""
 _OVERLAPPING_MAX: Final = 32
 _NEWS_MAX: Final = 100
-_DISMISSED: Final = ("local", "no longer a member")
+_DISMISSED: Final = ("local", ReasonCode.MEMBER_REMOVED)
 ENDS: Final = ("member_died", "member_restarted", "member_upgraded", "disk_rollback", "disk_lost")
+
+
+class RiskyAdvice(str):
+    """Advice that can lose data. It is given only with a check, unless the present confirms its finding."""
+
+    __slots__ = ()
 
 
 @define(eq=False)
@@ -97,7 +104,7 @@ class Logs:
                 self._voters.append(event)
         self._removals: dict[str, dict[str, float]] = defaultdict(dict)
         for event in self.named("cluster.member.removed", "node.membership.ended", "peer.link.lost"):
-            if event.name != "peer.link.lost" or (event.text("end"), event.text("reason")) == _DISMISSED:
+            if event.name != "peer.link.lost" or (event.text("end"), event.reason_code) == _DISMISSED:
                 self._removals[self.other(event)].setdefault(event.text("member"), event.at_s)
         for dial in ("peer.link.failed", "peer.process.gone"):
             self._named[dial] = [one for one in self._named[dial] if not self._is_about_predecessor(one)]
@@ -203,7 +210,7 @@ class Logs:
         steps = self.named("node.process.started", "node.service.ready", since_s=since_s, until_s=before_s)
         last = next((one for one in reversed(steps) if one.node == event.node), None)
         if last is None or event.line.get("role") == "":
-            return "role" in event.line and (not event.text("role") or event.text("error").startswith("ConfigError"))
+            return "role" in event.line and (not event.text("role") or event.reason_code == ReasonCode.WRONG_SETTING)
         until_s = event.at_s if event.seq else last.at_s
         return last.name == "node.process.started" and self.coverage.ran_until(event.node, last.at_s) >= until_s
 

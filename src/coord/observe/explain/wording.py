@@ -6,9 +6,10 @@ import re
 from math import inf
 from typing import Final
 
+from coord.observe.events import CATALOGUE
 from coord.observe.explain.evidence import evidence
 from coord.observe.explain.incident import Incident
-from coord.observe.explain.logs import Finding, Logs
+from coord.observe.explain.logs import Finding, Logs, RiskyAdvice
 from coord.observe.explain.present import Present
 
 _LOSES_DATA: Final = re.compile(
@@ -16,8 +17,9 @@ _LOSES_DATA: Final = re.compile(
     r"|\b(remove|replace) (the|this|that) member|\b(delete|empty|remove|wipe) [\w '-]{0,20}dir",
     re.IGNORECASE,
 )
-"""It also finds such advice in the errors that an incident quotes."""
+"""Only for the texts that an incident quotes. The advice of a rule says itself that it is a `RiskyAdvice`."""
 _CHECK: Final = "First check with 'coord top' or 'coord endpoint status --cluster' that this still holds."
+_UNKNOWN_END: Final = "Lines are missing, so the logs do not show whether this is over."
 _RECOVER: Final = "Only if they are lost for good, run 'coord recover'."
 
 
@@ -32,15 +34,26 @@ def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
     elif ended_s == inf and (holds or not finding.events or logs.would_show_end(finding)):
         state, advice = finding.lasting, finding.remedy or advice
         if finding.is_beyond_repair and (now is None or not finding.away & now.answering):
-            advice += f" {_RECOVER}"
+            advice = RiskyAdvice(f"{advice} {_RECOVER}")
     elif ended_s == inf and finding.lasting:
-        state, advice = "Lines are missing, so the logs do not show whether this is over.", f"{_CHECK} {advice}"
+        state = _UNKNOWN_END
     summary = " ".join(filter(None, [finding.cause, state, *_costs(logs, finding)]))
-    if not holds and _CHECK not in advice and _LOSES_DATA.search(f"{summary} {advice}"):
+    is_risky = isinstance(advice, RiskyAdvice) or _quotes_risky_advice(finding, f"{summary} {advice}")
+    if state == _UNKNOWN_END or (is_risky and not holds):
         advice = f"{_CHECK} {advice}"
     began_s, lines = max(finding.began_s, 0), evidence(logs, finding.events + finding.elections)
     ended = None if ended_s == inf else max(ended_s, began_s)
     return Incident(finding.kind, finding.node, began_s, ended, summary, advice.strip(), lines, logs.cluster)
+
+
+def _quotes_risky_advice(finding: Finding, said: str) -> bool:
+    """An incident quotes the fields of its events, and their meanings."""
+    return any(
+        found[0] in str(quoted)
+        for found in _LOSES_DATA.finditer(said)
+        for event in finding.events
+        for quoted in (*event.line.values(), event.name in CATALOGUE and CATALOGUE[event.name].meaning)
+    )
 
 
 def _costs(logs: Logs, finding: Finding) -> list[str]:

@@ -8,6 +8,7 @@ import time
 from contextlib import suppress
 from typing import Any, Final
 
+from coord.reasons import Reason, ReasonCode
 from coord.runtime.current import current_loop
 from coord.transport.link import CertificateRefused
 
@@ -36,6 +37,7 @@ _VERIFY_ERRORS: Final = {
 }
 """What OpenSSL's codes say about the other side's certificate."""
 _NAME_MISMATCH: Final = (62, 64)
+_NO_CERTIFICATE: Final = ("CERTIFICATE_REQUIRED", "PEER_DID_NOT_RETURN_A_CERTIFICATE")
 _REASONS: Final = {
     "CERTIFICATE_REQUIRED": "the other side wants a certificate, and got none",
     "BAD_CERTIFICATE": (
@@ -73,7 +75,17 @@ def _failure(error: ssl.SSLError, host: str | None = None, details: str = "") ->
         return ConnectionResetError(explain(error))
     reason = error.reason or ""
     kind = CertificateRefused if "CERTIFICATE" in reason or reason.endswith("UNKNOWN_CA") else ConnectionError
-    return kind(explain(error, host) + details)
+    if isinstance(error, ssl.SSLCertVerificationError):
+        code = ReasonCode.PEER_CERTIFICATE
+    elif kind is CertificateRefused and not reason.endswith(_NO_CERTIFICATE):
+        code = ReasonCode.OWN_CERTIFICATE
+    else:
+        code = ReasonCode.TLS_SETTINGS
+    return kind(Reason(explain(error, host) + details, code))
+
+
+def _refuse_certificate(why: str) -> CertificateRefused:
+    return CertificateRefused(Reason(f"the certificate of the other side {why}", ReasonCode.PEER_CERTIFICATE))
 
 
 def _describe_certificate(tls: Any) -> str:
@@ -144,7 +156,7 @@ class TlsSocket(socket.socket):
         """Refuse an expired certificate. OpenSSL does not check it again when a client resumes its session."""
         certificate: Any = self._tls.getpeercert()
         if certificate and ssl.cert_time_to_seconds(certificate["notAfter"]) < time.time():
-            raise CertificateRefused(f"the certificate of the other side {_VERIFY_ERRORS[10]}")
+            raise _refuse_certificate(_VERIFY_ERRORS[10])
 
     def _check_serials(self) -> None:
         """Refuse the other side if a certificate that it has sent is among those that the context lists as revoked."""
@@ -153,8 +165,7 @@ class TlsSocket(socket.socket):
             # The method is public only from Python 3.13 on.
             chain = [int(one.get_info()["serialNumber"], 16) for one in tls._sslobj.get_unverified_chain() or ()]
             if not revoked.isdisjoint((self.serial(), *chain)):
-                why = _VERIFY_ERRORS[23] + _describe_certificate(tls)
-                raise CertificateRefused(f"the certificate of the other side {why}")
+                raise _refuse_certificate(_VERIFY_ERRORS[23] + _describe_certificate(tls))
 
     @property
     def has_chosen_http2(self) -> bool:

@@ -12,6 +12,7 @@ from websockets.protocol import State
 from websockets.typing import Subprotocol
 from websockets.uri import WebSocketURI
 
+from coord.reasons import Reason, code_of
 from coord.runtime.current import current_loop
 from coord.transport.link import CLIENT_PING_TIMEOUTS, CertificateRefused, Link, LinkFailed, PingTimeouts
 from coord.transport.tcp import HeadTooLargeError, connect, host_and_port, is_refused, read_head, write_all
@@ -87,7 +88,9 @@ async def open_link(
         if cert_file := getattr(tls, "cert_file", ""):
             text = text.replace("this side's certificate", f"the certificate in {cert_file}")
         raise LinkFailed(
-            f"{where}: {text}", is_refused=is_refused(error), is_certificate_error=isinstance(error, CertificateRefused)
+            Reason(f"{where}: {text}", code_of(error)),
+            is_refused=is_refused(error),
+            is_certificate_error=isinstance(error, CertificateRefused),
         ) from error
     finally:
         if sock is not None:

@@ -291,8 +291,8 @@ class WebSocketLink(SocketStream):
         text = "message too big" if isinstance(protocol.parser_exc, PayloadTooBig) else str(protocol.parser_exc)
         self._finish(code, text, LinkEnd.MISUSED)
 
-    def _finish(self, code: int, reason: str, end: LinkEnd) -> None:
-        super()._finish(code, reason, end)
+    def _finish(self, code: int, reason: str, end: LinkEnd, silent_s: float | None = None) -> None:
+        super()._finish(code, reason, end, silent_s)
         self._rest, self._fragments = bytearray(), None
 
     def _send_close(self, code: int, reason: str) -> None:

@@ -7,10 +7,10 @@ from math import inf
 from typing import Final
 
 from coord.observe.explain.event import Event, listed, span
-from coord.observe.explain.logs import Finding, Logs
+from coord.observe.explain.logs import Finding, Logs, RiskyAdvice
 
 QUOTA_ADVICE: Final = "Run 'coord du' to see what fills it. Delete keys and compact, or raise --quota-backend-bytes."
-CORRUPT_ADVICE: Final = (
+CORRUPT_ADVICE: Final = RiskyAdvice(
     "Compare the members with 'coord endpoint hashkv --cluster'. Replace the member that differs, if one does. Then "
     "run 'coord alarm disarm'."
 )

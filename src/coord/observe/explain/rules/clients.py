@@ -9,10 +9,10 @@ from coord.observe.event_spec import LIST_ITEMS_SHOWN
 from coord.observe.explain.event import STARTED, Event, listed, span
 from coord.observe.explain.logs import Finding, Logs, runs
 from coord.observe.explain.rules.outages import LEADER_KNOWN
+from coord.reasons import ReasonCode
 
 EXPIRIES: Final = ("lease.holder.expired", "lease.mass.expired")
 AUDITED: Final = "client.change.made"
-BREAK: Final = ", to break the lock "
 
 
 def _who(event: Event) -> list[str]:
@@ -24,7 +24,7 @@ def locks_of(event: Event) -> list[str]:
     """Return the locks that an expiry or a break has ended."""
     if event.name != AUDITED:
         return event.texts("locks")
-    broken = event.text("detail").partition(BREAK)[2].rpartition(" with fence ")[0]
+    broken = event.text("lock")
     name, _, lease = broken.rpartition("/")
     # A break ends the whole session, with its other locks.
     others = [key.removesuffix(f"/{lease}") for key in event.texts("keys") if key.endswith(f"/{lease}")]
@@ -119,8 +119,7 @@ def slow_readers(logs: Logs) -> Iterator[Finding]:
     signs = [
         event
         for event in logs.named("watch.client.lagging", "client.connection.evicted", "client.connection.dropped")
-        if event.name != "client.connection.dropped"
-        or any(words in event.text("reason") for words in ("does not read", "nothing was taken"))
+        if event.name != "client.connection.dropped" or event.reason_code == ReasonCode.SLOW_READER
     ]
     for run in runs(signs, 30):
         named = [event for event in run if event.text("client")] or [event for event in run if event.text("peer")]

@@ -9,11 +9,10 @@ from typing import Final
 
 from coord.observe.explain.event import ERRORS, LINK_UP, STARTED, Event
 from coord.observe.explain.logs import AT, Finding, Logs, runs
+from coord.reasons import ReasonCode
 
 _STORED: Final = ("snapshot.file.finished", "wal.segment.released")
 """These tell an index of the store. S3: the log has it on disk."""
-_KNOWN: Final = "another data directory"
-"""The cluster says so when it refuses a member that has lost its own."""
 _ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
 
 
@@ -75,7 +74,8 @@ def lost_disks(logs: Logs) -> Iterator[Finding]:
             # A process that names no cluster may be meant for another one.
             until_s = min(logs.coverage.ran_until(start.node, start.at_s), start.at_s + 60)
             later = logs.named("cluster.member.added", *ERRORS, since_s=start.at_s, until_s=until_s)
-            is_ours = any(one.node == start.node and (one.cluster or _KNOWN in one.text("error")) for one in later)
+            own = [one for one in later if one.node == start.node]
+            is_ours = any(one.cluster or one.reason_code == ReasonCode.OTHER_DIRECTORY for one in own)
             about[start.node] += [start] if is_ours and start.text("member") != "0" else []
     for event in logs.named("cluster.member.emptied"):
         about[logs.other(event)].append(event)

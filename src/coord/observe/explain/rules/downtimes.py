@@ -14,10 +14,11 @@ from coord.observe.explain.clusters import ends_second_process
 from coord.observe.explain.event import ERRORS, HOST_ENDED, LINK_UP, STARTED, Event
 from coord.observe.explain.logs import Logs
 from coord.observe.explain.rules.outages import is_link_up
+from coord.reasons import ReasonCode
 
 STALLS: Final = ("loop.wake.delayed", "lease.clock.delayed", "loop.turn.stalled")
 STOPS: Final = ("node.shutdown.started", "node.shutdown.forced")
-FAREWELLS: Final = ("the node stops", "the node has failed")
+FAREWELLS: Final = (ReasonCode.NODE_STOPPED, ReasonCode.NODE_FAILED)
 GONE: Final = "peer.process.gone"
 _READY: Final = "node.service.ready"
 _LATE_S: Final = 0.5
@@ -73,7 +74,7 @@ def _is_end(logs: Logs, member: str, event: Event) -> bool:
     if event.name == "peer.link.lost":
         # A member that was cut off reads a farewell late. The process's own log is the better witness.
         is_late = logs.coverage.is_whole(member, event.at_s - _LATE_S, event.at_s + _LATE_S)
-        return event.text("end") == "peer" and event.text("reason") in FAREWELLS and not is_late
+        return event.text("end") == "peer" and event.reason_code in FAREWELLS and not is_late
     if event.name == HOST_ENDED and logs.coverage.ran_until(member, event.at_s) > event.at_s + 2:
         return False
     return event.name in (*STOPS, *ERRORS, HOST_ENDED) and not is_failed_start(logs, event)
@@ -137,7 +138,7 @@ def _has_run_between(logs: Logs, down: Downtime, event: Event) -> bool:
 def next_sign_of_life(logs: Logs, name: str, since_s: float) -> float:
     """Return when a member ran again at the latest, if the lines of its start are missing."""
     for event in logs.named("peer.link.lost", "raft.leader.lost", "peer.link.failed", since_s=since_s + 0.5):
-        is_farewell = logs.other(event) == name and event.text("reason") in FAREWELLS
+        is_farewell = logs.other(event) == name and event.reason_code in FAREWELLS
         if is_farewell or (event.node == name and logs.coverage.ran_until(name, since_s) < event.at_s):
             return event.at_s
     return inf

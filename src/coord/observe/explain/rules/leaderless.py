@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.downtimes import GONE, STALLS
 from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, unheard_since_s
+from coord.reasons import ReasonCode
 
 _DIAL_S: Final = 5.0
 """A dial has failed within this time."""
@@ -43,7 +44,7 @@ def _complaints(logs: Logs) -> Iterator[Absence]:
     """These are logged at the level warn too."""
     for event in logs.named("cluster.leader.missing"):
         # A member whose reads are not confirmed may still acknowledge entries.
-        if not event.text("reason").startswith("no quorum has confirmed"):
+        if event.reason_code != ReasonCode.READ_UNCONFIRMED:
             yield Absence(event.node, event.at_s - event.seconds(), event.at_s)
 
 

@@ -12,13 +12,13 @@ from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.leaderless import known_down, leaderless_spans
 from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, VOTES, unheard_since_s
+from coord.reasons import ReasonCode
 
 ELECTION: Final = (
     "raft.quorum.lost", "raft.transfer.started", "raft.leader.full", "raft.leader.lost", "raft.election.started",
     *VOTES, "raft.vote.received", "raft.election.lost", *LEADER_KNOWN,
 )  # fmt: skip
 _NO_QUORUM: Final = ("raft.quorum.lost", "cluster.leader.missing")
-_STANDS: Final = "another member stands for election"
 _ENDED: Final = itemgetter(1)
 _TOGETHER_S: Final = 60.0
 
@@ -113,12 +113,16 @@ def _pause(seconds: float, *, is_exact: bool) -> str:
     return f" Writes paused for {'' if is_exact else 'at least '}{span(seconds)}."
 
 
+def _follows_promptly(lost: Event, elected: Event) -> bool:
+    """Return whether a member gave up its leader for the candidate that then won."""
+    return lost.reason_code == ReasonCode.OTHER_CANDIDATE and elected.at_s < lost.at_s + PROMPT_S
+
+
 def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[Event]) -> str:
     """Say for how long writes paused before an election, if the logs show it."""
     own = next((one for one in lost if one.node == elected.node), elected)
     # A member that took no part in the election can hear of it much later.
-    is_prompt = own.text("reason") == _STANDS and elected.at_s < own.at_s + PROMPT_S
-    if not (elected.name == LEADER_KNOWN[1] or is_prompt):
+    if not (elected.name == LEADER_KNOWN[1] or _follows_promptly(own, elected)):
         return ""
     lost = [one for one in lost if logs.coverage.whole_until(one.node, one.at_s) >= elected.at_s - PROMPT_S]
     # The old leader could commit until it, or half of the voters, had given up.
@@ -158,11 +162,13 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
         change = f"{new} took over from {old}" if new != old else f"{new} was elected again"
         change += f" (term {event.term})."
         earlier = [one for one in events[-30:] if one.term < event.term or one.at_s <= event.at_s]
-        is_asked = any(one.name == "raft.transfer.started" or "hands over" in one.text("reason") for one in earlier)
+        is_asked = any(
+            one.name == "raft.transfer.started" or one.reason_code == ReasonCode.LEADER_TRANSFER for one in earlier
+        )
         # A leader that is stopped hands over first. Without its log, the stop shows only after that.
         near = [one for one in logs.causes([old], lost_s) if _is_current(logs, one, lost_s)]
-        is_prompt = {(one.text("reason"), event.at_s < one.at_s + PROMPT_S) for one in lost} == {(_STANDS, True)}
-        if is_prompt and new != old and not logs.coverage.is_whole(old, lost_s, event.at_s):
+        is_prompt = all(_follows_promptly(one, event) for one in lost)
+        if lost and is_prompt and new != old and not logs.coverage.is_whole(old, lost_s, event.at_s):
             is_asked |= any(one.kind == "member_restarted" and 0 < one.began_s - event.at_s < TIMEOUT_S for one in near)
         causes = [one for one in near if one.began_s <= event.at_s or (is_asked and one.is_down)]
         causes = [one for one in causes if not is_asked or lost_s <= one.ended_s + 0.5]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from math import inf
 from typing import Final
@@ -12,6 +11,7 @@ from attrs import define
 from coord.limits import PEER_PING_TIMEOUT_S
 from coord.observe.explain.event import LINK_UP, Event
 from coord.observe.explain.logs import Logs
+from coord.reasons import ReasonCode
 
 LEADER_KNOWN: Final = ("raft.leader.found", "raft.election.won")
 VOTES: Final = ("raft.vote.granted", "raft.vote.refused")
@@ -19,7 +19,8 @@ TIMEOUT_S: Final = 1.0
 """The default election timeout."""
 PROMPT_S: Final = 0.25
 """A message that takes longer has waited for the end of a fault."""
-_SUSPECTED: Final = "no leader was heard by a quorum"
+_SUSPECTED: Final = ReasonCode.LEADER_SUSPECTED
+LEADER_UNHEARD: Final = (ReasonCode.ELECTION_TIMEOUT, _SUSPECTED)
 _START_S: Final = 60.0
 """Members of a new cluster start so far apart."""
 
@@ -50,9 +51,7 @@ def _began_s(event: Event) -> float:
     if event.name == "peer.link.lost":
         if event.text("end") != "silent":
             return event.at_s
-        # The timeout depends on that member's settings.
-        said = re.fullmatch(r"silent for (\d{1,4}(?:\.\d+)?) s", event.text("reason"))
-        return event.at_s - (float(said[1]) if said else PEER_PING_TIMEOUT_S)
+        return event.at_s - (event.seconds("silent_ms") or PEER_PING_TIMEOUT_S)
     return event.at_s - event.seconds()
 
 
@@ -93,7 +92,7 @@ def link_outages(logs: Logs) -> Iterator[Outage]:
                         yield outage
         elif is_inbound and event.at_s < accepted_s.get(link, -inf) + PROMPT_S:
             continue  # the end of the link that the new one has replaced
-        elif "has not joined yet" in event.text("error"):
+        elif event.reason_code == ReasonCode.MEMBER_NOT_JOINED:
             continue  # that is an answer
         elif other and event.text("end") != "local":
             down.setdefault((*link, node), Outage(*link, _began_s(event), inf, [])).events.append(event)
@@ -112,9 +111,10 @@ def _next_leader(logs: Logs, event: Event) -> list[Event]:
 
 def unheard_since_s(lost: Event) -> float:
     """Return since when a member was without the leader that it has lost."""
-    if lost.text("reason") == _SUSPECTED:
+    if lost.reason_code == _SUSPECTED:
         return lost.at_s - TIMEOUT_S / 2
-    return lost.at_s - TIMEOUT_S * (lost.name == "raft.quorum.lost" or " heard" in lost.text("reason"))
+    is_timeout = lost.reason_code in (ReasonCode.ELECTION_TIMEOUT, ReasonCode.QUORUM_UNHEARD)
+    return lost.at_s - TIMEOUT_S * (is_timeout or lost.name == "raft.quorum.lost")
 
 
 def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
@@ -127,15 +127,15 @@ def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     # An answer with a higher term counts as no vote, nor does one after the end of the election.
     terms = logs.named("raft.term.advanced", "raft.election.lost", since_s=at_s, until_s=at_s + PROMPT_S)
     is_alone = is_alone and not any(one.node == node for one in terms)
-    if is_alone and lost.text("reason") != _SUSPECTED and logs.coverage.is_whole(node, at_s, at_s + PROMPT_S):
+    if is_alone and lost.reason_code != _SUSPECTED and logs.coverage.is_whole(node, at_s, at_s + PROMPT_S):
         later = logs.named("raft.vote.received", since_s=at_s, until_s=at_s + PROMPT_S)
         return logs.voters(at_s) - {node, *(logs.name(one.text("voter")) for one in later if one.node == node)}
     near = logs.named("raft.vote.refused", "raft.quorum.lost", since_s=at_s - TIMEOUT_S, until_s=at_s + TIMEOUT_S)
     is_confirmed = any(
-        one.node == leader if one.name == "raft.quorum.lost" else one.text("reason").startswith("it hears the leader")
+        one.node == leader if one.name == "raft.quorum.lost" else one.reason_code == ReasonCode.LEADER_HEARD
         for one in (*near, *own)
         # Before a quorum misses the leader, some voter has always heard it a little later than the first.
-        if one.name == "raft.quorum.lost" or lost.text("reason") != _SUSPECTED
+        if one.name == "raft.quorum.lost" or lost.reason_code != _SUSPECTED
     )
     may_be_away = logs.coverage.ran_until(leader, at_s - TIMEOUT_S) <= at_s
     return {leader} - heard if is_confirmed or may_be_away else set()
@@ -154,10 +154,10 @@ def raft_outages(logs: Logs) -> Iterator[Outage]:
             heard = set(map(logs.name, event.texts("heard")))
             # An id without a name may be that of any member.
             unheard = logs.voters(at_s) - {node, *heard} if heard <= logs.voters(at_s) | logs.nodes else set()
-        elif event.text("reason").startswith("no leader was heard"):
+        elif event.reason_code in LEADER_UNHEARD:
             leader = logs.name(event.text("leader"))
             # A leader that has stepped down or restarted sends nothing, although its links work.
-            silent_s = 0.0 if event.text("reason") == _SUSPECTED else 0.85  # suspicion needs no timeout
+            silent_s = 0.0 if event.reason_code == _SUSPECTED else 0.85  # suspicion needs no timeout
             if resigned_s.get((leader, event.term), inf) < at_s - silent_s:
                 continue
             unheard = _unheard_by_follower(logs, event, leader)

@@ -20,13 +20,13 @@ from coord.observe.explain.rules.downtimes import (
     is_read_late,
     next_sign_of_life,
 )
-from coord.observe.explain.rules.outages import PROMPT_S, is_link_up, silent_since
+from coord.observe.explain.rules.outages import LEADER_UNHEARD, PROMPT_S, is_link_up, silent_since
+from coord.reasons import ReasonCode
 
 _MISSED_S_MIN: Final = 0.3
 """A quorum can give up a leader that is silent for so long."""
 _SHUTDOWN_S: Final = 2.0
 _FINISHED: Final = "node.shutdown.finished"
-_DIED: Final = "died without a shutdown"
 _ADD_LOG: Final = "Add the whole log of {0}."
 _READ_LOG: Final = "Read the last lines of the log of {0}, and mend what they name."
 _LOOK_AT_HOST: Final = "Look on the host of {0} for a kill, a lack of memory (dmesg) or a reboot."
@@ -40,12 +40,7 @@ _HOST_CAUSES: Final = {
 def ended_processes(logs: Logs) -> Iterator[Finding]:
     """`member_died`, `member_restarted`, `member_upgraded`, `disk_rollback` and `disk_lost`."""
     downs = [_ended(logs, down) for down in downtimes(logs) if not any(map(_tells_removal, down.signs))]
-    # The others may log a removal just after its member has ended. But no removal kills a process.
-    downs = [
-        one
-        for one in downs
-        if not logs.is_removed(one.node or "", one.began_s, slack_s=0 if _DIED in one.cause else 0.5)
-    ]
+    downs = [one for one in downs if not _was_removed(logs, one)]
     for loss in (*rollbacks(logs), *lost_disks(logs)):
         # The restart was a part of it.
         for down in reversed(downs):
@@ -61,8 +56,15 @@ def ended_processes(logs: Logs) -> Iterator[Finding]:
     yield from downs
 
 
+def _was_removed(logs: Logs, down: Finding) -> bool:
+    """The others may log a removal just after its member has ended. But no removal kills a process."""
+    has_failed = any(one.name in ERRORS or one.reason_code == ReasonCode.NODE_FAILED for one in down.events)
+    is_killed = down.kind == "member_died" and not has_failed
+    return logs.is_removed(down.node or "", down.began_s, slack_s=0 if is_killed else 0.5)
+
+
 def _tells_removal(event: Event) -> bool:
-    return event.name == STOPS[0] and "removed" in event.text("reason")
+    return event.name == STOPS[0] and event.reason_code == ReasonCode.MEMBER_REMOVED
 
 
 def _ended(logs: Logs, down: Downtime) -> Finding:
@@ -116,28 +118,28 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
     errors = [event.text("error").rstrip(".") for event in signs if event.name in ERRORS]
     told = [one for one in (*lost, *signs) if one.name == "peer.link.lost" and not is_read_late(logs, one)]
     proven = [one for one in told if _is_confirmed(one, signs)]
-    farewells = {one.text("reason") for one in proven if one.text("end") == "peer"}
+    farewells = {one.reason_code for one in proven if one.text("end") == "peer"}
     for cause in sorted(host.keys() & _HOST_CAUSES.keys(), key=list(_HOST_CAUSES).index):
         return "member_died", *_HOST_CAUSES[cause]
     if errors:
         return "member_died", f"{{0}} ended because of an error: {errors[0]}.", _READ_LOG
     if "stop" in host or any(one.name == STOPS[0] for one in signs):
         return _stopped(logs, down)
-    is_orderly = FAREWELLS[0] in farewells or any(one.name in STOPS for one in signs)
+    is_orderly = ReasonCode.NODE_STOPPED in farewells or any(one.name in STOPS for one in signs)
     is_orderly |= bool(down.start and not host and _has_own_log(logs, down) and _follows_a_shutdown(logs, down.start))
-    if (is_orderly or FAREWELLS[1] in farewells) and not host and _may_be_removed(logs, down):
+    if (is_orderly or ReasonCode.NODE_FAILED in farewells) and not host and _may_be_removed(logs, down):
         return "unknown", "{0} ended by itself. Cause unknown: it may have been stopped or removed.", _ADD_LOG
     if is_orderly:
         return _stopped(logs, down)
-    if FAREWELLS[1] in farewells:
+    if ReasonCode.NODE_FAILED in farewells:
         return "member_died", "{0} ended because of an error.", _READ_LOG
-    died = f"The process of {{0}} {_DIED}."
+    died = "The process of {0} died without a shutdown."
     if exited := host.get("exit"):
         return "member_died", f"{died} systemd says: {exited.text('text').rstrip('.')}.", _LOOK_AT_HOST
     # A process that stops in order says so in its log, and on each link that it has opened.
     is_abrupt = any((one.text("direction"), one.text("end")) == ("in", "broken") for one in proven)
     is_abrupt &= not farewells  # a process that dies closes no link in order
-    if (is_abrupt or _would_show_shutdown(logs, down)) and not any(one.text("reason") in FAREWELLS for one in told):
+    if (is_abrupt or _would_show_shutdown(logs, down)) and not any(one.reason_code in FAREWELLS for one in told):
         return "member_died", died, _LOOK_AT_HOST
     what = "The port of {0} refused connections." if any(one.name == GONE for one in signs) else "{0} closed its links."
     what = "{0} was started again." if down.start else what
@@ -213,7 +215,7 @@ def _cost_the_lead(logs: Logs, stall: Event) -> bool:
     if stall.is_end or stall.seconds() < _MISSED_S_MIN:
         return False
     lost = logs.named("raft.leader.lost", since_s=stall.at_s - stall.seconds() / 2, until_s=stall.at_s)
-    return any(logs.name(one.text("leader")) == stall.node and "was heard" in one.text("reason") for one in lost)
+    return any(logs.name(one.text("leader")) == stall.node and one.reason_code in LEADER_UNHEARD for one in lost)
 
 
 def pauses(logs: Logs) -> Iterator[Finding]:

@@ -8,26 +8,21 @@ from typing import Final
 
 from coord.observe.explain.event import LINK_UP, Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.reasons import ReasonCode
 
 _PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-added", "other-name")
 _PASSING_S: Final = 10.0
 """These refusals are a part of each start or change of members, until all have the news."""
-_SILENT: Final = "no hello came"
-"""A cut or a pause of the caller causes this. It is listed among the warnings."""
-_TLS_ADVICE: Final = "Renew or replace that certificate, or add its CA to the CA file. Nodes read new files themselves."
+_RENEW: Final = "Renew or replace that certificate, or add its CA to the CA file. Nodes read new files themselves."
+_TLS_ADVICE: Final[dict[str, str]] = {
+    ReasonCode.TLS_SETTINGS: "Compare the TLS settings of both sides: http:// or https://, and the files.",
+    ReasonCode.OWN_CERTIFICATE: _RENEW,
+    ReasonCode.PEER_CERTIFICATE: _RENEW,
+}
 
 
 def _tls_reason(event: Event) -> str:
-    text = event.text("error") or event.text("reason")
-    is_tls = "certificate" in text or "speak TLS" in text or "TLS failed" in text or "versions of TLS" in text
-    return text.rstrip(".") if is_tls else ""
-
-
-def _tls_advice(event: Event) -> str:
-    reason = _tls_reason(event)
-    if "certificate" not in reason or "no certificate" in reason or "got none" in reason:
-        return "Compare the TLS settings of both sides: http:// or https://, and the files."
-    return _TLS_ADVICE
+    return (event.text("error") or event.text("reason")).rstrip(".") if event.reason_code in _TLS_ADVICE else ""
 
 
 def refused_certificates(logs: Logs) -> Iterator[Finding]:
@@ -37,7 +32,7 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
     for run in runs(dials, 70, by_node=False):
         # With a foreign CA both sides refuse, so the member in most pairs comes before the one that is blamed most.
         pairs = Counter(name for pair in {frozenset((one.node, logs.other(one))) for one in run} for name in pair)
-        blamed = Counter(logs.other(one) if "of the other side" in _tls_reason(one) else one.node for one in run)
+        blamed = Counter(logs.other(one) if one.reason_code == ReasonCode.PEER_CERTIFICATE else one.node for one in run)
         name = max(sorted(pairs), key=lambda one: (pairs[one], blamed[one]))
         told = next((one for one in run if one.node != name), run[0])
         later = logs.named(*LINK_UP, since_s=run[-1].at_s - 0.01)
@@ -46,7 +41,7 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
         cause = f"TLS between {name} and {listed(sorted(pairs.keys() - {name}))} was refused. "
         cause += f"{told.node} says: {_tls_reason(told)}."
         alone, ended_s = frozenset({name}), back[0].at_s if back else logs.end_of(run)
-        advice = _tls_advice(told)
+        advice = _TLS_ADVICE[told.reason_code]
         members.append(Finding("tls_refused", name, run[0].at_s, ended_s, cause, advice, run + back, alone, alone))
     yield from members
     callers: dict[tuple[str, str], list[Event]] = defaultdict(list)
@@ -60,7 +55,9 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
         for run in runs(events, 70, by_node=False):
             cause = f"TLS with a caller at {host or 'an unknown address'} failed at {listed(one.node for one in run)}: "
             cause += f"{_tls_reason(run[0])}. Refused connections: {count_of(run)}."
-            yield Finding("tls_refused", None, run[0].at_s, logs.end_of(run), cause, _tls_advice(run[0]), run)
+            yield Finding(
+                "tls_refused", None, run[0].at_s, logs.end_of(run), cause, _TLS_ADVICE[run[0].reason_code], run
+            )
 
 
 def refused_peers(logs: Logs) -> Iterator[Finding]:
@@ -71,7 +68,7 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
         near = logs.causes(_sides(logs, event), event.at_s)
         if cause := next((one for one in near if one.kind in ("disk_rollback", "disk_lost")), None):
             cause.events.append(event)
-        elif event not in told and not event.text("reason").startswith(_SILENT):
+        elif event not in told and event.reason_code != ReasonCode.HELLO_TIMEOUT:  # a cut or a pause causes that
             by_code[event.text("code")].append(event)
     for code, events in by_code.items():
         for run in runs(events, 70, by_node=False):

@@ -11,6 +11,7 @@ from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.downtimes import STALLS
+from coord.reasons import ReasonCode
 
 _STUCK: Final = "node.disk.stuck"
 _SLOW_SYNC_S: Final = 1.0
@@ -87,7 +88,7 @@ def full_disks(logs: Logs) -> Iterator[Finding]:
             state = f"was full for {span(ended_s - began_s)}" if is_over and logs.is_unbroken(run) else "became full"
             cause = f"The disk of {name} {state}."
             alarms = logs.named("alarm.state.raised", since_s=began_s - 1, until_s=ended_s)
-            if alarms := [one for one in alarms if "no room" in one.text("reason")]:
+            if alarms := [one for one in alarms if one.reason_code == ReasonCode.DISK_FULL]:
                 cause += " The cluster refused writes that need space."
             advice = f"Free space on the disk of {name}, or give it a larger one."
             yield Finding("disk_full", name, began_s, ended_s, cause, advice, run + alarms, frozenset({name}),

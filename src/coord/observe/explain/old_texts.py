@@ -1,0 +1,73 @@
+"""Gives codes to the reasons that are only text. No rule reads the wording of a line.
+
+Releases up to 0.4 logged no codes. And what one member tells another is text in all releases: a farewell, a refusal.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from coord.observe.explain.fields import TEXT_MAX
+from coord.reasons import ReasonCode
+
+_TLS: Final = (
+    ("no certificate|wants a certificate", ReasonCode.TLS_SETTINGS),
+    ("certificate of the other side", ReasonCode.PEER_CERTIFICATE),
+    ("certificate", ReasonCode.OWN_CERTIFICATE),
+    ("speak TLS|TLS failed|versions of TLS|no cipher in common", ReasonCode.TLS_SETTINGS),
+)
+_ELECTION: Final = (
+    ("^no leader was heard by a quorum", ReasonCode.LEADER_SUSPECTED),
+    ("^no leader was heard", ReasonCode.ELECTION_TIMEOUT),
+    ("^too few voters were heard", ReasonCode.QUORUM_UNHEARD),
+    ("^another member stands for election", ReasonCode.OTHER_CANDIDATE),
+    ("^the leader hands over", ReasonCode.LEADER_TRANSFER),
+)
+_VOTE: Final = (("^it hears the leader", ReasonCode.LEADER_HEARD),)
+_TEXTS: Final[Mapping[str, tuple[tuple[str, ReasonCode | None], ...]]] = {
+    "raft.leader.lost": _ELECTION,
+    "raft.election.started": _ELECTION,
+    "raft.vote.refused": _VOTE,
+    "raft.vote.received": _VOTE,
+    "cluster.leader.missing": (("^no quorum has confirmed", ReasonCode.READ_UNCONFIRMED),),
+    "peer.link.lost": (
+        ("^the node stops$", ReasonCode.NODE_STOPPED),
+        ("^the node has failed$", ReasonCode.NODE_FAILED),
+        ("^no longer a member$", ReasonCode.MEMBER_REMOVED),
+        (r"^silent for (?P<silent_ms>\d{1,4}(\.\d+)?) s$", None),
+    ),
+    "peer.link.failed": (("has not joined yet", ReasonCode.MEMBER_NOT_JOINED), *_TLS),
+    "peer.link.refused": _TLS,
+    "peer.hello.refused": (("^no hello came", ReasonCode.HELLO_TIMEOUT), *_TLS),
+    "peer.connection.refused": _TLS,
+    "client.connection.refused": _TLS,
+    "client.connection.dropped": (("does not read|nothing was taken", ReasonCode.SLOW_READER),),
+    "client.change.made": ((", to break the lock (?P<lock>.*) with fence ", None),),
+    "node.shutdown.started": (("was removed", ReasonCode.MEMBER_REMOVED),),
+    "node.process.failed": (
+        ("^ConfigError", ReasonCode.WRONG_SETTING),
+        (r"is in use by process \w+: |runs on a copy of its data directory", ReasonCode.SECOND_PROCESS),
+        ("another data directory", ReasonCode.OTHER_DIRECTORY),
+    ),
+    "alarm.state.raised": (("no room", ReasonCode.DISK_FULL),),
+}
+"""By event. The first pattern that matches counts, and its named groups become fields. Texts tell times in seconds."""
+_PATTERNS: Final = {name: [(re.compile(text), code) for text, code in rows] for name, rows in _TEXTS.items()}
+
+
+def _fields(found: re.Match[str]) -> dict[str, object]:
+    return {name: float(text) * 1000 if name.endswith("_ms") else text for name, text in found.groupdict().items()}
+
+
+def translated(name: str, line: Mapping[str, object]) -> Mapping[str, object]:
+    """Return a line of the event `name` with the fields that its text stands for."""
+    patterns = _PATTERNS.get(str(line.get("condition", name)))
+    if patterns is None or "reason_code" in line:
+        return line
+    text = str(line.get("error") or line.get("reason") or line.get("detail"))[:TEXT_MAX]
+    for pattern, code in patterns:
+        if found := pattern.search(text):
+            return {**line, "reason_code": code.value} if code else {**_fields(found), **line}
+    return line
