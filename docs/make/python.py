@@ -152,7 +152,12 @@ def page() -> str:
     aliases = [(f"`{name}`", f"`{alias_text(one)}`") for name, one in others.items() if is_alias(one)]
     parts += ["## Other types", table(("type", "is"), aliases)]
     parts += [_class(name, one) for name, one in others.items() if not is_alias(one)]
-    parts += [ERRORS, "\n".join(_errors(errors.CoordError)), _class("Code", errors.Code), TESTING]
+    parts += [
+        ERRORS,
+        "\n".join(_errors(errors.CoordError)),
+        *(_class(name, getattr(errors, name)) for name in ("Code", "Kind", "ConnectionCause")),
+        TESTING,
+    ]
     parts += [_entry(name, testing, {}) for name in testing.__all__]
     text = "\n\n".join(parts) + "\n"
     return f"{OPENING}\n{contents(text)}\n\n{text}"

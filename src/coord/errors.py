@@ -11,10 +11,12 @@ Wrong arguments raise `ValueError` or `TypeError`.
 
 from __future__ import annotations
 
+import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
-from typing import Any
+from functools import cached_property
+from typing import Any, Final
 
 from coord.limits import MIB, REPLY_BYTES_MAX
 from coord.types import Revision
@@ -38,6 +40,113 @@ class Code(StrEnum):
     UNAVAILABLE = "Unavailable"
     DATA_LOSS = "DataLoss"
     UNAUTHENTICATED = "Unauthenticated"
+
+
+class Kind(StrEnum):
+    """What exactly a node has refused, where the code is too coarse. Most values are etcd's texts."""
+
+    OTHER = ""
+    # requests
+    EMPTY_KEY = "key is not provided"
+    KEY_NOT_FOUND = "key not found"
+    LEASE_PROVIDED = "lease is provided"
+    DUPLICATE_KEY = "duplicate key given in txn request"
+    TOO_MANY_OPS = "too many operations in txn request"
+    REQUEST_TOO_LARGE = "request is too large"
+    ANSWER_TOO_LARGE = "answer is too large"
+    COMPACTED = "required revision has been compacted"
+    FUTURE_REVISION = "required revision is a future revision"
+    WRITTEN_MEANWHILE = "written meanwhile"
+    IMPORT_INTERRUPTED = "import is interrupted"
+    LEASE_NOT_FOUND = "requested lease not found"
+    LEASE_EXISTS = "lease already exists"
+    LEASE_TTL_TOO_LARGE = "too large lease TTL"
+    BAD_LEASE_ID = "bad lease id"
+    # the state of the cluster
+    NO_SPACE = "database space exceeded"
+    TOO_MANY_REQUESTS = "too many requests"
+    NO_LEADER = "no leader"
+    NOT_CURRENT = "member is not current"
+    NOT_CAPABLE = "not capable"
+    NOT_FOR_LEARNER = "rpc not supported for learner"
+    LEADER_IS_OLDER = "leader is older"
+    SERVER_STOPPED = "server stopped"
+    TIMED_OUT = "request timed out"
+    CORRUPT = "corrupt cluster"
+    ALARM = "alarm"
+    BACKUP_FAILED = "backup failed"
+    # members
+    TRANSFER_TIMED_OUT = "request timed out, leader transfer took too long"
+    BAD_TRANSFEREE = "bad leader transferee"
+    MEMBER_NOT_FOUND = "member not found"
+    BAD_MEMBER_URLS = "given member URLs are invalid"
+    PEER_URL_EXISTS = "Peer URLs already exists"
+    TOO_MANY_LEARNERS = "too many learner members in cluster"
+    UNHEALTHY = "unhealthy cluster"
+    TOO_FEW_STARTED = "re-configuration failed due to not enough started members"
+    NOT_A_LEARNER = "can only promote a learner member"
+    LEARNER_NOT_READY = "can only promote a learner member which is in sync with leader"
+    # users
+    NO_LOGIN = "user name is empty"
+    WRONG_PASSWORD = "authentication failed, invalid user ID or password"
+    LOGIN_ENDED = "invalid auth token"
+    PERMISSION_DENIED = "permission denied"
+    ROLE_NEEDED = "role is needed"
+    AUTH_DISABLED = "authentication is not enabled"
+    AUTH_NEEDS_ROOT = "invalid auth management"
+    NO_ROOT_USER = "root user does not exist"
+    NO_ROOT_ROLE = "root user does not have root role"
+    USER_EXISTS = "user name already exists"
+    USER_NOT_FOUND = "user name not found"
+    ROLE_EXISTS = "role name already exists"
+    ROLE_NOT_FOUND = "role name not found"
+
+
+_PREFIXES: Final = r"(?:rpc error: code = \w+ desc = )?(?:(?:etcdserver|mvcc|auth|coord): )*"
+"""They differ between releases of etcd, and between its calls and its watches."""
+_IRREGULAR: Final = {
+    Kind.ANSWER_TOO_LARGE: "the answer would be larger than ",
+    Kind.WRITTEN_MEANWHILE: "somebody wrote there after revision ",
+    Kind.IMPORT_INTERRUPTED: ".*: nothing was written; import again$",
+    Kind.BAD_LEASE_ID: "a lease id must be ",
+    Kind.LEADER_IS_OLDER: "no member calls method ",
+    Kind.ALARM: r"memberID:\w+ alarm:",
+    Kind.BACKUP_FAILED: r"there is no backup|the last backup is |old backups stay: |backup-\w+: |the archive.* lacks",
+    Kind.WRONG_PASSWORD: "authentication failed",
+    Kind.LOGIN_ENDED: "invalid auth token|revision (?:of auth store|in header) is old",
+    Kind.ROLE_NEEDED: r"permission denied: .* needs the role \w+$",
+}
+_BY_TEXT: Final = {kind.value: kind for kind in Kind if kind not in _IRREGULAR}
+
+
+def kind_of(text: str) -> Kind:
+    """Return the kind of a node's error. The wire has only its text, in all releases of coord and of etcd.
+
+    Only the start counts: what follows may quote a key or a name, which can look like any error.
+    """
+    text = re.sub(_PREFIXES, "", text, count=1)
+    irregular = (kind for kind, pattern in _IRREGULAR.items() if re.match(pattern, text))
+    return next(irregular, None) or _BY_TEXT.get(text.partition(": ")[0], Kind.OTHER)
+
+
+class ConnectionCause(StrEnum):
+    """Why an endpoint cannot be used."""
+
+    UNREACHABLE = "unreachable"
+    TIMED_OUT = "timed out"
+    BUSY = "busy"
+    TLS_REQUIRED = "TLS required"
+    TLS_UNSUPPORTED = "TLS unsupported"
+    CERTIFICATE_REFUSED = "certificate refused"
+    CERTIFICATE_REQUIRED = "certificate required"
+    FORBIDDEN = "forbidden"
+    OTHER_PROTOCOL = "other protocol"
+    OTHER_CLUSTER = "other cluster"
+
+    @property
+    def may_pass(self) -> bool:
+        """True if it can end while nobody changes a setting or a file."""
+        return self in (ConnectionCause.UNREACHABLE, ConnectionCause.TIMED_OUT, ConnectionCause.BUSY)
 
 
 class CoordError(Exception):
@@ -106,6 +215,11 @@ class ApiError(CoordError):
         self.details: tuple[Any, ...] = details
         if code is not None:
             self.code = code
+
+    @cached_property
+    def kind(self) -> Kind:
+        """What exactly was refused. Decide by this, and not by `text`."""
+        return kind_of(self.text)
 
     def to_wire(self) -> list[Any]:
         """Return `[code, text, details]`, as a reply and a recorded answer hold it."""
@@ -429,7 +543,17 @@ class ClientError(CoordError):
 
 
 class ConnectionFailed(ClientError):
-    """No endpoint could be reached within the timeout; the message names each endpoint and the reason."""
+    """No endpoint could be reached within the timeout; the message names each endpoint and the reason.
+
+    `causes` has a `ConnectionCause` for each endpoint. `may_pass` is False if waiting cannot help.
+    """
+
+    def __init__(
+        self, *args: object, causes: Mapping[str, ConnectionCause] | None = None, may_pass: bool = True
+    ) -> None:
+        super().__init__(*args)
+        self.causes = dict(causes or {})
+        self.may_pass = may_pass
 
 
 class ClientClosed(ClientError):

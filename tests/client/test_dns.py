@@ -15,7 +15,7 @@ import trio
 
 import coord
 from coord.client.endpoints import Rotation, parse_endpoints
-from coord.errors import ConnectionFailed
+from coord.errors import ConnectionCause, ConnectionFailed
 from coord.transport.link import LinkFailed
 
 from .fake_node import FakeNode
@@ -181,7 +181,9 @@ def test_a_wrong_certificate_fails_a_client_at_once_though_another_address_is_do
 ) -> None:
     async def open_link(*_: object, address: tuple[str, int], **__: object) -> None:
         await trio.lowlevel.checkpoint()
-        raise LinkFailed("refused", is_certificate_error=address[1] == 1)
+        raise LinkFailed(
+            "refused", ConnectionCause.CERTIFICATE_REFUSED if address[1] == 1 else ConnectionCause.UNREACHABLE
+        )
 
     async def test() -> None:
         async with coord.connect("all.example:1", timeout=20):

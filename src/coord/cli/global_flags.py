@@ -16,7 +16,7 @@ from coord.cli.passwords import ask_password, clean_password
 from coord.cli.stdio import show, show_message
 from coord.client.endpoints import parse_endpoints
 from coord.client.profile import HOST_PROFILE, Profile, read_profile
-from coord.errors import ApiError, ClientError, PermissionDenied
+from coord.errors import ApiError, ClientError, Kind, PermissionDenied
 from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError, describe_error
 
 if TYPE_CHECKING:
@@ -218,7 +218,7 @@ def cluster_errors(status: int = EXIT_ERROR, template: str = "{}") -> Iterator[N
         yield
     except (ApiError, ClientError) as error:
         text, hint = describe_error(error)
-        if "authentication failed" in text:
+        if isinstance(error, ApiError) and error.kind is Kind.WRONG_PASSWORD:
             status = EXIT_CONNECTION
         raise CommandError(template.format(text), status=status, hint=hint) from error
     except ValueError as error:

@@ -13,7 +13,7 @@ from coord.cli.stdio import show_message
 from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, is_outage, report_wait
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
-from coord.errors import ConnectionFailed, CoordError, SessionLost
+from coord.errors import CoordError, SessionLost
 
 Held = TypeVar("Held")
 
@@ -57,6 +57,4 @@ def holding(
 
 def may_pass(error: CoordError) -> bool:
     """Return whether waiting can help."""
-    if isinstance(error, ConnectionFailed) and "certificate" in str(error):
-        return False  # it needs other flags or files
     return is_outage(error) or isinstance(error, SessionLost)

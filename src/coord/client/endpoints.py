@@ -11,6 +11,7 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from coord.client.log import LOG
+from coord.errors import ConnectionCause, ConnectionFailed
 from coord.transport.resolver import address_of, is_resolving
 
 PORT_DEFAULT: Final = 7379
@@ -30,7 +31,6 @@ would be unknown whether a write was applied.
 """
 REFUSALS_BEFORE_MOVING: Final = 2
 """After this many refusals in a row, the client changes to another node."""
-_NO_ANSWER: Final = "no answer yet"
 _SCHEMES: Final = {"http": False, "ws": False, "https": True, "wss": True}
 
 
@@ -57,6 +57,18 @@ class Endpoint:
     def description(self) -> str:
         """The endpoint with its address, for the log."""
         return str(self) if self.address is None else f"{self} at {self.address[0]}"
+
+
+@frozen
+class Failure:
+    """Why the last try of an endpoint has failed."""
+
+    cause: ConnectionCause
+    text: str
+
+
+_NOT_TRIED: Final = Failure(ConnectionCause.TIMED_OUT, "not tried yet")
+_NO_ANSWER: Final = Failure(ConnectionCause.TIMED_OUT, "no answer yet")
 
 
 def parse_endpoint(text: str) -> Endpoint:
@@ -153,11 +165,13 @@ class Rotation:
     random: Random
     targets: list[Endpoint] = field(init=False)
     """What is dialed: the endpoints, with each name that was looked up replaced by its addresses."""
-    failures: dict[Endpoint, str] = field(factory=dict)
+    failures: dict[Endpoint, Failure] = field(factory=dict)
     """Why the last try of each endpoint failed. An endpoint that was reached since is not in it."""
     leader_id: int = 0
     is_closed: bool = False
     """The client ends its connections itself."""
+    was_reached: bool = False
+    """An endpoint has served this client, so its settings were right once."""
     _not_ready: dict[Endpoint, str] = field(factory=dict)
     _members: dict[Endpoint, int] = field(factory=dict)
     _next: int = 0
@@ -193,7 +207,7 @@ class Rotation:
 
     def has_failed(self, endpoint: Endpoint) -> bool:
         """Return whether the last try of `endpoint` that has ended was in vain."""
-        return self.failures.get(endpoint, _NO_ANSWER) != _NO_ANSWER
+        return self.failures.get(endpoint, _NO_ANSWER) is not _NO_ANSWER
 
     def next_endpoint(self, avoid: Collection[Endpoint] = ()) -> Endpoint:
         """Return the endpoint to try now. One of `avoid` is used only if there is no other."""
@@ -229,16 +243,24 @@ class Rotation:
         level = logging.WARNING if self.rounds else logging.INFO
         LOG.log(level, "connected to %s", endpoint.description)
         self._members[endpoint] = member_id
+        self.was_reached = True
         self.failures.pop(endpoint, None)
         self._not_ready.clear()
         self._failed_in_row = 0
 
-    def failed(self, endpoint: Endpoint, reason: str, *, is_standby: bool = False) -> None:
+    def failed(
+        self,
+        endpoint: Endpoint,
+        reason: str,
+        cause: ConnectionCause = ConnectionCause.UNREACHABLE,
+        *,
+        is_standby: bool = False,
+    ) -> None:
         """Note that `endpoint` could not be reached, or was lost, and why.
 
         The failure of a standby does not lengthen the next pause, because the next call must be served at once.
         """
-        self.failures[endpoint] = reason
+        self.failures[endpoint] = Failure(cause, reason)
         self._not_ready.pop(endpoint, None)
         if not is_standby:
             self._failed_in_row += 1
@@ -270,6 +292,30 @@ class Rotation:
             return 0.0
         return refusal_pause_s(self.rounds, self.random) if self._not_ready else backoff_s(self.rounds, self.random)
 
+    def cause_of(self, given: Endpoint) -> ConnectionCause:
+        """Return why an endpoint that the program gave cannot be used.
+
+        An address at which nobody listens says least: `localhost` has two, and most nodes listen at one.
+        """
+        causes = [self.failures.get(target, _NOT_TRIED).cause for target in self.targets_of(given)]
+        return min(causes, key=lambda cause: (cause is ConnectionCause.UNREACHABLE, not cause.may_pass))
+
+    @property
+    def may_pass(self) -> bool:
+        """True if waiting can bring a connection.
+
+        A client that has worked also outlasts wrong certificates and schemes: the nodes may be amid a rotation.
+        """
+        causes = set(map(self.cause_of, self.endpoints))
+        if self.was_reached:
+            return causes != {ConnectionCause.OTHER_CLUSTER}
+        return any(cause.may_pass for cause in causes)
+
+    def error(self, summary: str) -> ConnectionFailed:
+        """Return the error that names each endpoint, and why it cannot be used."""
+        causes = {str(given): self.cause_of(given) for given in self.endpoints}
+        return ConnectionFailed(f"{summary}: {self.explain()}", causes=causes, may_pass=self.may_pass)
+
     def explain(self) -> str:
         """Return a line that names each endpoint, and why it cannot be used."""
         parts = []
@@ -281,7 +327,7 @@ class Rotation:
         return "; ".join(parts)
 
     def _why(self, endpoint: Endpoint) -> str:
-        why = self.failures.get(endpoint, "not tried yet")
-        if why == _NO_ANSWER and endpoint.address is None and is_resolving(endpoint.host, endpoint.port):
-            return f"{why} from the name server"
-        return why
+        failure = self.failures.get(endpoint, _NOT_TRIED)
+        if failure is _NO_ANSWER and endpoint.address is None and is_resolving(endpoint.host, endpoint.port):
+            return f"{failure.text} from the name server"
+        return failure.text

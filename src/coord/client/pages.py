@@ -18,7 +18,7 @@ from attrs import define, evolve, field
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
 from coord.client.txn import Key, interval
-from coord.errors import Compacted, CoordError, DeadlineExceeded, ResourceExhausted, answer_too_large
+from coord.errors import Compacted, CoordError, DeadlineExceeded, Kind, ResourceExhausted
 from coord.limits import RANGE_PAGE_BYTES
 from coord.types import KeyValue, SortOrder, SortTarget
 
@@ -163,7 +163,7 @@ def is_in_key_order(options: RangeOptions) -> bool:
 
 def is_too_large(error: ResourceExhausted) -> bool:
     """Return whether a node refused a range because its answer would be too large."""
-    return error.text == answer_too_large().text
+    return error.kind is Kind.ANSWER_TOO_LARGE
 
 
 def _has_filter(options: RangeOptions) -> bool:

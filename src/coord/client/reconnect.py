@@ -9,11 +9,26 @@ from typing import TYPE_CHECKING, Final
 from attrs import define, field
 
 from coord.client.core.calls import Connection
-from coord.client.core.retry import ATTEMPT_TIMEOUT_S_MAX, error_of, is_clear_refusal, knows, other_cluster
+from coord.client.core.retry import (
+    ATTEMPT_TIMEOUT_S_MAX,
+    EndpointUnusable,
+    error_of,
+    is_clear_refusal,
+    knows,
+    other_cluster,
+)
 from coord.client.driver import Driver
 from coord.client.endpoints import STAGGER_S, Endpoint, backoff_s
 from coord.client.name import client_name
-from coord.errors import ApiError, ConnectionFailed, CoordError, ProtocolViolation, Unauthenticated, Unimplemented
+from coord.errors import (
+    ApiError,
+    ConnectionCause,
+    ConnectionFailed,
+    CoordError,
+    ProtocolViolation,
+    Unauthenticated,
+    Unimplemented,
+)
 from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_TTL_S_DEFAULT
 from coord.protocol import client_protocol as protocol
 from coord.protocol.cluster_ids import is_successor
@@ -34,7 +49,6 @@ STANDBY_RETRY_S: Final = 2.0
 """Nobody waits for a standby, so a member that is down is dialed seldom."""
 REDIAL_PAUSE_S: Final = 0.5
 """Between two connections that replace open ones. Without a leader, each new one would be replaced at once."""
-_FORBIDDEN: Final = 403
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 
 
@@ -63,6 +77,16 @@ class LoginRefused(Exception):
         self.error = error
 
 
+def _cause_of(error: CoordError) -> ConnectionCause:
+    """Return why the hellos or the login have failed on an open link."""
+    if isinstance(error, EndpointUnusable):
+        return error.cause
+    if isinstance(error, ApiError):
+        return ConnectionCause.BUSY if is_clear_refusal(error) else ConnectionCause.FORBIDDEN
+    is_busy = isinstance(error, LinkClosed) and error.code == CLOSE_TRY_LATER
+    return ConnectionCause.BUSY if is_busy else ConnectionCause.UNREACHABLE
+
+
 @define(eq=False)
 class Reconnector:
     """Opens connections for a driver while its tasks run."""
@@ -73,8 +97,6 @@ class Reconnector:
     dial: Dial
     connected: Event
     """Set by the first connection, or when it is refused."""
-    _tls_failures: set[Endpoint] = field(factory=set)
-    """The endpoints at which a certificate was wrong or missing."""
     _refreshing: set[Endpoint] = field(factory=set)
     """The names whose addresses are being looked up again."""
     _has_standby_task: bool = False
@@ -212,14 +234,14 @@ class Reconnector:
                 self.nursery.start_soon(self._refresh, given)
             return endpoint
         rotation.dialing(given)
-        why = f"no answer from the name server within {timeout:g} s"
+        why, cause = f"no answer from the name server within {timeout:g} s", ConnectionCause.TIMED_OUT
         try:
             with self.driver.loop.within(timeout):
                 await self._look_up(given)
                 return rotation.targets_of(given)[0]
         except OSError as error:
-            why = error.strerror or str(error)
-        rotation.failed(given, why, is_standby=is_standby)
+            why, cause = error.strerror or str(error), ConnectionCause.UNREACHABLE
+        rotation.failed(given, why, cause, is_standby=is_standby)
         return None
 
     async def _refresh(self, given: Endpoint) -> None:
@@ -240,20 +262,20 @@ class Reconnector:
         try:
             link = await self.dial(endpoint, timeout)
         except LinkFailed as error:
-            rotation.failed(endpoint, str(error).removeprefix(f"{endpoint}: "), is_standby=is_standby)
-            if error.is_certificate_error or error.status == _FORBIDDEN:
-                self._tls_failures.add(endpoint.given)
-            self._check_tls_failures()
+            rotation.failed(endpoint, str(error).removeprefix(f"{endpoint}: "), error.cause, is_standby=is_standby)
+            # A new client fails at once if waiting cannot help.
+            if not self.connected.is_set() and not rotation.may_pass:
+                self._refuse(rotation.error("no endpoint reached"))
             return False
         is_kept = False
         try:
             is_kept = await self._handshake(Connection(endpoint), link, timeout, began)
         except (LinkClosed, ProtocolViolation) as error:
-            rotation.failed(endpoint, str(error), is_standby=is_standby)
-            if isinstance(error, LinkClosed) and error.code == CLOSE_TRY_LATER:
+            rotation.failed(endpoint, str(error), cause := _cause_of(error), is_standby=is_standby)
+            if isinstance(error, LinkClosed) and cause is ConnectionCause.BUSY:
                 rotation.not_ready(endpoint, error.reason)
         except LoginRefused as refused:
-            rotation.failed(endpoint, refused.error.text, is_standby=is_standby)
+            rotation.failed(endpoint, refused.error.text, _cause_of(refused.error), is_standby=is_standby)
             if is_clear_refusal(refused.error):
                 rotation.not_ready(endpoint, refused.error.text)
             elif not is_standby:
@@ -262,13 +284,6 @@ class Reconnector:
             if not is_kept:
                 link.abort()
         return is_kept
-
-    def _check_tls_failures(self) -> None:
-        """Fail a new client at once if TLS fails at all endpoints. One that has worked waits for new certificates."""
-        rotation = self.driver.core.rotation
-        is_everywhere = len(self._tls_failures) == len(rotation.endpoints)
-        if is_everywhere and not self.connected.is_set() and all(map(rotation.has_failed, rotation.targets)):
-            self._refuse(ConnectionFailed(f"no endpoint reached: {rotation.explain()}"))
 
     def _refuse(self, error: CoordError) -> None:
         self.driver.core.reject_all(error)
@@ -284,7 +299,7 @@ class Reconnector:
         with self.driver.loop.within(timeout):
             messages = await link.recv_many()
         if not messages:
-            raise ProtocolViolation(f"no hello within {timeout:g} s")
+            raise EndpointUnusable(f"no hello within {timeout:g} s", ConnectionCause.TIMED_OUT)
         hello = protocol.decode_message(messages[0])
         if not isinstance(hello, protocol.ServerHello):
             raise ProtocolViolation("the first message is not a hello")
@@ -295,7 +310,7 @@ class Reconnector:
             core.on_restored()
             raise ProtocolViolation("the cluster was restored from a backup: connect again")
         if core.cluster_id and hello.cluster_id != core.cluster_id:
-            raise ProtocolViolation(other_cluster(core.cluster_id, hello.cluster_id))
+            raise other_cluster(core.cluster_id, hello.cluster_id)
         core.cluster_id = hello.cluster_id  # 0 while the node has no cluster yet
         connection.member_id, connection.hello = hello.member_id, hello
         core.has_pages = knows(hello, Method.RANGE_PAGE)
@@ -345,7 +360,7 @@ class Reconnector:
                         else:
                             others.append(data)
             if answer is None:
-                raise ProtocolViolation(f"no answer to the login within {timeout:g} s")
+                raise EndpointUnusable(f"no answer to the login within {timeout:g} s", ConnectionCause.TIMED_OUT)
             if not isinstance(answer, protocol.Frame):
                 raise ProtocolViolation("the node stops")
             reply = answer.items[0]

@@ -6,7 +6,17 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
-from coord.errors import ApiError, ClientError, Compacted, ConnectionFailed, DeadlineExceeded, NodeError, OutcomeUnknown
+from coord.errors import (
+    ApiError,
+    ClientError,
+    Compacted,
+    ConnectionCause,
+    ConnectionFailed,
+    DeadlineExceeded,
+    Kind,
+    NodeError,
+    OutcomeUnknown,
+)
 
 EXIT_ERROR: Final = 1
 """The request failed, or a flag is wrong."""
@@ -36,65 +46,74 @@ class CommandError(Exception):
         self.status = status
         self.hint = hint
 
+    @property
+    def kind(self) -> Kind:
+        """The kind of the node's error that this one was raised from."""
+        return self.__cause__.kind if isinstance(self.__cause__, ApiError | CommandError) else Kind.OTHER
+
 
 def bad_arguments(text: str, hint: str = "") -> CommandError:
     """Return the error for a command line with wrong arguments."""
     return CommandError(text, status=EXIT_ARGUMENTS, hint=hint)
 
 
-_HINTS: Final[Mapping[str, str]] = {
-    "etcdserver: mvcc: required revision is a future revision": (
-        "the store has not reached it; leave the revision out to read the newest"
-    ),
-    "etcdserver: requested lease not found": (
-        "it has expired, was revoked, or never existed; 'coord lease list' shows all leases"
-    ),
-    "etcdserver: lease already exists": "leave the id out, and the node chooses one",
-    "etcdserver: too large lease TTL": "a TTL is at most 9000000000 seconds",
-    "etcdserver: key is not provided": "an empty key works only with --prefix or --from-key: every key",
-    "etcdserver: key not found": "--ignore-value and --ignore-lease need a key that exists; put it with a value",
-    "etcdserver: lease is provided": "give --lease or --ignore-lease, not both",
-    "etcdserver: duplicate key given in txn request": "a transaction may write each key once",
-    "etcdserver: too many operations in txn request": "split it, or raise the nodes' --max-txn-ops",
-    "etcdserver: request is too large": "split it, or raise the nodes' --max-request-bytes",
-    "etcdserver: mvcc: database space exceeded": (
+_HINTS: Final[Mapping[Kind, str]] = {
+    Kind.FUTURE_REVISION: ("the store has not reached it; leave the revision out to read the newest"),
+    Kind.LEASE_NOT_FOUND: ("it has expired, was revoked, or never existed; 'coord lease list' shows all leases"),
+    Kind.LEASE_EXISTS: "leave the id out, and the node chooses one",
+    Kind.LEASE_TTL_TOO_LARGE: "a TTL is at most 9000000000 seconds",
+    Kind.EMPTY_KEY: "an empty key works only with --prefix or --from-key: every key",
+    Kind.KEY_NOT_FOUND: "--ignore-value and --ignore-lease need a key that exists; put it with a value",
+    Kind.LEASE_PROVIDED: "give --lease or --ignore-lease, not both",
+    Kind.DUPLICATE_KEY: "a transaction may write each key once",
+    Kind.TOO_MANY_OPS: "split it, or raise the nodes' --max-txn-ops",
+    Kind.REQUEST_TOO_LARGE: "split it, or raise the nodes' --max-request-bytes",
+    Kind.NO_SPACE: (
         "'coord alarm list' names the members without space. If a disk is full, free space on it. At the quota, "
         "run 'coord del' and 'coord compaction'. The alarm then clears by itself"
     ),
-    "etcdserver: too many requests": "the node is overloaded; try again later",
-    "etcdserver: no leader": (
+    Kind.TOO_MANY_REQUESTS: "the node is overloaded; try again later",
+    Kind.NO_LEADER: (
         "too few members live or reach each other; see 'coord endpoint status', or 'coord recover' if most are lost"
     ),
-    "etcdserver: member is not current": "name other members with --endpoints; 'coord top' shows which ones serve",
-    "etcdserver: server stopped": "the node is stopping; name others with --endpoints",
-    "etcdserver: request timed out": "nothing was changed; try again, and see 'coord endpoint status'",
-    "etcdserver: request timed out, leader transfer took too long": (
-        "the new leader must be up and have caught up; see 'coord endpoint status --cluster'"
-    ),
-    "etcdserver: bad leader transferee": (
-        "the new leader must be a voter that is up; see 'coord endpoint status --cluster'"
-    ),
-    "etcdserver: member not found": "'coord member list' prints the ids",
-    "etcdserver: given member URLs are invalid": "peer URLs look like http://10.0.0.4:7380; give each once",
-    "etcdserver: Peer URLs already exists": "another member is reached there: remove it first, or choose another URL",
-    "etcdserver: too many learner members in cluster": "promote or remove one of them first",
-    "etcdserver: unhealthy cluster": "start the members that are down, or remove them; see 'coord member list'",
-    "etcdserver: re-configuration failed due to not enough started members": (
-        "too few of the future voters have ever started; see 'coord member list'"
-    ),
-    "etcdserver: can only promote a learner member": "it votes already",
-    "etcdserver: can only promote a learner member which is in sync with leader": (
-        "start it, and give it time to catch up; see 'coord endpoint status --cluster'"
-    ),
-    "etcdserver: user name is empty": "authentication is enabled: log in with --user, or COORD_USER",
-    "etcdserver: authentication failed, invalid user ID or password": "'coord user passwd' sets another password",
-    "etcdserver: permission denied": "'coord role grant-permission' allows more",
-    "etcdserver: root user does not exist": "add it first: 'coord user add root'",
-    "etcdserver: invalid auth management": "root stays while authentication is enabled: run 'coord auth disable' first",
-    "etcdserver: corrupt cluster": (
+    Kind.NOT_CURRENT: "name other members with --endpoints; 'coord top' shows which ones serve",
+    Kind.SERVER_STOPPED: "the node is stopping; name others with --endpoints",
+    Kind.TIMED_OUT: "nothing was changed; try again, and see 'coord endpoint status'",
+    Kind.TRANSFER_TIMED_OUT: ("the new leader must be up and have caught up; see 'coord endpoint status --cluster'"),
+    Kind.BAD_TRANSFEREE: ("the new leader must be a voter that is up; see 'coord endpoint status --cluster'"),
+    Kind.MEMBER_NOT_FOUND: "'coord member list' prints the ids",
+    Kind.BAD_MEMBER_URLS: "peer URLs look like http://10.0.0.4:7380; give each once",
+    Kind.PEER_URL_EXISTS: "another member is reached there: remove it first, or choose another URL",
+    Kind.TOO_MANY_LEARNERS: "promote or remove one of them first",
+    Kind.UNHEALTHY: "start the members that are down, or remove them; see 'coord member list'",
+    Kind.TOO_FEW_STARTED: ("too few of the future voters have ever started; see 'coord member list'"),
+    Kind.NOT_A_LEARNER: "it votes already",
+    Kind.LEARNER_NOT_READY: ("start it, and give it time to catch up; see 'coord endpoint status --cluster'"),
+    Kind.NO_LOGIN: "authentication is enabled: log in with --user, or COORD_USER",
+    Kind.WRONG_PASSWORD: "'coord user passwd' sets another password",
+    Kind.PERMISSION_DENIED: "'coord role grant-permission' allows more",
+    Kind.ROLE_NEEDED: "log in as a user with that role; 'coord user grant-role' gives it",
+    Kind.NO_ROOT_USER: "add it first: 'coord user add root'",
+    Kind.AUTH_NEEDS_ROOT: "root stays while authentication is enabled: run 'coord auth disable' first",
+    Kind.CORRUPT: (
         "members differ: 'coord alarm list' names those to replace; 'coord alarm disarm' allows writes again"
     ),
 }
+_CONNECTION_HINTS: Final[Mapping[ConnectionCause, str]] = {
+    ConnectionCause.TLS_REQUIRED: "name the cluster's profile with --profile or COORD_PROFILE, or its CA with --cacert",
+    ConnectionCause.TLS_UNSUPPORTED: "if that port has no TLS, write http://, and leave out --cacert and the profile",
+    ConnectionCause.CERTIFICATE_REFUSED: (
+        "'coord cert show FILE' checks a certificate; --profile, or --cacert, --cert and --key name files"
+    ),
+    ConnectionCause.CERTIFICATE_REQUIRED: (
+        "give a certificate with --cert and --key, or in a profile; if that is a peer port, name the client port"
+    ),
+    ConnectionCause.FORBIDDEN: "the node, or a proxy before it, must allow this client",
+    ConnectionCause.OTHER_PROTOCOL: "that is no client port of coord: name one with --endpoints; the default is 7379",
+    ConnectionCause.OTHER_CLUSTER: "name only members of one cluster with --endpoints",
+}
+"""If endpoints differ, the first of these counts: it will not pass by itself."""
+_ABSENT_HINT: Final = "is a node running there? 'coord serve' starts one, --endpoints names others"
 
 
 def describe_error(error: ApiError | ClientError) -> tuple[str, str]:
@@ -107,18 +126,10 @@ def describe_error(error: ApiError | ClientError) -> tuple[str, str]:
     if isinstance(error, DeadlineExceeded):
         return "context deadline exceeded", f"{error.text}; --command-timeout allows for more"
     if isinstance(error, ConnectionFailed):
-        text = str(error)
-        if "certificate" in text or "TLS" in text:
-            return (
-                text,
-                "'coord cert show FILE' checks a certificate; --cacert, --cert and --key name files",
-            )
-        return text, "is a node running there? 'coord serve' starts one, --endpoints names others"
-    if isinstance(error, ApiError) and " needs the role " in error.text:
-        return error.text, "log in as a user with that role; 'coord user grant-role' gives it"
+        hints = (hint for cause, hint in _CONNECTION_HINTS.items() if cause in error.causes.values())
+        return str(error), next(hints, _ABSENT_HINT)
     if isinstance(error, ApiError):
-        # What follows etcd's text, as in "etcdserver: no leader: n1 waits for n2", is the reason.
-        return error.text, _HINTS.get(error.text) or _HINTS.get(": ".join(error.text.split(": ")[:2]), "")
+        return error.text, _HINTS.get(error.kind, "")
     return str(error), ""
 
 

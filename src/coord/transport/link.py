@@ -14,7 +14,7 @@ from typing import Final, Self
 
 from attrs import frozen
 
-from coord.errors import CoordError
+from coord.errors import ConnectionCause, CoordError
 from coord.limits import PING_IDLE_S, PING_TIMEOUT_S, SEND_BUFFER_HARD_BYTES
 from coord.reasons import Reason, code_of
 from coord.transport.budget import BufferBudget
@@ -66,30 +66,33 @@ class LinkClosed(CoordError):
         self.end = end
 
 
-class CertificateRefused(ConnectionError):
-    """A certificate is wrong, or its files cannot be read."""
+class TlsFailed(ConnectionError):
+    """The two sides do not agree on TLS, or the files for it cannot be read."""
+
+    def __init__(self, text: str, cause: ConnectionCause = ConnectionCause.CERTIFICATE_REFUSED) -> None:
+        super().__init__(text)
+        self.cause = cause
 
 
 class LinkFailed(CoordError):
     """A link could not be opened. The message has the address and the reason.
 
     `is_refused` is True if the host answered, but nobody listens there (S10). `status` is the HTTP status of a refused
-    handshake, or 0. `is_certificate_error` is True if a certificate is wrong or missing, so a retry is useless.
-    `is_unanswered` is True if the host accepted the connection, but no process answered the handshake.
+    handshake, or 0. `is_unanswered` is True if the host accepted the connection, but no process answered the handshake.
     """
 
     def __init__(
         self,
         text: str,
+        cause: ConnectionCause = ConnectionCause.UNREACHABLE,
         *,
         is_refused: bool = False,
         status: int = 0,
-        is_certificate_error: bool = False,
         is_unanswered: bool = False,
     ) -> None:
         super().__init__(text)
+        self.cause = cause
         self.is_unanswered = is_unanswered
-        self.is_certificate_error = is_certificate_error
         self.is_refused = is_refused
         self.status = status
 

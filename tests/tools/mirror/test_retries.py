@@ -11,6 +11,7 @@ import pytest
 from attrs import define, field
 
 from coord.client.endpoints import parse_endpoints
+from coord.errors import PermissionDenied
 from coord.limits import MIB
 from coord.tools.errors import CommandError
 from coord.tools.importer.keys import LeaseGranter
@@ -25,6 +26,7 @@ from simulators.fuzz.mirror import InMemory, Stopped
 
 DOWN = MirrorError("the source cannot be reached", is_transient=True)
 DENIED = MirrorError("the source refuses: etcdserver: permission denied")
+DENIED.__cause__ = PermissionDenied("etcdserver: permission denied")
 
 
 @define(eq=False)

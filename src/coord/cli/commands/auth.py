@@ -14,7 +14,7 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.recent_logins import recent_logins
 from coord.cli.stdio import show
-from coord.errors import FailedPrecondition
+from coord.errors import FailedPrecondition, Kind
 from coord.protocol.passwords import RESET_FILE, SALT_BYTES, hash_password
 from coord.tools.errors import CommandError, bad_arguments
 
@@ -22,7 +22,6 @@ _RESET_TIMEOUT_S: Final = 30.0
 """Enough for an election and a write on a slow network. The file must not stay for a later start."""
 _POLL_S: Final = 0.1
 """A person does not notice this delay. The poll sends no request."""
-_NO_ROOT_ROLE = "root user does not have root role"
 
 
 def _enable(line: Parsed, settings: Settings) -> None:
@@ -33,7 +32,7 @@ def _enable(line: Parsed, settings: Settings) -> None:
         try:
             response = client.auth_enable(insecure=insecure)
         except FailedPrecondition as error:
-            if _NO_ROOT_ROLE not in error.text:
+            if error.kind is not Kind.NO_ROOT_ROLE:
                 raise
             client.user_grant("root", "root")
             response = client.auth_enable(insecure=insecure)

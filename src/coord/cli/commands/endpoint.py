@@ -20,13 +20,12 @@ from coord.cli.stdio import show, show_message
 from coord.client.endpoints import over_tcp, parse_endpoint
 from coord.client.responses import Health
 from coord.client.sync.client import BlockingClient
-from coord.errors import ApiError, ClientError
+from coord.errors import ApiError, ClientError, Kind, kind_of
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, describe_error
 from coord.transport.resolver import address_of, look_up, numeric
 
 T = TypeVar("T")
-_NO_LOGIN: Final = "user name is empty"
 _NO_MEMBERS: Final = "failed to fetch endpoints from cluster member list: {}"
 
 
@@ -43,7 +42,7 @@ def _endpoints(line: Parsed, settings: Settings) -> tuple[Sequence[str], Command
                 for url in over_tcp(member.client_urls) or member.client_urls
             ], None
     except CommandError as failure:
-        if _NO_LOGIN not in failure.text:
+        if failure.kind is not Kind.NO_LOGIN:
             raise
         return settings.endpoints, failure
 
@@ -100,6 +99,7 @@ def _query_each(
             except (ApiError, ClientError) as error:
                 text, hint = describe_error(error)
                 failures[endpoint] = CommandError(text, hint=hint)
+                failures[endpoint].__cause__ = error
                 show_message(f"Failed to get the {what} of endpoint {endpoint} ({text})")
     return answers, failures
 
@@ -112,7 +112,7 @@ def _status(line: Parsed, settings: Settings) -> None:
 
     endpoints, incomplete = _endpoints(line, settings)
     answers, failures = _query_each(endpoints, settings, "status", query)
-    refused = {endpoint: failure for endpoint, failure in failures.items() if _NO_LOGIN in failure.text}
+    refused = {endpoint: failure for endpoint, failure in failures.items() if failure.kind is Kind.NO_LOGIN}
     if rows := [public.row for endpoint in refused if (public := public_status(settings, endpoint))]:
         show(printer.report(Report("endpoints", STATUS_HEADER, [*status_rows(answers), *rows], {}, ())))
     else:
@@ -137,7 +137,7 @@ def _hash_kv(line: Parsed, settings: Settings) -> None:
 
 def _health_of(client: BlockingClient, settings: Settings, endpoint: str) -> Health:
     health = client.health(endpoint)
-    if _NO_LOGIN not in health.error:
+    if kind_of(health.error) is not Kind.NO_LOGIN:
         return health
     public = public_status(settings, endpoint)
     return public.health if public else evolve(health, error=f"{health.error}: log in with --user, or COORD_USER")

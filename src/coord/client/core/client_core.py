@@ -590,7 +590,7 @@ class ClientCore:
         if not found:
             return  # the node has no cluster yet, and refuses what needs one
         if self.cluster_id:
-            raise ProtocolViolation(other_cluster(self.cluster_id, found))
+            raise other_cluster(self.cluster_id, found)
         self.cluster_id = found
 
     def _note_leader(self, leader_id: int, term: int, now: float, *, is_news: bool = False) -> None:

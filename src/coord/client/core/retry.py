@@ -9,18 +9,18 @@ from coord.client.endpoints import Rotation
 from coord.errors import (
     ApiError,
     ClientExpired,
-    ConnectionFailed,
+    ConnectionCause,
     CoordError,
     DeadlineExceeded,
     InvalidArgument,
+    Kind,
     OutcomeUnknown,
+    ProtocolViolation,
     SequenceAhead,
     SequenceClosed,
     Unauthenticated,
     Unavailable,
     Unimplemented,
-    no_leader,
-    not_current,
 )
 from coord.protocol.client_protocol import ServerHello
 from coord.protocol.ops import Method
@@ -36,8 +36,14 @@ ATTEMPT_TIMEOUT_S_MAX: Final = 1.0
 _ATTEMPT_SHARE: Final = 0.25
 _RELEASE_WITH_ALL_ARGUMENTS: Final = "0.2"
 """No later release has added an argument to an older call."""
-_LEADER_IS_OLDER: Final = "no member calls method"
-"""The start of the answer if the leader does not know a method that another member has passed on."""
+
+
+class EndpointUnusable(ProtocolViolation):
+    """A node was reached, but its connection cannot be used."""
+
+    def __init__(self, text: str, cause: ConnectionCause) -> None:
+        super().__init__(text)
+        self.cause = cause
 
 
 class Verdict(Enum):
@@ -61,7 +67,7 @@ def error_of(reply: Any, node: ServerHello | None, code: int = 0) -> ApiError:
     if not isinstance(error, Unimplemented) or node is None:
         return error
     needed = max(_RELEASE_WITH_ALL_ARGUMENTS, SHAPES[code].release if code in SHAPES else "0.1", key=numbers_of)
-    if error.text.startswith(_LEADER_IS_OLDER):
+    if error.kind is Kind.LEADER_IS_OLDER:
         who = f"the leader runs an earlier release than {node.name}"
     elif numbers_of(node.server_version) < numbers_of(needed):
         who = f"{node.name} runs coord {node.server_version}"
@@ -140,22 +146,21 @@ def unreachable(timeout: float, rotation: Rotation) -> CoordError:
     """
     if why := rotation.why_not_ready:
         return Unavailable(why)
-    return ConnectionFailed(f"no endpoint reached within {timeout:g} s: {rotation.explain()}")
+    return rotation.error(f"no endpoint reached within {timeout:g} s")
 
 
 def needs_login(error: Exception | None) -> bool:
     """Return True if a new login may help: the password was set again, or the user was made after the last login."""
-    return isinstance(error, Unauthenticated) or (
-        isinstance(error, InvalidArgument) and error.text == "etcdserver: user name is empty"
-    )
+    return isinstance(error, Unauthenticated) or (isinstance(error, InvalidArgument) and error.kind is Kind.NO_LOGIN)
 
 
 def has_no_leader(error: ApiError) -> bool:
     """Return whether the node knows no leader, or does not keep up with it. Another member may."""
-    return error.text.startswith((no_leader().text, not_current("").text))
+    return error.kind in (Kind.NO_LEADER, Kind.NOT_CURRENT)
 
 
-def other_cluster(known: int, found: int) -> str:
+def other_cluster(known: int, found: int) -> EndpointUnusable:
     """Return why an endpoint of another cluster is not used: its revisions and leases are different ones."""
     whose = f"it belongs to cluster {found:x}" if found else "it has no cluster yet"
-    return f"cluster ID mismatch: {whose}, this client belongs to {known:x}"
+    cause = ConnectionCause.OTHER_CLUSTER if found else ConnectionCause.BUSY
+    return EndpointUnusable(f"cluster ID mismatch: {whose}, this client belongs to {known:x}", cause)

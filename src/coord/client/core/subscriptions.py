@@ -11,17 +11,17 @@ from coord.client import responses as r
 from coord.client.core.calls import NEVER, Call, Connection, Subscription
 from coord.client.core.counters import Counters
 from coord.client.core.retry import ATTEMPT_TIMEOUT_S_MAX
-from coord.client.core.watch_state import RESUME_REASONS
 from coord.client.endpoints import REFUSALS_BEFORE_MOVING
 from coord.client.responses import Batch
-from coord.errors import ApiError, Code, PermissionDenied, compacted
+from coord.errors import ApiError, Code, Kind, PermissionDenied, compacted, kind_of
 from coord.limits import PING_IDLE_S, REQUEST_TIMEOUT_MS_DEFAULT, WATCH_BUFFER_BYTES_MAX
 from coord.protocol.ops import Method, Notification
 
 EVENT_BYTES: Final = 400
 """The approximate memory of an event, without its key and value."""
 
-_DENIED: Final = "etcdserver: permission denied"
+_RESUMABLE: Final = (Kind.NO_LEADER, Kind.SERVER_STOPPED)
+"""A node that ends a watch for one of these reasons cannot serve it now. Another node can, or the same one later."""
 _CREATE: Final = int(Method.WATCH_CREATE)
 _CANCEL: Final = int(Method.WATCH_CANCEL)
 _CANCEL_CALL: Final = int(Method.CANCEL)
@@ -161,13 +161,13 @@ class Subscriptions:
             subscription.connection = None
             if compact_revision > 0:
                 self.fail(subscription, compacted(compact_revision))
-            elif reason in RESUME_REASONS:
+            elif kind_of(reason) in _RESUMABLE:
                 # S30: the watch continues, on another connection if there is one.
                 connection.refusals = max(connection.refusals + 1, REFUSALS_BEFORE_MOVING)
                 self.core.counters.watches_resumed += 1
                 self.core.retry_later(self._create(subscription), now)
                 self._wake(subscription)
-            elif reason.startswith(_DENIED):
+            elif kind_of(reason) is Kind.PERMISSION_DENIED:
                 self.fail(subscription, PermissionDenied(reason))
             else:
                 self.fail(subscription, ApiError(reason, code=Code.CANCELED))

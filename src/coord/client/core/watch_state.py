@@ -9,9 +9,6 @@ from attrs import define, field
 from coord.client.responses import Batch
 from coord.types import Event, Revision
 
-RESUME_REASONS = ("etcdserver: no leader", "etcdserver: server stopped")
-"""A node that ends a watch for one of these reasons cannot serve it now. Another node can, or the same one later."""
-
 
 @define(eq=False)
 class WatchState:

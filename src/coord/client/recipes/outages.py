@@ -10,14 +10,16 @@ from coord.client.log import LOG
 WAIT_LOG: Final = LOG.getChild("waits")
 PAUSE_S: Final = 0.5
 """Between two tries. Each may cost the cluster an entry, and the end of an outage should be noticed soon."""
-_TRANSIENT_LIMITS: Final = (errors.no_space().text, errors.too_many_requests().text)
+TRANSIENT_LIMITS: Final = (errors.Kind.NO_SPACE, errors.Kind.TOO_MANY_REQUESTS)
 
 
 def is_outage(error: BaseException) -> bool:
     """Return whether the same request may succeed later: the cluster is away, slow, busy or full."""
     if isinstance(error, errors.ResourceExhausted):
-        return error.text.startswith(_TRANSIENT_LIMITS)
-    return isinstance(error, errors.Unavailable | errors.DeadlineExceeded | errors.ConnectionFailed)
+        return error.kind in TRANSIENT_LIMITS
+    if isinstance(error, errors.ConnectionFailed):
+        return error.may_pass
+    return isinstance(error, errors.Unavailable | errors.DeadlineExceeded)
 
 
 def report_wait(name: str, error: BaseException, before: BaseException | None) -> None:

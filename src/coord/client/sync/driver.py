@@ -84,7 +84,7 @@ class BlockingDriver(forks.Unpicklable):
 
     def _new_core(self, cluster_id: int, revision: int) -> ClientCore:
         random = self.rotation.random
-        rotation = Rotation(self.rotation.endpoints, Random(random.random()))
+        rotation = Rotation(self.rotation.endpoints, Random(random.random()), was_reached=bool(cluster_id))
         return ClientCore(
             rotation, self.exactly_once, cluster_id, revision, counters=self.counters, credentials=self.credentials
         )

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
-from coord.errors import InvalidArgument
+from coord.errors import InvalidArgument, Kind, kind_of
 from coord.etcd.encoding.protobuf import Message
 from coord.etcd.encoding.schema import ENUMS
 from coord.etcd.status import ETCD_RELEASE, NO_LEADER
@@ -177,7 +177,7 @@ _NO_DOWNGRADE: Final = [False, ""]
 
 def _status_error(text: str) -> str:
     """Return etcd's form of an error in a status. Tools compare these texts, and parse the member of an alarm."""
-    if text.startswith(NO_LEADER):
+    if kind_of(text) is Kind.NO_LEADER:
         return NO_LEADER
     return re.sub(r"^memberID:([0-9a-f]+)", lambda found: f"memberID:{int(found[1], 16)}", text)
 

@@ -14,9 +14,11 @@ from coord.errors import (
     ApiError,
     Code,
     InvalidArgument,
+    Kind,
     PermissionDenied,
     Unauthenticated,
     Unavailable,
+    kind_of,
     too_many_requests,
 )
 from coord.etcd.encoding.protobuf import Message
@@ -24,9 +26,8 @@ from coord.etcd.encoding.schema import MESSAGES
 from coord.etcd.requester import Requester
 from coord.etcd.services.handler import Connection, StreamHandler
 from coord.etcd.services.unary import key_value
-from coord.etcd.status import NO_LEADER, UNAVAILABLE, needs_leader, status_of
+from coord.etcd.status import UNAVAILABLE, needs_leader, status_of
 from coord.limits import KIB, MIB, REQUESTS_OPEN_PER_CONNECTION, WATCH_BACKLOG_MAX, WATCH_WAITING_BYTES_MAX
-from coord.mvcc.auth.store import user_empty
 from coord.node.watches.fragments import Fragment
 from coord.node.watches.large_revisions import Steps, WriteRevision, with_last
 from coord.node.watches.watcher import Watch
@@ -38,8 +39,8 @@ _SENT_AT_ONCE_BYTES: Final = 256 * KIB
 _NO_ID: Final = -1
 _EVENTS: Final = 7
 """The index of the events in a `WatchResponse`."""
-_AUTH_REASONS: Final = ("etcdserver: permission denied", "etcdserver: invalid auth token")
-"""The prefixes of the reasons that cancel only one watch. The others of its stream go on."""
+_AUTH_ERRORS: Final = {Kind.PERMISSION_DENIED: PermissionDenied, Kind.LOGIN_ENDED: Unauthenticated}
+"""The reasons that cancel only one watch. The others of its stream go on."""
 _CUT: Final = "coord: a watch ended in the middle of a large revision: watch again"
 
 
@@ -207,8 +208,7 @@ class WatchStream(StreamHandler):
             self._respond(revision, [one for one in ids if self._starts.get(one, 0) <= revision])
         elif revision > 0:
             self._send_canceled(0, ids, revision)
-        elif rest[0].startswith(_AUTH_REASONS):
-            error = PermissionDenied if rest[0].startswith(_AUTH_REASONS[0]) else Unauthenticated
+        elif error := _AUTH_ERRORS.get(kind_of(rest[0])):
             self._send_canceled(0, ids, 0, _reason(error(rest[0])))
         else:
             self._queue_events()
@@ -219,7 +219,7 @@ class WatchStream(StreamHandler):
     def _why_ended(self, reason: str) -> str:
         """Go's client gives up its watches after `NO_LEADER`, so only a caller that has asked for it gets that text."""
         text = status_of(Unavailable(reason)).text
-        if text == NO_LEADER and not needs_leader(self.metadata):
+        if kind_of(reason) is Kind.NO_LEADER and not needs_leader(self.metadata):
             return f"coord: {reason.removeprefix('etcdserver: ')}: watch through another member"
         return text
 
@@ -349,7 +349,7 @@ def _key_bytes(request: list[Any]) -> int:
 def _reason(error: ApiError) -> str:
     """Return why a watch is refused. For errors of authentication, Go's clients compare it with a call's error."""
     text = status_of(error).text
-    is_auth_error = text in (*_AUTH_REASONS, user_empty().text)
+    is_auth_error = error.kind in (*_AUTH_ERRORS, Kind.NO_LOGIN)
     return f"rpc error: code = {error.code} desc = {text}" if is_auth_error else error.text
 
 

@@ -18,6 +18,7 @@ from coord.errors import (
     Code,
     FailedPrecondition,
     InvalidArgument,
+    Kind,
     PermissionDenied,
     ResourceExhausted,
     Unauthenticated,
@@ -85,7 +86,7 @@ def user_empty() -> ApiError:
 
 def is_auth_error(error: ApiError) -> bool:
     """Return True if somebody is refused because of who they are, and not because of what they ask."""
-    return error.code in (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED) or error.text == user_empty().text
+    return error.code in (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED) or error.kind is Kind.NO_LOGIN
 
 
 def invalid_token() -> ApiError:

@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import define, evolve, field
 
-from coord import errors
+from coord.client.recipes.outages import is_outage
 from coord.client.sync.client import BlockingClient
 from coord.errors import (
     ClientExpired,
@@ -21,6 +21,7 @@ from coord.errors import (
     ConnectionFailed,
     DeadlineExceeded,
     FailedPrecondition,
+    Kind,
     NotFound,
     ResourceExhausted,
     SessionLost,
@@ -29,7 +30,7 @@ from coord.errors import (
 from coord.tools.importer.batch import Batch, ImportUnfinished, batch
 from coord.tools.mirror.changes import Backlog, Change, RevisionChanges
 from coord.tools.mirror.engine import Mirror
-from coord.tools.mirror.json_client import TRANSIENT_ERRORS, MirrorError
+from coord.tools.mirror.json_client import MirrorError
 
 _BY_PARTS: Final = "'coord mirror' copies part by part, and this import then goes on from there"
 
@@ -102,10 +103,8 @@ def batch_errors() -> Iterator[None]:
         # The last three come if the target was unreachable for longer than the lease of a batch.
         raise BatchFailed(f"the target has not taken the changes: {error}", is_transient=True) from error
     except FailedPrecondition as error:
-        is_transient = error.text.endswith(errors.IMPORT_AGAIN)
+        is_transient = error.kind is Kind.IMPORT_INTERRUPTED
         raise MirrorError(f"the target refuses: {error.text}", is_transient=is_transient) from error
     except ResourceExhausted as error:
         hint = f"if they are too many: {_BY_PARTS}"
-        raise MirrorError(
-            f"the target refuses: {error.text}", hint, is_transient=error.text in TRANSIENT_ERRORS
-        ) from error
+        raise MirrorError(f"the target refuses: {error.text}", hint, is_transient=is_outage(error)) from error

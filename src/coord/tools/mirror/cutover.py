@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 
 from attrs import frozen
 
+from coord.errors import Kind
 from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Change
 from coord.tools.mirror.engine import Mirror
@@ -69,9 +70,9 @@ def end_mirror(mirror: Mirror) -> int:
         try:
             mirror.target.call("lease/grant", {"ID": str(lease), "TTL": str(ttl_s_of(mirror.source, lease))})
         except MirrorError as error:
-            if lease < 0 and "lease id" in error.text:
+            if error.kind is Kind.BAD_LEASE_ID:
                 raise CommandError(error.text, hint=f"revoke the lease {lease:x} in the source") from error
-            if "lease already exists" not in error.text:
+            if error.kind is not Kind.LEASE_EXISTS:
                 raise
         for group in mirror.txn_limits.fill(changes):
             puts = [{"key": text(change.key), "lease": str(lease), "ignore_value": True} for change in group]

@@ -22,7 +22,8 @@ from typing import Any, Final, Protocol, TypeVar
 from attrs import define, field, frozen
 
 from coord.client.endpoints import Endpoint
-from coord.errors import ApiError, Code, Compacted, ResourceExhausted
+from coord.client.recipes.outages import TRANSIENT_LIMITS
+from coord.errors import ApiError, Code, Compacted, Kind, ResourceExhausted, kind_of
 from coord.limits import MIB
 from coord.tools.errors import CommandError, describe_error
 from coord.transport.tls.context import Tls
@@ -36,14 +37,11 @@ Pair = tuple[bytes, bytes, int]
 
 _CODES: Final[Mapping[int, Code]] = dict(zip([1, 2, 3, 4, 5, *range(7, 17)], Code, strict=True))
 """gRPC's numbers."""
-_AUTH_DISABLED: Final = "etcdserver: authentication is not enabled"
-TRANSIENT_ERRORS: Final = ("etcdserver: too many requests", "etcdserver: mvcc: database space exceeded")
 _NODE_FAILED: Final = {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.UNKNOWN, Code.INTERNAL}
 """A node that starts or stops answers with any of these. Another node may serve, or this one later."""
-_NODE_NOT_READY: Final = ("not capable", "rpc not supported for learner")
-_LOGIN_ENDED: Final = ("invalid auth token", "revision of auth store is old", "revision in header is old")
+_NODE_NOT_READY: Final = (Kind.NOT_CAPABLE, Kind.NOT_FOR_LEARNER, Kind.LOGIN_ENDED)
 """A token ends with its node or its time. A JWT also ends with each change of any user or role."""
-_DENIED: Final = ("permission denied", "authentication failed", "user name not found")
+_DENIED: Final = (Kind.PERMISSION_DENIED, Kind.ROLE_NEEDED, Kind.WRONG_PASSWORD, Kind.USER_NOT_FOUND)
 _CLOSED: Final = "the connection was closed"
 _QUOTED_BYTES: Final = 100
 _PAGE_BYTES_MAX: Final = 8 * MIB
@@ -91,7 +89,7 @@ class MirrorError(CommandError):
     @property
     def is_denied(self) -> bool:
         """True if the user is unknown, or lacks a permission."""
-        return not self.is_transient and _mentions(self.text, _DENIED)
+        return not self.is_transient and self.kind in _DENIED
 
 
 class WatchIdle(Exception):
@@ -257,9 +255,9 @@ class Cluster:
             except Compacted:
                 raise
             except ApiError as error:
-                if isinstance(error, ResourceExhausted) and error.text not in TRANSIENT_ERRORS:
+                if isinstance(error, ResourceExhausted) and error.kind not in TRANSIENT_LIMITS:
                     raise
-                if error.code not in _NODE_FAILED and not _mentions(error.text, _NODE_NOT_READY + _LOGIN_ENDED):
+                if error.code not in _NODE_FAILED and error.kind not in _NODE_NOT_READY:
                     raise self._refusal(error) from error
                 why = error.text
             except (OSError, HTTPException, ValueError) as error:
@@ -276,7 +274,7 @@ class Cluster:
             return call()
         except ApiError as error:
             # Without a token, authentication was enabled after the login.
-            if not self.user or not _mentions(error.text, (*_LOGIN_ENDED, "user name is empty")):
+            if not self.user or error.kind not in (Kind.LOGIN_ENDED, Kind.NO_LOGIN):
                 raise
         self._login()
         return call()
@@ -286,14 +284,14 @@ class Cluster:
         try:
             self._token = self._request("auth/authenticate", {"name": self.user, "password": self.password})["token"]
         except ApiError as error:
-            if not error.text.startswith(_AUTH_DISABLED):
+            if error.kind is not Kind.AUTH_DISABLED:
                 raise
 
     def _refusal(self, error: ApiError) -> MirrorError:
         reason, hint = describe_error(error)
         if self.flag_prefix:
             hint = hint.replace(", or COORD_USER", "").replace("--user", f"--{self.flag_prefix}user")
-        return MirrorError(f"the {self.role} refuses: {reason}", hint, is_transient=error.text in TRANSIENT_ERRORS)
+        return MirrorError(f"the {self.role} refuses: {reason}", hint, is_transient=error.kind in TRANSIENT_LIMITS)
 
     def _request(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:
         try:
@@ -401,19 +399,20 @@ class Stream:
         if isinstance(message, TimeoutError):
             raise WatchIdle
         if isinstance(message, Exception):
-            raise self._failure("has ended the watch", _why(message))
+            raise self._failure("has ended the watch", message) from message
         result: Json = message["result"]
         if compacted := int(result.get("compact_revision", 0)):
             raise Compacted("the next revisions are compacted", compacted)
         if result.get("canceled"):
-            raise self._failure("refuses the watch", result.get("cancel_reason", "no reason given"))
+            refusal = ApiError(str(result.get("cancel_reason", "no reason given")))
+            raise self._failure("refuses the watch", refusal) from refusal
         return result
 
     def blobs(self) -> Iterator[bytes]:
         """Yield the chunks of a snapshot. Raises `MirrorError` if it breaks off."""
         while not isinstance(message := self._messages.get(), EOFError):
             if isinstance(message, Exception):
-                raise self._failure("has not sent its snapshot, which has the users", _why(message))
+                raise self._failure("has not sent its snapshot, which has the users", message) from message
             yield b64decode(message["result"].get("blob", ""))
 
     def close(self) -> None:
@@ -428,8 +427,9 @@ class Stream:
         self._thread.join()
         self._sock.close()
 
-    def _failure(self, what: str, why: str) -> MirrorError:
-        return MirrorError(f"the {self._role} {what}: {why}", is_transient=not _mentions(why, _DENIED))
+    def _failure(self, what: str, error: Exception) -> MirrorError:
+        is_denied = isinstance(error, ApiError) and error.kind in _DENIED
+        return MirrorError(f"the {self._role} {what}: {_why(error)}", is_transient=not is_denied)
 
     def _read(self) -> None:
         end: Exception = EOFError(_CLOSED)
@@ -477,14 +477,9 @@ def _pair(wire: Json) -> Pair:
 def _error(wire: Json) -> ApiError:
     code = _CODES.get(int(wire.get("code") or wire.get("grpc_code") or 2), Code.UNKNOWN)
     reason = str(wire.get("message") or wire.get("error") or "no reason given")
-    if reason.endswith("required revision has been compacted"):
+    if kind_of(reason) is Kind.COMPACTED:
         return Compacted(reason)
     return ApiError.from_wire([code, reason, []])
-
-
-def _mentions(reason: str, phrases: Sequence[str]) -> bool:
-    """Return True if an error has one of the phrases. Their codes and prefixes differ between releases of etcd."""
-    return any(phrase in reason for phrase in phrases)
 
 
 def _why(error: Exception) -> str:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from coord.config import Url
 from coord.config.addresses import parse_url
-from coord.errors import FailedPrecondition
+from coord.errors import FailedPrecondition, Kind
 from coord.protocol.entries import Member
 from coord.protocol.invites import Token, ca_pin, parse_record
 from coord.tools.errors import CommandError
@@ -33,7 +33,7 @@ def unless_done() -> Iterator[None]:
     try:
         yield
     except FailedPrecondition as error:
-        if not error.text.endswith(("name already exists", "name not found")):
+        if error.kind not in (Kind.USER_EXISTS, Kind.ROLE_EXISTS, Kind.USER_NOT_FOUND, Kind.ROLE_NOT_FOUND):
             raise
 
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import ssl
 import time
 from contextlib import suppress
 from typing import Any, Final
 
+from coord.errors import ConnectionCause
 from coord.reasons import Reason, ReasonCode
 from coord.runtime.current import current_loop
-from coord.transport.link import CertificateRefused
+from coord.transport.link import TlsFailed
 
 _READ_BYTES: Final = 64 * 1024
 _RECORD_BYTES: Final = 16 * 1024
@@ -37,7 +39,6 @@ _VERIFY_ERRORS: Final = {
 }
 """What OpenSSL's codes say about the other side's certificate."""
 _NAME_MISMATCH: Final = (62, 64)
-_NO_CERTIFICATE: Final = ("CERTIFICATE_REQUIRED", "PEER_DID_NOT_RETURN_A_CERTIFICATE")
 _REASONS: Final = {
     "CERTIFICATE_REQUIRED": "the other side wants a certificate, and got none",
     "BAD_CERTIFICATE": (
@@ -50,11 +51,18 @@ _REASONS: Final = {
     "UNSUPPORTED_CERTIFICATE": "this side's certificate is not made for this use: clients, servers or both",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the other side has no certificate, and needs one here",
     "WRONG_VERSION_NUMBER": "the other side does not speak TLS",
+    "RECORD_LAYER_FAILURE": "the other side does not speak TLS",
     "HTTP_REQUEST": "the other side does not speak TLS",
     "UNSUPPORTED_PROTOCOL": "the other side speaks only versions of TLS that are too old",
     "NO_SHARED_CIPHER": "the two sides have no cipher in common",
 }
 """What the reasons of OpenSSL mean. Those of alerts have the alert's name at their end."""
+_CAUSES: Final = {
+    "CERTIFICATE_REQUIRED|DID_NOT_RETURN_A_CERTIFICATE": ConnectionCause.CERTIFICATE_REQUIRED,
+    "CERTIFICATE|UNKNOWN_CA": ConnectionCause.CERTIFICATE_REFUSED,
+    "WRONG_VERSION|RECORD_LAYER|PROTOCOL|NO_SHARED_CIPHER|HANDSHAKE_FAILURE": ConnectionCause.TLS_UNSUPPORTED,
+}
+"""By parts of those reasons. Any other may pass, such as the internal error of a proxy that is starting."""
 
 
 def explain(error: ssl.SSLError, host: str | None = None) -> str:
@@ -74,18 +82,18 @@ def _failure(error: ssl.SSLError, host: str | None = None, details: str = "") ->
     if isinstance(error, ssl.SSLEOFError):
         return ConnectionResetError(explain(error))
     reason = error.reason or ""
-    kind = CertificateRefused if "CERTIFICATE" in reason or reason.endswith("UNKNOWN_CA") else ConnectionError
+    cause = next((cause for parts, cause in _CAUSES.items() if re.search(parts, reason)), ConnectionCause.UNREACHABLE)
     if isinstance(error, ssl.SSLCertVerificationError):
         code = ReasonCode.PEER_CERTIFICATE
-    elif kind is CertificateRefused and not reason.endswith(_NO_CERTIFICATE):
+    elif cause is ConnectionCause.CERTIFICATE_REFUSED:
         code = ReasonCode.OWN_CERTIFICATE
     else:
         code = ReasonCode.TLS_SETTINGS
-    return kind(Reason(explain(error, host) + details, code))
+    return TlsFailed(Reason(explain(error, host) + details, code), cause)
 
 
-def _refuse_certificate(why: str) -> CertificateRefused:
-    return CertificateRefused(Reason(f"the certificate of the other side {why}", ReasonCode.PEER_CERTIFICATE))
+def _refuse_certificate(why: str) -> TlsFailed:
+    return TlsFailed(Reason(f"the certificate of the other side {why}", ReasonCode.PEER_CERTIFICATE))
 
 
 def _describe_certificate(tls: Any) -> str:

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import re
 import socket
 from collections.abc import Awaitable, Callable
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from websockets.client import ClientProtocol
 from websockets.protocol import State
 from websockets.typing import Subprotocol
 from websockets.uri import WebSocketURI
 
+from coord.errors import ConnectionCause
 from coord.reasons import Reason, code_of
 from coord.runtime.current import current_loop
-from coord.transport.link import CLIENT_PING_TIMEOUTS, CertificateRefused, Link, LinkFailed, PingTimeouts
+from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, LinkFailed, PingTimeouts, TlsFailed
 from coord.transport.tcp import HeadTooLargeError, connect, host_and_port, is_refused, read_head, write_all
 from coord.transport.websocket.link import SILENT_LOGGER, WebSocketLink
 
@@ -23,6 +25,13 @@ if TYPE_CHECKING:
 
 Handshake = Callable[[socket.socket, str, int, str], Awaitable[tuple[bool, bytes, bytes]]]
 """Asks a host and port for a subprotocol. Returns whether the server agreed, its HTTP head, and the bytes after it."""
+_NO_HTTP: Final = tuple(bytes([first]) for first in range(256) if first not in b"H\r")
+"""A server of another protocol may greet and then wait, and would pass for one that is slow."""
+_TLS_ALERT: Final = b"\x15\x03"
+_WANTS_TLS: Final = re.compile(rb"takes only TLS|HTTP request (?:to an|was sent to) HTTPS")
+"""The words of coord, Go and nginx. HTTP has no status for it."""
+_BUSY: Final = {408, 429, 500, 502, 503, 504}
+"""Of a node that is full, or of a proxy whose nodes are away."""
 
 
 async def _handshake(sock: socket.socket, host: str, port: int, subprotocol: str) -> tuple[bool, bytes, bytes]:
@@ -30,7 +39,7 @@ async def _handshake(sock: socket.socket, host: str, port: int, subprotocol: str
     protocol = ClientProtocol(uri, subprotocols=[Subprotocol(subprotocol)], logger=SILENT_LOGGER)
     protocol.send_request(protocol.connect())
     await write_all(sock, b"".join(protocol.data_to_send()))
-    answer, received = await read_head(sock)
+    answer, received = await read_head(sock, _NO_HTTP)
     if status_of(answer) == 101:
         protocol.receive_data(answer)
     return protocol.state is State.OPEN and protocol.subprotocol == subprotocol, answer, received
@@ -63,13 +72,16 @@ async def open_link(
             with current_loop().within(min(connect_timeout, timeout)):
                 sock = await connect(*(address or (host, port)), may_block=may_block)
             if sock is None:
-                raise LinkFailed(f"{where}: no answer within {min(connect_timeout, timeout):g} s")
+                raise LinkFailed(
+                    f"{where}: no answer within {min(connect_timeout, timeout):g} s", ConnectionCause.TIMED_OUT
+                )
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if tls is not None:
                 sock = await _secure(sock, host, tls)
             is_open, answer, received = await handshake(sock, host, port, subprotocol)
             if not is_open:
-                raise LinkFailed(f"{where}: {_why_declined(answer, received, subprotocol)}", status=status_of(answer))
+                why, cause = _why_declined(answer, received, subprotocol), _cause_of(answer, received)
+                raise LinkFailed(f"{where}: {why}", cause, status=status_of(answer))
             link = WebSocketLink(
                 sock,
                 is_client=True,
@@ -80,21 +92,24 @@ async def open_link(
             )
             sock = None
             return link
-        raise LinkFailed(f"{where}: no answer within {timeout:g} s", is_unanswered=sock is not None)
-    except HeadTooLargeError:
-        raise LinkFailed(f"{where}: the answer is no HTTP head") from None
-    except OSError as error:
-        text = error.strerror or str(error)
-        if cert_file := getattr(tls, "cert_file", ""):
-            text = text.replace("this side's certificate", f"the certificate in {cert_file}")
         raise LinkFailed(
-            Reason(f"{where}: {text}", code_of(error)),
-            is_refused=is_refused(error),
-            is_certificate_error=isinstance(error, CertificateRefused),
-        ) from error
+            f"{where}: no answer within {timeout:g} s", ConnectionCause.TIMED_OUT, is_unanswered=sock is not None
+        )
+    except HeadTooLargeError:
+        raise LinkFailed(f"{where}: the answer is no HTTP head", ConnectionCause.OTHER_PROTOCOL) from None
+    except OSError as error:
+        raise _failure(where, error, getattr(tls, "cert_file", "")) from error
     finally:
         if sock is not None:
             sock.close()
+
+
+def _failure(where: str, error: OSError, cert_file: str) -> LinkFailed:
+    text = error.strerror or str(error)
+    if cert_file:
+        text = text.replace("this side's certificate", f"the certificate in {cert_file}")
+    cause = error.cause if isinstance(error, TlsFailed) else ConnectionCause.UNREACHABLE
+    return LinkFailed(Reason(f"{where}: {text}", code_of(error)), cause, is_refused=is_refused(error))
 
 
 async def _secure(sock: socket.socket, host: str, tls: Tls | ReloadingContext) -> socket.socket:
@@ -103,7 +118,7 @@ async def _secure(sock: socket.socket, host: str, tls: Tls | ReloadingContext) -
     try:
         context = tls.context()
     except ValueError as error:
-        raise CertificateRefused(str(error)) from None
+        raise TlsFailed(str(error)) from None
     return (await secure(sock, context, host))[0]
 
 
@@ -112,6 +127,20 @@ def status_of(answer: bytes | bytearray) -> int:
     parts = answer.split(maxsplit=2)
     is_http = len(parts) > 1 and parts[0].startswith(b"HTTP/1.") and parts[1].isdigit()
     return int(parts[1]) if is_http else 0
+
+
+def _cause_of(answer: bytes, received: bytes) -> ConnectionCause:
+    """Classify the answer of a server that has declined the handshake. `received` is the start of its body."""
+    status = status_of(answer)
+    if b"HTTP/1.".startswith(answer[:7]) and not answer.endswith((b"\n\r\n", b"\n\n")):
+        return ConnectionCause.UNREACHABLE  # it has hung up early, as does a proxy without a node behind it
+    if answer.startswith(_TLS_ALERT) or _WANTS_TLS.search(received):
+        return ConnectionCause.TLS_REQUIRED
+    if status == 403 and b"wants a certificate" in received:
+        return ConnectionCause.CERTIFICATE_REQUIRED
+    if status == 403:
+        return ConnectionCause.CERTIFICATE_REFUSED if b"takes no certificate" in received else ConnectionCause.FORBIDDEN
+    return ConnectionCause.BUSY if status in _BUSY else ConnectionCause.OTHER_PROTOCOL
 
 
 def _why_declined(answer: bytes, received: bytes, subprotocol: str) -> str:

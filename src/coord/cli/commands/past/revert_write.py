@@ -56,9 +56,9 @@ def _guarding_prefix(client: BlockingClient, plan: Plan) -> int | None:
             f"nothing was changed: the history was compacted after the plan was made at revision {plan.seen}"
         ) from None
     except errors.ApiError as error:
-        if error.text == errors.request_too_large().text:
+        if error.kind is errors.Kind.REQUEST_TOO_LARGE:
             raise too_large() from None
-        if error.text == errors.written_meanwhile(plan.seen).text:
+        if error.kind is errors.Kind.WRITTEN_MEANWHILE:
             return None
         raise
 
@@ -70,7 +70,7 @@ def _guarding_keys(guard: _Guard, client: BlockingClient, plan: Plan) -> int | N
     try:
         revision = client.txn(then=operations).header.revision
     except errors.ApiError as error:
-        if error.text in (errors.future_revision().text, errors.request_too_large().text, errors.too_many_ops().text):
+        if error.kind in (errors.Kind.FUTURE_REVISION, errors.Kind.REQUEST_TOO_LARGE, errors.Kind.TOO_MANY_OPS):
             return None
         raise
     if not plan.is_one_key:

@@ -11,7 +11,7 @@ from attrs import frozen
 from coord import __version__
 from coord.cli.commands.upgrade.members import ClusterView, MemberStatus
 from coord.client.responses import Alarm, HashKVResponse, StatusResponse
-from coord.errors import corrupt
+from coord.errors import Kind, kind_of
 from coord.protocol.features import RELEASES
 from coord.protocol.release import known_by, numbers_of
 from coord.types import AlarmType
@@ -177,13 +177,13 @@ def _member_findings(found: MemberStatus, view: ClusterView, lacking: int) -> It
     if view.leader is not None:
         # What follows etcd's texts is the reason. Alarms are reported separately.
         for error in status.errors:
-            if " alarm:" not in error and not _is_corrupt(error):
+            if (kind := kind_of(error)) not in (Kind.ALARM, Kind.CORRUPT):
                 by_hand = "fix that first, or go on after 'coord snapshot save'"
-                yield Finding(found.name, error, by_hand if "backup" in error else "wait until that is over")
+                yield Finding(found.name, error, by_hand if kind is Kind.BACKUP_FAILED else "wait until that is over")
 
 
 def _is_corrupt(error: str) -> bool:
-    return error.startswith(corrupt().text)
+    return kind_of(error) is Kind.CORRUPT
 
 
 def _of_alarm(name: str, alarm: AlarmType) -> Finding:
