@@ -3,17 +3,14 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
+DOWNLOAD := $(CURDIR)/scripts/download
 PIP := $(BIN)/python -m pip install --quiet --quiet --disable-pip-version-check
 SEED ?= 0
 ROUNDS ?= 40
 MINUTES ?= 10
 
+# Two at a time leave CPU to the tests that depend on real time.
 PYTEST := $(BIN)/python -m pytest -q -n 2
-# Tests with these markers have targets of their own.
-USUAL := not sim and not conformance and not torture
-# These tests run clusters of processes and mostly wait. Two at a time leave CPU to those that depend on real time.
-# The tests of a file share a cluster, so one worker runs them.
-PROCESSES := tests/integration tests/docs/test_walkthrough.py tests/docs/test_members.py tests/docs/test_runbooks.py
 # These tests exercise coord's dependencies: links, CBOR, LMDB, logs, the command line, and a whole node.
 OF_LIBRARIES := tests/tools/services tests/test_libraries.py tests/runtime tests/transport tests/protocol tests/observe tests/cli/test_flags.py \
 	tests/cli/test_command.py tests/cli/commands/test_cert.py tests/client/sync/test_client.py tests/server/test_real_node.py \
@@ -23,7 +20,7 @@ OF_LIBRARIES := tests/tools/services tests/test_libraries.py tests/runtime tests
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster test test-all ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture systemd soak sim explain model mutants conformance clients docs clean
+.PHONY: help cluster test test-slow test-processes test-nightly test-all release-check ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture systemd soak sim explain model mutants conformance clients docs clean
 
 help: ## show this
 	@sed -n 's/^\([a-z-]*\):[^#]*## \(.*\)/  make \1|\2/p' Makefile | column -t -s '|'
@@ -31,16 +28,25 @@ help: ## show this
 cluster: $(VENV)/.base ## run three nodes in this terminal, with keys to kill and pause them; Ctrl-C ends all
 	@exec $(BIN)/coord dev
 
+# Each test has one stage: see `stage_of` in tests/conftest.py.
 test: lint ## check every part: ruff, mypy and the quick tests, a real cluster among them (under five minutes)
 	@echo '== quick tests'
-	@$(PYTEST) --dist worksteal -m "not slow and $(USUAL)" </dev/null
+	@$(PYTEST) --dist worksteal --stage=test </dev/null
 
-test-all: test ## then check the rest: simulations, processes, the page, other library versions, other clients (half an hour)
-	@echo '== slow tests'
-	@$(PYTEST) --dist worksteal -m "slow and $(USUAL)" $(PROCESSES:%=--ignore=%) </dev/null
-	@echo '== slow tests of real processes'
-	@$(PYTEST) --dist loadfile -m "slow and $(USUAL)" $(PROCESSES) </dev/null
-	@$(MAKE) --no-print-directory ui libraries clients
+test-slow: $(VENV)/.dev ## run the slow tests: seeds of each simulator, the manual's examples and more (seven minutes)
+	@$(PYTEST) --dist worksteal --stage=$@ </dev/null
+
+# The tests of a file may share a cluster, so one worker runs them.
+test-processes: $(VENV)/.dev ## test each feature, and an upgrade, on clusters of real processes (seven minutes)
+	@$(PYTEST) --dist loadfile --stage=$@ </dev/null
+
+test-nightly: $(VENV)/.dev ## run the slow tests that CI leaves out (a quarter of an hour)
+	@$(PYTEST) --dist loadfile --stage=$@ </dev/null
+
+test-all: test test-slow test-processes ui test-nightly ## run what CI runs, and then test-nightly
+
+release-check: ## install what the checks need, run all, and fail on a skip; STAGES="clients sim" runs some (four hours)
+	@$(PYTHON) -m scripts.checks --release $(STAGES)
 
 ui: ## lint the web page, and test it in Chromium against three real nodes (a minute)
 	@command -v chromium >/dev/null || command -v chromium-browser >/dev/null || \
@@ -59,7 +65,7 @@ libraries: $(VENV)/.dev ## run some tests with the oldest, and the newest, libra
 	@for libraries in lowest newest; do \
 		echo "== the $$libraries libraries"; \
 		$(PYTHON) -m venv build/$$libraries && \
-		build/$$libraries/bin/python -m pip install --quiet --disable-pip-version-check --upgrade \
+		'$(DOWNLOAD)' build/$$libraries/bin/python -m pip install --quiet --disable-pip-version-check --upgrade \
 			--upgrade-strategy eager --constraint build/$$libraries.txt --editable '.[test]' && \
 		build/$$libraries/bin/python -m pytest -q -n 2 -p no:cacheprovider $(OF_LIBRARIES) </dev/null || exit 1; \
 	done
@@ -106,7 +112,7 @@ bench-worst: $(VENV)/.dev ## send a node the worst requests that the limits allo
 
 torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes under load; needs strace
 	@command -v strace >/dev/null || { echo 'needs strace, to make syncs fail: apt-get install strace'; exit 1; }
-	SEED=$(SEED) ROUNDS=$(ROUNDS) $(BIN)/python -m pytest -q -m torture tests/integration
+	SEED=$(SEED) ROUNDS=$(ROUNDS) $(BIN)/python -m pytest -q --stage=$@
 
 systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (a quarter of an hour)
 	@command -v debootstrap >/dev/null && command -v qemu-system-x86_64 >/dev/null && [ "$$(id -u)" = 0 ] || \
@@ -120,12 +126,12 @@ soak: $(VENV)/.dev ## run all features at once on real nodes, under total and pa
 
 sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one run, and traces Raft's events
 	$(BIN)/python -m simulators.raft.sim $(if $(filter file,$(origin SEED)),--seeds 0:1500 --jobs 2,--seed $(SEED) --trace)
-	SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal -m sim --hypothesis-seed=$(SEED) </dev/null
+	SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal --stage=$@ --hypothesis-seed=$(SEED) </dev/null
 
 explain: $(VENV)/.dev ## judge `coord explain` on 500 simulated runs, and on the logs of the process tests (half an hour)
 	rm -rf build/explain
 	$(BIN)/python -m simulators.explain.sim --seeds 13000:13500 --runs build/explain/seeds
-	EXPLAIN_RUNS=$(abspath build/explain/tests) $(PYTEST) --dist loadfile -m "$(USUAL)" tests/integration </dev/null
+	EXPLAIN_RUNS=$(abspath build/explain/tests) $(PYTEST) --dist loadfile -m "not conformance and not torture" tests/integration </dev/null
 	$(BIN)/python -m simulators.explain.sim --runs build/explain/tests
 
 model: $(VENV)/.dev ## visit every state of the models of disk rollback and of lost disks (two minutes)
@@ -141,8 +147,10 @@ mutate: $(VENV)/.dev ## plant bugs in the lines that are new since BASE=rev, and
 
 conformance: $(VENV)/.dev ## compare with etcd 3.7 and with the installed etcd and etcdctl, and check the systemd unit
 	@command -v etcd >/dev/null || { echo 'needs etcd and etcdctl: apt-get install etcd-server etcd-client'; exit 1; }
-	cd bench && $(abspath $(BIN))/python -c 'import sys, sides; sys.exit(sides.missing() or sides.build_etcd())'
-	$(BIN)/python -m pytest -q -m conformance
+	@command -v go >/dev/null || { echo 'needs Go 1.21 or later, to build etcd: https://go.dev/dl'; exit 1; }
+	'$(DOWNLOAD)' go -C bench/etcdload mod download
+	cd bench && $(abspath $(BIN))/python -c 'import sides; sides.build_etcd()'
+	$(BIN)/python -m pytest -q --stage=$@
 
 clients: $(VENV)/.dev ## run other clients of etcd, unchanged, through failovers; ARGS="node java"
 	@$(BIN)/python -m tests.clients.run $(ARGS)
@@ -167,16 +175,16 @@ $(VENV)/.base: pyproject.toml | $(VENV)/.made
 
 $(VENV)/.dev: pyproject.toml | $(VENV)/.made
 	@echo 'Installing coord and the development tools into $(VENV) (once) ...'
-	@$(PIP) --editable '.[dev]'
+	@'$(DOWNLOAD)' $(PIP) --editable '.[dev]'
 	@touch $(VENV)/.base $@
 
 $(VENV)/.ui: $(VENV)/.dev
 	@echo 'Installing the driver of the browser into $(VENV) (once) ...'
-	@$(PIP) --editable '.[ui]'
+	@'$(DOWNLOAD)' $(PIP) --editable '.[ui]'
 	@touch $@
 
 build/ui/.installed: tests/ui/package.json tests/ui/package-lock.json
 	@mkdir -p $(@D)
 	@cp $^ $(@D)
-	@cd $(@D) && npm ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null
+	@cd $(@D) && '$(DOWNLOAD)' npm ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null
 	@touch $@

@@ -1,4 +1,4 @@
-"""Shared by all tests: a fixed environment, a time limit for each test, fixtures, and the option `--shuffle`."""
+"""Shared by all tests: a fixed environment, a time limit for each test, its stage, and the option `--shuffle`."""
 
 from __future__ import annotations
 
@@ -27,6 +27,14 @@ LONG_LIMIT_S = 7200.0
 LONG_RUNS = ("sim", "torture", "conformance")
 COLLECTING_LIMIT_S = 600.0
 ENDING_LIMIT_S = 60.0
+
+STAGES = ("test", "test-slow", "test-processes", "test-nightly", *LONG_RUNS)
+"""The targets of the Makefile that share out the tests."""
+OF_PROCESSES = (
+    "tests/integration/",
+    *(f"tests/docs/test_{name}.py" for name in ("walkthrough", "members", "runbooks")),
+)
+"""These run clusters of processes, and mostly wait. Beside a simulator they would lack CPU."""
 
 
 def reset_environment() -> None:
@@ -77,9 +85,48 @@ class Watchdog:
 
 
 WATCHDOG = pytest.StashKey[Watchdog]()
+Report = pytest.TestReport | pytest.CollectReport
+
+
+def stage_of(item: pytest.Item) -> str:
+    """Return the one stage that runs a test. Without a marker that says otherwise, it is a stage of CI."""
+    markers = {marker.name for marker in item.iter_markers()}
+    for name in LONG_RUNS:
+        if name in markers:
+            return name
+    if "nightly" in markers:
+        return "test-nightly"
+    if "slow" in markers:
+        return "test-processes" if item.nodeid.startswith(OF_PROCESSES) else "test-slow"
+    return "test"
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if stage := config.getoption("--stage"):
+        config.hook.pytest_deselected(items=[item for item in items if stage_of(item) != stage])
+        items[:] = [item for item in items if stage_of(item) == stage]
+
+
+def refuse_skip(report: Report) -> Report:
+    """Turn a skip, or an expected failure, into a failure if the release check runs."""
+    if report.skipped and os.environ.get("SKIPS_FAIL"):
+        reason = vars(report).pop("wasxfail") if hasattr(report, "wasxfail") else report.longrepr[2]
+        report.outcome, report.longrepr = "failed", f"the release check allows no skip: {reason}"
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Generator[None, Report, Report]:
+    return refuse_skip((yield))
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report() -> Generator[None, Report, Report]:
+    return refuse_skip((yield))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--stage", choices=STAGES, help="run only the tests of this target of the Makefile")
     parser.addoption(
         "--shuffle",
         type=int,

@@ -1,12 +1,14 @@
 """Run programs of etcd's other clients, unchanged, on three nodes: `make clients`, or `make clients ARGS="node java"`.
 
 Each client needs its toolchain. Clients whose toolchain is missing are skipped and named. The status is 0 if every
-client that ran behaves as it does with etcd.
+client that ran behaves as it does with etcd. `make release-check STAGES=clients` installs the toolchains, and
+allows no skip.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import signal
 import subprocess
 import sys
@@ -18,6 +20,7 @@ from pathlib import Path
 
 from attrs import frozen
 
+from scripts.needs import find, search_path
 from tests.integration.processes import ProcessCluster
 from tests.integration.secured import SecuredCluster
 
@@ -39,7 +42,7 @@ from . import (
     run_rust,
 )
 from .etcd import EtcdCluster
-from .tools import Fault, find
+from .tools import Fault
 
 
 @frozen
@@ -89,7 +92,7 @@ def check(name: str, *, is_etcd: bool) -> bool:
     missing = [tool for tool in (*client.needs, *(["etcd"] if is_etcd else [])) if not find(tool)]
     if missing := missing or list(filter(None, [client.lacks()])):
         print(f"{name}: left out, for want of {' and '.join(missing)}", flush=True)
-        return True
+        return not os.environ.get("SKIPS_FAIL")
     print(f"{name}: ...", flush=True)
     started = time.monotonic()
     with tempfile.TemporaryDirectory() as directory:
@@ -118,11 +121,9 @@ def main() -> None:
     if unknown := set(chosen.clients) - CLIENTS.keys():
         parser.error(f"no such client: {', '.join(sorted(unknown))}; there are {', '.join(CLIENTS)}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # runs the cleanup on SIGTERM too
+    os.environ["PATH"] = search_path()
     failed = [name for name in chosen.clients or CLIENTS if not check(name, is_etcd=chosen.etcd)]
-    if failed:
-        # Builds download packages, which can fail for a moment, so every failure is tried once more.
-        print(f"Once more: {', '.join(failed)}", flush=True)
-    sys.exit(not all(check(name, is_etcd=chosen.etcd) for name in failed))
+    sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
 
 
 if __name__ == "__main__":

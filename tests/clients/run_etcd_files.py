@@ -14,8 +14,9 @@ from bench.launcher import START_TIMEOUT_S, until
 from tests.integration.cluster import NodeProcess
 from tests.integration.processes import ProcessCluster
 
+from . import run_etcdctl
 from .etcd import etcd_node
-from .tools import BUILD_TIMEOUT_S, BUILT, SOURCES, Fault, run
+from .tools import Fault, run
 
 ROOT = "--user=root:top"
 ALICE = "--user=alice:secret"
@@ -47,9 +48,7 @@ def check_installed(cluster: ProcessCluster) -> None:
 
 
 def check_newest(cluster: ProcessCluster) -> None:
-    place = BUILT / "etcdctl"
-    place.mkdir(parents=True, exist_ok=True)
-    run("go", "build", "-o", str(place), "tool", timeout_s=BUILD_TIMEOUT_S, directory=SOURCES / "etcdctl")
+    place = run_etcdctl.build()
     move(Tools(str(place / "etcdctl"), str(place / "etcdutl"), str(place / "server")), cluster)
 
 

@@ -11,7 +11,7 @@ from tests.integration.processes import ProcessCluster
 
 from .etcd import EtcdCluster
 from .etcdctl_commands import STEPS
-from .tools import BUILD_TIMEOUT_S, BUILT, SOURCES, Fault, run
+from .tools import Fault, build_go
 from .transcript import Entry, Transcript
 
 SEPARATORS = r'[][{},|="\n\u2500-\u257f]+'
@@ -60,10 +60,7 @@ def check_newest(cluster: ProcessCluster) -> None:
 
 def build() -> Path:
     """Build the newest `etcdctl` and `server`, and return their directory."""
-    place = BUILT / "etcdctl"
-    place.mkdir(parents=True, exist_ok=True)
-    run("go", "build", "-o", str(place), "tool", timeout_s=BUILD_TIMEOUT_S, directory=SOURCES / "etcdctl")
-    return place
+    return build_go("etcdctl", "tool", "etcdctl/")
 
 
 def check_secured(cluster: ProcessCluster) -> None:

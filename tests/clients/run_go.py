@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from tests.integration.processes import ProcessCluster
 
-from .tools import BUILD_TIMEOUT_S, BUILT, SOURCES, run, run_through_failovers
+from .tools import build_go, run, run_through_failovers
 
 
 def build(name: str) -> str:
     """Build a Go program, and return its path."""
-    program = str(BUILT / name / "program")
-    run("go", "build", "-o", program, ".", timeout_s=BUILD_TIMEOUT_S, directory=SOURCES / name)
-    return program
+    return str(build_go(name, ".", f"{name}/program"))
 
 
 def check(cluster: ProcessCluster) -> None:

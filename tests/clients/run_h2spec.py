@@ -11,7 +11,7 @@ from tests.integration.certificates import Files
 from tests.integration.cluster import NodeProcess
 from tests.integration.processes import ProcessCluster
 
-from .tools import BUILD_TIMEOUT_S, BUILT, SOURCES, TIMEOUT_S, Fault, run
+from .tools import TIMEOUT_S, Fault, build_go
 
 FAIL_WITHOUT_TLS = {"Sends invalid connection preface"}
 """`docs/conformance.md` has the reason."""
@@ -30,9 +30,7 @@ def failures(program: Path, endpoint: str, *flags: str) -> tuple[set[str], str]:
 
 
 def check(cluster: ProcessCluster) -> None:
-    place = BUILT / "h2spec"
-    place.mkdir(parents=True, exist_ok=True)
-    run("go", "build", "-o", str(place), "tool", timeout_s=BUILD_TIMEOUT_S, directory=SOURCES / "h2spec")
+    place = build_go("h2spec", "tool", "h2spec/")
     found, report = failures(place / "h2spec", cluster["n1"].endpoint)
     if found != FAIL_WITHOUT_TLS:
         raise Fault(f"without TLS:{report}")

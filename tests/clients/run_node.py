@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from tests.integration.processes import ProcessCluster
 
-from .tools import BUILD_TIMEOUT_S, build_directory, run, run_through_failovers
+from .tools import build_directory, download, run_through_failovers
 
 
 def check(cluster: ProcessCluster) -> None:
     place = build_directory("node")
-    run("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", timeout_s=BUILD_TIMEOUT_S, directory=place)
+    download("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", directory=place)
     run_through_failovers(cluster, "node", str(place / "main.js"))

@@ -14,9 +14,10 @@ from pathlib import Path
 from attrs import define, field
 
 from bench.launcher import free_port, until
+from scripts.needs import find
 from tests.integration.processes import ProcessCluster
 
-from .tools import LINES_KEPT, TIMEOUT_S, Fault, find, run, started
+from .tools import LINES_KEPT, TIMEOUT_S, Fault, run, started
 
 TTL_S = 20
 """The shortest TTL that Patroni accepts. A dead leader is replaced after this time."""

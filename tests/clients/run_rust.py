@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from scripts.needs import find
 from tests.integration.processes import ProcessCluster
 
-from .tools import BUILD_TIMEOUT_S, BUILT, SOURCES, find, run, run_through_failovers
+from .tools import BUILD_TIMEOUT_S, BUILT, SOURCES, download, run, run_through_failovers
 
 
 def lacks() -> str:
@@ -16,7 +17,8 @@ def lacks() -> str:
 
 
 def check(cluster: ProcessCluster) -> None:
+    download("cargo", "fetch", "--quiet", "--locked", directory=SOURCES / "rust")
     target = BUILT / "rust" / "target"
-    command = ("cargo", "build", "--quiet", "--locked", f"--target-dir={target}")
+    command = ("cargo", "build", "--quiet", "--frozen", f"--target-dir={target}")
     run(*command, timeout_s=BUILD_TIMEOUT_S, directory=SOURCES / "rust")
     run_through_failovers(cluster, str(target / "debug" / "clients"))

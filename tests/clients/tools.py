@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from scripts.needs import DOWNLOAD
 from tests.integration.processes import ProcessCluster
 
 SOURCES = Path(__file__).parent
@@ -20,15 +21,6 @@ BUILT = SOURCES.parent.parent / "build" / "clients"
 BUILD_TIMEOUT_S = 1200
 TIMEOUT_S = 180
 LINES_KEPT = 60
-
-
-PATH = os.pathsep.join([os.environ["PATH"], *map(str, Path("/usr/lib/postgresql").glob("*/bin"))])
-"""Debian does not put PostgreSQL's programs on the PATH."""
-
-
-def find(program: str) -> str:
-    """Return the path of an installed program, or an empty text."""
-    return shutil.which(program, path=PATH) or ""
 
 
 class Fault(Exception):
@@ -61,6 +53,18 @@ def run(
     if process.returncode:
         raise Fault(f"{' '.join(command)}: status {process.returncode}\n{printed}")
     return printed
+
+
+def download(*command: str, directory: Path) -> None:
+    """Run a program that downloads packages. Only such a program is tried again."""
+    run(DOWNLOAD, *command, timeout_s=BUILD_TIMEOUT_S, directory=directory)
+
+
+def build_go(name: str, package: str, output: str) -> Path:
+    """Build a package of a Go module. Return the path of `output`, which is a directory if it ends with a slash."""
+    download("go", "mod", "download", directory=SOURCES / name)
+    run("go", "build", "-o", f"{BUILT}/{output}", package, timeout_s=BUILD_TIMEOUT_S, directory=SOURCES / name)
+    return BUILT / output
 
 
 def build_directory(name: str) -> Path:

@@ -11,6 +11,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from scripts.needs import DOWNLOAD
+
 ROOT = Path(__file__).parents[2]
 BUILD = ROOT / "build" / "systemd"
 DEBIAN = BUILD / "debian"
@@ -65,7 +67,7 @@ def _bootstrap() -> None:
     # An interrupted debootstrap can leave /proc mounted there.
     run("rm", "-rf", "--one-file-system", partial)
     partial.mkdir(parents=True)
-    run("debootstrap", "--variant=minbase", f"--include={_PACKAGES}", _SUITE, partial, mirrors[0])
+    run(DOWNLOAD, "debootstrap", "--variant=minbase", f"--include={_PACKAGES}", _SUITE, partial, mirrors[0])
     partial.rename(DEBIAN)
 
 
@@ -75,7 +77,7 @@ def _install_coord() -> None:
     pip = sys.executable, "-m", "pip", "--disable-pip-version-check"
     run(*pip, "wheel", "--no-deps", "--wheel-dir", wheels, ROOT)
     (wheel,) = wheels.iterdir()
-    run(*pip, "download", "--only-binary=:all:", f"--python-version={_PYTHON}", "--dest", wheels, wheel)
+    run(DOWNLOAD, *pip, "download", "--only-binary=:all:", f"--python-version={_PYTHON}", "--dest", wheels, wheel)
     if not (DEBIAN / "opt/coord/bin/pip").exists():
         _inside("python3", "-m", "venv", "/opt/coord")
     _inside("/opt/coord/bin/pip", "-qq", "uninstall", "--yes", "coord")

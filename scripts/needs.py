@@ -1,0 +1,99 @@
+"""Installs the programs that checks need: from Debian, or from conda-forge if Debian has none that is new enough."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from collections.abc import Collection
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).parents[1]
+DOWNLOAD: Final = str(ROOT / "scripts" / "download")
+CONDA_PREFIXES: Final = ROOT / "build" / "conda"
+PROTO_FILES: Final = "/usr/include/google/protobuf/empty.proto"
+
+DEBIAN: Final = {
+    "chromium": "chromium",
+    "curl": "curl",
+    "debootstrap": "debootstrap",
+    "dig": "bind9-dnsutils",
+    "etcd": "etcd-server",
+    "etcdctl": "etcd-client",
+    "ip": "iproute2",
+    "java": "default-jdk-headless",
+    "javac": "default-jdk-headless",
+    "mke2fs": "e2fsprogs",
+    "mount": "mount",
+    "mvn": "maven",
+    "nginx": "nginx",
+    "node": "nodejs",
+    "npm": "npm",
+    "nsenter": "util-linux",
+    "patroni": "patroni python3-etcd",
+    "pgrep": "procps",
+    "postgres": "postgresql",
+    "promtool": "prometheus",
+    "protoc": "protobuf-compiler",
+    "ps": "procps",
+    "psql": "postgresql",
+    "qemu-system-x86_64": "qemu-system-x86",
+    "strace": "strace",
+    "systemd-analyze": "systemd",
+    "unshare": "util-linux",
+    PROTO_FILES: "libprotobuf-dev",
+}
+"""The packages for each program or file."""
+CONDA: Final = {
+    "cargo": "rust",
+    "go": "go-nocgo>=1.26",
+    "kube-apiserver": "kubernetes-server=1.34",
+    "kube-controller-manager": "kubernetes-server=1.34",
+    "kube-scheduler": "kubernetes-server=1.34",
+    "kubectl": "kubernetes-client=1.34",
+}
+
+
+class Missing(Exception):
+    """A program could not be installed. The text says what to do."""
+
+
+def search_path() -> str:
+    """Return the PATH, followed by the other places to which programs are installed."""
+    more = "/usr/sbin", *Path("/usr/lib/postgresql").glob("*/bin"), *CONDA_PREFIXES.glob("*/bin")
+    return os.pathsep.join([os.environ["PATH"], *map(str, more)])
+
+
+def find(need: str) -> str:
+    """Return the path of an installed program or file, or an empty text."""
+    names = [need, "chromium-browser"] if need == "chromium" else [need]
+    mode = os.F_OK if need.startswith("/") else os.X_OK
+    return next(filter(None, (shutil.which(name, mode, search_path()) for name in names)), "")
+
+
+def install(needs: Collection[str]) -> None:
+    """Install those programs that are missing. Raises `Missing`."""
+    missing = [need for need in needs if not find(need)]
+    if packages := sorted({package for need in missing for package in DEBIAN.get(need, "").split()}):
+        apt = *(["sudo"] if os.geteuid() else []), "env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qq"
+        # Another installation may hold the lock.
+        flags = "--no-install-recommends", "--option=DPkg::Lock::Timeout=300"
+        _download("apt-get", packages, (*apt, "update"), (*apt, "install", *flags, *packages))
+    for need in missing:
+        if need in CONDA and not find(need):
+            create = "micromamba", "create", "--quiet", "--yes", "--override-channels", "--channel=conda-forge"
+            _download("micromamba", [CONDA[need]], (*create, f"--prefix={CONDA_PREFIXES / need}", CONDA[need]))
+    if missing := [need for need in missing if not find(need)]:
+        raise Missing(f"needs {', '.join(missing)}: put each on the PATH, or install {_installers(missing)}")
+
+
+def _installers(needs: Collection[str]) -> str:
+    return " and ".join(sorted({"micromamba" if need in CONDA else "Debian's packages" for need in needs}))
+
+
+def _download(installer: str, packages: Collection[str], *commands: tuple[str, ...]) -> None:
+    if find(installer):
+        print(f"== {installer} installs {' '.join(packages)}", flush=True)
+        for command in commands:
+            subprocess.run([DOWNLOAD, *command], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=False)

@@ -1,0 +1,188 @@
+"""CI and the release check run every test, hide no skip, and try only downloads again. Fakes stand for the tools."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from scripts import checks, needs
+from tests import conftest
+from tests.test_time_limit import copy_watchdog_files
+
+STAGED = """
+import pytest
+
+@pytest.mark.parametrize("markers", [
+    pytest.param(0, id=names or "none", marks=[getattr(pytest.mark, name) for name in names.split("+") if name])
+    for names in ("", "slow", "slow+nightly", "slow+nightly+sim", "slow+conformance", "torture")
+])
+def test(markers):
+    pass
+"""
+SKIPPING = """
+import pytest
+
+@pytest.mark.skip(reason="by a marker")
+def test_marked():
+    pass
+
+def test_called():
+    pytest.skip("by a call")
+
+@pytest.mark.xfail(reason="is expected")
+def test_expected():
+    assert False
+"""
+
+
+class Machine:
+    """Has only fake programs, which record their calls."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        self.add("sleep")
+        self.add("make")
+        self.add("git", "echo false")
+        self.add("sudo", 'exec "$@"')
+        (directory / "env").symlink_to(shutil.which("env"))
+
+    def add(self, name, script=""):
+        (self.directory / name).write_text(f'#!/bin/sh\necho {name} "$@" >>{self.directory}/calls\n{script}\n')
+        (self.directory / name).chmod(0o755)
+
+    def calls(self, name):
+        return [line for line in (self.directory / "calls").read_text().splitlines() if line.startswith(f"{name} ")]
+
+    def check(self, *words):
+        """Return the exit status of the driver, or its message."""
+        sys.argv[1:] = words
+        with pytest.raises(SystemExit) as ended:
+            checks.main()
+        return ended.value.code
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    made = Machine(tmp_path)
+    monkeypatch.setattr(sys, "argv", ["checks"])
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("SKIPS_FAIL", "")
+    monkeypatch.setattr(needs, "search_path", lambda: str(tmp_path))
+    return made
+
+
+def test_a_failed_stage_is_not_tried_again_and_the_next_one_runs(machine, capsys):
+    machine.add("make", '[ "$2" = mutants ]')
+    assert machine.check("model", "mutants") == 1
+    assert [call.split()[-1] for call in machine.calls("make")] == ["model", "mutants"]
+    results = re.findall(r"== (\w+) +(\w+) in +\d+ s", capsys.readouterr().out)
+    assert results == [("model", "FAILED"), ("mutants", "passed"), ("all", "FAILED")]
+
+
+def test_only_the_release_check_makes_skips_fail(machine):
+    machine.add("make", '[ -z "$SKIPS_FAIL" ]')
+    assert (machine.check("model"), machine.check("--release", "model")) == (0, 1)
+
+
+@pytest.mark.parametrize("git", ["echo true", "exit 128"])
+def test_the_release_check_refuses_a_clone_without_all_commits(machine, git):
+    machine.add("git", git)
+    assert "git fetch --unshallow" in machine.check("--release", "model")
+    assert not machine.calls("make")
+
+
+def test_a_stage_installs_what_it_lacks_and_tries_that_again(machine):
+    machine.add("ps")
+    once = f"[ -e {machine.directory}/tried ] || {{ echo >{machine.directory}/tried; exit 1; }}"
+    machine.add("apt-get", f'[ "$2" = update ] && exit; {once}; /bin/ln -s ps {machine.directory}/strace')
+    assert machine.check("--release", "torture") == 0
+    assert [call.split()[-1] for call in machine.calls("apt-get")] == ["update", "strace", "strace"]
+    assert "procps" not in machine.calls("apt-get")[-1]
+
+
+def test_a_stage_fails_if_its_needs_cannot_be_installed(machine, capsys):
+    for name in set(checks.STAGES["conformance"]) - {"go"}:
+        machine.add(name)
+    assert machine.check("conformance") == 1
+    assert "conformance needs go: put each on the PATH, or install micromamba" in capsys.readouterr().out
+    machine.add("micromamba", "exit 1")
+    assert machine.check("conformance") == 1
+    assert len(machine.calls("micromamba")) == 3
+    assert not machine.calls("make")
+
+
+def test_each_need_has_a_package():
+    assert {need for stage in checks.STAGES.values() for need in stage} == {*needs.DEBIAN, *needs.CONDA}
+
+
+@pytest.mark.slow
+def test_the_release_check_installs_the_needs_of_each_client_and_fails_without_them(machine, monkeypatch, capsys):
+    from tests.clients import run
+
+    assert {need for client in run.CLIENTS.values() for need in client.needs} <= set(checks.STAGES["clients"])
+    assert run.check("promtool", is_etcd=False)
+    monkeypatch.setenv("SKIPS_FAIL", "1")
+    assert not run.check("promtool", is_etcd=False)
+    assert "for want of promtool" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+def test_a_client_that_differs_from_etcd_is_not_run_again(machine, monkeypatch):
+    from tests.clients import run
+
+    answers = [True, False]
+    monkeypatch.setattr(run, "check", lambda name, is_etcd: answers.pop())
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    sys.argv[1:] = ["go"]
+    with pytest.raises(SystemExit, match="failed: go"):
+        run.main()
+
+
+def test_the_release_check_has_each_stage_of_tests_and_ci_has_those_without_a_marker():
+    def commands(*targets):
+        command = "make", "--dry-run", *targets
+        environ = {**os.environ, "MAKEFLAGS": ""}
+        return subprocess.check_output(command, cwd=needs.ROOT, env=environ, text=True)
+
+    everything = commands(*checks.STAGES)
+    assert re.findall(r"--stage=(\S+)", everything) == [stage for stage in checks.STAGES if stage in conftest.STAGES]
+    assert set(conftest.STAGES) <= checks.STAGES.keys()
+    of_ci = commands(*Path(needs.ROOT, ".ci/run").read_text().rpartition("scripts.checks")[2].split())
+    assert re.findall(r"--stage=(\S+)", of_ci) == ["test", "test-slow", "test-processes"]
+    assert all(f"pytest -q tests/{folder} " in of_ci for folder in conftest.collect_ignore)
+
+
+@pytest.mark.slow
+def test_each_test_is_in_exactly_one_stage(pytester):
+    copy_watchdog_files(pytester)
+    pytester.makepyfile(**{"tests/integration/test_processes": STAGED, "tests/test_parts": STAGED})
+    found = {}
+    for stage in conftest.STAGES:
+        run = pytester.runpytest_subprocess("--collect-only", "-q", "-Wignore", f"--stage={stage}")
+        found[stage] = sorted(re.findall(r"test_(\w+)\.py::test\[(.*)\]", run.stdout.str()))
+    assert found == {
+        "test": [("parts", "none"), ("processes", "none")],
+        "test-slow": [("parts", "slow")],
+        "test-processes": [("processes", "slow")],
+        "test-nightly": [("parts", "slow+nightly"), ("processes", "slow+nightly")],
+        "sim": [("parts", "slow+nightly+sim"), ("processes", "slow+nightly+sim")],
+        "conformance": [("parts", "slow+conformance"), ("processes", "slow+conformance")],
+        "torture": [("parts", "torture"), ("processes", "torture")],
+    }
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("value", "outcomes"), [("", {"skipped": 3, "xfailed": 1}), ("1", {"failed": 2, "errors": 2})])
+def test_each_kind_of_skip_fails_in_the_release_check(pytester, monkeypatch, value, outcomes):
+    copy_watchdog_files(pytester)
+    pytester.makepyfile(test_skipping=SKIPPING, test_module="import pytest; pytest.importorskip('not_there')")
+    monkeypatch.setenv("SKIPS_FAIL", value)
+    run = pytester.runpytest_subprocess("--continue-on-collection-errors")
+    run.assert_outcomes(**outcomes)
+    assert run.ret == bool(value)
