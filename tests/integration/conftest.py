@@ -10,7 +10,7 @@ import pytest
 from .cluster import NodeProcess
 from .processes import ProcessCluster
 from .recorded import keep_run
-from .releases import EARLIER, Release, unpack
+from .releases import EACH_EARLIER, EARLIER, Release, unpack
 
 
 @pytest.fixture
@@ -80,7 +80,7 @@ def cluster(make_cluster: MakeCluster) -> ProcessCluster:
     return cluster
 
 
-@pytest.fixture(scope="session", params=EARLIER)
+@pytest.fixture(scope="session", params=EACH_EARLIER)
 def earlier(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     """Each earlier release."""
     return unpack(EARLIER[request.param], tmp_path_factory.mktemp("earlier"))

@@ -25,6 +25,10 @@ THIRD: Final = "5754793aec7c0537c7f8cef101a59b1fbf93662e"
 FOURTH: Final = "ae44e43048c4c9298d2a8c84d0651f614bb94b7e"
 """Release 0.4.0."""
 EARLIER: Final = {"0.1": FIRST, "0.2": SECOND, "0.3": THIRD, "0.4": FOURTH}
+EACH_EARLIER: Final = [
+    pytest.param(name, marks=[] if name == list(EARLIER)[-1] else pytest.mark.nightly) for name in EARLIER
+]
+"""The names, as parameters of a test. CI takes only the last release."""
 _PROGRAM: Final = Path(__file__).with_name("release_program.py")
 _PROGRAM_TIMEOUT_S: Final = 120.0
 _REPOSITORY: Final = Path(__file__).parents[2]

@@ -37,6 +37,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
         yield cluster
 
 
+@pytest.mark.nightly
 def test_many_clients_log_in_while_others_write(cluster: ProcessCluster) -> None:
     """A password costs 60 ms of a core. So many at once have stopped clusters elsewhere."""
     changes = {name: _metric(cluster, name, "coord_server_leader_changes_seen_total") for name in cluster.nodes}
@@ -69,6 +70,7 @@ def test_a_token_outlives_the_process_that_issued_it(cluster: ProcessCluster) ->
             call(channel, "KV/Put", b"a", b"1", gives="PutResponse", token=token)
 
 
+@pytest.mark.nightly
 def test_a_root_password_that_is_reset_on_one_host_works_on_all_members(cluster: ProcessCluster) -> None:
     with coord.connect_sync(cluster["n3"].endpoint, user="root", password="old") as root:
         root.user_list()

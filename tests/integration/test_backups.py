@@ -105,6 +105,7 @@ def memory_mib(*words: str) -> float:
     return usage.ru_maxrss / (MIB if sys.platform == "darwin" else 1024)
 
 
+@pytest.mark.nightly
 def test_memory_does_not_grow_with_the_backup(filled: ProcessCluster, tmp_path: Path) -> None:
     file = str(tmp_path / "file")
     usual = memory_mib("get", "nothing", f"--endpoints={filled.endpoints}")

@@ -60,6 +60,7 @@ def test_the_key_of_a_lock_is_its_name_and_its_lease(shared: ProcessCluster) -> 
                 late.lock("resource/1", wait=0).__enter__()
 
 
+@pytest.mark.nightly
 def test_a_lock_survives_failovers_and_paused_nodes(shared: ProcessCluster) -> None:
     """Leaders are killed, and nodes are paused, each for longer than the TTL."""
     with another_client(shared) as client, client.session(ttl=TTL_S) as session, session.lock("kept") as lock:

@@ -74,6 +74,7 @@ def connected(cluster: ProcessCluster, *, to_leader: bool) -> tuple[coord.Blocki
     raise AssertionError("no such connection")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("to_leader", [False, True])
 def test_a_lease_of_five_seconds_survives_the_silence_of_a_node(shared: ProcessCluster, to_leader: bool) -> None:
     """S30: this holds whether the client's node is the leader or a follower."""

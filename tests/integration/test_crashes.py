@@ -75,6 +75,7 @@ def test_sigterm_under_load_shuts_down_gracefully_and_in_time(node: NodeProcess)
     assert loaded["applied"] == recovered["last_index"], "an orderly end leaves nothing to replay"
 
 
+@pytest.mark.nightly
 def test_a_second_signal_cuts_the_shutdown_short_and_loses_nothing(node: NodeProcess) -> None:
     load = Load(node.endpoint)
     node.start()
@@ -89,6 +90,7 @@ def test_a_second_signal_cuts_the_shutdown_short_and_loses_nothing(node: NodePro
     load.check()
 
 
+@pytest.mark.nightly
 def test_a_pause_shortens_no_lease_and_service_goes_on(node: NodeProcess) -> None:
     """S22: clients could not renew their leases while the process was paused."""
     node.start()

@@ -161,6 +161,7 @@ def test_the_readme_works_after_the_first_node_is_killed(terminal: Terminal) -> 
     terminal.wait_end()
 
 
+@pytest.mark.nightly
 def test_a_cut_off_leader_is_replaced(terminal: Terminal) -> None:
     leader = terminal.wait_for(r"leader (n[123]) term")[1]
     terminal.wait_for("3 nodes serve")
@@ -192,6 +193,7 @@ def test_without_a_terminal_it_prints_plain_lines(tmp_path: Path) -> None:
     assert all(f"{name}  has shut down gracefully" in text for name in ("n1", "n2", "n3"))
 
 
+@pytest.mark.nightly
 def test_the_printed_commands_work_with_tls(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "coord", "dev", "--tls", "--nodes=1", f"--port={free_base()}", "--data-dir=data"]
     with subprocess.Popen(

@@ -38,6 +38,7 @@ def test_on_one_node(program: str, node: NodeProcess) -> None:
     run(program, node)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("program", ["with_etcd3.py", "with_aetcd.py"])
 def test_on_each_of_three_nodes(program: str, shared: ProcessCluster) -> None:
     for node in shared.nodes.values():

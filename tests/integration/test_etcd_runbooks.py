@@ -131,6 +131,7 @@ def test_a_second_restore_is_refused_until_the_operator_chooses(tmp_path: Path) 
     subprocess.run(["diff", "-r", backup / "member", path / "member"], check=True)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_an_interrupted_conversion_is_done_again(tmp_path: Path) -> None:
     path = restored(tmp_path / "data")
@@ -199,6 +200,7 @@ def test_three_restored_members_serve_and_one_is_forced_to_go_on_alone_once(tmp_
     assert len(members_in(prepared(one.data, "--force-new-cluster"))) == 1
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_copy_whose_store_is_ahead_of_its_log_is_recovered(tmp_path: Path) -> None:
     with Server(tmp_path, program=ETCD) as node:

@@ -190,6 +190,7 @@ def test_lost_answers_lose_no_increment_and_double_none(cluster: ProcessCluster)
     cluster.check_agreement()
 
 
+@pytest.mark.nightly
 def test_leaders_that_die_between_append_and_answer_leave_nothing_unknown(cluster: ProcessCluster) -> None:
     with counting(Counters(cluster.endpoints), cluster.endpoints) as counters:
         for _ in range(3):
@@ -200,6 +201,7 @@ def test_leaders_that_die_between_append_and_answer_leave_nothing_unknown(cluste
     cluster.check_agreement()
 
 
+@pytest.mark.nightly
 def test_writes_forwarded_by_a_paused_follower_are_answered_by_another_node(cluster: ProcessCluster) -> None:
     """Writes that it forwarded before are answered by another node.
 
@@ -242,6 +244,7 @@ def register(link: ClientConnection) -> int:
     return client_id
 
 
+@pytest.mark.nightly
 def test_requests_that_are_doubled_and_reordered_are_applied_once(cluster: ProcessCluster) -> None:
     with ExitStack() as open_links:
         links = [open_links.enter_context(a_link(node.endpoint)) for node in cluster.nodes.values()]
@@ -273,6 +276,7 @@ def check_order(cluster: ProcessCluster, links: list[ClientConnection]) -> None:
     assert type(ApiError.from_wire(error)) is SequenceClosed
 
 
+@pytest.mark.nightly
 def test_an_evicted_client_registers_again(cluster: ProcessCluster) -> None:
     with coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S) as client:
         client.put("evicted", b"1")
@@ -321,6 +325,7 @@ def test_forked_processes_have_their_own_sequence_numbers(cluster: ProcessCluste
         assert pair.version == 1 + 4 * 20
 
 
+@pytest.mark.nightly
 def test_without_a_quorum_the_outcome_is_unknown_and_later_decided(cluster: ProcessCluster) -> None:
     """The client reports an unknown outcome as such. Once a later write is applied, the earlier ones never will be."""
     leader = cluster.leader()

@@ -104,6 +104,7 @@ def test_a_member_that_is_restarted(calm: ProcessCluster, capsys: pytest.Capture
     assert f"{name} has forgotten the events before its last start" in capsys.readouterr().out
 
 
+@pytest.mark.nightly
 def test_a_paused_leader(calm: ProcessCluster) -> None:
     leader, since_s = calm.leader(), time.time()
     calm.pause(leader)
@@ -132,6 +133,7 @@ def expect_of_links(cluster: ProcessCluster, kind: str, cut: Callable[[], str]) 
     return attempt(WAIT_S)
 
 
+@pytest.mark.nightly
 def test_a_leader_that_is_cut_off(calm: ProcessCluster) -> None:
     def cut() -> str:
         calm.proxies.isolate(leader := calm.leader(), SILENT)
@@ -140,6 +142,7 @@ def test_a_leader_that_is_cut_off(calm: ProcessCluster) -> None:
     expect_of_links(calm, "partition", cut)
 
 
+@pytest.mark.nightly
 def test_a_member_that_nobody_hears(calm: ProcessCluster) -> None:
     def cut() -> str:
         name = calm.followers()[0]
@@ -150,6 +153,7 @@ def test_a_member_that_nobody_hears(calm: ProcessCluster) -> None:
     expect_of_links(calm, "one_way_link", cut)
 
 
+@pytest.mark.nightly
 def test_a_disk_that_was_rolled_back(calm: ProcessCluster, tmp_path: Path) -> None:
     name, since_s = calm.followers()[0], time.time()
     back_up(calm[name], tmp_path / "backup")
@@ -159,6 +163,7 @@ def test_a_disk_that_was_rolled_back(calm: ProcessCluster, tmp_path: Path) -> No
     expect(calm.directory, "disk_rollback", name, since_s)
 
 
+@pytest.mark.nightly
 def test_a_slow_disk_and_then_a_full_one(node: NodeProcess) -> None:
     node.wrapper = (sys.executable, str(Path(__file__).with_name("faulty_disk.py")), str(node.directory))
     node.start()
@@ -214,6 +219,7 @@ def test_a_broken_lock_and_an_alarm_that_outlasts_a_restart(node: NodeProcess) -
     assert "alarm" in [one["kind"] for one in explain(live, "--dial-timeout=60s", "--command-timeout=60s")]
 
 
+@pytest.mark.nightly
 def test_a_client_that_does_not_read(node: NodeProcess) -> None:
     node.start()
     with (
@@ -226,6 +232,7 @@ def test_a_client_that_does_not_read(node: NodeProcess) -> None:
         expect(node.log_path, "slow_reader", None, go_on=lambda: [client.put("large", bytes(2**19)) for _ in range(8)])
 
 
+@pytest.mark.nightly
 def test_a_client_that_floods_a_node(node: NodeProcess) -> None:
     node.start()
     reads = [cbor2.dumps([1, [[first + n, 20, 60_000, [b"a", b"b"]] for n in range(1, 3000)]]) for first in (0, 3000)]
@@ -261,6 +268,7 @@ def test_a_refused_certificate(node: NodeProcess, tmp_path: Path) -> None:
         expect(node.log_path, "tls_refused", None, go_on=call)
 
 
+@pytest.mark.nightly
 def test_the_log_of_release_0_2(
     make_cluster: MakeCluster, tmp_path_factory: pytest.TempPathFactory, capsys: pytest.CaptureFixture[str]
 ) -> None:

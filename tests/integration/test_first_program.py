@@ -45,6 +45,7 @@ def test_the_key_is_below_the_name_and_names_its_session(shared: ProcessCluster)
         assert (held.value, held.create_revision) == (b"me", lock.fence)
 
 
+@pytest.mark.nightly
 def test_a_lock_is_kept_alive_during_long_work_and_a_leader_failure(shared: ProcessCluster) -> None:
     leader = shared.leader()
     with (

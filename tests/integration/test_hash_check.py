@@ -78,6 +78,7 @@ def test_a_member_with_another_value_is_named_and_replaced(make_cluster: Callabl
     cluster.check_agreement()
 
 
+@pytest.mark.nightly
 def test_a_member_of_the_first_release_is_skipped_and_gets_no_hash_check_message(
     make_cluster: Callable[..., ProcessCluster], tmp_path: Path
 ) -> None:

@@ -31,6 +31,7 @@ def remedy(node: NodeProcess) -> str:
     return found
 
 
+@pytest.mark.nightly
 def test_a_restarted_node_keeps_its_identity(cluster: ProcessCluster) -> None:
     before = {name: cluster.status(name).header.member_id for name in cluster.nodes}  # type: ignore[union-attr]
     cluster.stop()
@@ -107,6 +108,7 @@ def test_a_member_with_a_rolled_back_disk_rejoins_by_itself(cluster: ProcessClus
     cluster.check_agreement()
 
 
+@pytest.mark.nightly
 def test_a_member_with_a_rolled_back_disk_does_not_vote(cluster: ProcessCluster, tmp_path: Path) -> None:
     """One member is away while two others acknowledge writes. One of the two forgets them, and the other dies."""
     lead(cluster, "n2")
@@ -136,6 +138,7 @@ def test_a_member_with_a_rolled_back_disk_does_not_vote(cluster: ProcessCluster,
         assert client.get("acknowledged/4") is not None
 
 
+@pytest.mark.nightly
 def test_a_member_at_a_new_address_logs_how_to_update_its_peer_url(cluster: ProcessCluster) -> None:
     """The others answer it, but call its old address. Without the message it would wait for a leader forever."""
     node = cluster["n3"]
@@ -159,6 +162,7 @@ def test_a_node_with_other_flags_is_refused(make_cluster: Callable[..., ProcessC
     cluster.leader()
 
 
+@pytest.mark.nightly
 def test_another_members_directory_is_refused(cluster: ProcessCluster) -> None:
     cluster["n2"].kill()
     cluster["n3"].kill()
@@ -167,6 +171,7 @@ def test_another_members_directory_is_refused(cluster: ProcessCluster) -> None:
     assert "set --name and the peer URLs as they were" in refusal(cluster["n3"])
 
 
+@pytest.mark.nightly
 def test_a_second_process_on_a_members_directory_is_refused(cluster: ProcessCluster, tmp_path: Path) -> None:
     other = tmp_path / "other"
     other.mkdir()
@@ -222,6 +227,7 @@ def test_copies_of_running_members_at_other_addresses_are_refused(cluster: Proce
     cluster.check_agreement()
 
 
+@pytest.mark.nightly
 def test_a_copy_of_a_single_node_is_refused(make_cluster: Callable[..., ProcessCluster], copy_of: CopyOf) -> None:
     """No other member can reject it, and clients would write to either of the two."""
     cluster = make_cluster(size=1)

@@ -96,6 +96,7 @@ def test_a_lease_without_keys_is_imported(node: NodeProcess, tmp_path: Path) -> 
         assert (status, "The cluster now has 1 keys, 1 leases, 0 users, 0 roles." in output) == (0, True)
 
 
+@pytest.mark.nightly
 def test_the_cluster_finishes_an_import_whose_command_and_node_were_killed(node: NodeProcess, tmp_path: Path) -> None:
     node.start()
     count = 30_000

@@ -134,6 +134,7 @@ def counts(side: Side) -> tuple[int, int, int]:
     return len(pairs), sum("lease" in pair for pair in pairs), len(side.call("auth/user/list").get("users", ()))
 
 
+@pytest.mark.nightly
 def test_a_kill_before_any_write_leaves_no_key_or_all_and_then_no_lease_and_user_or_all(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours), coord.connect_sync(ours.endpoint) as client:
         put_many(etcd)
@@ -162,6 +163,7 @@ def test_a_kill_before_any_write_leaves_no_key_or_all_and_then_no_lease_and_user
         assert seen == set(wholes)
 
 
+@pytest.mark.nightly
 def test_a_kill_leaves_a_large_revision_out_or_whole(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         words = importing(etcd, ours)
@@ -177,6 +179,7 @@ def test_a_kill_leaves_a_large_revision_out_or_whole(tmp_path: Path) -> None:
         assert not ours.pairs(), "the last kill came after the commit"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("successor", ["import", "mirror"])
 def test_an_import_that_was_taken_over_cannot_commit_its_old_keys(tmp_path: Path, successor: str) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
@@ -192,6 +195,7 @@ def test_an_import_that_was_taken_over_cannot_commit_its_old_keys(tmp_path: Path
         assert ours.call("kv/range", key=text("many/000"))["kvs"][0]["version"] == "1"
 
 
+@pytest.mark.nightly
 def test_a_following_import_that_was_taken_over_leaves_the_final_batch_alone(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         etcd.put("leased", lease=etcd.call("lease/grant", TTL="600")["ID"])
@@ -207,6 +211,7 @@ def test_a_following_import_that_was_taken_over_leaves_the_final_batch_alone(tmp
         assert counts(ours) == (1, 1, 0)
 
 
+@pytest.mark.nightly
 def test_a_following_import_whose_batch_has_ended_stores_it_again(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         put_many(etcd)
@@ -218,6 +223,7 @@ def test_a_following_import_whose_batch_has_ended_stores_it_again(tmp_path: Path
             assert follower.poll() is None
 
 
+@pytest.mark.nightly
 def test_a_following_import_survives_a_target_that_is_killed_after_the_commit(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         put_many(etcd)
@@ -243,6 +249,7 @@ def test_a_mirror_can_make_the_first_copy(tmp_path: Path) -> None:
         assert ours.pairs() == copies
 
 
+@pytest.mark.nightly
 def test_a_first_copy_restarts_if_the_source_compacts_its_revision(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         # So many that the last ones are read after the first part is sent.
@@ -259,6 +266,7 @@ def test_a_first_copy_restarts_if_the_source_compacts_its_revision(tmp_path: Pat
         assert "kvs" not in then, "nothing of the first try was ever there"
 
 
+@pytest.mark.nightly
 def test_a_following_import_waits_for_space_in_a_full_target(tmp_path: Path) -> None:
     with sides(tmp_path, "coord", "coord") as (etcd, ours):
         put_many(etcd)

@@ -194,6 +194,7 @@ def test_three_hosts_join_lose_the_first_and_restore_a_backup(hosts: list[Host],
     three.wait_for("one of 3 voters")
 
 
+@pytest.mark.nightly
 def test_the_same_command_finishes_after_a_kill_at_each_step(hosts: list[Host]) -> None:
     def finish(host: Host, *words: str) -> None:
         host.spawn(str(Path(__file__).with_name("interrupted_setup.py")), str(host.place), *words, *host.flags[1:])
@@ -212,6 +213,7 @@ def test_the_same_command_finishes_after_a_kill_at_each_step(hosts: list[Host]) 
     assert modes == {"ca.key": 0o640, "client.toml": 0o600, "setup.json": 0o600}
 
 
+@pytest.mark.nightly
 def test_a_host_keeps_its_edits_takes_a_new_ca_and_founds_no_second_cluster(hosts: list[Host]) -> None:
     host = hosts[0]
     host.start("init")

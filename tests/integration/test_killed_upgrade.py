@@ -19,6 +19,7 @@ WITHIN_S = 0.9
 """About the duration of a start. Each start is killed at another moment of it."""
 
 
+@pytest.mark.nightly
 def test_a_first_start_that_is_killed_leaves_the_data_whole_for_both_releases(
     node: NodeProcess, earlier: Release
 ) -> None:

@@ -38,6 +38,7 @@ def test_a_leader_that_is_cut_off_is_replaced_and_follows_later(cluster: Process
     assert load.longest_gap_s < 6
 
 
+@pytest.mark.nightly
 def test_a_follower_that_is_cut_off_does_not_disrupt_the_cluster(cluster: ProcessCluster) -> None:
     """PreVote: the follower does not raise the term while it is away, and deposes no leader when it returns."""
     leader, away = cluster.leader(), cluster.followers()[0]
@@ -54,6 +55,7 @@ def test_a_follower_that_is_cut_off_does_not_disrupt_the_cluster(cluster: Proces
     assert (after.raft_term, after.leader_id) == (before.raft_term, before.leader_id)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("direction", ["to the leader", "from the leader"])
 def test_a_link_that_fails_one_way_leaves_a_cluster_that_serves(cluster: ProcessCluster, direction: str) -> None:
     leader, follower = cluster.leader(), cluster.followers()[0]
@@ -65,6 +67,7 @@ def test_a_link_that_fails_one_way_leaves_a_cluster_that_serves(cluster: Process
         cluster.proxies.heal()
 
 
+@pytest.mark.nightly
 def test_slow_links_and_resets_in_the_middle_of_frames(cluster: ProcessCluster) -> None:
     randomness = random.Random(11)
     links = [(source, target) for source in cluster.nodes for target in cluster.nodes if source != target]

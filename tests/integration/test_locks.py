@@ -133,6 +133,7 @@ def test_a_stopped_holder_loses_the_lock_and_finds_that_out(shared: ProcessClust
     assert_a_ttl(lambda: stopped_for(shared, kind))
 
 
+@pytest.mark.nightly
 def test_a_killed_holder_keeps_the_lock_for_a_ttl(shared: ProcessCluster) -> None:
     assert_a_ttl(lambda: killed_for(shared))
 

@@ -43,6 +43,7 @@ def roles(cluster: ProcessCluster) -> tuple[str, str, str]:
     return leader, first, second
 
 
+@pytest.mark.nightly
 def test_the_log_events_of_a_failed_election(cluster: ProcessCluster) -> None:
     """A member that does not hear the living leader asks for votes in vain, and the refusals say why."""
     ids = member_ids(cluster)
@@ -95,6 +96,7 @@ def test_the_log_events_of_a_won_election_and_of_a_lost_and_regained_peer(cluste
     cluster[dead].wait_for_event("raft.leader.found", leader=ids[won])
 
 
+@pytest.mark.nightly
 def test_the_log_events_of_a_snapshot(cluster: ProcessCluster) -> None:
     ids = member_ids(cluster)
     leader, away, _ = roles(cluster)
@@ -157,6 +159,7 @@ def configured(node: NodeProcess) -> tuple[set[str], set[str]]:
     return set(last["voters"]), set(last["learners"])
 
 
+@pytest.mark.nightly
 def test_the_log_events_of_a_membership_change(cluster: ProcessCluster) -> None:
     """A learner is added, catches up, is promoted and is removed from the command line. Check what each node logs."""
     ids = set(member_ids(cluster).values())

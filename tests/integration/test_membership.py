@@ -79,6 +79,7 @@ def test_a_cluster_grows_from_one_to_five_and_shrinks_without_a_failed_write(mak
     load.check()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("size", [1, 3])
 def test_founding_members_move_to_other_addresses_one_after_the_other(make_cluster: MakeCluster, size: int) -> None:
     """The members keep their ids, which follow from their first URLs."""

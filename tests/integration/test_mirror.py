@@ -52,6 +52,7 @@ def test_it_copies_and_then_follows_whole_revisions(two: Two) -> None:
         assert target.values().keys() == {"a/1", "a/2"}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_it_catches_up_after_a_pause_deletes_included(two: Two, is_compacted: bool) -> None:
     source, target = two
@@ -88,6 +89,7 @@ def test_a_delete_is_not_missed_when_history_is_compacted_to_it(two: Two) -> Non
         assert list(target.values()) == ["later", "stays"]
 
 
+@pytest.mark.nightly
 def test_killed_at_any_moment_it_loses_and_doubles_nothing(two: Two) -> None:
     source, target = two
     randomness = random.Random(7)

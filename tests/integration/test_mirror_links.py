@@ -63,6 +63,7 @@ def test_it_goes_on_after_each_side_was_down(two: Two, tmp_path: Path) -> None:
             report.truncate(0)
 
 
+@pytest.mark.nightly
 def test_the_lag_is_a_metric_that_grows_while_the_source_is_away(two: Two) -> None:
     source, target = two
     port = free_port()
@@ -84,6 +85,7 @@ def test_the_lag_is_a_metric_that_grows_while_the_source_is_away(two: Two) -> No
         until(lambda: metrics()["coord_mirror_lag_seconds"] < 3, TIMEOUT_S, "no lag")
 
 
+@pytest.mark.nightly
 def test_it_leaves_a_node_that_hangs(tmp_path: Path) -> None:
     """The kernel of such a node keeps the connection of the watch alive."""
     places = tmp_path / "three", tmp_path / "one"
@@ -107,6 +109,7 @@ def test_it_leaves_a_node_that_hangs(tmp_path: Path) -> None:
         source.cluster.resume("n1")
 
 
+@pytest.mark.nightly
 def test_keys_that_seldom_change_are_not_overtaken_by_a_compaction(two: Two) -> None:
     source, target = two
 

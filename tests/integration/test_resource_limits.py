@@ -51,6 +51,7 @@ def test_clients_cannot_exhaust_the_file_descriptors_of_the_log(node: NodeProces
     assert node.terminate() == 0
 
 
+@pytest.mark.nightly
 def test_clients_cannot_exhaust_the_file_descriptors_for_peer_links(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     for node in cluster.nodes.values():

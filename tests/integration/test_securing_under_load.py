@@ -131,6 +131,7 @@ def shown_by(endpoint: str, files: Files) -> bytes | None:
         return secured.getpeercert(binary_form=True)
 
 
+@pytest.mark.nightly
 def test_clients_do_not_notice_authentication_new_certificates_restarts_or_a_backup(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:

@@ -70,6 +70,7 @@ def fast_elections(node: NodeProcess) -> int:
     return sum(line["reason"] == "the leader's port refuses connections" for line in planned)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_paused_leader_is_replaced_and_no_lease_ends_early(cluster: ProcessCluster) -> None:
     """S22, S23: the leader is paused for longer than the election timeout and the lease."""
@@ -111,6 +112,7 @@ def test_a_rolling_restart_fails_no_write(cluster: ProcessCluster) -> None:
     assert not load.errors, (load.errors, load.longest)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_follower_that_was_away_for_long_catches_up_by_a_snapshot(cluster: ProcessCluster) -> None:
     with loaded(cluster) as load:

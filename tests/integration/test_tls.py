@@ -88,6 +88,7 @@ def restart_in_turn(cluster: ProcessCluster, files: Files, *flags: str) -> None:
         node.start(*files.flags(node.name), f"--listen-client-urls={scheme}://{node.endpoint}", *flags)
 
 
+@pytest.mark.nightly
 def test_a_running_cluster_moves_to_tls_and_back_while_clients_write(cluster: ProcessCluster, files: Files) -> None:
     with writing(cluster.endpoints, None):
         restart_in_turn(cluster, files, "--peer-tls=accept")
@@ -253,6 +254,7 @@ def test_health_checks_need_no_certificate_and_cannot_reach_keys(node: NodeProce
     assert ask(read).startswith(b"HTTP/1.1 403 ")
 
 
+@pytest.mark.nightly
 def test_a_revoked_member_is_cut_off(make_cluster: MakeCluster, files: Files) -> None:
     cluster, revoked = make_cluster(), files.directory / "revoked.pem"
     revoked.write_bytes(files.revoking())
@@ -296,6 +298,7 @@ def test_a_new_certificate_that_has_expired_is_not_used(node: NodeProcess, files
     assert any("n1.crt: it is not valid now" in event["reason"] for event in node.events("tls.files.refused"))
 
 
+@pytest.mark.nightly
 def test_members_may_call_with_a_second_certificate(make_cluster: MakeCluster, files: Files) -> None:
     """Public CAs sign certificates for servers only."""
     cluster, soon = make_cluster(2), datetime.now(UTC) + timedelta(days=6.5)
@@ -316,6 +319,7 @@ def is_wrong(node: NodeProcess) -> str:
     return page.partition('coord_server_certificate_files_wrong{used_for="clients"} ')[2][:1]
 
 
+@pytest.mark.nightly
 def test_new_files_heal_a_cluster_whose_certificates_have_all_expired(make_cluster: MakeCluster, files: Files) -> None:
     """Each node was started after the expiry, so no link between them is open."""
     cluster, yesterday = make_cluster(), datetime.now(UTC) - timedelta(days=1)
@@ -434,6 +438,7 @@ def test_the_expiry_of_a_crl_is_announced_and_sighup_reads_a_new_one(node: NodeP
     assert node.terminate() == 0
 
 
+@pytest.mark.nightly
 def test_the_certificate_of_one_member_does_not_pass_for_another(make_cluster: MakeCluster, files: Files) -> None:
     cluster = make_cluster()
     for node in cluster.nodes.values():
@@ -516,6 +521,7 @@ def test_a_client_certificate_that_is_not_allowed_is_refused_where_tls_is_option
         coord.connect_sync(node.endpoint, timeout=2, tls=client_of(files, "bob")).get("k")
 
 
+@pytest.mark.nightly
 def test_nodes_make_their_own_certificates(make_cluster: MakeCluster) -> None:
     """Clients that trust the CA of a node go on when its certificate is renewed."""
     cluster = make_cluster()

@@ -16,12 +16,13 @@ from bench.launcher import free_port, until
 from coord.errors import PermissionDenied
 from coord.limits import MIB
 from coord.protocol.features import NEWEST, RELEASES
+from coord.protocol.release import known_by
 from tests.cli.runners import clean_environ, run_here
 
 from .cluster import NodeProcess
 from .conftest import MakeCluster
 from .processes import LEADER_TIMEOUT_S, ProcessCluster
-from .releases import EARLIER, FIRST, TODAY, Release, unpack
+from .releases import EACH_EARLIER, EARLIER, FIRST, TODAY, Release, unpack
 from .test_mixed_members import join
 
 pytestmark = pytest.mark.slow
@@ -74,8 +75,8 @@ def test_a_data_directory_is_upgraded_and_downgraded_without_loss(node: NodeProc
     assert loaded["applied"] < recovered["last_index"], "the kill left something to replay"
 
 
-@pytest.mark.parametrize(("name", "is_read_back"), [("0.2", False), ("0.3", True), ("0.4", True)])
-def test_a_backup_of_an_earlier_release_is_restored(node: NodeProcess, name: str, is_read_back: bool) -> None:
+@pytest.mark.parametrize("name", EACH_EARLIER[1:])
+def test_a_backup_of_an_earlier_release_is_restored(node: NodeProcess, name: str) -> None:
     """Releases since 0.3 also restore today's backups of their cluster version. The first release made none."""
     earlier, file = unpack(EARLIER[name], node.directory / "earlier"), node.directory / "backup"
 
@@ -84,7 +85,7 @@ def test_a_backup_of_an_earlier_release_is_restored(node: NodeProcess, name: str
 
     earlier.put_on(node)
     node.start()
-    for saving, restoring in [(earlier, TODAY), *[(TODAY, earlier)] * is_read_back]:
+    for saving, restoring in [(earlier, TODAY), *[(TODAY, earlier)] * (name != "0.2")]:
         with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
             write(client, saving.name)
             before = list(client.range("", prefix=True)), sorted(client.leases())
@@ -103,6 +104,7 @@ def test_a_backup_of_an_earlier_release_is_restored(node: NodeProcess, name: str
             assert (list(client.range("", prefix=True)), sorted(client.leases())) == before
 
 
+@pytest.mark.nightly
 def test_the_version_is_not_lowered_while_a_value_is_too_large_for_the_older_release(node: NodeProcess) -> None:
     node.start(f"--max-request-bytes={7 * MIB}")
     node.wait_for_event("cluster.version.changed")
@@ -161,12 +163,10 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_again(make_cluster: MakeClu
     cluster.check_agreement()
 
 
-@pytest.mark.parametrize(("name", "version"), [("0.1", 1), ("0.2", 2), ("0.3", 3), ("0.4", 3)])
-def test_the_command_guides_an_upgrade_and_a_downgrade(
-    make_cluster: MakeCluster, tmp_path: Path, name: str, version: int
-) -> None:
+@pytest.mark.parametrize("name", EACH_EARLIER)
+def test_the_command_guides_an_upgrade_and_a_downgrade(make_cluster: MakeCluster, tmp_path: Path, name: str) -> None:
     """Following each step of `coord upgrade` leads from an earlier release to today's, and back again."""
-    earlier = unpack(EARLIER[name], tmp_path / "earlier")
+    earlier, version = unpack(EARLIER[name], tmp_path / "earlier"), known_by(name)
     cluster = make_cluster()
     for node in cluster.nodes.values():
         earlier.put_on(node)
@@ -208,6 +208,7 @@ def test_the_command_guides_an_upgrade_and_a_downgrade(
     cluster.check_agreement()
 
 
+@pytest.mark.nightly
 def test_members_of_the_first_release_join_after_users_were_tried_and_all_are_upgraded_again(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
