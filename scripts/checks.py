@@ -14,7 +14,7 @@ from typing import Final
 
 from scripts import needs
 
-_OF_TESTS: Final = "ps", "dig", "nginx"
+_OF_TESTS: Final = "make", "git", "ps", "curl", "dig", "nginx", "node"
 STAGES: Final = {
     "test": _OF_TESTS,
     "test-slow": _OF_TESTS,
@@ -33,7 +33,7 @@ STAGES: Final = {
     "model": (),
     "mutants": (),
     "sim": ("ps",),
-    "explain": ("ps",),
+    "explain": _OF_TESTS,
     "soak": ("ps",),
     "systemd": ("debootstrap", "mke2fs", "qemu-system-x86_64"),
 }
