@@ -59,6 +59,7 @@ def wait_for_their_end(pytester: pytest.Pytester) -> list[str]:
     return children
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("workers", "ended"), [("1", ["waits", "holds_the_interpreter"]), ("0", ["waits"])], ids=["workers", "alone"]
 )

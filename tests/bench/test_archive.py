@@ -7,6 +7,7 @@ import pytest
 from tests.bench.programs import run
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_archive_is_measured_and_replayed() -> None:
     done = run("archive.py", "--pairs=1", "--seconds=0.5", "--conns=3", "--clients=6")

@@ -9,6 +9,7 @@ import pytest
 from tests.bench.programs import run
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_short_run_compares_writes_with_and_without_a_backup() -> None:
     sizes = ["--size-gb=0.002", "--pairs=1", "--seconds=1", "--rate=40", "--clients=4", "--keys=100"]

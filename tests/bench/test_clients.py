@@ -20,6 +20,7 @@ def clients(module: Callable[[str], ModuleType]) -> ModuleType:
     return module("clients")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("client", ["trio", "asyncio", "uvloop", "threads", "aetcd", "etcd3"])
 def test_every_client_runs_every_load(endpoint: str, client: str) -> None:
@@ -56,6 +57,7 @@ class Redis:
         yield
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_redis_is_asked_for_the_keys_that_it_was_filled_with(
     module: Callable[[str], ModuleType], monkeypatch: pytest.MonkeyPatch
@@ -108,6 +110,7 @@ def test_a_speed_target_is_checked_by_the_median_ratio_to_the_other_client(
     assert bool(list(clients.missed([one], sides(clients, "asyncio", other)))) is is_missed
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_whole_comparison_prints_tables_for_the_docs(
     clients: ModuleType, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

@@ -118,6 +118,7 @@ def test_contenders_take_a_lock_each_time(zkload: ModuleType) -> None:
         assert locked == report["operations"] + (mode == "lock")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_threaded_load_sends_the_same_requests(zkload: ModuleType, module: Callable[[str], ModuleType]) -> None:
     for mode, asked in (("put", {"set"}), ("get", {"sync_async", "get"}), ("lock", {"lock"})):

@@ -17,6 +17,7 @@ from tests.bench.programs import run
 SVG = "{http://www.w3.org/2000/svg}"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_curves_are_measured_and_drawn(tmp_path: Path) -> None:
     kept = tmp_path / "curves.json"

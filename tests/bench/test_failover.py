@@ -18,6 +18,7 @@ def failover(module: Callable[[str], ModuleType]) -> ModuleType:
     return module("failover")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_nodes_fail_and_restart_and_no_write_is_missing(tmp_path: Path) -> None:
     """The gaps have no limit here, because the machine may be busy."""
@@ -35,6 +36,7 @@ def test_nodes_fail_and_restart_and_no_write_is_missing(tmp_path: Path) -> None:
     assert sum(loss["unknown"] + loss["refused"] for loss in losses["rolling"]) == 0
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_writer_a_watcher_and_a_waiter_all_leave_a_hung_leader() -> None:
     assert "medians: writes go on" in run("hung_leader.py", "--hangs=1", "--", "--suspicion-timeout=400ms").stdout

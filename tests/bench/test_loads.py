@@ -53,6 +53,7 @@ def test_every_load_runs_and_ends(endpoint: str, mode: str) -> None:
     assert (report["gap_ms"] > 0) is (mode == "failover" and report["operations"] > READY_AFTER)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_many_waiters_are_no_thundering_herd() -> None:
     """The node answers the next waiter, which needs no event and no read. No session misses a renewal."""
@@ -63,6 +64,7 @@ def test_many_waiters_are_no_thundering_herd() -> None:
     assert figures["hand-offs a second"] > 0
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_many_watchers_receive_every_event() -> None:
     sizes = ["--counts=30,60", "--conns=4", "--events=100", "--json"]
@@ -108,6 +110,7 @@ def test_only_an_optimised_python_is_chosen(module: Callable[[str], ModuleType],
     assert interpreter.describe(sys.executable).startswith(f"Python {sys.version.split()[0]} with")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_costs_are_counted_for_three_nodes_in_one_thread() -> None:
     lines = run("costs.py", "put-1-1", "grpc-get-1-1", "--rounds", "1").stdout.splitlines()

@@ -34,6 +34,7 @@ def test_a_row_that_does_not_exist_is_named() -> None:
         assert "no such row: none" in run(program, "--rows=lock,none", statuses=(2,)).stderr
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_every_one_of_many_concurrent_logins_is_answered() -> None:
     printed = run("logins.py", "--part=0.01", "--pairs=1", "--seconds=0.5", "--rate=100", "--clients=4").stdout
@@ -42,6 +43,7 @@ def test_every_one_of_many_concurrent_logins_is_answered() -> None:
     assert "\n0 writes failed\n" in printed
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_authentication_is_enabled_and_disabled_under_a_load() -> None:
     printed = run("permissions.py", "--rows=lock,get-1-1", "--pairs=1", "--extend=1", "--keys=100").stdout

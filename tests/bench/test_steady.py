@@ -23,6 +23,7 @@ def steady(module: Callable[[str], ModuleType]) -> ModuleType:
     return module("steady")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_short_run_reports_everything(tmp_path: Path) -> None:
     """The waits have no limit here, because the machine may be busy. The log stays short, so no snapshot is sent."""

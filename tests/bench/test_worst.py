@@ -14,6 +14,7 @@ import trio
 from tests.bench.programs import run
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_row_is_answered_on_every_api() -> None:
     _, *lines, last = run("worst_requests.py", "history-200MB", "--scale=0.01").stdout.splitlines()

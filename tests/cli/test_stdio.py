@@ -39,6 +39,7 @@ def run(node: runners.Server, line: str, **streams: int) -> tuple[int, str, str]
     return done.returncode, done.stdout or "", done.stderr or ""
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("line", "expected"),
     [

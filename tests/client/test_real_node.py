@@ -69,6 +69,7 @@ def test_a_range_larger_than_one_answer_is_paged(node: Server) -> None:
         client.delete("bulk/", prefix=True)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_an_idle_watch_outlives_a_compaction_and_a_restart(tmp_path: Path) -> None:
     real = Server(tmp_path)

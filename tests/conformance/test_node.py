@@ -28,6 +28,7 @@ def test_row(row: Row, shared: NodeDriver) -> None:
     run(row, shared, is_etcd=False)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("row", [row for row in ROWS if row.fresh], ids=lambda row: row.name)
 def test_fresh_row(row: Row, tmp_path: Path) -> None:

@@ -35,6 +35,7 @@ def beside_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lockstep]:
         driver.close()
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @settings(RANDOM, max_examples=25)
 @given(requests=SEQUENCES)

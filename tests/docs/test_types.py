@@ -103,6 +103,7 @@ def test_the_examples_pass_mypy(directory: Path) -> None:
     assert found.returncode == 0, found.stdout + found.stderr
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_examples_pass_pyright(directory: Path) -> None:
     found = check([sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable, "."], directory)

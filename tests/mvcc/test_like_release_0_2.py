@@ -73,6 +73,7 @@ def check_alike(today: Outcomes, before: Outcomes, *, all_fit: bool) -> int:
     return gone
 
 
+@pytest.mark.nightly
 def test_the_random_logs_cover_every_outcome(drawn: list[tuple[list[bytes], Outcomes]]) -> None:
     answers = [answer for _, results in drawn for one in results for answer in one["answers"]]
     errors = Counter(decode(payload[1:])[1] for _, ok, payload in answers if not ok)
@@ -81,6 +82,7 @@ def test_the_random_logs_cover_every_outcome(drawn: list[tuple[list[bytes], Outc
     assert sum(ok for _, ok, _ in answers) > len(answers) / 3
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("slice_work", "buffer_bytes"), [(1, FULL_BUFFER), (7, 2_500), (1, 0), (slicing.SLICE_WORK, FULL_BUFFER)]
 )

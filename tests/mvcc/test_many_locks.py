@@ -61,6 +61,7 @@ def drawn_log(seed: int) -> list[bytes]:
     return [data for _, _, data in rig.entries]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_compactions_store_the_same_rows_as_in_0_3(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locks, "LOCKS_NOTED_PER_COMPACTION", 3)

@@ -68,6 +68,7 @@ def entries() -> st.SearchStrategy[list[Frame]]:
     return st.lists(frames(), min_size=1, max_size=5)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(

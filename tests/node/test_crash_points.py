@@ -170,6 +170,7 @@ def check(moment: Moment, entries: dict[int, Entry], states: list[dict[str, obje
     assert state_again == states[again], f"another state at {moment.where}, recovered twice"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.sim) for seed in long_run(range(2, 12)))]

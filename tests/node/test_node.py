@@ -191,6 +191,7 @@ def test_log_is_released_behind_the_synced_store() -> None:
     play(scenario)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_log_is_released_under_load_that_never_pauses() -> None:
     """If the sync waited until nothing is left to flush, it would wait forever, and the log would fill the disk."""

@@ -115,6 +115,7 @@ class Rounds:
                 await trio.sleep(self.randomness.choice([0.1, 1.0, 2.0]))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", [1, 2])
 def test_a_double_barrier_works_again_after_any_fault(seed: int) -> None:
     async def scenario(cluster: Cluster) -> None:

@@ -11,12 +11,12 @@ from simulators.nodes.imports import ImportOutcome
 from simulators.nodes.plan import Plan
 from simulators.nodes.restores import RestoreMethod
 from simulators.nodes.sim import COVERAGE_SEEDS, Report, main, run, run_mixed, run_rollbacks
-from tests.long_runs import long_run
+from tests.long_runs import long_run, nightly
 from tests.simulation.conftest import Reports
 
 SEEDS = range(12)
-TWICE = range(100, 103)
-MIXED = range(200, 203)
+TWICE = 101, *nightly(100, 102)
+MIXED = 201, *nightly(200, 202)
 MORE = long_run(range(1000, 1000 + COVERAGE_SEEDS))
 ROLLBACKS = long_run(range(2000, 2030))
 RARE = {
@@ -84,6 +84,7 @@ def test_another_seed_gives_another_run() -> None:
     assert run(1, plan=plan(1, 1.0)).digest != run(2, plan=plan(2, 1.0)).digest
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_command_runs_a_seed_and_prints_its_trace(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "3", "--trace"]) == 0

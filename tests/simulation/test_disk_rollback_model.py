@@ -27,6 +27,7 @@ FOUND: dict[Fault, tuple[Bounds | Losses, str]] = {
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", [fault for fault in Fault if fault is not Fault.NONE])
 def test_a_bug_planted_in_the_protocol_is_found(fault: Fault) -> None:

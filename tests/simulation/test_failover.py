@@ -19,6 +19,7 @@ def test_each_scenario_passes(name: str) -> None:
     play(scenarios.FAILOVER_SCENARIOS[name])
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", ["the_leader_hangs", "links_are_slow_and_uneven", "each_leader_stalls_now_and_then"])
 def test_five_members_with_the_shortest_suspicion_timeout_pass(name: str) -> None:
     play(scenarios.FAILOVER_SCENARIOS[name], size=5, suspicion_s=0.2)

@@ -71,6 +71,8 @@ FOUND = [
     *((list_name, find(list_name, name)) for list_name, names in QUICK.items() for name in names),
     *read_lists(("simulators.mutants.rollback", "simulators.mutants.lost_disks", "simulators.mutants.entries")),
 ]
+IN_CI = dict(FOUND)
+"""The last of each list. That shows that its simulator can still fail."""
 
 
 @pytest.mark.parametrize("mutant", ALL, ids=lambda mutant: mutant.name)
@@ -85,6 +87,12 @@ def test_a_scripted_bug_names_a_test_that_exists(mutant: Mutant) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("list_name", "mutant"), FOUND, ids=[mutant.name for _, mutant in FOUND])
+@pytest.mark.parametrize(
+    ("list_name", "mutant"),
+    [
+        pytest.param(name, one, id=one.name, marks=[] if one is IN_CI[name] else pytest.mark.nightly)
+        for name, one in FOUND
+    ],
+)
 def test_a_planted_bug_is_found(list_name: str, mutant: Mutant) -> None:
     assert run_in_subprocess(list_name, mutant).failure

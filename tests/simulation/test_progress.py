@@ -8,10 +8,10 @@ from simulators.checks.progress import PROMISES, READ, ProgressChecker
 from simulators.nodes.lasting_faults import LASTING_FAULTS
 from simulators.nodes.plan import Plan
 from simulators.nodes.sim import run_degraded
-from tests.long_runs import long_run
+from tests.long_runs import long_run, nightly
 from tests.simulation.conftest import Reports
 
-SEEDS = (2, 6, 12)
+SEEDS = 2, *nightly(6, 12)
 MORE = range(3000, 3000 + 4 * len(LASTING_FAULTS), 2)
 
 

@@ -19,6 +19,7 @@ def test_each_scripted_scenario_passes(name: str, seed: int) -> None:
     play(READ_SCENARIOS[name], seed)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_planted_bug_is_found(mutant: Mutant) -> None:

@@ -51,6 +51,7 @@ def test_ownership_is_exclusive_and_nothing_is_left(reports: Reports, seed: int)
     assert reports.of(played, seed).found == []
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_one_fault_at_a_time_costs_no_session() -> None:
     """S30: this holds if the program's own node is silent, and if the leader is."""

@@ -179,6 +179,7 @@ for directory in map(Path, sys.argv[1:]):
 """
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_release_0_2_continues_after_a_kill_at_every_step(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     directory, honest = tmp_path / "store", LmdbEngine.commit

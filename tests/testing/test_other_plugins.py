@@ -71,6 +71,7 @@ def only_named_plugins(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "options",
     [

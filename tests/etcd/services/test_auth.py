@@ -84,6 +84,7 @@ def accepted(node: NodeProcess) -> Iterator[dict[str, list[str]]]:
         yield outcomes(node.client_port, lambda: client.auth_enable(insecure=True))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_only_the_password_that_was_set_authenticates(accepted: dict[str, list[str]], name: str) -> None:

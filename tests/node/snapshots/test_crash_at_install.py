@@ -165,6 +165,7 @@ async def agree_for_a_while(cluster: ClusterRig) -> None:
     await trio.sleep(2)
 
 
+@pytest.mark.nightly
 def test_every_crash_point_of_an_installation_recovers() -> None:
     moments: list[tuple[Moment, int]] = []
 

@@ -97,6 +97,7 @@ def test_a_sync_that_fails_ends_the_node_and_nothing_acknowledged_is_lost(style:
     assert total > 200
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_sync_that_fails_loses_nothing_even_if_nothing_unsynced_survives() -> None:
     """This is the worst power loss. It exposes any answer that was given before its own sync returned."""

@@ -148,6 +148,7 @@ def test_two_members_that_differ_are_both_named_while_the_third_is_down() -> Non
     play_on_cluster(scenario)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_restarted_member_is_checked_soon_and_once() -> None:
     async def scenario(cluster: ClusterRig) -> None:
@@ -168,6 +169,7 @@ def test_a_restarted_member_is_checked_soon_and_once() -> None:
     play_on_cluster(scenario, options={"hash_check_interval_s": 0.0})
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_regular_checks_keep_their_interval_across_leaders() -> None:
     async def scenario(cluster: ClusterRig) -> None:

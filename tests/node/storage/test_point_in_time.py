@@ -60,6 +60,7 @@ async def work(cluster: ClusterRig, rng: random.Random) -> None:
         pass  # the leader has changed
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_each_revision_comes_back_equal_in_hash(seed: int, tmp_path: Path) -> None:

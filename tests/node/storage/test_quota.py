@@ -108,6 +108,7 @@ def test_one_member_with_a_full_disk_is_named_and_does_not_block_writes(is_leade
     play_on_cluster(scenario)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_writes_are_restricted_while_full_disks_leave_no_quorum() -> None:
     async def scenario(cluster: ClusterRig) -> None:

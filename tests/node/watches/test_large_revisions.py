@@ -140,6 +140,7 @@ def test_a_client_that_does_not_read_holds_up_no_other() -> None:
     play(scenario)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_transfers_that_wait_keep_no_events() -> None:
     async def scenario(host: SimHost, node: Node) -> None:

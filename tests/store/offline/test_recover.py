@@ -110,6 +110,7 @@ def test_nothing_is_recovered_twice(tmp_path: Path) -> None:
     assert {**contents(tmp_path / "data"), "lock": b""} == {**before, "lock": b""}
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_recovery_that_is_killed_leaves_the_old_cluster_or_the_new_one(tmp_path: Path) -> None:
     rig = make_directory(tmp_path / "made")

@@ -157,6 +157,7 @@ def test_a_damaged_file_leaves_nothing(made: tuple[Path, Rig], tmp_path: Path) -
     assert sorted(path.name for path in tmp_path.rglob("*")) == ["cut", "data"]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_killed_restore_leaves_nothing_or_a_whole_directory(made: tuple[Path, Rig], tmp_path: Path) -> None:
     path = tmp_path / "data"
