@@ -35,6 +35,7 @@ def expected(row: Row, results: list[tuple[str, Outcome]]) -> Outcome:
     return Outcome(row.instead.exit, row.instead.stdout, [row.instead.error] if row.instead.error else [])
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("chapter", [name for name in CHAPTERS if name != "unreachable"])
 def test_coord_matches_the_recorded_results_of_etcdctl(chapter: str, tmp_path: Path) -> None:

@@ -312,6 +312,7 @@ def test_auth_check_lists_the_clients_that_authentication_would_refuse(tmp_path:
         node.cleanup()
 
 
+@pytest.mark.nightly
 def test_a_full_disk_for_the_log_blocks_no_client_and_is_counted(tmp_path: Path) -> None:
     node = NodeProcess(tmp_path, flags=("--audit",), wrapper=("sh", "-c", 'exec "$@" 2>/dev/full', "sh"))
     try:
@@ -325,6 +326,7 @@ def test_a_full_disk_for_the_log_blocks_no_client_and_is_counted(tmp_path: Path)
         node.cleanup()
 
 
+@pytest.mark.nightly
 def test_a_strict_audit_refuses_writes_while_the_log_is_not_read(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)

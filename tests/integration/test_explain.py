@@ -95,6 +95,7 @@ def test_one_endpoint_leads_to_all_members(calm: ProcessCluster, capsys: pytest.
     assert "There is no log of" not in said
 
 
+@pytest.mark.nightly
 def test_a_member_that_is_restarted(calm: ProcessCluster, capsys: pytest.CaptureFixture[str]) -> None:
     name, since_s = calm.followers()[0], time.time()
     calm[name].terminate()
@@ -200,6 +201,7 @@ def test_a_lock_whose_holder_is_gone(node: NodeProcess) -> None:
     assert explain(node.log_path, "--lock=other") == []
 
 
+@pytest.mark.nightly
 def test_a_broken_lock_and_an_alarm_that_outlasts_a_restart(node: NodeProcess) -> None:
     node.start()
     live = f"--endpoints={node.endpoint}"

@@ -116,6 +116,7 @@ def test_the_alerts_and_the_dashboard_of_etcd_find_theirs(cluster: ProcessCluste
     assert {name: labels.get(name) for name in OF_ETCD} == OF_ETCD
 
 
+@pytest.mark.nightly
 def test_the_metrics_count_what_those_of_etcd_count(cluster: ProcessCluster) -> None:
     for node in cluster.running:
         until(lambda: total(node, "etcd_mvcc_put_total") == 2, TIMEOUT_S, "the puts of the transaction")  # noqa: B023

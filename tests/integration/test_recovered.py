@@ -87,6 +87,7 @@ def test_the_last_node_is_recovered_after_the_loss_of_the_quorum(cluster: Proces
     assert "are two clusters" in n2.wait_for_event("peer.link.refused")["reason"], "an old member does not come back"
 
 
+@pytest.mark.nightly
 def test_a_directory_of_an_earlier_release_is_recovered(make_cluster: MakeCluster, earlier: Release) -> None:
     cluster = make_cluster()
     for node in cluster.nodes.values():

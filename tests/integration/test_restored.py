@@ -89,6 +89,7 @@ class Held:
         """Nothing is known to be lost."""
 
 
+@pytest.mark.nightly
 def test_one_restored_and_two_empty_nodes_have_everything(cluster: ProcessCluster, tmp_path: Path) -> None:
     with coord.connect_sync(cluster.endpoints, timeout=120) as client:
         client.put_many({f"key/{number}": b"%d" % number for number in range(100)})

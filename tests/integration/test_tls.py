@@ -203,6 +203,7 @@ def test_each_wrong_certificate_is_named_with_its_remedy(node: NodeProcess, file
         assert client.put("k", b"v") == 2
 
 
+@pytest.mark.nightly
 def test_a_client_that_was_refused_at_first_goes_on_with_new_files(node: NodeProcess, files: Files) -> None:
     secured(node, files)
     trusted = node.directory / "trusted.crt"
@@ -289,6 +290,7 @@ def test_new_files_are_used_without_a_restart_and_wrong_ones_change_nothing(node
         assert open_before.counters.connections_lost == 0
 
 
+@pytest.mark.nightly
 def test_a_new_certificate_that_has_expired_is_not_used(node: NodeProcess, files: Files) -> None:
     """Such an update often reaches all nodes at once."""
     secured(node, files)
@@ -377,6 +379,7 @@ def test_a_revoked_certificate_ends_open_connections_and_resumes_no_session(node
     assert len(node.events("client.connection.dropped")) == 1, "bob's connection goes on"
 
 
+@pytest.mark.nightly
 def test_clients_of_a_removed_ca_are_disconnected_and_others_reconnect(node: NodeProcess, files: Files) -> None:
     old, new = files.directory / "old.crt", trustme.CA()
     new.cert_pem.write_to_path(old)
@@ -411,6 +414,7 @@ def test_the_expiry_of_a_certificate_is_announced(node: NodeProcess, files: File
     assert f'coord_server_certificate_ends_at_seconds{{used_for="clients"}} {int(soon.timestamp())}' in page
 
 
+@pytest.mark.nightly
 def test_the_expiry_of_a_ca_is_announced(node: NodeProcess, files: Files) -> None:
     """All certificates that it has signed expire with it."""
     issuer = make_ca(datetime.now(UTC) - timedelta(hours=12), 7)
@@ -424,6 +428,7 @@ def test_the_expiry_of_a_ca_is_announced(node: NodeProcess, files: Files) -> Non
     assert 'coord_server_certificate_ends_at_seconds{used_for="authority of members"}' in node.http("/metrics")[1]
 
 
+@pytest.mark.nightly
 def test_the_expiry_of_a_crl_is_announced_and_sighup_reads_a_new_one(node: NodeProcess, files: Files) -> None:
     """With an expired CRL, every certificate is refused."""
     revoked = files.directory / "revoked.crl"
@@ -479,6 +484,7 @@ def test_the_certificate_of_a_client_does_not_pass_for_a_new_member(node: NodePr
     assert isinstance(greet(node, files, files.issue("n7", "n7.example"), Purpose.MESSAGES), Welcome)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("flag", "reason"),
     [
@@ -543,6 +549,7 @@ def test_nodes_make_their_own_certificates(make_cluster: MakeCluster) -> None:
         assert b"takes only TLS" in stranger.recv(10_000)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", ["P-521", "RSA with more than 2048 bits"])
 def test_a_slow_key_type_causes_a_warning(node: NodeProcess, files: Files, kind: str) -> None:
     certificate, key = files.issue("slow", "127.0.0.1")

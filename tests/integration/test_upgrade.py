@@ -75,6 +75,7 @@ def test_a_data_directory_is_upgraded_and_downgraded_without_loss(node: NodeProc
     assert loaded["applied"] < recovered["last_index"], "the kill left something to replay"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", EACH_EARLIER[1:])
 def test_a_backup_of_an_earlier_release_is_restored(node: NodeProcess, name: str) -> None:
     """Releases since 0.3 also restore today's backups of their cluster version. The first release made none."""

@@ -333,6 +333,7 @@ items = st.recursive(
 )
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @settings(max_examples=300)
 @given(st.integers(-1, 14), st.lists(items, max_size=7))

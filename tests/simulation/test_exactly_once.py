@@ -53,6 +53,7 @@ def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     assert not never, happened
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_same_seed_gives_the_same_run(reports: Reports) -> None:
     assert reports.of(played, 3).digest == played(3).digest

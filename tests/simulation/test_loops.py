@@ -31,6 +31,7 @@ def test_the_guarantees_of_a_client_hold_under_random_faults(seed: int, on: str)
     assert min(report.happened[name] for name in ("writes done", "writes cancelled", "locks owned", "items taken")) > 5
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("on", RUNS)
 def test_the_same_seed_gives_the_same_run(on: str) -> None:

@@ -137,6 +137,7 @@ def test_timely_renewals_add_no_log_entries_across_leader_changes() -> None:
     play(scenario)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(4))
 def test_a_dead_holders_lease_lasts_less_than_half_its_ttl_longer_for_each_leader(seed: int) -> None:
     async def scenario(cluster: Cluster) -> None:

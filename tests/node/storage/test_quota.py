@@ -136,6 +136,7 @@ def test_writes_are_restricted_while_full_disks_leave_no_quorum() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_each_member_has_its_own_quota_and_reports_no_more_than_needed() -> None:
     async def scenario(cluster: ClusterRig) -> None:
