@@ -17,7 +17,9 @@ import errno
 import fcntl
 import os
 import shutil
+import signal
 import stat
+import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -69,6 +71,12 @@ class File(Protocol):
 
     def truncate(self, size: int) -> None:
         """Shorten the file, or extend it with a hole that reads as zeros."""
+
+    def links(self) -> int:
+        """Return how many names the file has."""
+
+    def is_open_elsewhere(self) -> bool | None:
+        """Return whether any process has the file open through another descriptor, or None if that is unknown."""
 
     def close(self) -> None:
         """Close the file. It may be closed already."""
@@ -224,8 +232,14 @@ class RealFile:
             raise DiskError(f"sync {self.path}: {error.strerror or error}") from error
 
     def size(self) -> int:
+        return self._stat().st_size
+
+    def links(self) -> int:
+        return self._stat().st_nlink
+
+    def _stat(self) -> os.stat_result:
         try:
-            return os.fstat(self._descriptor).st_size
+            return os.fstat(self._descriptor)
         except OSError as error:
             raise disk_error("stat", self.path, error) from error
 
@@ -234,6 +248,20 @@ class RealFile:
             os.ftruncate(self._descriptor, size)
         except OSError as error:
             raise disk_error("truncate", self.path, error) from error
+
+    def is_open_elsewhere(self) -> bool | None:
+        """Linux grants a write lease only for a file that is not."""
+        if sys.platform == "linux":
+            try:
+                # An `open` during the lease sends a signal. The usual one, SIGIO, would end the process.
+                fcntl.fcntl(self._descriptor, fcntl.F_SETSIG, signal.SIGURG)
+                fcntl.fcntl(self._descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+                fcntl.fcntl(self._descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+            except OSError as error:
+                return True if error.errno == errno.EAGAIN else None
+            return False
+        else:  # noqa: RET505 (mypy needs the branch)
+            return None
 
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import os
+import sys
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -13,6 +15,7 @@ from coord.disk import RealDisk, RealFile
 from coord.errors import DiskError, DiskFullError
 from coord.limits import MIB
 from coord.store.large_files import copy_gradually, free_gradually
+from tests.store.test_repack import raising
 
 DATA = os.urandom(MIB) * 3 + b"the end"
 
@@ -21,6 +24,12 @@ def write_all(target: int) -> None:
     left = memoryview(DATA)
     while left:
         left = left[os.write(target, left) :]
+
+
+def wait_for_freeing() -> None:
+    for thread in threading.enumerate():
+        if thread.name == "coord-free":
+            thread.join()
 
 
 def endless(target: int) -> None:
@@ -73,8 +82,40 @@ def test_errors_of_reader_and_writer_are_raised(file: RealFile, monkeypatch: pyt
 def test_a_large_file_is_freed_chunk_by_chunk(file: RealFile, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes = []
     file.truncate(100 * MIB)
+    file.path.unlink()
     monkeypatch.setattr(file, "sync", lambda: sizes.append(file.size() // MIB))
     free_gradually(file)
-    assert sizes == [92, 84, 76, 68, 60, 52, 44, 36, 28, 20, 12, 4]
+    assert sizes == ([92, 84, 76, 68, 60, 52, 44, 36, 28, 20, 12, 4] if sys.platform == "linux" else [])
+    with pytest.raises(DiskError):
+        file.size()
+
+
+def test_a_file_is_freed_only_after_its_reader_has_ended(file: RealFile, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.store.large_files._READERS_POLL_S", 0.001)
+    sizes = []
+    file.truncate(20 * MIB)
+    monkeypatch.setattr(file, "sync", lambda: sizes.append(file.size() // MIB))
+    with file.path.open("rb") as reader:
+        file.path.unlink()
+        free_gradually(file)
+        assert len(reader.read()) == 20 * MIB
+    wait_for_freeing()
+    assert sizes == ([12, 4] if sys.platform == "linux" else [])
+
+
+@pytest.mark.parametrize("obstacle", ["slow reader", "no leases", "no thread"])
+def test_a_file_that_may_have_a_reader_is_closed_whole(file, monkeypatch, obstacle: str) -> None:
+    if obstacle == "slow reader":
+        monkeypatch.setattr("coord.store.large_files._READERS_WAIT_S", 0)
+    elif obstacle == "no leases":
+        monkeypatch.setattr("fcntl.fcntl", raising(OSError(errno.EINVAL, "Invalid argument")))
+    else:
+        monkeypatch.setattr(threading.Thread, "start", raising(RuntimeError("can't start new thread")))
+    file.truncate(20 * MIB)
+    with file.path.open("rb") as reader:
+        file.path.unlink()
+        free_gradually(file)
+        wait_for_freeing()
+        assert len(reader.read()) == 20 * MIB
     with pytest.raises(DiskError):
         file.size()

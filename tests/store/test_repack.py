@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import shutil
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -12,7 +13,7 @@ from typing import Any
 import lmdb
 import pytest
 
-from coord.disk import RealDisk
+from coord.disk import RealDisk, RealFile
 from coord.errors import DiskError, DiskFullError
 from coord.limits import MIB, REPACK_RATIO
 from coord.mvcc.backend import Table
@@ -202,6 +203,41 @@ def test_a_view_outlives_two_repacks_and_then_frees_its_file(open_lmdb: Open) ->
         assert list(view.pairs(RECORDS)) == wanted
     with pytest.raises(lmdb.Error, match="closed"):
         old.stat()
+
+
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_the_old_file_stays_whole_for_a_reader_or_a_hard_link(open_lmdb, tmp_path, monkeypatch, is_linked) -> None:
+    monkeypatch.setattr("coord.store.large_files._FREED_BYTES", 4096)
+    store, link = make_sparse(open_lmdb()), tmp_path / "link"
+    data = store.directory / "data.mdb"
+    wanted = data.read_bytes()
+    if is_linked:
+        link.hardlink_to(data)
+        assert any(list(steps(store)))
+        assert link.read_bytes() == wanted
+    else:
+        with data.open("rb") as reader:
+            assert any(list(steps(store)))
+            assert reader.read() == wanted
+
+
+def test_the_old_file_is_freed_in_steps_if_nobody_else_has_it(open_lmdb: Open, monkeypatch) -> None:
+    monkeypatch.setattr("coord.store.large_files._FREED_BYTES", 64 * 1024)
+    store, sizes = make_sparse(open_lmdb()), []
+    monkeypatch.setattr(RealFile, "truncate", lambda file, size: sizes.append(size))
+    assert any(list(steps(store)))
+    assert len(sizes) > 2 or sys.platform != "linux"
+
+
+def test_a_change_of_the_last_copied_row_reaches_the_copy(open_lmdb: Open) -> None:
+    store = make_sparse(open_lmdb())
+    rest = copying(store)
+    while not (last := store.engine._packed._left[Table.LEASES.value]):
+        next(rest)
+    store.put_row(Table.LEASES, last, b"changed")
+    flush(store)
+    assert any(list(rest))
+    assert store.engine.rows(Table.LEASES)[last] == b"changed"
 
 
 def test_a_snapshot_replaces_the_store_at_any_step(tmp_path: Path) -> None:

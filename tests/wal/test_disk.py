@@ -8,6 +8,7 @@ import stat
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -19,6 +20,7 @@ from coord.errors import DataDirError, DiskError, DiskFullError
 from coord.limits import MIB
 from coord.testing.sim.disk import SimDisk, SyncFailure
 from coord.wal.recovery import recover
+from coord.wal.segment import segment_name
 from simulators.stores.crash_states import crash_states
 
 from .rig import Rig
@@ -260,6 +262,26 @@ def test_the_log_on_a_real_disk(tmp_path: Path) -> None:
     found = rig.recover()
     assert found.last_index == 13
     assert recover(RealDisk(), tmp_path / "wal", 7, salt=lambda: 1, segment_bytes=4096)[1].entries == found.entries
+
+
+@pytest.mark.parametrize("user", ["nobody", "hard link", *(["reader"] if sys.platform == "linux" else [])])
+def test_a_segment_is_recycled_only_if_nobody_else_has_it(tmp_path: Path, user: str) -> None:
+    rig = Rig(disk=RealDisk(), directory=tmp_path / "wal")
+    rig.recover()
+    for _ in range(3):
+        rig.append(1400, 1400)
+    first = rig.directory / segment_name(1)
+    with ExitStack() as stack:
+        if user == "reader":
+            stack.enter_context(first.open("rb"))
+        elif user == "hard link":
+            (tmp_path / "link").hardlink_to(first)
+        inode = first.stat().st_ino
+        rig.release(2)
+        assert not first.exists()
+        assert (inode in {path.stat().st_ino for path in rig.directory.iterdir()}) == (user == "nobody")
+    rig.append(1400, 1400)
+    rig.wal.close()
 
 
 # The simulated disk loses unsynced data in a crash.

@@ -6,16 +6,20 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from contextlib import closing, suppress
 from typing import Final
 
 from coord.disk import File
-from coord.errors import DiskFullError
+from coord.errors import DiskError, DiskFullError
 from coord.limits import MIB
 
 _CHUNK_BYTES: Final = MIB
 _FREED_BYTES: Final = 8 * MIB
 _FREED_PARTS: Final = 64
 """Larger files are freed in larger chunks, since a node that ends waits for this."""
+_READERS_POLL_S: Final = 0.5
+_READERS_WAIT_S: Final = 600.0
+"""On NFS, a file can seem to be open elsewhere for ever."""
 
 
 def copy_gradually(copy: Callable[[int], None], file: File, is_wanted: Callable[[], bool]) -> None:
@@ -61,11 +65,31 @@ def copy_gradually(copy: Callable[[int], None], file: File, is_wanted: Callable[
 
 
 def free_gradually(file: File) -> None:
-    """Close a file that nobody needs any more, and free its space bit by bit.
+    """Close a removed file, and free its space bit by bit, unless that could cut it short for somebody else.
 
-    Many systems tell the disk about all space that a file had, and every sync waits for that: a second for 4 GB.
+    Many systems tell the disk about all space that a file had, and every sync waits for that: a second for 4 GB. It is
+    the same if a program such as `cp` closes the file last. So a thread keeps the file until such readers have ended.
     """
-    try:
+    if file.is_open_elsewhere():
+        # Without a thread, the last reader frees the file.
+        with suppress(RuntimeError):
+            threading.Thread(target=_free_after_readers, args=(file,), name="coord-free", daemon=True).start()
+            return
+    _free(file)
+
+
+def _free_after_readers(file: File) -> None:
+    deadline = time.monotonic() + _READERS_WAIT_S
+    while file.is_open_elsewhere() and time.monotonic() < deadline:
+        time.sleep(_READERS_POLL_S)
+    _free(file)
+
+
+def _free(file: File) -> None:
+    with closing(file), suppress(DiskError):
+        # In this order, because nobody can open a file that has no name.
+        if file.links() or file.is_open_elsewhere() is not False:
+            return
         size = file.size()
         chunk = max(_FREED_BYTES, size // _FREED_PARTS)
         while size > chunk:
@@ -74,8 +98,6 @@ def free_gradually(file: File) -> None:
             file.truncate(size)
             file.sync()
             time.sleep(time.monotonic() - began)
-    finally:
-        file.close()
 
 
 def _read(source: int) -> list[bytes]:

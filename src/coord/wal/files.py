@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections import deque
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -154,12 +155,16 @@ class SegmentFiles:
         self._spares.append(self._make_spare())
 
     def retire(self, number: int, size: int) -> None:
-        """Take a segment out of the log. Recycle its file, or remove it if there are enough spares."""
+        """Take a segment out of the log. Recycle its file, or remove it if there are enough spares or it is shared."""
         path = self.directory / segment_name(number)
         spare: Path | None = None
         if size == self.segment_bytes and len(self._spares) < SPARES_MAX:
             spare = self._new_temporary()
             self.disk.rename(path, spare)
+            # Only now, because a reader could still have opened it by its old name.
+            if self._is_shared(spare):
+                self.disk.remove(spare)
+                spare = None
         else:
             self.disk.remove(path)
         # Sync each change of a name before the next. Otherwise a crash could leave a gap between segments. It also
@@ -167,6 +172,14 @@ class SegmentFiles:
         self.disk.sync_directory(self.directory)
         if spare is not None:
             self._spares.append(spare)
+
+    def _is_shared(self, path: Path) -> bool:
+        """Return True if a new segment in this file would overwrite what `cp` reads, or what a hard link keeps."""
+        try:
+            with closing(self.disk.open(path)) as file:
+                return file.links() > 1 or bool(file.is_open_elsewhere())
+        except DiskFullError:
+            return True
 
     def close(self) -> None:
         """Close the segment in use."""

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import threading
 from collections import defaultdict
-from contextlib import suppress
 from typing import Any, Final
 
 from attrs import define, field
 
 from coord.disk import File
-from coord.errors import DiskError
 from coord.limits import REPACK_STEP_BYTES, REPACK_STEP_PAIRS
 from coord.store.large_files import free_gradually
 from coord.store.layout import APPLIED_KEY, DATABASES, OWN, RECORDS, check_count, check_values
@@ -104,5 +102,4 @@ class ReplacedFile:
             self.users.discard(user)
         if is_last:
             close_env(self.env)
-            with suppress(DiskError):
-                free_gradually(self._file)
+            free_gradually(self._file)

@@ -155,5 +155,7 @@ class LmdbView:
         """Free the space of the copy, if there is one. Call it after `end`. It takes a while."""
         if self._mover is not None:
             with suppress(DiskError):
-                free_gradually(self._disk.open(self._copy_path))
+                file = self._disk.open(self._copy_path)
+                self._copy_path.unlink(missing_ok=True)
+                free_gradually(file)
             self._copy_path.unlink(missing_ok=True)

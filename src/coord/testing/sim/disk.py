@@ -171,6 +171,13 @@ class SimFile:
         self._inode.resize(size)
         self._disk._record(f"truncate {self.path.name} to {size}")
 
+    def links(self) -> int:
+        directory = self._disk._directories[self.path.parent]
+        return sum(inode is self._inode for inode in directory.names.values())
+
+    def is_open_elsewhere(self) -> bool:
+        return False
+
     def close(self) -> None:
         self._generation = -1
 
