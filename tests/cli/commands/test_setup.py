@@ -7,7 +7,7 @@ import time
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -16,6 +16,7 @@ from coord.cli.commands import setup
 from coord.cli.commands.serve import make_certificate
 from coord.cli.main import main
 from coord.config import ServeConfig
+from coord.config.addresses import parse_url
 from coord.errors import Unavailable
 from coord.limits import JOIN_FAILURE_PAUSE_S, JOIN_FAILURES_FREE
 from coord.protocol.invites import Token, parse_token
@@ -25,6 +26,7 @@ from coord.tools.certs.files import read_certificates
 from coord.tools.certs.issue import is_signed
 from coord.tools.errors import CommandError
 from coord.tools.setup import checks
+from coord.tools.setup.membership import add_learner
 from coord.tools.setup.progress import Progress, Stage
 from coord.tools.setup.steps import Setup
 from coord.tools.setup.systemd import Systemd
@@ -155,6 +157,27 @@ def test_a_taken_port_and_a_full_disk_are_named(capsys: Capture, monkeypatch: py
         monkeypatch.setattr(checks, "_FREE_BYTES_MIN", 2**70)
         assert main(line) == 1
         assert "MiB free" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("ahead_s", "said"), [(3600, "3600 s ahead of"), (-3600, "3600 s behind")])
+def test_a_clock_that_differs_from_that_of_the_cluster_is_named(ahead_s: int, said: str) -> None:
+    checks.check_clock(ahead_s / 3600)
+    with pytest.raises(CommandError, match=said):
+        checks.check_clock(ahead_s)
+
+
+async def test_a_host_joins_while_a_voter_is_down_and_costs_no_quorum(coord_cluster) -> None:
+    leader = await coord_cluster.leader()
+    await coord_cluster.kill(next(name for name in coord_cluster.names if name != leader))
+    await trio.sleep(5)
+    async with coord_cluster.client(endpoints=[leader]) as client:
+        # The step blocks, and virtual time does not wait for a thread. So its request is sent afterwards.
+        listed, blocking = await client.member_list(), Mock()
+        blocking.member_list.return_value = listed
+        add_learner(blocking, parse_url("http://n4:2380"), replaces=0)
+        await client.member_add(*blocking.member_add.call_args.args, **blocking.member_add.call_args.kwargs)
+        await client.put("k", b"two of three voters are enough")
+        assert len((await client.member_list()).members) == 4
 
 
 def test_the_address_may_be_left_out_if_there_is_one(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -216,3 +216,40 @@ def test_the_time_before_authentication_is_never_served_and_not_after_a_restart(
         assert (await root.request(Method.RANGE, SERIALIZABLE))[0], "once current, it needs no quorum"
 
     play(scenario, auto_rejoin=True, founds_newest=True)
+
+
+def test_authentication_that_is_enabled_during_a_long_replay_is_not_missed() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        leader, (name, _) = await stable_roles(cluster)
+        host, held, handlers = cluster.members[name].host, [], []
+        await client(cluster, leader).put(b"k", b"secret")
+        await cluster.wipe(name)
+        observe = host.settings.on_node
+
+        def apply_nothing(_, node) -> None:
+            observe(name, node)
+            handlers.append(node.consensus.handlers.to_applier)
+            node.election.replay_to = 0
+            node.consensus.handlers.to_applier = held.extend
+
+        host.settings.on_node = apply_nothing
+        await cluster.start(name)
+        node = cluster.node(name)
+        await until(lambda: node.readiness.is_behind, 30)
+        past = cluster.node(leader).machine.applied_index
+        async with cluster.client(endpoints=[leader]) as admin:
+            await admin.user_add("root", "pw")
+            await admin.user_grant("root", "root")
+            await admin.auth_enable(insecure=True)
+        await trio.sleep(5)
+        handlers[-1]([entry for entry in held if entry[0] <= past])
+        await until(node.replay.caught_up.is_set, 5)
+        await trio.sleep(0.5)
+        await refuses_all_data(cluster, name)
+        handlers[-1]([entry for entry in held if entry[0] > past])
+        node.consensus.handlers.to_applier = handlers[-1]
+        await until(lambda: not node.replay.is_active, 5)
+        with pytest.raises(InvalidArgument, match="user name is empty"):
+            await client(cluster, name).request(Method.RANGE, SERIALIZABLE)
+
+    play(scenario, auto_rejoin=True, founds_newest=True)

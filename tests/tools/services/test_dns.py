@@ -129,3 +129,13 @@ async def test_a_revoked_permission_ends_the_answers(coord_cluster):
         with pytest.raises(PermissionError):
             await known.instances(b"api")
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.coord_cluster(size=1)
+async def test_a_first_query_waits_for_its_answer_however_many_came_before(coord_cluster, monkeypatch):
+    monkeypatch.setattr(catalog, "WAITERS_MAX", 2)
+    async with coord_cluster.client() as client, trio.open_nursery() as nursery:
+        known = catalog.Catalog(client, nursery, b"", print)
+        for name in (b"a", b"b", b"c", b"d"):
+            assert await known.instances(name) == ()
+        nursery.cancel_scope.cancel()
