@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
+import signal
 import sys
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -26,10 +29,13 @@ def write_all(target: int) -> None:
         left = left[os.write(target, left) :]
 
 
+def freeing() -> list[threading.Thread]:
+    return [thread for thread in threading.enumerate() if thread.name == "coord-free"]
+
+
 def wait_for_freeing() -> None:
-    for thread in threading.enumerate():
-        if thread.name == "coord-free":
-            thread.join()
+    for thread in freeing():
+        thread.join()
 
 
 def endless(target: int) -> None:
@@ -99,6 +105,7 @@ def test_a_file_is_freed_only_after_its_reader_has_ended(file: RealFile, monkeyp
         file.path.unlink()
         free_gradually(file)
         assert len(reader.read()) == 20 * MIB
+        assert all(thread.daemon for thread in freeing()), "a node that ends does not wait for the reader"
     wait_for_freeing()
     assert sizes == ([12, 4] if sys.platform == "linux" else [])
 
@@ -119,3 +126,29 @@ def test_a_file_that_may_have_a_reader_is_closed_whole(file, monkeypatch, obstac
         assert len(reader.read()) == 20 * MIB
     with pytest.raises(DiskError):
         file.size()
+
+
+def test_a_file_that_has_another_name_stays_whole(file: RealFile) -> None:
+    file.truncate(20 * MIB)
+    free_gradually(file)
+    assert file.path.stat().st_size == 20 * MIB
+
+
+def test_the_question_for_readers_harms_neither_a_new_reader_nor_the_node(file: RealFile, monkeypatch) -> None:
+    def open_without_waiting() -> None:
+        os.close(os.open(file.path, os.O_RDONLY | os.O_NONBLOCK))
+
+    def interrupted(*arguments: int) -> None:
+        real(*arguments)
+        with suppress(BlockingIOError):
+            open_without_waiting()
+
+    real, signals = fcntl.fcntl, []
+    monkeypatch.setattr(fcntl, "fcntl", interrupted)
+    handler = signal.signal(signal.SIGIO, lambda number, _: signals.append(number))
+    try:
+        assert not file.is_open_elsewhere()
+    finally:
+        signal.signal(signal.SIGIO, handler)
+    assert signals == [], "it would end the node"
+    open_without_waiting()

@@ -22,6 +22,7 @@ from coord.testing.sim.disk import SimDisk, SyncFailure
 from coord.wal.recovery import recover
 from coord.wal.segment import segment_name
 from simulators.stores.crash_states import crash_states
+from tests.store.test_repack import raising
 
 from .rig import Rig
 
@@ -264,8 +265,8 @@ def test_the_log_on_a_real_disk(tmp_path: Path) -> None:
     assert recover(RealDisk(), tmp_path / "wal", 7, salt=lambda: 1, segment_bytes=4096)[1].entries == found.entries
 
 
-@pytest.mark.parametrize("user", ["nobody", "hard link", *(["reader"] if sys.platform == "linux" else [])])
-def test_a_segment_is_recycled_only_if_nobody_else_has_it(tmp_path: Path, user: str) -> None:
+@pytest.mark.parametrize("user", ["nobody", "hard link", "unknown", *(["reader"] if sys.platform == "linux" else [])])
+def test_a_segment_is_recycled_only_if_nobody_else_has_it(tmp_path: Path, monkeypatch, user: str) -> None:
     rig = Rig(disk=RealDisk(), directory=tmp_path / "wal")
     rig.recover()
     for _ in range(3):
@@ -277,7 +278,10 @@ def test_a_segment_is_recycled_only_if_nobody_else_has_it(tmp_path: Path, user: 
         elif user == "hard link":
             (tmp_path / "link").hardlink_to(first)
         inode = first.stat().st_ino
-        rig.release(2)
+        with monkeypatch.context() as patch:
+            if user == "unknown":
+                patch.setattr(RealDisk, "open", raising(DiskFullError("Too many open files")))
+            rig.release(2)
         assert not first.exists()
         assert (inode in {path.stat().st_ino for path in rig.directory.iterdir()}) == (user == "nobody")
     rig.append(1400, 1400)

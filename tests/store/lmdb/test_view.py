@@ -64,6 +64,18 @@ def test_a_view_that_pins_too_many_pages_continues_in_a_copy(store: Store) -> No
     assert not list(store.directory.glob("data.copy*"))
 
 
+def test_the_copy_loses_its_name_before_it_is_freed(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    links = []
+    monkeypatch.setattr(lmdb_view, "free_gradually", lambda file: (links.append(file.links()), file.close()))
+    with store.engine.view():
+        for index in range(2, 8):
+            replace_all(store, index)
+        for thread in threading.enumerate():
+            if thread.name == "coord-view":
+                thread.join()
+    assert links == [0]
+
+
 def test_a_view_of_a_store_that_only_grows_needs_no_copy(store: Store) -> None:
     with store.engine.view():
         for index in range(2, 6):
