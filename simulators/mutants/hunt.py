@@ -31,6 +31,7 @@ LISTS: Final = (
     "simulators.mutants.loops",
     "simulators.mutants.rollback",
     "simulators.mutants.lost_disks",
+    "simulators.mutants.successors",
     "simulators.mutants.features",
     "simulators.mutants.reads",
     "simulators.mutants.failover",

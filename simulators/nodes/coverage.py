@@ -31,6 +31,7 @@ EVENTS: Final = {
     "cluster.member.promoted": "learners promoted",
     "cluster.member.removed": "members removed",
     "cluster.member.emptied": "members replaced after a lost disk",
+    "node.cluster.stopped": "old members that stopped for their successor",
     "peer.hello.refused": "hellos refused",
     "watch.client.lagging": "slow watchers",
     "watch.stream.ended": "watches ended without a leader",

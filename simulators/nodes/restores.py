@@ -16,8 +16,9 @@ import trio
 from attrs import define, evolve, field, frozen
 
 from coord.disk import RealDisk
-from coord.errors import ApiError, DamageError, NodeError
+from coord.errors import ApiError, DamageError, DataDirError, NodeError
 from coord.mvcc.restore import JUMP
+from coord.node.identity.succession import ClusterStopped
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind, Method
 from coord.protocol.release import OWN
@@ -28,8 +29,9 @@ from coord.store.offline.restore import NewCluster, restore
 from coord.store.snapshot.contents import inspect
 from coord.testing.checks.ledger import Ledger
 from coord.testing.cluster import Cluster, State
+from coord.testing.deterministic import process
 from coord.testing.sim.connection import ConnectionLost
-from coord.testing.sim.node import peer_url
+from coord.testing.sim.node import SimHost, peer_url
 from simulators.model.replay import Replay, ReplayModel, replay
 from simulators.nodes.clients import Caller
 from simulators.nodes.convergence import RECOVERY_TIMEOUT_S
@@ -38,6 +40,7 @@ from simulators.nodes.operator import Operator
 
 ARCHIVE: Final = Path("/archive")
 """Where a member keeps its archive."""
+_RETURN_S: Final = 1.0
 
 
 class RestoreMethod(StrEnum):
@@ -135,7 +138,7 @@ class Disaster:
             if survivor.is_alone or urls != sorted(map(peer_url, cluster.names)):
                 self.restore_method = RestoreMethod.BACKUP
                 return None
-            force_new_cluster(RealDisk(), survivor, self._random64)
+            force_new_cluster(RealDisk(), survivor, self._random64, wall_clock=trio.current_time)
             # What it knew to be committed must be the ledger's. The rest counts too, whichever other member had it.
             committed = survivor.applied[0] - survivor.uncertain
             tail = {index: (term, data) for index, term, data in survivor.log.entries if index > committed}
@@ -159,7 +162,8 @@ class Disaster:
         flags = host.settings.flags
         (own,) = (evolve(one, client_urls=flags.client_urls) for one in flags.members if one.id == flags.member_id)
         founders = NewCluster(flags.token, own, [one for one in flags.members if one.id != own.id])
-        restored = restore(RealDisk(), BytesIO(data).read, "backup", work / "new", founders, self._random64)
+        read, clock = BytesIO(data).read, trio.current_time
+        restored = restore(RealDisk(), read, "backup", work / "new", founders, self._random64, wall_clock=clock)
         import_data_dir(work / "new", host)
         return self._entries_to(restored.head.index)
 
@@ -209,6 +213,9 @@ class Disaster:
     async def _start(self, first: str) -> None:
         """Start the restored member, and then the others with empty disks."""
         cluster = self.cluster
+        # An empty disk is no old member: its node would join the new cluster.
+        others = [member for member in cluster.members.values() if member.name != first and not member.is_wiped]
+        old = [member.host.image() for member in others if member.host.store.applied_index]
         for member in cluster.members.values():
             member.host.release, member.is_wiped, member.disks_before_rollback = OWN, False, []
             if member.name != first:
@@ -220,10 +227,33 @@ class Disaster:
                 )
         with trio.fail_after(RECOVERY_TIMEOUT_S):
             await cluster.start(first)
+            if self.randomness.random() < 0.5:
+                async with trio.open_nursery() as nursery:
+                    for host in old:
+                        nursery.start_soon(self._return, host, first)
             for name in cluster.in_state(State.DOWN):
                 await Operator(cluster, self.randomness, lambda: False).start(name)
             while not all(map(self._has_all_voters, cluster.names)):  # noqa: ASYNC110  # virtual time
                 await trio.sleep(0.05)
+
+    async def _return(self, host: SimHost, first: str) -> None:
+        """S49: an old member boots on its old disk. If it knows the restored member's address, it must not serve."""
+        cluster, name = self.cluster, host.settings.name
+        host.settings = evolve(host.settings, on_node=lambda name, node: None)
+        process.set(name)
+        try:
+            with trio.move_on_after(_RETURN_S):
+                async with trio.open_nursery() as nursery:
+                    node = await nursery.start(host.run)
+                    if node.cluster_id and peer_url(first) in node.succession.member_urls():
+                        self.found.append(f"{name} serves the old cluster beside its successor")
+                    nursery.cancel_scope.cancel()
+        except* ClusterStopped:
+            cluster.happened["node.cluster.stopped"] += 1
+        except* DataDirError:
+            cluster.trace("refused", member=name)  # its disk was lost before
+        finally:
+            cluster.network.kill(name)
 
     def _has_all_voters(self, name: str) -> bool:
         members = self.cluster.node(name).machine.members.values()

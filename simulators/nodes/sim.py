@@ -6,6 +6,7 @@
     python -m simulators.nodes.sim --seeds 0:100 --rollbacks  several disks are rolled back at once
     python -m simulators.nodes.sim --seeds 0:100 --losses     members lose their disks, and rejoin by themselves
     python -m simulators.nodes.sim --seeds 0:100 --degraded   a partial fault lasts, and progress is checked
+    python -m simulators.nodes.sim --seeds 0:100 --successors a cluster meets the one that replaces it
 
 A run fails if a check finds an error, if the members differ at the end, or if the cluster does not recover. It also
 fails if too little happened to check.
@@ -43,9 +44,11 @@ from simulators.nodes.plan import EVERYTHING, FEATURES, Plan
 from simulators.nodes.releases import release_faults
 from simulators.nodes.restores import ARCHIVE, Disaster
 from simulators.nodes.slices import small_slices, small_thresholds, timed_slices
+from simulators.nodes.successors import run_successors
 from simulators.nodes.verify import Lifetime, check_lifetime, check_monotonic, split
 from simulators.nodes.workload import Workload
-from simulators.seeds import play
+from simulators.seeds import Report as AnyReport
+from simulators.seeds import Show, play
 
 VACUOUS = "too little happened to check the run"
 DURATION_S_MAX = 120.0
@@ -266,7 +269,13 @@ def main(arguments: list[str] | None = None) -> int:
     """See the module's docstring. Return the number of failed seeds."""
     given = sys.argv[1:] if arguments is None else arguments
     # The narrower modes cannot cover most events.
-    modes = {"mixed": run_mixed, "rollbacks": run_rollbacks, "losses": run_losses, "degraded": run_degraded}
+    modes: dict[str, Callable[[int, Show | None], AnyReport]] = {
+        "mixed": run_mixed,
+        "rollbacks": run_rollbacks,
+        "losses": run_losses,
+        "degraded": run_degraded,
+        "successors": run_successors,
+    }
     expected = () if any(f"--{mode}" in given for mode in modes) else must_happen()
     return play(arguments, run, expected, COVERAGE_SEEDS, modes)
 

@@ -347,3 +347,22 @@ def test_a_message_that_the_node_could_not_read_ends_the_connection() -> None:
                 await client.put("k", b"v")
 
     run(test)
+
+
+def test_a_client_that_meets_a_successor_leaves_its_open_connection_to_the_old_cluster() -> None:
+    """S49."""
+
+    async def test(nursery: trio.Nursery) -> None:
+        network = a_network(nursery, "n1:1", "n2:2")
+        old = network.nodes["n1:1"]
+        network.down.add("n2:2")
+        async with a_client(network) as client:
+            await client.put("k", b"old")
+            network.nodes["n2:2"] = FakeNode(cluster_id=restored_id(old.cluster_id, 1))
+            network.down.clear()
+            await trio.sleep(4)
+            frames = len(old.frames)
+            await client.put("k", b"new")
+            assert len(old.frames) == frames
+
+    run(test)

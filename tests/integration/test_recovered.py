@@ -45,15 +45,10 @@ def test_the_last_node_is_recovered_after_the_loss_of_the_quorum(cluster: Proces
         n3.kill()
         assert "nothing was changed" in refused("recover", f"--data-dir={n3.data}")
         assert f"revision {last}" in run("recover", "--show", f"--data-dir={n3.data}")
-        said = run("recover", "--yes", f"--data-dir={n3.data}")
+        said = run("recover", "--yes", "--force", f"--data-dir={n3.data}")
         assert f"Recovered 202 keys in {n3.data}. The revision is now {last + JUMP}." in said
         assert "needs no other member" in refused("recover", "--yes", f"--data-dir={n3.data}")
 
-        n3.spawn()
-        reason = n3.wait_for_event("node.addresses.taken")["reason"]
-        assert reason.startswith("n1 and n2 still run the cluster that this one was made from"), (
-            "nobody serves beside it"
-        )
         for node in cluster.running:
             node.kill()
         for name in ("n1", "n2"):
@@ -84,7 +79,7 @@ def test_the_last_node_is_recovered_after_the_loss_of_the_quorum(cluster: Proces
     n1.wait_ready()
     assert cluster.put("a member that had joined goes on too") > last + 2 * JUMP
     n2.spawn()
-    assert "are two clusters" in n2.wait_for_event("peer.link.refused")["reason"], "an old member does not come back"
+    assert "was replaced by" in n2.wait_for_event("node.cluster.stopped")["reason"], "an old member does not come back"
 
 
 @pytest.mark.nightly

@@ -50,12 +50,14 @@ def test_a_restored_node_does_not_serve_beside_another_cluster(cluster: ProcessC
     cluster.wipe("n1", is_planned=True)
     restore(cluster, "n1", tmp_path / "file")
     cluster["n1"].spawn()
-    reason = cluster["n1"].wait_for_event("node.addresses.taken")["reason"]
-    assert reason.startswith("n2 and n3 still run the cluster that this one was made from")
-    assert reason.endswith("use 'coord member remove' and 'coord member add'")
+    assert (
+        "'coord member remove' and 'coord member add'" in cluster["n1"].wait_for_event("node.cluster.stopped")["remedy"]
+    )
     for node in cluster.running:
         node.kill()
 
+    cluster.wipe("n1", is_planned=True)
+    restore(cluster, "n1", tmp_path / "file")
     for name in ("n2", "n3"):
         cluster.wipe(name, is_planned=True)
         cluster[name].spawn()

@@ -193,6 +193,12 @@ class Rig:
     def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
         self.informed_by[member] = knowledge
 
+    def standing(self) -> None:
+        return None
+
+    def on_other_cluster(self, urls) -> None:
+        return None
+
     def on_empty(self, known: Member, empty: Member) -> None:
         self._note("empty", known.id)
 

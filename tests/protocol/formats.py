@@ -16,9 +16,11 @@ from pathlib import Path
 
 from coord.protocol.entries import WritesHeader, encode_version, encode_writes
 from coord.protocol.features import FEATURES, NEWEST
+from coord.protocol.peer.standing import Replacement
 from coord.raft.types import HardState
 from coord.store.data_directory import open_data_directory
 from coord.store.layout import pack_applied, pack_format, stored_records
+from coord.store.lineage import Lineage
 from coord.store.peer_history import PeerHistory
 from coord.testing.sim.disk import SimDisk
 from coord.wal.archive.file import EntryChunk, Origin, encode_chunk, encode_head
@@ -49,7 +51,8 @@ def directory_files() -> Iterator[tuple[str, bytes]]:
     opened = open_data_directory(disk, _DIRECTORY / "n1", member=7, token="coord", random64=lambda: next(numbers))
     opened.remember_peer(8, 11, 2, 12)
     opened.remember_history(PeerHistory((5,), (2, 9), {8: (11, (2, 6))}, {9: (4,)}))
-    for name, version in (("identity", 1), ("peers", 1), ("past", 1), ("identity", 2)):
+    opened.remember_lineage(Lineage((Replacement(3, 4, 5, 1, ("http://a:1",)),), 3, ("http://b:1",)))
+    for name, version in (("identity", 1), ("peers", 1), ("past", 1), ("lineage", 1), ("identity", 2)):
         opened.need(version)
         file = disk.open(_DIRECTORY / "n1" / name)
         yield f"{name} at {version}", file.read(0, file.size())

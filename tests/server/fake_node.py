@@ -21,6 +21,7 @@ class FakeNode:
         self.member_id = 7
         self.name = "n1"
         self.cluster_version = 1
+        self.choices = list
         self.is_auth_on = False
         self.max_request_bytes = 1536 * 1024
         self.max_txn_ops = 128

@@ -12,6 +12,7 @@ from simulators.mutants.hunt import LISTS, ROOT, Mutant, check, find, read_lists
 
 ALL = [mutant for name, mutant in read_lists(LISTS) if name != "simulators.mutants.raft"]
 QUICK = {
+    "simulators.mutants.successors": ("serve before the other members have answered",),
     "simulators.mutants.nodes": (
         "accept a changed incarnation",
         "acknowledge entries before the sync",

@@ -210,15 +210,15 @@ class Client(Methods):
     async def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
         """Check one endpoint: make a linearizable read there, look for alarms, and ask whether it keeps up."""
         started = self._driver.now()
-        error = ""
+        error, opening = "", self._probe(endpoint, timeout)
         try:
-            async with self._probe(endpoint, timeout) as probe:
+            async with opening as probe:
                 with suppress(PermissionDenied):  # the node checks permissions after the read
                     await probe.get("health")
                 error = r.describe_alarms((await probe.alarms()).alarms) or r.why_not_current(await probe.status())
         except CoordError as failure:
             error = str(failure)
-        return r.Health(endpoint, not error, self._driver.now() - started, error)
+        return r.Health(endpoint, not error, self._driver.now() - started, error, opening._core.cluster_id)
 
     # -- recipes
 

@@ -31,7 +31,6 @@ from coord.errors import (
 )
 from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_TTL_S_DEFAULT
 from coord.protocol import client_protocol as protocol
-from coord.protocol.cluster_ids import is_successor
 from coord.protocol.ops import NOTICES_VERSION, SUBPROTOCOL, Method
 from coord.runtime.loop import Event, Nursery
 from coord.transport.link import CLOSE_TRY_LATER, Link, LinkClosed, LinkFailed
@@ -303,12 +302,11 @@ class Reconnector:
         hello = protocol.decode_message(messages[0])
         if not isinstance(hello, protocol.ServerHello):
             raise ProtocolViolation("the first message is not a hello")
-        if is_successor(core.cluster_id, hello.cluster_id):
+        if core.follow(hello):
             # S17, S38: the node has refused this connection, as that of another cluster. On the next one, writes with
             # the old client's id are refused too, and the client registers again.
-            core.cluster_id = hello.cluster_id
-            core.on_restored()
-            raise ProtocolViolation("the cluster was restored from a backup: connect again")
+            self.driver.abort_links()  # S49: not one more write goes to the former cluster
+            raise ProtocolViolation("another cluster has taken the place of this client's: connect again")
         if core.cluster_id and hello.cluster_id != core.cluster_id:
             raise other_cluster(core.cluster_id, hello.cluster_id)
         core.cluster_id = hello.cluster_id  # 0 while the node has no cluster yet

@@ -324,13 +324,14 @@ class RoleResponse:
 class Health:
     """The result of a health check. `error` says why the endpoint is not healthy.
 
-    `took_s` is how long the check took.
+    `took_s` is how long the check took. `cluster_id` is 0 if the endpoint did not say it.
     """
 
     endpoint: str
     is_healthy: bool
     took_s: float
     error: str
+    cluster_id: int = 0
 
 
 @frozen

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from struct import Struct
 from typing import Final
 
@@ -86,6 +87,11 @@ class ClusterState:
         kinds = {alarm for _, alarm in self.alarms}
         self.no_space = AlarmType.NOSPACE in kinds
         self.corrupt = AlarmType.CORRUPT in kinds
+
+
+def members_in(rows: Iterable[tuple[bytes, bytes]]) -> list[Member]:
+    """Return the members in rows of their table."""
+    return [Member.from_wire(decode_trusted(row)) for key, row in rows if key != _IDS_KEY]
 
 
 def membership_rows(membership: Membership) -> list[tuple[bytes, bytes]]:

@@ -199,5 +199,6 @@ class Election(Part):
         self._bootstrapped_term = self.raft.term
         members = self.founders()
         # S17: with the limit in this entry, all members evict the same clients.
-        self.propose(encode_cluster(self.env.new_id(), self.options.client_records_max, members))
+        cluster_id = self.env.directory.lineage.new_id(self.env.new_id())
+        self.propose(encode_cluster(cluster_id, self.options.client_records_max, members))
         self.log("cluster.identity.created", members=[member.id for member in members])

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
     from coord.protocol.peer.messages import PeerMessage, SnapshotReceived
     from coord.protocol.peer.rollback_evidence import Knowledge
+    from coord.protocol.peer.standing import Standing
     from coord.transport.link import Link
 
 
@@ -121,6 +122,9 @@ class NodePort(Protocol):
     @property
     def cluster_version(self) -> int:
         """The cluster version: which formats the members write."""
+
+    def choices(self) -> Sequence[tuple[int, int]]:
+        """Return the clusters over which this one was chosen, each with the number of that choice (S49)."""
 
     @property
     def name(self) -> str:
@@ -295,6 +299,12 @@ class PeerHandler(Protocol):
 
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         """Note that this node refused a member, though that is the process at the member's registered address."""
+
+    def standing(self) -> Standing | None:
+        """Return what the answer to a probe says of this node's cluster (S49)."""
+
+    def on_other_cluster(self, urls: Sequence[str]) -> None:
+        """Note that a member of another cluster has called. `urls` are its peer URLs, by its own word."""
 
     def on_empty(self, known: Member, empty: Member) -> None:
         """Note that an empty node answered at the peer URL of a member, which was `known` before the hello (S32)."""

@@ -64,6 +64,16 @@ _info("node.arrival.joined",
 _error("node.addresses.taken",
        "A restored node waits, because other nodes at the addresses of its members have another cluster.",
        reason=TEXT)
+_warn("cluster.successor.met",
+      "Another cluster runs at this peer URL. The new one was recovered or restored to replace the old one, so one of "
+      "them stops. If this repeats, the one that must stop runs coord 0.4 or earlier, or does not reach the other: "
+      "stop it yourself.",
+      old=ID, new=ID, url=TEXT)
+_error("node.cluster.stopped",
+       "This member serves nobody, because another cluster has taken the place of its own. It keeps its data.",
+       stopped=ID, chosen=ID, reason=TEXT, remedy=TEXT)
+_warn("node.cluster.resumed", "This member's cluster was chosen after all. It serves again, and the other one stops.",
+      stopped=ID, chosen=ID)
 _info("node.shutdown.started", "The node was asked to stop, and accepts no new requests.", reason=TEXT)
 _warn("node.shutdown.forced", "The shutdown was cut short. No acknowledged write is lost.", reason=TEXT)
 _info("node.shutdown.finished", "All acknowledged writes are on disk, and the process ends.", ms=FLOAT)
@@ -523,6 +533,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "peer.link.refused": Condition(("member", "code"), ("peer.link.opened",)),
     "peer.link.congested": Condition(("member",)),
     "peer.hello.refused": Condition(("peer", "member", "code")),
+    "cluster.successor.met": Condition(("old", "new", "url")),
     "peer.member.copied": Condition(("boot",)),
     "peer.listener.paused": Condition(("url",)),
     "peer.connection.refused": Condition(("peer", "reason")),

@@ -58,6 +58,8 @@ class ServerHello:
     max_txn_ops: int
     window: int
     has_lock_wait: bool = False
+    choices: tuple[tuple[int, int], ...] = ()
+    """The clusters over which this one was chosen, each with the number of that choice (S49)."""
 
 
 class Frame(NamedTuple):
@@ -186,9 +188,10 @@ def decode_message(data: bytes) -> ServerHello | Frame | ShutdownNotice | Leader
         if kind == _NOTIFICATIONS:
             return _make_frame(message[:_FRAME_ITEMS])
         if kind == _HELLO:
-            return ServerHello(*message[1:9], has_lock_wait=len(message) > 9 and message[9] is True)  # type: ignore[misc]
+            choices = tuple((int(row[0]), int(row[1])) for row in message[10]) if len(message) > 10 else ()
+            return ServerHello(*message[1:9], len(message) > 9 and message[9] is True, choices)  # type: ignore[call-arg]
         if kind == _LEADER:
             return LeaderNotice(*message[1:4])
         return ShutdownNotice(message[1]) if kind == _SHUTDOWN else None
-    except (TypeError, IndexError, KeyError) as error:
+    except (TypeError, ValueError, IndexError, KeyError) as error:
         raise ProtocolViolation(f"not a message of coord.v1: {error}") from error

@@ -6,6 +6,7 @@ too, and should go on. So an id is a family (32 bits), which a restore keeps, an
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 _FAMILY_BITS: Final = 32
@@ -25,4 +26,18 @@ def restored_id(cluster_id: int, random: int) -> int:
 
 def is_successor(known: int, found: int) -> bool:
     """Return whether cluster `found` was restored from a backup of `known`, or of one that came before or after it."""
-    return known & _FAMILY == found & _FAMILY and found > known > 0
+    return is_related(known, found) and found > known
+
+
+def replaces(found: int, found_choices: Mapping[int, int], known: int, known_choices: Mapping[int, int]) -> bool:
+    """Return whether a client of cluster `known` goes on with cluster `found` (S49).
+
+    The choices of a cluster are the clusters over which it was chosen, each with the number of that choice. The highest
+    holds. A successor counts as chosen once.
+    """
+    return max(found_choices.get(known, 0), is_successor(known, found)) > known_choices.get(found, 0)
+
+
+def is_related(one: int, other: int) -> bool:
+    """Return whether two clusters go back to the same first one."""
+    return one & _FAMILY == other & _FAMILY and 0 not in (one, other) and one != other

@@ -220,6 +220,18 @@ PEER_CHECKSUMS: Final = Feature(
 )
 NESTED_LOCKS: Final = Feature("nested-locks", 1, ("coord.cddl contender",))
 INCIDENT_GAPS: Final = Feature("gaps-and-changes", 1, ("coord.cddl incidents-result",))
+SUCCESSORS: Final = Feature(
+    "successors",
+    1,
+    (
+        "coord.cddl server-hello",
+        "file lineage at 1",
+        "peer.cddl refusal",
+        "peer.cddl replacement",
+        "peer.cddl standing",
+        "peer.cddl welcome",
+    ),
+)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -260,6 +272,7 @@ FEATURES: Final = (
     NESTED_LOCKS,
     LEADER_NOTICES,
     INCIDENT_GAPS,
+    SUCCESSORS,
 )
 
 

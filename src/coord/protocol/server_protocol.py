@@ -256,7 +256,15 @@ def _refuse_length(what: str, known: int, length: int) -> None:
 # ---- what a node sends
 
 
-def hello(cluster: int, member: int, name: str, server_version: str, max_request_bytes: int, max_txn_ops: int) -> bytes:
+def hello(
+    cluster: int,
+    member: int,
+    name: str,
+    server_version: str,
+    max_request_bytes: int,
+    max_txn_ops: int,
+    choices: Sequence[tuple[int, int]] = (),
+) -> bytes:
     """Return the first message of every connection."""
     return encode(
         [
@@ -270,6 +278,7 @@ def hello(cluster: int, member: int, name: str, server_version: str, max_request
             max_txn_ops,
             CLIENT_WINDOW,
             True,
+            *([[list(choice) for choice in choices]] if choices else ()),
         ]
     )
 

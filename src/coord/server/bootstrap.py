@@ -1,22 +1,28 @@
-"""The process of a node whose data directory is empty, until it is decided how the node enters its cluster (S1)."""
+"""The process of a node that waits before it reads its data.
+
+An empty one waits until it is decided how it enters its cluster (S1). One whose cluster has stopped waits until that is
+chosen again (S49).
+"""
 
 from __future__ import annotations
 
 import random
 import signal
-from collections.abc import Callable
+import time
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 
 import trio
 from attrs import define
 
 from coord.config import ServeConfig
+from coord.node.identity.stopped_member import StoppedMember
 from coord.node.members.auto_rejoin import EmptyMember
 from coord.node.members.bootstrap import Flags, found_or_join
 from coord.node.peers.timeouts import PeerTimeouts
-from coord.observe.log import Log
+from coord.observe.log import Log, LogContext
 from coord.server.metrics_listener import MetricsListener, answer_while_starting
-from coord.server.peer_listener import PeerListener, SocketNetwork
+from coord.server.peer_listener import Acceptor, PeerListener, SocketNetwork
 from coord.server.tls.settings import NodeTls
 from coord.store.data_directory import DataDirectory
 from coord.transport.http import HttpRequest, HttpResponse
@@ -45,7 +51,10 @@ class Arrival:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stop_on_signal, nursery.cancel_scope)
             nursery.start_soon(self.metrics_listener.serve)
-            await (self._rejoin() if self.flags.auto_rejoin else self._found_or_join())
+            if self.directory.lineage.stopped:
+                await self._stay_stopped()
+            else:
+                await (self._rejoin() if self.flags.auto_rejoin else self._found_or_join())
             has_arrived = True
             nursery.cancel_scope.cancel()
         return has_arrived
@@ -63,19 +72,38 @@ class Arrival:
         )
 
     async def _rejoin(self) -> None:
-        config, tls, monitors = self.config, self.tls, self.metrics_listener
-        timeouts = peer_timeouts_of(config)
-        empty = EmptyMember(self.directory, self.flags, SocketNetwork(timeouts, tls.members).dial, self.log, timeouts)
+        timeouts = peer_timeouts_of(self.config)
+        dial, what = SocketNetwork(timeouts, self.tls.members).dial, f"{self.config.name} has an empty data directory"
+        empty = EmptyMember(self.directory, self.flags, dial, self.log, timeouts)
+        hint = f"{what}, and serves no clients yet: /readyz says why"
+        await self._listen(empty, empty.run, hint, lambda asked: answer_while_starting(asked, f"{what}: {empty.why}"))
+
+    async def _stay_stopped(self) -> None:
+        timeouts = peer_timeouts_of(self.config)
+        dial = SocketNetwork(timeouts, self.tls.members).dial
+        cluster_id = self.directory.lineage.stopped
+        self.log.context = lambda: LogContext(self.config.name, cluster_id)
+        stopped = StoppedMember(self.directory, self.flags, dial, self.log, time.time, timeouts)
 
         def pages(request: HttpRequest) -> HttpResponse:
-            return answer_while_starting(request, f"{config.name} has an empty data directory: {empty.why}")
+            return answer_while_starting(request, f"{stopped.why}. {stopped.remedy}", state="stopped")
 
+        await self._listen(stopped, stopped.run, f"{stopped.why}; /readyz says more", pages)
+
+    async def _listen(
+        self,
+        acceptor: Acceptor,
+        wait: Callable[[Callable[[str], None]], Awaitable[None]],
+        hint: str,
+        pages: Callable[[HttpRequest], HttpResponse],
+    ) -> None:
+        """Answer at all ports until `wait` returns. Clients get the `hint`."""
+        config, tls, monitors = self.config, self.tls, self.metrics_listener
         hosts = (*(url.host for url in config.initial_advertise_peer_urls), *config.host_whitelist)
-        peers = PeerListener(empty, self.log, timeouts, hosts, tls=tls.members)
+        peers = PeerListener(acceptor, self.log, peer_timeouts_of(config), hosts, tls=tls.members)
         # The wait can be long, and a probe that finds the client port closed would have the process restarted.
         context = None if tls.metrics is None else tls.metrics.context
-        clients = MetricsListener(self.log, context, monitors.requires_certificate, monitors.allowed, pages)
-        clients.hint = f"{config.name} has an empty data directory, and serves no clients yet: /readyz says why"
+        clients = MetricsListener(self.log, context, monitors.requires_certificate, monitors.allowed, pages, hint)
         with closing(clients):
             clients.listen(config.listen_client_urls)
             peers.listen(config.listen_peer_urls)
@@ -83,6 +111,6 @@ class Arrival:
             async with trio.open_nursery() as nursery:
                 await nursery.start(peers.serve)
                 nursery.start_soon(clients.serve)
-                await empty.run(self.on_wait)
+                await wait(self.on_wait)
                 nursery.cancel_scope.cancel()
         monitors.pages = answer_while_starting

@@ -361,6 +361,7 @@ class ClientListener:
                 __version__,
                 node.max_request_bytes,
                 node.max_txn_ops,
+                node.choices(),
             )
         )
         is_read_only = self.ui == "read-only" and isinstance(link, PageLink)

@@ -22,11 +22,13 @@ _PAGES: Final = ("livez", "readyz", "health", "metrics", "version")
 _HINT: Final = f"this port serves only /{' /'.join(_PAGES)}: clients are served at --advertise-client-urls"
 
 
-def answer_while_starting(request: HttpRequest, why: str = "its log says what it waits for") -> HttpResponse:
+def answer_while_starting(
+    request: HttpRequest, why: str = "its log says what it waits for", state: str = "starting"
+) -> HttpResponse:
     """A supervisor must not restart a node because it waits for the other members."""
     if request.path.startswith("/livez"):
         return HttpResponse(200, b"ok\n")
-    return HttpResponse(503, f"this node is starting: {why}\n".encode())
+    return HttpResponse(503, f"this node is {state}: {why}\n".encode())
 
 
 @define(eq=False)

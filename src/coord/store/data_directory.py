@@ -17,10 +17,12 @@ from crc32c import crc32c
 
 from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
-from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError
+from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskError
 from coord.observe.inline_syncs import INLINE_SYNCS
 from coord.observe.stalls import disk_wait
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
+from coord.protocol.peer.standing import Replacement
+from coord.store.lineage import LINEAGE_FORMAT, Lineage
 from coord.store.peer_history import HISTORY_FORMAT, PeerHistory
 from coord.wal.recovery import clear, is_unused
 
@@ -35,6 +37,9 @@ IDENTITY_NAME: Final = "identity"
 _PEERS: Final = "peers"
 _HISTORY: Final = "past"
 _REPLAYING: Final = "replaying"
+LINEAGE_NAME: Final = "lineage"
+CHOICE_NAME: Final = "choice"
+"""The lineage that an operator has asked for. The node merges it into its own, so that each file has one writer."""
 _PART: Final = ".part"
 LOCK_NAME: Final = "lock"
 LOST_AND_FOUND: Final = "lost+found"
@@ -48,7 +53,7 @@ RESTORED_PART: Final = "restore.part"
 _SNAPSHOTS: Final = "snapshots"
 OWN_NAMES: Final = frozenset(
     (IDENTITY_NAME, LOCK_NAME, LOG_NAME, STORE_NAME, RESTORED_PART, _PEERS, _HISTORY, _REPLAYING, _SNAPSHOTS)
-)
+) | {LINEAGE_NAME, CHOICE_NAME}
 """A member's data."""
 ETCD_DATABASE: Final = Path("member", "snap", "db")
 """Where etcd keeps its data in a data directory."""
@@ -110,6 +115,7 @@ class DataDirectory:
     _disk: Disk
     _peers: dict[int, tuple[int, int, int]] = field(factory=dict)
     history: PeerHistory = field(factory=PeerHistory)
+    lineage: Lineage = field(factory=Lineage)
 
     @property
     def peers(self) -> Mapping[int, tuple[int, int, int]]:
@@ -147,6 +153,18 @@ class DataDirectory:
         if history != self.history:
             _write(self._disk, self.path / _HISTORY, [HISTORY_FORMAT, *history.to_items()])
             self.history = history
+
+    def remember_lineage(self, lineage: Lineage) -> None:
+        """Save which clusters this one has replaced, or has stopped for (S49). Raises `DiskFullError`."""
+        write_lineage(self._disk, self.path / LINEAGE_NAME, lineage)
+        self.lineage = lineage
+
+    def read_choice(self) -> tuple[Replacement, ...]:
+        """Return what `coord recover --resume` has left here."""
+        try:
+            return read_lineage(self._disk, self.path / CHOICE_NAME).replacements
+        except DiskError:
+            return ()  # the file is root's for a moment
 
     def set_new_incarnation(self, incarnation: int) -> None:
         """Save that this disk was rolled back. The member joins again, with a new incarnation and its old data (S1).
@@ -252,6 +270,7 @@ def open_data_directory(
                 _check_owner(path, found, token_sha256)
             identity = evolve(found, member=found.member or member, boot=found.boot + 1, nonce=random64())
         peers, history = _read_peers(disk, path), _read_history(disk, path)
+        lineage = read_lineage(disk, path / LINEAGE_NAME)
         if identity.incarnation in history.former:
             identity = evolve(identity, incarnation=random64(), join_mode=JoinMode.JOINED)
         # S1: the boot counter is durable before anybody hears of it.
@@ -259,7 +278,7 @@ def open_data_directory(
     except BaseException:
         lock.release()
         raise
-    return DataDirectory(path, identity, found is None, lock, disk, peers, history)
+    return DataDirectory(path, identity, found is None, lock, disk, peers, history, lineage)
 
 
 def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
@@ -271,6 +290,16 @@ def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
             why = f"it is etcd's. 'coord snapshot restore --skip-hash-check {path / ETCD_DATABASE}' takes its data"
         raise DataDirError(f"{path} is no data directory of coord: {why}")
     return identity, _read_history(disk, path)
+
+
+def read_lineage(disk: Disk, file: Path) -> Lineage:
+    """Return the lineage in a file, which may be missing. Raises as `open_data_directory`."""
+    return Lineage.from_items(_read_known(disk, file, LINEAGE_FORMAT)[1:]) if disk.exists(file) else Lineage()
+
+
+def write_lineage(disk: Disk, file: Path, lineage: Lineage) -> None:
+    """Save a lineage. Raises `DiskError`."""
+    _write(disk, file, [LINEAGE_FORMAT, *lineage.to_items()])
 
 
 def names_in(disk: Disk, path: Path, *, ignores_others: bool) -> list[str]:

@@ -8,6 +8,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 
 import pytest
 from crc32c import crc32c
@@ -15,10 +16,16 @@ from crc32c import crc32c
 from coord.cli.main import main
 from coord.codec import encode
 from coord.disk import RealDisk
+from coord.errors import ConnectionCause
+from coord.protocol.peer.hello import Refusal, RefusalCode, Welcome, encode_answer
+from coord.protocol.peer.standing import Replacement
+from coord.server.peer_listener import SocketNetwork
 from coord.store.data_directory import LOG_NAME, open_data_directory
+from coord.store.lineage import Lineage
 from coord.store.peer_history import PeerHistory
+from coord.transport.link import LinkFailed
 from coord.wal.segment import segment_name
-from tests.store.offline.directories import OWN, TOKEN, make_directory, random64
+from tests.store.offline.directories import OTHERS, OWN, TOKEN, make_directory, random64
 from tests.store.offline.test_recover import contents
 
 Change = Callable[[Path], object]
@@ -31,6 +38,25 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("made") / "n1"
     make_directory(path)
     return path
+
+
+@pytest.fixture(autouse=True)
+def others(monkeypatch: pytest.MonkeyPatch) -> dict[str, object]:
+    """What the command finds at each peer URL: an answer to its hello, or an error. Else nobody listens there."""
+    found: dict[str, object] = {}
+
+    async def dial(network: SocketNetwork, url: str) -> SimpleNamespace:
+        answer = found.get(url, LinkFailed("refused", is_refused=True))
+        if isinstance(answer, LinkFailed):
+            raise answer
+
+        async def recv() -> bytes:
+            return encode_answer(answer)
+
+        return SimpleNamespace(send=len, recv=recv, close=int, abort=int)
+
+    monkeypatch.setattr(SocketNetwork, "dial", dial)
+    return found
 
 
 def flip(name: str, found: bytes, offset: int = 0) -> Change:
@@ -136,6 +162,54 @@ def test_it_lists_possible_losses_and_asks_for_confirmation(
     said = capfd.readouterr().out
     assert "Recovered 6 keys" in said
     assert "Wait out the longest TTL" in said
+
+
+def running(leader: int = 0, cluster_id: int = 5) -> Welcome:
+    return Welcome(cluster_id, 8, OWN.id, (), 1, 1, 1, leader)
+
+
+@pytest.mark.parametrize(
+    ("answers", "lives_on"),
+    [
+        pytest.param([running(), running()], "n2 and n3", id="a quorum that elects"),
+        pytest.param([running(leader=9)], "n2", id="one that knows a leader"),
+        pytest.param([Refusal(RefusalCode.NOT_ADDED, "")] * 2, "n2 and n3", id="they have removed it"),
+        pytest.param([LinkFailed("", ConnectionCause.TLS_REQUIRED)] * 2, "n2 and n3", id="they want TLS"),
+        pytest.param([running()], "", id="one alone"),
+        pytest.param([running(leader=OWN.id)], "", id="one that has not missed this leader yet"),
+        pytest.param([running(cluster_id=0)] * 2, "", id="empty nodes"),
+        pytest.param([Refusal(RefusalCode.STOPPED, "")] * 2, "", id="stopped members"),
+    ],
+)
+def test_a_living_quorum_is_given_up_only_by_force(
+    answers: list[object], lives_on: str, others: dict, made: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """S49."""
+    shutil.copytree(made, path := tmp_path / "n1")
+    others |= {member.peer_urls[0]: answer for member, answer in zip(OTHERS, answers, strict=False)}
+    line, before = ["recover", "--yes", f"--data-dir={path}"], contents(path)
+    if lives_on:
+        assert main(line) == 1
+        assert f"the cluster still has a quorum: it runs on {lives_on}\n" in capfd.readouterr().err
+        assert {**contents(path), "lock": b""} == {**before, "lock": b""}
+        line.append("--force")
+    assert main(line) == 0
+    assert "cannot reach each other both serve, and both grant locks: that remains your risk" in capfd.readouterr().err
+
+
+def test_resume_reverses_the_choice_beside_a_running_node(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    directory = open_data_directory(RealDisk(), tmp_path, member=OWN.id, token=TOKEN, random64=random64)
+    line = ["recover", "--resume", f"--data-dir={tmp_path}"]
+    assert main(line) == 1
+    assert "has not stopped for another one" in capfd.readouterr().err
+    directory.remember_lineage(Lineage((Replacement(0xA, 0xB, 1, 1), Replacement(0xA, 0xC, 2, 2)), 0xA))
+    assert main([*line, "--show"]) != 0
+    assert main(line) == 0
+    said = capfd.readouterr().out
+    assert "Cluster a serves again" in said
+    assert "Cluster b stops" in said
+    assert directory.read_choice() == (Replacement(0xA, 0xB, 1, 2),)
+    directory.close()
 
 
 def test_the_files_belong_to_the_owner_of_the_directory(made: Path) -> None:

@@ -58,6 +58,20 @@ def test_only_locks_with_waiters_are_shown_and_a_missing_part_says_why() -> None
     assert text.endswith("Latest incidents\nNot shown: incidents needs the role root")
 
 
+@pytest.mark.slow
+def test_health_top_and_explain_report_endpoints_of_different_clusters(tmp_path: Path) -> None:
+    with node(tmp_path / "one") as one, node(tmp_path / "other") as other:
+        environ = clean_environ(COORD_ENDPOINTS=f"{one.endpoint},{other.endpoint}")
+        mixed = b"the endpoints belong to different clusters: "
+        status, _, error = run_here(["endpoint", "health"], environ)
+        assert (status, mixed in error, error.count(b"is healthy")) == (1, True, 2)
+        assert mixed in run_here(["endpoint", "status"], environ)[2]
+        assert run_here(["top"], environ)[1].startswith(b"Conflict: " + mixed)
+        assert one.endpoint in json.loads(run_here(["top", "-w", "json"], environ)[1])["conflict"]
+        assert b"Now: " + mixed in run_here(["explain", f"--endpoints={environ['COORD_ENDPOINTS']}"], environ)[1]
+        assert run_here(["endpoint", "health", f"--endpoints={one.endpoint},{one.endpoint}"], clean_environ())[0] == 0
+
+
 def read_until(terminal: int, wanted: bytes) -> None:
     seen = b""
     while wanted not in seen:

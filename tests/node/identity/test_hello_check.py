@@ -20,7 +20,7 @@ from coord.node.identity.hello_check import (
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.peer.rollback_evidence import Knowledge
-from coord.protocol.release import FIRST
+from coord.protocol.release import FIRST, OWN
 
 CLUSTER, FLAGS = 0xC0FFEE, 0xF1A65
 N1, N2, N3, N4 = 1, 2, 3, 4
@@ -163,7 +163,25 @@ def test_a_release_that_cannot_rejoin_gets_another_remedy(change: dict[str, Any]
 
 def test_every_refusal_is_in_the_table() -> None:
     elsewhere = {RefusalCode.NOT_ADDED, RefusalCode.ALREADY_JOINED, RefusalCode.COPIED}
+    elsewhere |= {RefusalCode.EARLIER_START, RefusalCode.STOPPED}
     assert {param.values[2] for param in REFUSED} | elsewhere == set(RefusalCode)
+
+
+@pytest.mark.parametrize(
+    ("incarnation", "boots_later", "former", "code"),
+    [
+        pytest.param(HELLO.incarnation, 1, (), RefusalCode.EARLIER_START, id="restarted since"),
+        pytest.param(9, 0, (HELLO.incarnation,), RefusalCode.EARLIER_START, id="rejoining since"),
+        pytest.param(HELLO.incarnation, 0, (), RefusalCode.COPIED, id="the same start"),
+        pytest.param(HELLO.incarnation, -1, (), RefusalCode.COPIED, id="a later start"),
+        pytest.param(9, 1, (), RefusalCode.COPIED, id="another rejoin"),
+    ],
+)
+def test_a_hello_that_may_be_late_is_not_called_a_copy(incarnation, boots_later, former, code) -> None:
+    hello = evolve(HELLO, knowledge=Knowledge(is_rejoining=incarnation != HELLO.incarnation))
+    responder = Responder("http://n2:7380", (incarnation, HELLO.boot + boots_later, 1), Knowledge(former=former))
+    assert check_hello(evolve(hello, release=OWN), LOCAL, responder).code is code
+    assert check_hello(hello, LOCAL, responder).code is RefusalCode.COPIED, "an earlier release stops only for this"
 
 
 def test_the_published_incarnation_overrides_the_one_that_was_seen() -> None:
@@ -208,6 +226,7 @@ def test_a_joiner_is_refused(local: LocalView, code: RefusalCode, text: str) -> 
 def test_only_some_refusal_codes_are_temporary() -> None:
     assert {code for code in RefusalCode if not code.is_final} == {
         RefusalCode.NOT_READY,
+        RefusalCode.STOPPED,
         RefusalCode.RETURNING,
         RefusalCode.FLAGS_DIFFER,
         RefusalCode.UNKNOWN_MEMBER,

@@ -351,7 +351,6 @@ async def call_as_copy(cluster: PeerCluster, copied: Rig, to: int, **life: int) 
     [
         pytest.param({"boot": 6, "nonce": 99}, id="copied while it ran"),
         pytest.param({"boot": 5, "nonce": 99}, id="copied before its last start"),
-        pytest.param({"boot": 4, "nonce": 99}, id="copied long ago"),
         pytest.param({"boot": 50, "nonce": 99}, id="started again and again"),
     ],
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import select
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
@@ -21,8 +21,10 @@ from coord.client.endpoints import over_tcp, parse_endpoint
 from coord.client.responses import Health
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ClientError, Kind, kind_of
+from coord.protocol.cluster_ids import is_related
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, describe_error
+from coord.tools.mixed_clusters import why_mixed
 from coord.transport.resolver import address_of, look_up, numeric
 
 T = TypeVar("T")
@@ -117,6 +119,8 @@ def _status(line: Parsed, settings: Settings) -> None:
         show(printer.report(Report("endpoints", STATUS_HEADER, [*status_rows(answers), *rows], {}, ())))
     else:
         show(printer.status(answers))
+    if mixed := why_mixed({one.endpoint: one.status.header.cluster_id for one in answers}):
+        show_message(f"Warning: {mixed}")
     if incomplete or failures:
         raise incomplete or next(iter(refused.values()), CommandError(""))
 
@@ -140,7 +144,17 @@ def _health_of(client: BlockingClient, settings: Settings, endpoint: str) -> Hea
     if kind_of(health.error) is not Kind.NO_LOGIN:
         return health
     public = public_status(settings, endpoint)
-    return public.health if public else evolve(health, error=f"{health.error}: log in with --user, or COORD_USER")
+    if public:
+        return evolve(public.health, cluster_id=health.cluster_id)
+    return evolve(health, error=f"{health.error}: log in with --user, or COORD_USER")
+
+
+def _beside(health: Health, clusters: Iterable[int]) -> Health:
+    """S49: a cluster is not healthy while its predecessor or its successor serves too."""
+    rivals = sorted(f"{other:x}" for other in set(clusters) if is_related(health.cluster_id, other))
+    if not rivals or not health.is_healthy:
+        return health
+    return evolve(health, is_healthy=False, error=f"its cluster {health.cluster_id:x} runs beside {', '.join(rivals)}")
 
 
 def _health(line: Parsed, settings: Settings) -> None:
@@ -148,11 +162,15 @@ def _health(line: Parsed, settings: Settings) -> None:
     endpoints, incomplete = _endpoints(line, settings)
     with settings.client() as client:
         healths = [_health_of(client, settings, endpoint) for endpoint in endpoints]
+    clusters = {health.endpoint: health.cluster_id for health in healths}
+    healths = [_beside(health, clusters.values()) for health in healths]
     if settings.format == "simple":
         # etcdctl 3.4 prints this format, and only this, to stderr.
         sys.stderr.buffer.write(printer.health(healths))
     else:
         show(printer.health(healths))
+    if mixed := why_mixed(clusters):
+        raise CommandError(mixed)
     if not all(health.is_healthy for health in healths):
         raise CommandError("unhealthy cluster", hint="see what a node that is up says: coord endpoint status")
     if incomplete:
@@ -171,8 +189,8 @@ endpoint = Group(
             text="""
             Check that every endpoint answers a linearizable read.
 
-            The exit status is 1 if one does not, if it cannot write its log, or if an alarm is on. Without a login,
-            the node's page /health answers.
+            The exit status is 1 if one does not, if it cannot write its log, if an alarm is on, or if the endpoints
+            belong to different clusters. Without a login, the node's page /health answers.
             """,
             examples="""
             coord endpoint health

@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import random
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
+import trio
 from attrs import frozen
 
 from coord.cli.command import Command
@@ -17,28 +19,42 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdin import LINE_BYTES_MAX
 from coord.cli.stdio import show, show_message
-from coord.config import load, read_file
+from coord.config import ServeConfig, load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
 from coord.mvcc.restore import JUMP
+from coord.node.identity.living_quorum import living_quorum
 from coord.printable import join_lines
+from coord.protocol.entries import Member
+from coord.runtime.shared_tasks import supervise
+from coord.server.bootstrap import peer_timeouts_of
+from coord.server.peer_listener import SocketNetwork
+from coord.server.tls.settings import read_peer_tls
 from coord.store.offline.reader import Survivor, open_survivor
-from coord.store.offline.recover import check_recoverable, force_new_cluster
+from coord.store.offline.recover import check_recoverable, force_new_cluster, resume_cluster
 from coord.store.offline.replay import time_text
+from coord.store.offline.restore import chown_to_owner
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 _COLUMNS = ("directory", "member", "last term", "last entry", "revision", "keys", "last write")
 
 
 def _recover(line: Parsed, settings: Settings) -> None:
+    if line.on("show") and line.on("resume"):
+        raise bad_arguments("--show and --resume exclude each other", "leave out one")
     if line.on("show"):
         _show(line, settings)
         return
     if line.words:
         raise bad_arguments("recover changes one directory", "name it with --data-dir; --show takes several")
+    if line.on("resume"):
+        _resume(_data_dir(line), settings)
+        return
     printer = settings.printer("report")
     path, rng = _data_dir(line), random.SystemRandom()
     with file_errors(), open_survivor(RealDisk(), path) as survivor:
         check_recoverable(survivor)
+        if not line.on("force"):
+            _check_quorum_is_lost(survivor, _config(line))
         _confirm(survivor, is_sure=line.on("yes"))
         notes = force_new_cluster(RealDisk(), survivor, lambda: rng.randrange(1, 2**64))
         names, revision, keys = _others(survivor), survivor.machine.revision + JUMP, survivor.keys
@@ -49,10 +65,39 @@ def _recover(line: Parsed, settings: Settings) -> None:
     show(printer.report(Report("recover", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
 
 
+def _resume(path: Path, settings: Settings) -> None:
+    printer = settings.printer("report")
+    with file_errors():
+        choices = resume_cluster(RealDisk(), path)
+        chown_to_owner(path)
+    chosen, stopped = choices[0].chosen, [f"{one.stopped:x}" for one in choices]
+    words = [
+        f"Cluster {chosen:x} serves again when the node of {path} runs. Its other members follow by themselves.",
+        f"Cluster {_joined(stopped)} stops when the two reach each other, and keeps its data. Wait out the longest TTL "
+        "of your sessions before clients may lock again.",
+    ]
+    show(printer.report(Report("recover", (), (), {"data_dir": str(path), "chosen": f"{chosen:x}"}, words)))
+
+
+def _check_quorum_is_lost(survivor: Survivor, config: ServeConfig) -> None:
+    network = SocketNetwork(peer_timeouts_of(config), read_peer_tls(config))
+    running: list[Member] = trio.run(supervise, partial(living_quorum, network.dial, survivor, network.timeouts.dial_s))
+    if running:
+        raise CommandError(
+            f"nothing was changed, because the cluster still has a quorum: it runs on {_names(running)}",
+            hint="start this member again, or replace it with 'coord member remove' and 'coord member add'. To give up "
+            "that cluster, stop its nodes first; --force skips this check",
+        )
+
+
 def _data_dir(line: Parsed) -> Path:
+    return Path(_config(line).data_dir).resolve()
+
+
+def _config(line: Parsed) -> ServeConfig:
     given = {name: line.given[name] for name in ("config-file", "data-dir") if name in line.given}
     with file_errors():
-        return Path(load(given, os.environ, read_file).data_dir).resolve()
+        return load(given, os.environ, read_file)
 
 
 def _confirm(survivor: Survivor, *, is_sure: bool) -> None:
@@ -85,6 +130,10 @@ def _possible_losses(survivor: Survivor) -> Iterator[str]:
             f"Writes that only {names} had are lost. If enough of them can start again for a majority, start them "
             "instead. 'coord recover --show' shows for each data directory how new it is"
         )
+        yield (
+            f"If {names} return and reach the new cluster, one of the two stops. Clusters that cannot reach each other "
+            "both serve, and both grant locks: that remains your risk"
+        )
     term, index = survivor.history.committed
     if (term, index) > survivor.place:
         yield f"Missing is at least entry {index} of term {term}: another member had it"
@@ -93,8 +142,11 @@ def _possible_losses(survivor: Survivor) -> Iterator[str]:
 
 
 def _others(survivor: Survivor) -> str:
-    members = survivor.machine.members.values()
-    return _joined(sorted(member.name or f"{member.id:x}" for member in members if member != survivor.member))
+    return _names(member for member in survivor.machine.members.values() if member != survivor.member)
+
+
+def _names(members: Iterable[Member]) -> str:
+    return _joined(sorted(member.name or f"{member.id:x}" for member in members))
 
 
 def _joined(names: Sequence[str]) -> str:
@@ -168,19 +220,26 @@ recover = Command(
     Make a cluster of one out of a data directory, when most members are lost for good. It needs no node.
 
     The directory keeps all that it has. The command first says what may be missing, and asks. It makes another cluster:
-    the old members are refused, and join with empty data directories. As after a restore, the revision jumps ahead by
-    10⁹, and users log in again.
+    the old members join it with empty data directories. As after a restore, the revision jumps ahead by 10⁹, and users
+    log in again. The command refuses while it can reach a quorum of the old cluster.
+
+    Old members that return with their data stop serving when they reach the new cluster. If their quorum has served
+    without a break, the new cluster stops instead. --resume, on one stopped member, reverses that choice. Clusters that
+    cannot reach each other both serve: that remains your risk.
 
     Take the best directory that is left. With --show, nothing is changed, and you see how new each one is.
     """,
     examples="""
     coord recover --show --data-dir=coord.data     # on each host
     coord recover --data-dir=coord.data
+    coord recover --resume --data-dir=coord.data   # on a member that has stopped serving
     """,
     flags=(
         Flag("data-dir", "The data directory of a member that does not run.", "", text_value, "DIR"),
         Flag("config-file", "The file with the settings of the node.", "", text_value, "FILE"),
         Flag("show", "Only show how new directories are."),
+        Flag("resume", "Let this member's stopped cluster serve again, and stop the other one. Its node may run."),
+        Flag("force", "Recover even if the old cluster still has a quorum."),
         Flag("yes", "Do not ask."),
     ),
 )

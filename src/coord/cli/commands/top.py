@@ -7,7 +7,7 @@ import signal
 import sys
 import termios
 import tty
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final
@@ -23,6 +23,7 @@ from coord.cli.output.top import ROWS_MAX, Part, View, as_object, layout
 from coord.cli.stdio import show
 from coord.errors import ApiError, ClientError, DeadlineExceeded
 from coord.tools.errors import CommandError, describe_error
+from coord.tools.mixed_clusters import why_mixed
 
 _INTERVAL_S: Final = 1.0
 """Nodes sample their load once a second."""
@@ -69,6 +70,7 @@ async def _run(settings: Settings, access: dict[str, Any], view: View, is_live: 
             (view.clients, partial(client.connections, sort="requests", limit=ROWS_MAX), _INTERVAL_S),
             (view.locks, client.locks, _INTERVAL_S),
             (view.incidents, partial(client.incidents, limit=_INCIDENTS_MAX), _INCIDENTS_INTERVAL_S),
+            (view.mixed, partial(_compare_clusters, client, settings.endpoints), _INCIDENTS_INTERVAL_S),
         ]
         if is_live:
             questions = [(view.overview, client.overview, _INTERVAL_S), *lists]
@@ -78,6 +80,20 @@ async def _run(settings: Settings, access: dict[str, Any], view: View, is_live: 
             async with trio.open_nursery() as nursery:
                 for part, call, _ in lists:
                     nursery.start_soon(_ask, part, call, settings.command_timeout_s)
+
+
+async def _compare_clusters(client: coord.Client, endpoints: Sequence[str], timeout: float) -> str:
+    """S49: the client keeps to one cluster, so only a call to each endpoint shows another."""
+    clusters: dict[str, int] = {}
+
+    async def ask(endpoint: str) -> None:
+        with suppress(ApiError, ClientError):
+            clusters[endpoint] = (await client.status(endpoint, timeout=min(timeout, _TIMEOUT_S_MIN))).header.cluster_id
+
+    async with trio.open_nursery() as nursery:
+        for endpoint in endpoints if len(endpoints) > 1 else ():
+            nursery.start_soon(ask, endpoint)
+    return why_mixed(clusters)
 
 
 async def _ask(part: Part[Any], call: Callable[..., Awaitable[Any]], timeout_s: float) -> None:

@@ -47,11 +47,15 @@ class View:
     clients: Part[ConnectionsResponse] = field(factory=Part)
     locks: Part[LocksResponse] = field(factory=Part)
     incidents: Part[IncidentsResponse] = field(factory=Part)
+    mixed: Part[str] = field(factory=Part)
+    """Says that the endpoints belong to different clusters, if they do."""
 
 
 def layout(view: View, columns: int, rows: int | None = None) -> list[Line]:
     """Return the lines, escaped and no wider than `columns`. With `rows`, the longest lists are cut to fit."""
     head = list(_cluster(view.overview, columns))
+    if view.mixed.answer:
+        head[:0] = _wrapped(f"Conflict: {view.mixed.answer}", columns, _ALERT)
     lists = [
         _section("Busiest clients", view.clients, _clients, columns),
         _section("Locks with waiters", view.locks, _locks, columns),
@@ -81,6 +85,7 @@ def as_object(view: View) -> dict[str, Any]:
             | {"ended": one.ended_ms and rfc3339(one.ended_ms), "summary": one.summary, "advice": one.advice}
             for one in incidents.incidents
         ],
+        "conflict": view.mixed.answer or None,
         "missing": {name: part.problem for name, part in _parts(view).items() if part.answer is None},
     }
 

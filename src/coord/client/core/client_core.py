@@ -47,6 +47,7 @@ from coord.limits import (
     SPREAD_MEMBERS_MAX,
 )
 from coord.protocol import client_protocol as protocol
+from coord.protocol.cluster_ids import is_successor, replaces
 from coord.protocol.locks import LockState
 from coord.protocol.ops import UNNUMBERED, Method, Op, ServerMessage
 
@@ -90,7 +91,9 @@ class ClientCore:
     refusal: Exception | None = None
     """Why the last login, or the first connection, was refused."""
     on_restored: Callable[[], None] = lambda: None
-    """Called when the client meets a cluster that was restored from a backup of its own."""
+    """Called when the client goes on with another cluster, after a restore or a recovery."""
+    choices: dict[int, int] = field(factory=dict)
+    """The clusters over which this client's was chosen: see `cluster_ids.replaces`."""
     watches: Subscriptions = field(init=False)
     sequencer: Sequencer = field(init=False)
     next_id: Callable[[], int] = field(factory=lambda: count(1).__next__)
@@ -585,6 +588,20 @@ class ClientCore:
                 connection.is_leaving = True
         except (TypeError, ValueError, IndexError, KeyError, AttributeError) as error:
             raise ProtocolViolation(f"not a message of coord.v1: {error}") from error
+
+    def follow(self, hello: protocol.ServerHello) -> bool:
+        """Go on with the cluster of a hello if it replaces this client's, and return whether it does (S38, S49)."""
+        choices = dict(hello.choices)
+        if hello.cluster_id == self.cluster_id or not self.cluster_id:
+            self.choices |= {other: number for other, number in choices.items() if number > self.choices.get(other, 0)}
+            return False
+        if not replaces(hello.cluster_id, choices, self.cluster_id, self.choices):
+            return False
+        if not is_successor(self.cluster_id, hello.cluster_id):
+            self.revision = 0  # S29: reads would wait for a revision that this cluster never had
+        self.cluster_id, self.choices = hello.cluster_id, choices
+        self.on_restored()
+        return True
 
     def _note_cluster(self, found: int) -> None:
         if not found:

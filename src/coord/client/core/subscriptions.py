@@ -15,7 +15,9 @@ from coord.client.endpoints import REFUSALS_BEFORE_MOVING
 from coord.client.responses import Batch
 from coord.errors import ApiError, Code, Kind, PermissionDenied, compacted, kind_of
 from coord.limits import PING_IDLE_S, REQUEST_TIMEOUT_MS_DEFAULT, WATCH_BUFFER_BYTES_MAX
+from coord.protocol.cluster_ids import is_successor
 from coord.protocol.ops import Method, Notification
+from coord.types import FIRST_REVISION
 
 EVENT_BYTES: Final = 400
 """The approximate memory of an event, without its key and value."""
@@ -105,9 +107,13 @@ class Subscriptions:
 
     def created(self, connection: Connection, subscription: Subscription, start_revision: int) -> None:
         """Handle the answer to the creation of a watch."""
+        has_gone_back = _has_gone_back(subscription.served_by, connection)
         subscription.call = None
         subscription.connection = subscription.served_by = connection
         connection.subscriptions[subscription.state.watch_id] = subscription
+        if has_gone_back:
+            self.fail(subscription, compacted(FIRST_REVISION))
+            return
         subscription.state.created(start_revision)
         subscription.is_created = True
         self._wake(subscription)
@@ -191,3 +197,11 @@ class Subscriptions:
         if subscription.waiter is not None:
             self.core.wakes.append(subscription.waiter)
             subscription.waiter = None
+
+
+def _has_gone_back(before: Connection | None, now: Connection) -> bool:
+    """S49: a successor ends a watch itself, as compacted. An older cluster would wait for its revision in silence."""
+    if before is None or before.hello is None or now.hello is None:
+        return False
+    known, found = before.hello.cluster_id, now.hello.cluster_id
+    return known not in (0, found) and not is_successor(known, found)

@@ -194,15 +194,15 @@ class BlockingClient(BlockingMethods):
     def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
         """Check one endpoint: make a linearizable read there, look for alarms, and ask whether it keeps up."""
         started = time.monotonic()
-        error = ""
+        error, probe = "", self._probe(endpoint, timeout)
         try:
-            with self._probe(endpoint, timeout) as probe:
+            with probe:
                 with suppress(PermissionDenied):  # the node checks permissions after the read
                     probe.get("health")
                 error = r.describe_alarms(probe.alarms().alarms) or r.why_not_current(probe.status())
         except CoordError as failure:
             error = str(failure)
-        return r.Health(endpoint, not error, time.monotonic() - started, error)
+        return r.Health(endpoint, not error, time.monotonic() - started, error, probe._driver.core.cluster_id)
 
     # -- recipes
 

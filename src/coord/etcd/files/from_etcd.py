@@ -27,6 +27,8 @@ from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.file import Read, SnapshotEncoder, no_pause
 
 FINISHED: Final = b"finishedCompactRev"
+CLUSTER_ID: Final = b"coordClusterId"
+"""A row that coord adds, and etcd ignores. S49: the members of that cluster must know a restore for its successor."""
 _GRANTED: Final = 1
 """The index at which all leases count as granted. It is that of the view."""
 
@@ -100,7 +102,8 @@ class EtcdView:
         # The last revision can be compacted away, if it was a delete.
         with self._decoding("facts"):
             revision = max([self._revision, *(read_row_key(value)[0] for value in compacted)])
-        return Meta(revision, self.seed >> 1, OLDEST if self.auth().is_empty else USERS.since)
+        cluster_id = int.from_bytes(dict(self._rows(b"meta")).get(CLUSTER_ID, b"")[:8], "big") or self.seed >> 1
+        return Meta(revision, cluster_id, OLDEST if self.auth().is_empty else USERS.since)
 
     def leases(self) -> Iterator[tuple[int, int]]:
         """Yield the id and the TTL in seconds of each lease. Raises `DataDirError` for one that coord cannot have."""

@@ -13,7 +13,7 @@ from coord.disk import File
 from coord.etcd.encoding.protobuf import write
 from coord.etcd.files.auth import notes_for_etcd, role_rows, user_rows
 from coord.etcd.files.bolt_writer import BoltWriter
-from coord.etcd.files.from_etcd import FINISHED, Counts
+from coord.etcd.files.from_etcd import CLUSTER_ID, FINISHED, Counts
 from coord.etcd.files.key_values import row_key, rows_of
 from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.backend import Table
@@ -38,6 +38,7 @@ class _Rows:
     auth: StoredAuth = field(factory=StoredAuth)
     counts: Counts = field(factory=Counts)
     compact_revision: int = NEVER_COMPACTED
+    cluster_id: int = 0
     is_within_import: bool = False
     _imports: UnfinishedImports = field(factory=UnfinishedImports)
 
@@ -56,7 +57,8 @@ class _Rows:
         elif name == Table.IMPORTS:
             self.is_within_import |= bool(list(self._imports.kept(zip(keys, values, strict=True))))
         elif name == Table.META:
-            self.compact_revision = read_meta(rows[0]).compact_revision
+            meta = read_meta(rows[0])
+            self.compact_revision, self.cluster_id = meta.compact_revision, meta.cluster_id
 
     def finish(self, rest: Pause) -> None:
         """Add what belongs to the whole, and the SHA-256 of all before it."""
@@ -70,6 +72,7 @@ class _Rows:
         bucket(b"authUsers").extend(user_rows(auth))
         bucket(b"authRoles").extend(roles)
         bucket(b"meta").add(b"consistent_index", bytes(8))
+        bucket(b"meta").add(CLUSTER_ID, self.cluster_id.to_bytes(8, "big"))
         if self.compact_revision > 0:
             compacted = row_key(self.compact_revision, 0)
             bucket(b"meta").add(FINISHED, compacted)

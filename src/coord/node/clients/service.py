@@ -36,6 +36,9 @@ class Service:
     def cluster_version(self) -> int:
         return self.machine.version
 
+    def choices(self) -> list[tuple[int, int]]:
+        return self.node.succession.choices()
+
     @property
     def is_auth_on(self) -> bool:
         return self.machine.auth.is_enabled

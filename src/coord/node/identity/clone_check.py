@@ -52,7 +52,7 @@ async def probe_member(dial: Dial, urls: Sequence[str], hello: Hello, timeout_s:
 
 async def probe_url(dial: Dial, url: str, hello: Hello) -> Welcome | None:
     """Say `hello` at a URL. Return the welcome, or None if there was none."""
-    answer = await _ask(dial, url, hello)
+    answer = await ask(dial, url, hello)
     return answer if isinstance(answer, Welcome) else None
 
 
@@ -60,17 +60,18 @@ async def ask_all(dial: Dial, urls: Sequence[str], hello: Hello, timeout_s: floa
     """Say `hello` at all `urls` at once, and return the answer of each. Nothing is checked or remembered."""
     answers: dict[str, Answer] = dict.fromkeys(urls, f"none came within {timeout_s:g} s")
 
-    async def ask(url: str) -> None:
-        answers[url] = await _ask(dial, url, hello)
+    async def ask_at(url: str) -> None:
+        answers[url] = await ask(dial, url, hello)
 
     with trio.move_on_after(timeout_s):
         async with trio.open_nursery() as nursery:
             for url in urls:
-                nursery.start_soon(ask, url)
+                nursery.start_soon(ask_at, url)
     return answers
 
 
-async def _ask(dial: Dial, url: str, hello: Hello) -> Answer:
+async def ask(dial: Dial, url: str, hello: Hello) -> Answer:
+    """Say `hello` at a URL, and return the answer."""
     try:
         link = await dial(url)
         try:

@@ -16,7 +16,7 @@ from coord.protocol.entries import Member
 from coord.protocol.features import RELEASES
 from coord.protocol.peer.hello import Claimant, Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
-from coord.protocol.release import FIRST, Release
+from coord.protocol.release import FIRST, Release, numbers_of
 
 BootId = tuple[int, int, int]
 """`(incarnation, boot, nonce)`: one start of one data directory."""
@@ -330,7 +330,7 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
     is_rejoining = hello.knowledge is not None and hello.knowledge.is_rejoining
     if responder is not None and responder.boot_id != boot_id and (is_rejoining or responder.boot_id[0] == boot_id[0]):
         # S1: the member is whoever answers at its registered address.
-        return Refusal(RefusalCode.COPIED, clone_error(member, responder))
+        return _not_the_responder(hello, responder)
     if refusal := _check_history(member, boot_id, hello.knowledge, local):
         return refusal
     # What was acknowledged binds the published incarnation. A new one would be refused for the same loss forever.
@@ -344,6 +344,18 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
             f"term: its disk was rolled back to an older copy; {_rejoin_remedy(member, hello.knowledge)}",
         )
     return None
+
+
+def _not_the_responder(hello: Hello, responder: Responder) -> Refusal:
+    """A network can hold up a hello until its member has started again. Only the sender knows that it still runs."""
+    former = responder.knowledge.former if responder.knowledge is not None else ()
+    member, (incarnation, boot, _) = hello.member, responder.boot_id
+    is_earlier = hello.incarnation in former or (hello.incarnation == incarnation and hello.boot < boot)
+    # A copy that runs an earlier release would not stop for this code.
+    if is_earlier and numbers_of(hello.release.name) >= (0, 5):
+        late = "this hello is of an earlier start, and only late if that has ended"
+        return Refusal(RefusalCode.EARLIER_START, f"{late}; else {clone_error(member, responder)}")
+    return Refusal(RefusalCode.COPIED, clone_error(member, responder))
 
 
 def _check_history(member: int, boot_id: BootId, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:

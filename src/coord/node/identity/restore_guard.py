@@ -2,7 +2,8 @@
 
 Empty nodes that start before the restored one find nobody, and so found a cluster of their own. Then clients would
 write to both. Therefore the restored node waits until the operator has decided, and serves nobody meanwhile. It answers
-other members, so that emptied nodes join it, in whatever order they start.
+other members, so that emptied nodes join it, in whatever order they start. Members of the cluster that it was made from
+settle the matter by themselves (`succession.py`).
 """
 
 from __future__ import annotations
@@ -48,8 +49,9 @@ async def _find_clusters(node: Node, others: Mapping[int, Member]) -> dict[int, 
     found: dict[int, Welcome] = {}
 
     async def probe(member: Member) -> None:
-        # A process that belongs to another cluster answers only a probe that names none.
-        hello = evolve(node.peers.handler.hello(member.id, Purpose.PROBE), cluster_id=0, bootstrap_id=0)
+        # A process that belongs to another cluster answers only a probe that names none. It must learn nothing of
+        # this cluster's log, or it would wait for these entries before each election.
+        hello = evolve(node.peers.handler.hello(member.id, Purpose.PROBE), cluster_id=0, bootstrap_id=0, knowledge=None)
         for url in member.peer_urls:
             welcome = await probe_url(node.env.network.dial, url, hello)
             if welcome is not None and welcome.cluster_id not in (0, node.cluster_id):

@@ -8,7 +8,7 @@ against what it had helped to decide. With `--auto-rejoin`, `auto_rejoin.py` tak
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -214,6 +214,12 @@ class _ProbeHandler:
         """Not needed: there is no history yet."""
 
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
+        """Not called."""
+
+    def standing(self) -> None:
+        """Not called."""
+
+    def on_other_cluster(self, urls: Sequence[str]) -> None:
         """Not called."""
 
     def on_empty(self, known: Member, empty: Member) -> None:

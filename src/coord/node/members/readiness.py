@@ -107,6 +107,10 @@ class Readiness(Part):
         self._confirmed_at, self._unconfirmed_s = max(began_at, self._confirmed_at), 0.0
         self._lag.confirmed_index = index
 
+    def since_confirmed_s(self) -> float:
+        """Return how long ago the last confirmed round began. It is infinite before the first one."""
+        return self.clock() - self._confirmed_at if self.has_caught_up else float("inf")
+
     def caught_up(self) -> None:
         """Note that a ReadIndex round was confirmed and applied here."""
         self.has_caught_up = True

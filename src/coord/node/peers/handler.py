@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from attrs import define
 
@@ -22,6 +22,7 @@ from coord.protocol.peer.messages import (
     SpaceReport,
 )
 from coord.protocol.peer.rollback_evidence import Knowledge
+from coord.protocol.peer.standing import Standing
 
 ROLLBACK_DETECTED = (RefusalCode.LOST_ENTRIES, RefusalCode.OLD_BOOT)
 """The refusals for a data directory that is the member's own, but older than what the member said before."""
@@ -126,6 +127,12 @@ class NodePeerHandler:
         if refusal.code in ROLLBACK_CODES:
             self.on_knowledge(hello.member, hello.knowledge)
 
+    def standing(self) -> Standing:
+        return self.node.succession.standing()
+
+    def on_other_cluster(self, urls: Sequence[str]) -> None:
+        self.node.succession.on_other_cluster(urls)
+
     def on_empty(self, known: Member, empty: Member) -> None:
         self.node.membership.on_empty(known, empty)
 
@@ -164,6 +171,8 @@ class NodePeerHandler:
     def refused(self, member: int, refusal: Refusal) -> None:
         if refusal.code is RefusalCode.REMOVED:
             end_membership(self.node)
+        elif refusal.code in (RefusalCode.OTHER_CLUSTER, RefusalCode.STOPPED):
+            self.node.succession.ask_soon()
         elif refusal.code in ROLLBACK_DETECTED:
             rejoin = self.node.rejoin
             self.node.consensus.enqueue(rejoin.on_own_rollback, refusal.text, rejoin.incarnation)

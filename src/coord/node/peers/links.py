@@ -308,6 +308,10 @@ class Peers:
         if isinstance(answer, Refusal):
             if member and answer.knowledge is not None:
                 self.handler.on_knowledge(member, answer.knowledge)
+            if answer.code is RefusalCode.EARLIER_START:
+                # This process still runs, so its hello was not late. The member learns of this copy only from it.
+                await self.find_responder(hello.member)
+                answer = evolve(answer, code=RefusalCode.COPIED)
             raise HelloRefused(url, answer, is_theirs=True)
         if answer.empty is not None:
             if known is not None:
@@ -387,6 +391,8 @@ class Peers:
             except DiskFullError as error:
                 # S16: a full disk does not end the node, and the links that exist continue.
                 answer = Refusal(RefusalCode.NOT_READY, f"{_FULL}: {error}")
+        if hello.purpose is Purpose.PROBE and not hello.member:
+            answer = evolve(answer, standing=self.handler.standing())
         if isinstance(answer, Refusal):
             self._refuse(link, hello, answer)
             if responder is not None and responder.boot_id == boot_id_of(hello):
@@ -395,7 +401,9 @@ class Peers:
                     replicator.redial()
             return None
         link.send(encode_answer(answer))
-        if hello.member:
+        # A restored node asks without naming its cluster. Its entries would count as committed, and bar all elections.
+        is_foreign = hello.purpose is Purpose.PROBE and hello.to and not hello.cluster_id and view.cluster_id
+        if hello.member and not is_foreign:
             self.handler.on_knowledge(hello.member, hello.knowledge)
         return hello
 
@@ -411,20 +419,19 @@ class Peers:
     def _log_clones(self, link: Link, hello: Hello) -> None:
         """Log it if another process runs on a copy of this member's data directory."""
         local = self.handler.local_view()
-        claimants = (claimant_of(hello, link.peer),) if hello.member == local.member_id else hello.claimants
-        for one in claimants:
+        # Another member may only have got the hello of an earlier start late.
+        reported = [one for one in hello.claimants if one.boot >= local.boot]
+        for one in (claimant_of(hello, link.peer),) if hello.member == local.member_id else reported:
             if one.incarnation == local.incarnation and (one.boot, one.nonce) != (local.boot, local.nonce):
                 self.log("peer.member.copied", address=one.address, boot=one.boot)
 
     def _refuse(self, link: Link, hello: Hello, refusal: Refusal) -> None:
-        self.log(
-            "peer.hello.refused",
-            peer=link.peer,
-            member=hello.member,
-            name=hello.name,
-            code=str(refusal.code),
-            reason=refusal.text,
-        )
+        # A question for the standing has got its answer. If it caused one in return, two nodes would never end.
+        if not hello.cluster_id or refusal.standing is None:
+            who = {"peer": link.peer, "member": hello.member, "name": hello.name}
+            self.log("peer.hello.refused", **who, code=str(refusal.code), reason=refusal.text)
+            if refusal.code is RefusalCode.OTHER_CLUSTER:
+                self.handler.on_other_cluster(hello.peer_urls)
         link.send(encode_answer(refusal))
         link.close(CLOSE_POLICY)
 

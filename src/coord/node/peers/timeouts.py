@@ -46,6 +46,11 @@ class PeerTimeouts:
         return 1.5 * PEER_REDIAL_S_MAX + _HELLO_ROUND_TRIPS * max(0.0, self.heartbeat_s - _ROUND_TRIP_S_DEFAULT)
 
     @property
+    def break_s(self) -> float:
+        """A quorum that confirms no read for so long has had a break (S49). An election or a quick restart is none."""
+        return 5 * max(self.election_s, 1.0)
+
+    @property
     def pings(self) -> PingTimeouts:
         """A link outlasts any silence that Raft does."""
         return PingTimeouts(PEER_PING_IDLE_S, max(PEER_PING_TIMEOUT_S, self.election_s))

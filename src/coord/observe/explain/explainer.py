@@ -32,6 +32,7 @@ from coord.observe.explain.rules import (
     resources,
     rest,
     starts,
+    successors,
 )
 from coord.observe.explain.wording import incident_of
 from coord.printable import printable
@@ -40,6 +41,8 @@ Rule = Callable[[Logs], Iterator[Finding]]
 RULES: Final[Sequence[Rule]] = (
     changes.member_changes,
     changes.version_changes,
+    successors.stopped_members,
+    successors.other_clusters,
     processes.ended_processes,
     starts.failed_starts,
     starts.waiting_starts,

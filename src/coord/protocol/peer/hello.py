@@ -18,6 +18,7 @@ from coord.protocol.fields import BOOL, LIST, TEXT, UINT, Field, name_of, read_f
 from coord.protocol.ops import PEER_PROTOCOL_VERSION, PeerFrame
 from coord.protocol.peer.checksum import encode_with_checksum, verify_checksum
 from coord.protocol.peer.rollback_evidence import Knowledge, read_knowledge
+from coord.protocol.peer.standing import Standing, read_standing
 from coord.protocol.release import FIRST, Release, read_release
 
 _MEMBERS_MAX: Final = 1_000
@@ -43,6 +44,8 @@ class RefusalCode(StrEnum):
     OTHER_INCARNATION = "other-incarnation"
     OLD_BOOT = "old-boot"
     COPIED = "copied"
+    EARLIER_START = "earlier-start"
+    STOPPED = "stopped"
     LOST_ENTRIES = "lost-entries"
     RETURNING = "returning"
     OLD_RELEASE = "old-release"
@@ -59,6 +62,7 @@ class RefusalCode(StrEnum):
 
 _TEMPORARY: Final = {
     RefusalCode.NOT_READY,
+    RefusalCode.STOPPED,
     RefusalCode.RETURNING,
     RefusalCode.FLAGS_DIFFER,
     RefusalCode.UNKNOWN_MEMBER,
@@ -125,6 +129,7 @@ class Welcome:
     version: int = PEER_PROTOCOL_VERSION
     knowledge: Knowledge | None = None
     release: Release = FIRST
+    standing: Standing | None = None
 
     @property
     def empty(self) -> Member | None:
@@ -142,6 +147,7 @@ class Refusal:
     code: RefusalCode
     text: str
     knowledge: Knowledge | None = None
+    standing: Standing | None = None
 
 
 _HELLO: Final = (
@@ -248,9 +254,11 @@ def decode_hello(data: bytes) -> Hello:
 
 def encode_answer(answer: Welcome | Refusal) -> bytes:
     """Return the answer to a hello."""
+    standing = [] if answer.standing is None else [answer.standing.to_wire()]
     if isinstance(answer, Refusal):
-        knowledge = [] if answer.knowledge is None else [answer.knowledge.to_wire()]
-        return encode([int(PeerFrame.REFUSAL), PEER_PROTOCOL_VERSION, str(answer.code), answer.text, *knowledge])
+        knowledge = None if answer.knowledge is None else answer.knowledge.to_wire()
+        later = [knowledge, *standing] if knowledge or standing else []
+        return encode([int(PeerFrame.REFUSAL), PEER_PROTOCOL_VERSION, str(answer.code), answer.text, *later])
     return encode_with_checksum(
         [
             int(PeerFrame.WELCOME),
@@ -264,6 +272,7 @@ def encode_answer(answer: Welcome | Refusal) -> bytes:
             answer.nonce,
             answer.leader,
             *_later_items(answer.knowledge, answer.release),
+            *standing,
         ]
     )
 
@@ -274,11 +283,12 @@ def decode_answer(data: bytes) -> Welcome | Refusal:
     if type(items) is list and items and items[0] == PeerFrame.REFUSAL:
         _, _, code, text = read_fields("the refusal", items, _REFUSAL)
         knowledge = read_knowledge("the refusal", items, len(_REFUSAL))
+        standing = read_standing("the refusal", items, len(_REFUSAL) + 1)
         try:
-            return Refusal(RefusalCode(code), text, knowledge)
+            return Refusal(RefusalCode(code), text, knowledge, standing)
         except ValueError:
             # A newer release can have other reasons. Treat them as temporary.
-            return Refusal(RefusalCode.NOT_READY, text)
+            return Refusal(RefusalCode.NOT_READY, text, standing=standing)
     sent = items
     items = read_fields("the welcome", sent, _WELCOME)
     if items[0] != PeerFrame.WELCOME or not items[1]:
@@ -298,8 +308,9 @@ def decode_answer(data: bytes) -> Welcome | Refusal:
         version,
         read_knowledge("the welcome", sent, len(_WELCOME)),
         read_release("the welcome", sent, len(_WELCOME) + 1),
+        read_standing("the welcome", sent, len(_WELCOME) + 2),
     )
-    verify_checksum(data, len(_WELCOME) + 2)
+    verify_checksum(data, len(_WELCOME) + 2 + (welcome.standing is not None))
     return welcome
 
 

@@ -13,7 +13,7 @@ from coord.errors import ConfigError
 from coord.observe.log import Log
 from coord.server.peer_listener import PeerTls
 from coord.server.tls.monitor import Disconnect, MonitoredFiles
-from coord.server.tls.self_signed import SelfSignedCertificate
+from coord.server.tls.self_signed import SelfSignedCertificate, make_none
 from coord.transport.http import AllowedNames
 from coord.transport.tls.certificate import read_certificate
 from coord.transport.tls.context import ReloadingContext, ServerTls, Tls, load_crl
@@ -65,11 +65,18 @@ def open_tls(config: ServeConfig, self_signed: SelfSignedCertificate, log: Log) 
     try:
         accepting = None if clients is None else _reloading(clients.context, clients, on_error)
         members = _for_members(settings, config, on_error)
-        has_metrics = config.auto_rejoin or any(url.is_tls for url in config.listen_metrics_urls)
-        metrics = _for_metrics(clients) if clients and has_metrics else None
+        metrics = _for_metrics(clients) if clients else None
     except ValueError as error:
         raise ConfigError(f"TLS cannot be used: {error}") from None
     return NodeTls(accepting, members, self_signed, settings, metrics)
+
+
+def read_peer_tls(config: ServeConfig) -> PeerTls | None:
+    """Return what a command needs to call other members, or None if it cannot be read. Nothing is written."""
+    try:
+        return _for_members(_settings(config, SelfSignedCertificate(config, make_none)), config, lambda _: None)
+    except ValueError:
+        return None
 
 
 def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[str, ServerTls]:

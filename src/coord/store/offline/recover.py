@@ -7,15 +7,25 @@ stores.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
+from pathlib import Path
 
 from attrs import evolve
 
 from coord.disk import Disk
 from coord.errors import DataDirError
 from coord.protocol.entries import Membership
+from coord.protocol.peer.standing import Replacement
 from coord.raft.types import HardState
-from coord.store.data_directory import LOG_NAME
+from coord.store.data_directory import (
+    CHOICE_NAME,
+    LINEAGE_NAME,
+    LOG_NAME,
+    read_data_directory,
+    read_lineage,
+    write_lineage,
+)
 from coord.store.offline.reader import Survivor
 from coord.store.offline.restore import NewClusterWriter, chown_to_owner
 from coord.store.snapshot.file import copy_pairs
@@ -35,7 +45,12 @@ def check_recoverable(survivor: Survivor, *, keeps_others: bool = True) -> None:
 
 
 def force_new_cluster(
-    disk: Disk, survivor: Survivor, random64: Callable[[], int], *, keeps_others: bool = True
+    disk: Disk,
+    survivor: Survivor,
+    random64: Callable[[], int],
+    *,
+    keeps_others: bool = True,
+    wall_clock: Callable[[], float] = time.time,
 ) -> list[str]:
     """Make the survivor the only voter of a new cluster. All is durable on return. This blocks.
 
@@ -44,6 +59,7 @@ def force_new_cluster(
     Returns what to tell the operator. Without `keeps_others`, the list has only the survivor, as in etcd.
     """
     check_recoverable(survivor, keeps_others=keeps_others)
+    lineage = read_lineage(disk, survivor.path / LINEAGE_NAME)
     survivor.engine.finish_install()
     index, term = survivor.applied
     stage = survivor.engine.stage()
@@ -66,7 +82,26 @@ def force_new_cluster(
     finally:
         wal.close()
     survivor.engine.install()
+    # Not earlier: a stopped member must stay stopped if this fails.
+    write_lineage(disk, survivor.path / LINEAGE_NAME, writer.lineage(lineage, wall_clock()))
+    chown_to_owner(survivor.path)
     return writer.imports.notes
+
+
+def resume_cluster(disk: Disk, path: Path) -> tuple[Replacement, ...]:
+    """Choose the stopped cluster of a data directory over those that it has stopped for (S49). Return the choices.
+
+    Its node may run meanwhile, and must be able to read the new file. Raises `DataDirError` if the cluster has not
+    stopped, and `DiskError`.
+    """
+    read_data_directory(disk, path)
+    lineage = read_lineage(disk, path / LINEAGE_NAME)
+    if not lineage.stopped:
+        raise DataDirError(
+            f"the cluster of {path} has not stopped for another one: run this where node.cluster.stopped is logged"
+        )
+    write_lineage(disk, path / CHOICE_NAME, choice := lineage.reversed())
+    return choice.replacements
 
 
 def _membership(survivor: Survivor, keeps_others: bool) -> Membership:

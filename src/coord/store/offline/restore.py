@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
@@ -19,12 +20,14 @@ from coord.disk import Disk
 from coord.errors import DataDirError
 from coord.mvcc.auth.rows import with_token_key
 from coord.mvcc.backend import Table
-from coord.mvcc.cluster import membership_rows
-from coord.mvcc.restore import JUMP, restored_lease, restored_meta
+from coord.mvcc.cluster import members_in, membership_rows
+from coord.mvcc.restore import JUMP, read_meta, restored_lease, restored_meta
+from coord.protocol.cluster_ids import restored_id
 from coord.protocol.entries import Member, Membership
 from coord.raft.types import HardState
 from coord.store.data_directory import (
     IDENTITY_NAME,
+    LINEAGE_NAME,
     LOCK_NAME,
     LOG_NAME,
     OWN_NAMES,
@@ -37,6 +40,7 @@ from coord.store.data_directory import (
 )
 from coord.store.engine import Stage
 from coord.store.layout import CHECKSUM_BYTES, seal_value
+from coord.store.lineage import Lineage
 from coord.store.lmdb.engine import open_engine
 from coord.store.offline.unfinished_imports import UnfinishedImports
 from coord.store.snapshot.contents import Contents, ContentsCollector
@@ -48,7 +52,7 @@ _LEFT_OUT = frozenset((Table.CLIENTS, Table.ALARMS, Table.MEMBERS))
 """S17: clients register again. Alarms and members are those of the old cluster."""
 
 
-_LEFTOVERS: Final = frozenset((RESTORED_PART, LOCK_NAME, LOG_NAME, STORE_NAME))
+_LEFTOVERS: Final = frozenset((RESTORED_PART, LINEAGE_NAME, LOCK_NAME, LOG_NAME, STORE_NAME))
 """What an unfinished restore can leave."""
 
 
@@ -86,6 +90,8 @@ class NewClusterWriter:
     token_key: bytes
     jump: int = JUMP
     imports: UnfinishedImports = field(factory=UnfinishedImports)
+    _old_id: int = 0
+    _old_urls: list[str] = field(factory=list)
 
     @classmethod
     def begin(cls, stage: Stage, random64: Callable[[], int], jump: int = JUMP) -> NewClusterWriter:
@@ -94,9 +100,13 @@ class NewClusterWriter:
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """See `PairConsumer`."""
+        if name == Table.MEMBERS:
+            members = members_in(zip(keys, (value[CHECKSUM_BYTES:] for value in values), strict=True))
+            self._old_urls += (url for member in members for url in member.peer_urls)
         if name in _LEFT_OUT:
             return
         if name == Table.META:
+            self._old_id = read_meta(values[0][CHECKSUM_BYTES:]).cluster_id
             values = [restored_meta(value[CHECKSUM_BYTES:], self.random, self.jump) for value in values]
         elif name == Table.LEASES:
             values = [restored_lease(value[CHECKSUM_BYTES:]) for value in values]
@@ -117,6 +127,11 @@ class NewClusterWriter:
         self.stage.finish(index + JUMP, term)
         return index + JUMP
 
+    def lineage(self, old: Lineage, now_s: float) -> Lineage:
+        """Return which clusters the new one replaces (S49). `old` is the lineage of the one that it is made from."""
+        new_id = 0 if self.random is None else restored_id(self._old_id, self.random)
+        return old.continued(self._old_id, new_id, round(now_s * 1000), self._old_urls) if self._old_id else Lineage()
+
     def _put_rows(self, name: str, rows: Sequence[tuple[bytes, bytes]]) -> None:
         self.stage.put(name, [key for key, _ in rows], [seal_value(key, value) for key, value in rows])
 
@@ -130,6 +145,7 @@ def restore(
     random64: Callable[[], int],
     *,
     ignores_others: bool = False,
+    wall_clock: Callable[[], float] = time.time,
 ) -> Contents:
     """Make the data directory `path` from a snapshot. This blocks.
 
@@ -148,7 +164,8 @@ def restore(
         member = 0 if cluster.is_restored_by_each else cluster.own.id
         directory = open_data_directory(disk, part, member=member, token=cluster.token, random64=random64)
         try:
-            contents = _fill(disk, read, name, directory, cluster, random64)
+            contents, writer = _fill(disk, read, name, directory, cluster, random64)
+            directory.remember_lineage(writer.lineage(Lineage(), wall_clock()))
             chown_to_owner(path)
             _move_up(disk, part, path)
         finally:
@@ -199,7 +216,7 @@ def _move_up(disk: Disk, part: Path, path: Path) -> None:
 
 def _fill(
     disk: Disk, read: Read, name: str, directory: DataDirectory, cluster: NewCluster, random64: Callable[[], int]
-) -> Contents:
+) -> tuple[Contents, NewClusterWriter]:
     engine = open_engine(disk, directory.store)
     try:
         stage = engine.stage()
@@ -225,7 +242,7 @@ def _fill(
     directory.adopt(cluster.own.id)
     directory.decide(JoinMode.BOOTSTRAPPED)
     directory.need(contents.meta.cluster_version)
-    return contents
+    return contents, writer
 
 
 def chown_to_owner(path: Path) -> None:

@@ -21,6 +21,7 @@ from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.mvcc.machine import StateMachine
 from coord.node.compose import build_node
 from coord.node.identity.clone_check import check_not_a_clone
+from coord.node.identity.stopped_member import StoppedMember
 from coord.node.members.auto_rejoin import EmptyMember
 from coord.node.members.bootstrap import (
     Flags,
@@ -269,6 +270,7 @@ class SimHost:
                 nursery.start_soon(worker.run)
             self.listener = ClientListener(node.service, self.log, self._metrics, connected=node.logins.connected)
             name, at = settings.location, settings.network
+            nursery.start_soon(node.succession.run)
             if at is not None:
                 nursery.start_soon(self._accept, node.peers.accept, at.listen(name, peer_url(name)))
                 # Clients wait in the backlog meanwhile.
@@ -278,6 +280,7 @@ class SimHost:
                 await check_not_a_clone(node.peers, node.peers.handler.local_view(), is_single_voter=is_single_voter)
             nursery.start_soon(node.run, name="node")
             await node.ready.wait()
+            await node.succession.wait_until_asked()
             if at is not None:
                 nursery.start_soon(self._accept, self.listener.serve_link, clients)
             task_status.started(node)
@@ -286,15 +289,19 @@ class SimHost:
         settings, directory, network = self.settings, self.directory, self._network()
         flags, at, url = settings.flags, settings.network, peer_url(settings.location)
         timeouts = options_of(flags, directory.identity, (), **settings.options).peer_timeouts
+        waiting: StoppedMember | EmptyMember
+        if at is not None and directory.lineage.stopped:
+            waiting = StoppedMember(directory, flags, network.dial, self.log, trio.current_time, timeouts)
         # Older releases lack the setting.
-        if at is None or not flags.auto_rejoin or self.release is not OWN or try_decide_alone(directory, flags):
+        elif at is None or not flags.auto_rejoin or self.release is not OWN or try_decide_alone(directory, flags):
             randomness, clock = fork(self.randomness), trio.current_time
             await found_or_join(directory, flags, network, self.log, randomness, clock, timeouts, release=self.release)
             return
-        empty = EmptyMember(directory, flags, network.dial, self.log, timeouts, self.release)
+        else:
+            waiting = EmptyMember(directory, flags, network.dial, self.log, timeouts, self.release)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._accept, empty.accept, at.listen(settings.location, url))
-            await empty.run()
+            nursery.start_soon(self._accept, waiting.accept, at.listen(settings.location, url))
+            await waiting.run()
             at.close(url)
             nursery.cancel_scope.cancel()
 

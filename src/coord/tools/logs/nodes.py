@@ -17,6 +17,7 @@ from coord.observe.explain.present import Present, problem_of
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, describe_error
 from coord.tools.logs.lines import LineReader
+from coord.tools.mixed_clusters import why_mixed
 
 _PAGES_MAX: Final = 64
 """More than a node keeps. One that logs faster than this command reads would never come to an end."""
@@ -46,6 +47,8 @@ class _Asking:
     """The nodes that have given their events, as cluster and member. So are the keys of `members`."""
     members: dict[tuple[int, int], tuple[str, list[str]]] = field(factory=dict)
     overviews: list[OverviewResponse] = field(factory=list)
+    clusters: dict[str, int] = field(factory=dict)
+    """Of the given endpoints."""
     now_s: float = 0.0
     forgotten: list[str] = field(factory=list)
     failures: dict[tuple[str, ...], ApiError | ClientError] = field(factory=dict)
@@ -54,17 +57,17 @@ class _Asking:
         try:
             async with self.connect(urls) as client:
                 if not cluster:
-                    await self._find_members(client)
+                    await self._find_members(client, urls[0])
                 await self._fetch(client, cluster)
         except (ApiError, ClientError) as error:
             self.failures[tuple(urls)] = error
 
-    async def _find_members(self, client: Client) -> None:
+    async def _find_members(self, client: Client, url: str) -> None:
         # A node that waits for its cluster has no members to list, but it has events.
         if not (await client.status(timeout=self.timeout_s)).header.cluster_id:
             return
         listed = await client.member_list(linearizable=False, timeout=self.timeout_s)
-        cluster = listed.header.cluster_id
+        cluster = self.clusters[url] = listed.header.cluster_id
         for member in listed.members:
             if (cluster, member.id) not in self.members:
                 urls = self._urls_of(member)
@@ -109,6 +112,8 @@ class _Asking:
     def result(self) -> Asked:
         """Return what was learned. Of the views of a cluster, the best counts: a member that is cut off sees least."""
         asked = Asked(self.notes())
+        if mixed := why_mixed(self.clusters):
+            asked.now.append(f"Now: {mixed}.")
         ranked = sorted(self.overviews, key=lambda one: (one.may_fail, one.node))
         best = {one.header.cluster_id: one for one in ranked}
         for cluster, view in best.items():

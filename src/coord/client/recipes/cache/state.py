@@ -18,17 +18,18 @@ RELIST_PAUSE_S: Final = 0.5
 class CacheState:
     """The pairs as they were at `revision`.
 
-    It never goes back: older reads and events change nothing.
+    It never goes back within a cluster: older reads and events change nothing.
     """
 
     kvs: dict[bytes, KeyValue] = field(factory=dict)
     revision: Revision = FIRST_REVISION
+    cluster_id: int = 0
 
     def replace(self, response: RangeResponse) -> None:
         """Replace all pairs by those of a read."""
-        if response.header.revision >= self.revision:
+        if response.header.revision >= self.revision or response.header.cluster_id != self.cluster_id:
             self.kvs = {kv.key: kv for kv in response.kvs}
-            self.revision = response.header.revision
+            self.revision, self.cluster_id = response.header.revision, response.header.cluster_id
 
     def apply(self, batches: Iterable[Batch]) -> None:
         """Apply the events that came after the read."""

@@ -21,6 +21,7 @@ from coord.observe.explain.rules.downtimes import (
     next_sign_of_life,
 )
 from coord.observe.explain.rules.outages import LEADER_UNHEARD, PROMPT_S, is_link_up, silent_since
+from coord.observe.explain.rules.successors import has_stopped
 from coord.reasons import ReasonCode
 
 _MISSED_S_MIN: Final = 0.3
@@ -40,7 +41,7 @@ _HOST_CAUSES: Final = {
 def ended_processes(logs: Logs) -> Iterator[Finding]:
     """`member_died`, `member_restarted`, `member_upgraded`, `disk_rollback` and `disk_lost`."""
     downs = [_ended(logs, down) for down in downtimes(logs) if not any(map(_tells_removal, down.signs))]
-    downs = [one for one in downs if not _was_removed(logs, one)]
+    downs = [one for one in downs if not _was_removed(logs, one) and not has_stopped(logs, one)]
     for loss in (*rollbacks(logs), *lost_disks(logs)):
         # The restart was a part of it.
         for down in reversed(downs):

@@ -11,6 +11,7 @@ from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.reasons import ReasonCode
 
 _PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-added", "other-name")
+_COPIED: Final = ("copied", "earlier-start")
 _PASSING_S: Final = 10.0
 """These refusals are a part of each start or change of members, until all have the news."""
 _RENEW: Final = "Renew or replace that certificate, or add its CA to the CA file. Nodes read new files themselves."
@@ -83,7 +84,7 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             refusing = listed(sorted(by for one, by in sides if one == name))
             text = f"{refusing} refused {name} ({code}): {reason.rstrip('.')}."
             alone, remedy = frozenset({name}), "Mend what the refusal names."
-            away = frozenset() if code == "copied" else alone  # the member itself goes on beside its copy
+            away = frozenset() if code in _COPIED else alone  # the member itself goes on beside its copy
             lasting = "It still lasts." if away else "No end is logged."  # a copy ends by itself
             yield Finding("peer_refused", None if code == "malformed" else name, began_s, ended_s, text, "", run,
                           alone, away, lasting=lasting, remedy=remedy)  # fmt: skip
@@ -93,7 +94,7 @@ def _may_be_old_hello(logs: Logs, name: str, run: list[Event]) -> bool:
     """A cut can hold up the hello of a process until its successor runs. It then looks like that of a copy."""
     first = run[0]
     is_one_moment = all(one.name == "peer.hello.refused" and one.at_s < first.at_s + 1 for one in run)
-    if first.text("code") != "copied" or not is_one_moment:
+    if first.text("code") not in _COPIED or not is_one_moment:
         return False
     links = logs.named(*LINK_UP, "peer.link.failed", since_s=first.at_s - 1, until_s=first.at_s + 1)
     return any(logs.other(one) == name for one in links) or any(one.is_down for one in logs.causes([name], first.at_s))

@@ -1,0 +1,78 @@
+"""Bugs planted in the choice between a cluster and its successor. A story of the node simulator must find each."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
+
+SEEDS_MAX: Final = 30
+_ACTOR: Final = "coord.node.identity.succession"
+_RULE: Final = "coord.node.identity.succession_rule"
+
+MUTANTS: Final = (
+    Mutant(
+        "serve before the other members have answered",
+        "S49",
+        (Patch(_ACTOR, "        await self.ask(until=lambda: self._own().served is not None)\n", ""),),
+        SEEDS_MAX,
+        finds="has served, and must not",
+        setting="old_members_return",
+    ),
+    Mutant(
+        "learn nothing from a stopped fellow member",
+        "S49",
+        (Patch(_RULE, "news = other.replacements if is_at_member else ()", "news = ()"),),
+        SEEDS_MAX,
+        setting="old_members_return",
+    ),
+    Mutant(
+        "forget the quorum's service at a restart",
+        "S49",
+        (Patch(_ACTOR, "if standing.cluster_id == hello.cluster_id and standing.served is not None:", "if False:"),),
+        SEEDS_MAX,
+        finds="a recovery was a mistake",
+        setting="recovery_by_mistake",
+    ),
+    Mutant(
+        "overlook a break of the old quorum",
+        "S49",
+        (Patch(_RULE, "begin if later_begin - end <= break_ms else later_begin", "begin"),),
+        SEEDS_MAX,
+        finds="the old quorum was lost for a while",
+        setting="break_behind_a_cut",
+    ),
+    Mutant(
+        "let a drill ask production",
+        "S49",
+        (
+            Patch(
+                _ACTOR,
+                "dict.fromkeys(members) | self._callers",
+                "dict.fromkeys([*members, *(url for one in self._own().replacements for url in one.old_urls)])",
+            ),
+        ),
+        SEEDS_MAX,
+        setting="drill",
+    ),
+    Mutant(
+        "take a late hello for a copy",
+        "S1",
+        (Patch("coord.node.peers.links", " if one.boot >= local.boot]", "]"),),
+        SEEDS_MAX,
+        finds="a late hello",
+        setting="late_hellos",
+    ),
+)
+
+
+def hunt(seed: int, setting: str = "") -> SeedResult:
+    """Run one seed of a story."""
+    from coord.testing.cluster import innermost
+    from simulators.nodes.successors import run_successors
+
+    try:
+        report = run_successors(seed, story=setting)
+    except Exception as error:
+        return SeedResult(0, f"a node failed: {innermost(error)!r}")
+    return SeedResult(report.lines, next(iter(report.found), ""))

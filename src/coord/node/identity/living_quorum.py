@@ -1,0 +1,64 @@
+"""Asks the other members, before `coord recover`, whether their cluster still has a quorum (S49)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+import trio
+
+from coord.errors import ConnectionCause
+from coord.node.identity.clone_check import Dial, ask
+from coord.protocol.entries import Member
+from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
+from coord.protocol.release import OWN
+from coord.store.offline.reader import Survivor
+from coord.transport.link import Link, LinkFailed
+
+_WANT_TLS: Final = (
+    ConnectionCause.TLS_REQUIRED,
+    ConnectionCause.CERTIFICATE_REQUIRED,
+    ConnectionCause.CERTIFICATE_REFUSED,
+    ConnectionCause.FORBIDDEN,
+)
+
+
+async def living_quorum(dial: Dial, survivor: Survivor, timeout_s: float) -> list[Member]:
+    """Return the other members that run, if they are a quorum or know a leader. Else return none."""
+    own, machine, identity = survivor.member, survivor.machine, survivor.identity
+    assert own is not None
+    boot_id = identity.incarnation, identity.boot, identity.nonce
+    hello = Hello(0, machine.cluster_id, 0, own.peer_urls, *boot_id, 0, own.name, (), 0, Purpose.PROBE, release=OWN)
+    running: set[int] = set()
+    leaders: set[int] = set()
+
+    async def ask_at(member: int, url: str) -> None:
+        async def dial_member(url: str) -> Link:
+            try:
+                return await dial(url)
+            except LinkFailed as error:
+                # The command may lack the certificate that members need. The port still shows that a node runs.
+                if error.cause in _WANT_TLS:
+                    running.add(member)
+                raise
+
+        answer = await ask(dial_member, url, hello)
+        if isinstance(answer, Welcome) and answer.cluster_id:
+            running.add(member)
+            leaders.add(answer.leader)
+        elif isinstance(answer, Refusal) and answer.code in (RefusalCode.NOT_ADDED, RefusalCode.ALREADY_JOINED):
+            running.add(member)  # the cluster has gone on, and has removed or replaced the survivor
+
+    others = [member for member in machine.members.values() if member.id != own.id]
+    with trio.move_on_after(timeout_s):
+        async with trio.open_nursery() as nursery:
+            for member in others:
+                for url in member.peer_urls:
+                    nursery.start_soon(ask_at, member.id, url)
+    lives = leaders - {0, own.id} or _are_quorum(running, machine.members.values())
+    return [member for member in others if member.id in running] if lives else []
+
+
+def _are_quorum(running: set[int], members: Collection[Member]) -> bool:
+    voters = {member.id for member in members if not member.is_learner}
+    return 2 * len(running & voters) > len(voters)

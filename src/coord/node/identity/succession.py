@@ -1,0 +1,195 @@
+"""Stops a member whose cluster was replaced, or was made by mistake to replace another one (S49).
+
+A member believes only the answers to its own dials, so that a drill elsewhere can stop nothing. It asks at its start,
+when its quorum returns, and whenever it refuses another cluster or is refused by one. `succession_rule.py` decides.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from math import inf
+from typing import Final
+
+import trio
+from attrs import define, evolve, field
+
+from coord.errors import DiskFullError, NodeError
+from coord.node.identity.clone_check import Dial, ask
+from coord.node.identity.succession_rule import between, joined, learned, merged
+from coord.node.peers.timeouts import PeerTimeouts
+from coord.node.ports import Log
+from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
+from coord.protocol.peer.standing import Interval, Replacement, Standing
+from coord.store.data_directory import DataDirectory
+from coord.store.lineage import Lineage
+
+_PAUSE_S: Final = 0.5
+"""Between two rounds of questions. Each refused dial asks for another."""
+
+
+class ClusterStopped(NodeError):
+    """This member must stop serving at once. Its data directory says so, and its process starts over and waits."""
+
+
+def question(hello: Hello) -> Hello:
+    """Return a member's hello as a mere question. It names no member, so that the receiver takes no note of one."""
+    return evolve(hello, member=0, to=0, bootstrap_id=0, knowledge=None, purpose=Purpose.PROBE)
+
+
+@define(eq=False, repr=False)
+class Succession:
+    """Asks the other members for the standing of their clusters. `ask` and `run` raise `ClusterStopped`."""
+
+    directory: DataDirectory
+    dial: Dial
+    log: Log
+    wall_clock: Callable[[], float]
+    timeouts: PeerTimeouts
+    hello: Callable[[], Hello]
+    cluster_id: Callable[[], int]
+    member_urls: Callable[[], Collection[str]]
+    """Returns the peer URLs of the other members."""
+    unconfirmed_s: Callable[[], float] = lambda: inf
+    """Returns how long ago a quorum has last confirmed a read of this member."""
+    may_serve: bool = False
+    _started_ms: int = field(init=False)
+    _served: Interval | None = None
+    _callers: dict[str, None] = field(factory=dict)
+    """The addresses of a predecessor from which it has called since the last round."""
+    _is_due: trio.Event = field(factory=trio.Event)
+
+    def __attrs_post_init__(self) -> None:
+        self._started_ms = self._now_ms()
+
+    def standing(self) -> Standing:
+        """Return what this member says in its answers."""
+        return self._own().shifted(-self._now_ms())
+
+    def choices(self) -> list[tuple[int, int]]:
+        """Return the clusters over which this one was chosen, each with the number of that choice."""
+        own = self.cluster_id()
+        return [(one.stopped, one.choice) for one in self.directory.lineage.replacements if one.chosen == own != 0]
+
+    def ask_soon(self) -> None:
+        """Have `run` ask the others."""
+        self._is_due.set()
+
+    def on_other_cluster(self, urls: Collection[str]) -> None:
+        """Note that a member of another cluster with these peer URLs has called.
+
+        This cluster may have dropped the members of its predecessor. It asks them only if they call: a drill that asked
+        production would stop itself.
+        """
+        former = {url for one in self._own().replacements for url in one.old_urls}
+        self._callers |= dict.fromkeys(url for url in urls if url in former)
+        self.ask_soon()
+
+    def note_quorum(self) -> None:
+        """Extend the time of service. Call it each second."""
+        # A member that still waits for answers must not let others serve on its word.
+        if self.may_serve and (ago_s := self.unconfirmed_s()) * 1000 <= self._break_ms:
+            at_ms, before = self._now_ms() - round(ago_s * 1000), self._served
+            self._served = joined(before, (at_ms, at_ms), self._break_ms)
+            if before is None or at_ms - before[1] > self._break_ms:
+                self.ask_soon()  # the break may have been this member's alone
+
+    async def run(self) -> None:
+        """Ask whenever that is due, until cancelled."""
+        while True:
+            await self._is_due.wait()
+            self._is_due = trio.Event()
+            await self.ask()
+            await trio.sleep(_PAUSE_S)
+
+    async def wait_until_asked(self) -> None:
+        """Return when clients may be served. Two old members can elect a leader before the third address has answered.
+
+        A member that serves already has waited for that, so its answer is enough.
+        """
+        await self.ask(until=lambda: self._own().served is not None)
+        self.may_serve = True
+
+    async def ask(self, until: Callable[[], bool] = bool) -> None:
+        """Ask once at all addresses, and act on the answers. The rest is left to `run` if `until` returns True."""
+        if not self.cluster_id():
+            return
+        members = self.member_urls()
+        urls, self._callers = dict.fromkeys(members) | self._callers, {}
+        answers: list[tuple[str, Standing]] = []
+        missing = set(urls)
+
+        async def ask_at(url: str) -> None:
+            if (standing := await self._standing_at(url)) is not None:
+                answers.append((url, standing))
+            missing.remove(url)
+            # Until it knows of a quorum, a member must hear all others: one of them may have had no break.
+            if self._own().served is not None:
+                self._decide(answers, members)
+            if missing and until():
+                self.ask_soon()
+                nursery.cancel_scope.cancel()
+
+        with trio.move_on_after(self.timeouts.dial_s):
+            async with trio.open_nursery() as nursery:
+                for url in urls:
+                    nursery.start_soon(ask_at, url)
+        self._decide(answers, members)
+
+    def adopt(self, replacements: Iterable[Replacement]) -> None:
+        """Take the choices of an operator."""
+        own = self._own()
+        self._save(own, merged(own.cluster_id, (*own.replacements, *replacements)))
+
+    async def _standing_at(self, url: str) -> Standing | None:
+        asked_ms, hello = self._now_ms(), question(self.hello())
+        answer = await ask(self.dial, url, hello)
+        if isinstance(answer, Refusal) and answer.code is RefusalCode.OTHER_CLUSTER and answer.standing is None:
+            # An earlier release tells its cluster only to a node that has none.
+            answer = await ask(self.dial, url, evolve(hello, cluster_id=0))
+        if isinstance(answer, Welcome) and answer.standing is None:
+            return Standing(answer.cluster_id, asked_ms - 1000 * (answer.release.up_s + 1))
+        if isinstance(answer, str) or (standing := answer.standing) is None:
+            return None
+        if standing.cluster_id == hello.cluster_id and standing.served is not None:
+            # A delay must not lengthen the time of service, or it would grow with each exchange.
+            begin, end = standing.served
+            self._served = joined(self._served, (begin + self._now_ms(), end + asked_ms), self._break_ms)
+        # Each side thus takes the other for a little older. In a tie both would stop, and the higher choice holds.
+        return standing.shifted(asked_ms)
+
+    def _decide(self, answers: list[tuple[str, Standing]], members: Collection[str]) -> None:
+        for url, other in answers:
+            own = self._own()
+            if other.cluster_id != own.cluster_id and not other.stopped_by and (found := between(own, other)):
+                self.log("cluster.successor.met", old=found.old, new=found.new, url=url)
+            self._save(own, learned(own, other, is_at_member=url in members))
+        answers.clear()
+
+    def _save(self, own: Standing, replacements: tuple[Replacement, ...]) -> None:
+        if replacements == own.replacements:
+            return
+        why = evolve(own, replacements=replacements).stopped_by
+        lineage = Lineage(replacements, own.cluster_id, tuple(self.member_urls())) if why else Lineage(replacements)
+        try:
+            self.directory.remember_lineage(lineage)
+        except DiskFullError:
+            # S16: the next answer brings this again. But a member that must stop ends, if it cannot record that.
+            if why is not None and own.stopped_by is None:
+                raise
+            return
+        if why is not None and own.stopped_by is None:
+            raise ClusterStopped(f"cluster {why.chosen:x} serves in place of this member's cluster {why.stopped:x}")
+
+    def _own(self) -> Standing:
+        self.note_quorum()
+        cluster_id, served = self.cluster_id(), self._served
+        lasts = served is not None and self._now_ms() - served[1] <= self._break_ms
+        replacements = merged(cluster_id, self.directory.lineage.of(cluster_id))
+        return Standing(cluster_id, self._started_ms, replacements, served if lasts else None)
+
+    @property
+    def _break_ms(self) -> int:
+        return round(self.timeouts.break_s * 1000)
+
+    def _now_ms(self) -> int:
+        return round(self.wall_clock() * 1000)

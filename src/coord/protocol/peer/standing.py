@@ -1,0 +1,104 @@
+"""What a member says of its cluster in the answer to a hello, so that one of two related clusters stops (S49).
+
+Releases before 0.5 neither send nor read it. Clocks differ, so the times in an answer count from the moment at which it
+was sent, and are negative. A node keeps them by its own wall clock.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from attrs import evolve, frozen
+
+from coord.errors import DecodeError
+from coord.protocol.fields import INT, LIST, UINT, Field, read_fields
+
+REPLACEMENTS_MAX: Final = 32
+"""A member forgets the oldest beyond these."""
+_URLS_MAX: Final = 1_000
+_STANDING: Final = (Field("cluster id", UINT), Field("start", INT), Field("replacements", LIST), Field("served", LIST))
+_SERVED: Final = (Field("begin", INT), Field("end", INT))
+_REPLACEMENT: Final = (
+    Field("old", UINT),
+    Field("new", UINT),
+    Field("time", INT),
+    Field("choice", UINT),
+    Field("URLs", LIST),
+)
+
+Interval = tuple[int, int]
+
+
+@frozen
+class Replacement:
+    """Cluster `new` was made at `made_ms`, by a recovery or a restore, to replace cluster `old`.
+
+    `choice` counts the decisions between the two, and the highest one holds. With 0 they have not met. An odd one stops
+    the old cluster, and an even one the new. `old_urls` are the peer URLs that the old cluster had.
+    """
+
+    old: int
+    new: int
+    made_ms: int
+    choice: int = 0
+    old_urls: tuple[str, ...] = ()
+
+    @property
+    def stopped(self) -> int:
+        """The cluster that must not serve, or 0."""
+        return self.choice and (self.old if self.choice % 2 else self.new)
+
+    @property
+    def chosen(self) -> int:
+        """The cluster that goes on, or 0."""
+        return self.choice and (self.new if self.choice % 2 else self.old)
+
+    def to_wire(self) -> list[Any]:
+        """Return peer.cddl's `replacement`."""
+        return [self.old, self.new, self.made_ms, self.choice, list(self.old_urls)]
+
+    @classmethod
+    def from_wire(cls, item: Any) -> Replacement:
+        """Read the result of `to_wire`. Raises `DecodeError`."""
+        old, new, made_ms, choice, urls = read_fields("a replacement", item, _REPLACEMENT)
+        if len(urls) > _URLS_MAX or any(type(url) is not str for url in urls):
+            raise DecodeError(f"the URLs of a replacement must be at most {_URLS_MAX} texts")
+        return cls(old, new, made_ms, choice, tuple(urls))
+
+
+@frozen
+class Standing:
+    """`started_ms` is the start of the process. `served` is from when to when its quorum has had no break."""
+
+    cluster_id: int
+    started_ms: int
+    replacements: tuple[Replacement, ...] = ()
+    served: Interval | None = None
+
+    @property
+    def stopped_by(self) -> Replacement | None:
+        """Why the cluster must not serve, or None."""
+        return next((one for one in self.replacements if one.stopped == self.cluster_id != 0), None)
+
+    def shifted(self, by_ms: int) -> Standing:
+        """Return the same by another clock."""
+        replacements = tuple(evolve(one, made_ms=one.made_ms + by_ms) for one in self.replacements)
+        served = self.served and (self.served[0] + by_ms, self.served[1] + by_ms)
+        return Standing(self.cluster_id, self.started_ms + by_ms, replacements, served)
+
+    def to_wire(self) -> list[Any]:
+        """Return peer.cddl's `standing`."""
+        return [self.cluster_id, self.started_ms, [one.to_wire() for one in self.replacements], list(self.served or ())]
+
+
+def read_standing(what: str, items: list[Any], position: int) -> Standing | None:
+    """Return the standing at `position` of a message, or None if it has none. Raises `DecodeError`."""
+    # Release 0.4 has the checksum of a welcome there.
+    if len(items) <= position or type(items[position]) is bytes:
+        return None
+    name = f"the standing of {what}"
+    cluster_id, started_ms, rows, served = read_fields(name, items[position], _STANDING)
+    if len(rows) > REPLACEMENTS_MAX:
+        raise DecodeError(f"{name} has more than {REPLACEMENTS_MAX} replacements")
+    interval = tuple(read_fields(name, served, _SERVED)) if served else None
+    return Standing(cluster_id, started_ms, tuple(map(Replacement.from_wire, rows)), interval)

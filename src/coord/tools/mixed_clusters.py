@@ -1,0 +1,24 @@
+"""Says that endpoints belong to different clusters. Each of them can look healthy by itself (S49)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from itertools import combinations
+
+from coord.protocol.cluster_ids import is_related
+
+
+def why_mixed(clusters: Mapping[str, int]) -> str:
+    """Return a sentence if the endpoints are of several clusters, or else nothing. A cluster of 0 is unknown."""
+    endpoints: dict[int, list[str]] = defaultdict(list)
+    for endpoint, cluster in sorted(clusters.items()):
+        if cluster:
+            endpoints[cluster].append(endpoint)
+    if len(endpoints) < 2:
+        return ""
+    each = "; ".join(f"{', '.join(found)} of cluster {cluster:x}" for cluster, found in endpoints.items())
+    text = f"the endpoints belong to different clusters: {each}"
+    if any(is_related(*pair) for pair in combinations(endpoints, 2)):
+        return f"{text}. One was recovered or restored from another, and each grants locks: stop all but one"
+    return f"{text}. A client uses the one that answers first: name only one"

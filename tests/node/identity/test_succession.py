@@ -1,0 +1,238 @@
+"""S49: which of two related clusters stops, by what a member hears."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from attrs import evolve
+
+from coord.codec import decode, encode
+from coord.errors import DecodeError, DiskFullError
+from coord.node.identity.clone_check import ask
+from coord.node.identity.hello_check import LocalView, check_hello
+from coord.node.identity.succession import ClusterStopped, question
+from coord.node.identity.succession_rule import joined, learned, merged
+from coord.protocol.cluster_ids import is_successor, replaces, restored_id
+from coord.protocol.entries import Member
+from coord.protocol.ops import PEER_SUBPROTOCOL
+from coord.protocol.peer.checksum import encode_with_checksum
+from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode, Welcome, decode_answer, decode_hello, encode_answer
+from coord.protocol.peer.rollback_evidence import Knowledge
+from coord.protocol.peer.standing import REPLACEMENTS_MAX, Replacement, Standing
+from coord.protocol.release import Release
+from coord.store.lineage import Lineage
+from coord.testing.cluster import open_cluster
+from coord.testing.deterministic import run_seeded
+from coord.testing.sim.node import peer_url
+from simulators.nodes.clones import clone_machine, run_clone
+
+OLD = 0x1234_0000_0077
+NEW, SIBLING = restored_id(OLD, 500), restored_id(OLD, 1)
+NEWER = restored_id(NEW, 1)
+MADE = Replacement(OLD, NEW, 100)
+
+
+def old(served=None, *known) -> Standing:
+    return Standing(OLD, 0, known, served)
+
+
+def new(choice=0) -> Standing:
+    return Standing(NEW, 150, (evolve(MADE, choice=choice),))
+
+
+def stops(own: Standing, other: Standing, is_at_member: bool = True) -> bool:
+    return evolve(own, replacements=learned(own, other, is_at_member=is_at_member)).stopped_by is not None
+
+
+@pytest.mark.parametrize(
+    ("served", "old_stops", "new_stops"),
+    [
+        pytest.param(None, True, False, id="no quorum"),
+        pytest.param((101, 200), True, False, id="a break"),
+        pytest.param((100, 200), False, True, id="no break"),
+        pytest.param((0, 100), False, True, id="confirmed at that moment"),
+        pytest.param((0, 99), False, False, id="not confirmed since, which ends as one of the others"),
+    ],
+)
+def test_the_old_cluster_stops_unless_it_has_served_without_a_break(served, old_stops, new_stops) -> None:
+    assert (stops(old(served), new()), stops(new(), old(served))) == (old_stops, new_stops)
+
+
+def test_an_old_member_without_a_break_stores_nothing_and_undoes_a_stop() -> None:
+    assert learned(old((0, 200)), new(), is_at_member=True) == ()
+    assert learned(old((0, 200)), old(None, evolve(MADE, choice=1)), is_at_member=True) == ()
+    assert not stops(old((0, 200), evolve(MADE, choice=1)), old())
+
+
+def test_the_highest_choice_holds_whatever_the_quorum_does() -> None:
+    assert not stops(old(None, evolve(MADE, choice=1)), new(2))
+    assert stops(new(1), old((0, 200)))
+    assert stops(old((0, 200), evolve(MADE, choice=2)), new(3))
+    assert not stops(new(3), old((0, 200), evolve(MADE, choice=2)))
+
+
+def test_a_member_learns_from_a_fellow_member() -> None:
+    assert stops(old((101, 200)), old(None, evolve(MADE, choice=1)))
+    assert learned(Standing(NEW, 900), new(), is_at_member=True) == (MADE,)
+
+
+def test_at_another_address_than_a_members_only_a_predecessor_counts() -> None:
+    assert not stops(old(), new(), is_at_member=False)
+    assert not stops(old(), old(None, evolve(MADE, choice=1)), is_at_member=False)
+    assert stops(new(), old((0, 200)), is_at_member=False)
+
+
+def test_a_foreign_or_a_stopped_cluster_stops_nobody() -> None:
+    assert not stops(old(), Standing(NEW + 1, 150))
+    assert not stops(old(), Standing(0, 150))
+    assert learned(old(), Standing(NEW, 150, (MADE, Replacement(NEW, NEWER, 120, 1))), is_at_member=True) == ()
+
+
+def test_a_successors_successor_counts_from_the_first_recovery() -> None:
+    lineage = Lineage((evolve(MADE, choice=1),)).continued(NEW, NEWER, 300, ["url"])
+    assert lineage == Lineage((Replacement(OLD, NEWER, 100), Replacement(NEW, NEWER, 300, 0, ("url",))))
+    assert stops(old((200, 400)), Standing(NEWER, 350, lineage.replacements))
+    restored = Standing(NEWER, 350, lineage.replacements[1:])
+    assert stops(old((301, 400)), restored)
+    assert not stops(old((300, 400)), restored)
+    assert Lineage((evolve(MADE, choice=2),)).continued(NEW, NEWER, 300, []).replacements[0].old == NEW
+
+
+def test_of_two_restores_of_one_backup_the_later_is_new_once_it_serves() -> None:
+    later = Standing(SIBLING, 350, (Replacement(OLD, SIBLING, 300),))
+    assert not stops(new(), later)
+    assert stops(new(), evolve(later, served=(360, 400)))
+    assert not stops(evolve(later, served=(360, 400)), new())
+
+
+def test_a_cluster_is_at_least_as_old_as_its_process() -> None:
+    for successor in (Standing(NEW, 50), evolve(new(), started_ms=50)):
+        assert stops(old((51, 200)), successor)
+        assert stops(successor, old((50, 200)))
+
+
+def test_members_that_disagree_on_the_new_cluster_come_to_one_choice() -> None:
+    both = Replacement(NEW, SIBLING, 1, 1), Replacement(SIBLING, NEW, 2, 1)
+    assert {merged(own, order)[0].stopped for own in (NEW, SIBLING) for order in (both, both[::-1])} == {SIBLING}
+
+
+def test_a_choice_keeps_the_known_time_and_urls_and_the_oldest_are_forgotten() -> None:
+    known = evolve(MADE, old_urls=("url",))
+    assert merged(NEW, [known, Replacement(OLD, NEW, 7, 2), Replacement(1, 2, 3)]) == (evolve(known, choice=2),)
+    many = [Replacement(OLD, NEW + number, -number) for number in range(REPLACEMENTS_MAX + 1)]
+    assert merged(OLD, many) == tuple(many[-2::-1])
+
+
+def test_times_of_service_are_joined_across_no_break() -> None:
+    assert joined((0, 10), (15, 20), 5) == joined((15, 20), (0, 10), 5) == joined((0, 20), (3, 4), 5) == (0, 20)
+    assert joined((0, 10), (16, 20), 5) == joined(None, (16, 20), 5) == joined((16, 20), None, 5) == (16, 20)
+
+
+def test_members_that_each_restored_the_backup_found_its_successor() -> None:
+    lineage = Lineage().continued(OLD, 0, 100, [])
+    assert is_successor(OLD, found := lineage.new_id(5))
+    assert list(lineage.of(found)) == [Replacement(OLD, found, 100)]
+    assert merged(0, lineage.of(0)) == merged(5, lineage.of(5)) == ()
+    assert Lineage((MADE,)).new_id(5) == 5
+
+
+def test_a_client_follows_a_successor_or_the_highest_choice() -> None:
+    assert replaces(NEW, {}, OLD, {})
+    assert not replaces(OLD, {}, NEW, {})
+    assert replaces(OLD, {NEW: 2}, NEW, {OLD: 1})
+    assert not replaces(NEW, {OLD: 1}, OLD, {NEW: 2})
+    assert not replaces(OLD, {NEW: 2}, NEW, {OLD: 3})
+
+
+def test_the_standing_is_an_item_that_earlier_releases_lack() -> None:
+    standing = Standing(NEW, 150, (evolve(MADE, choice=1, old_urls=("url",)),), (160, 170)).shifted(-200)
+    assert standing == Standing(NEW, -50, (Replacement(OLD, NEW, -100, 1, ("url",)),), (-40, -30))
+    welcome = Welcome(NEW, 1, 2, (), 3, 4, 5, 1)
+    for answer in (welcome, Refusal(RefusalCode.STOPPED, "why")):
+        for sent in (answer, evolve(answer, standing=standing)):
+            assert decode_answer(encode_answer(sent)) == sent
+    data = encode_answer(evolve(welcome, standing=standing))
+    with pytest.raises(DecodeError, match="checksum"):
+        decode_answer(data.replace(b"url", b"urm"))
+    for wrong in ([NEW, 0, [MADE.to_wire()] * 33, []], [NEW, 0, [[1, 2, 3, 4, [5]]], []], [NEW, 0, [], [1]]):
+        with pytest.raises(DecodeError):
+            decode_answer(encode_with_checksum([*decode(data)[:-2], wrong]))
+    assert decode_answer(encode([2, 1, "of a later release", "why", None, standing.to_wire()])).standing == standing
+
+
+async def answer_as_earlier_release(cluster, name: str, up_s: int) -> None:
+    """Be a successor at a member's address that knows no standing."""
+    old_id, port = cluster.node("n1").cluster_id, cluster.network.listen(name, peer_url(name))
+    members = {1: Member(1, "n1", (peer_url("n1"),), ())}
+    empty, release = frozenset(), Release("0.4.0", 3, up_s)
+    view = LocalView(restored_id(old_id, 1), 0, 3, 3, 1, 1, members, empty, empty, {}, 3, release=release)
+    while True:
+        link = await port.accept()
+        link.send(encode_answer(check_hello(decode_hello(await link.recv()), view)))
+
+
+@pytest.mark.parametrize("is_disk_full", [False, True])
+def test_a_member_stops_for_a_successor_of_an_earlier_release(is_disk_full: bool) -> None:
+    async def test() -> None:
+        async with open_cluster(3, seed=1) as cluster:
+            await cluster.advance(3)
+            await cluster.kill("n3")
+            await cluster.advance(4)
+            with trio.move_on_after(3):
+                await answer_as_earlier_release(cluster, "n3", up_s=0)
+            assert cluster.happened["cluster.successor.met"], "its quorum is older than that process"
+            has_served.append(True)
+            if is_disk_full:
+                cluster.members["n1"].disk.fill(0)
+            with trio.move_on_after(5):
+                await answer_as_earlier_release(cluster, "n3", up_s=60)
+
+    has_served = []
+    with pytest.raises(DiskFullError if is_disk_full else ClusterStopped):
+        run_seeded(1, test)
+    assert has_served
+
+
+def test_the_question_of_a_restored_node_bars_no_election() -> None:
+    """Release 0.4 tells the old members of its committed entries, which are 10⁹ ahead."""
+
+    async def test() -> None:
+        async with open_cluster(3, seed=1) as cluster:
+            await cluster.advance(3)
+            node, dial = cluster.node("n1"), cluster.network.endpoint("n2", PEER_SUBPROTOCOL).dial
+            hello = cluster.node("n2").peers.handler.hello(node.member_id, Purpose.PROBE)
+            hello = evolve(hello, cluster_id=0, bootstrap_id=0, knowledge=Knowledge((9, 10**9), (9, 10**9)))
+            assert (await ask(dial, peer_url("n1"), hello)).standing is None
+            assert (await ask(dial, peer_url("n1"), question(hello))).standing.served
+            await cluster.advance(1)
+            assert node.raft.known_committed[1] < 10**9
+
+    run_seeded(1, test)
+
+
+def test_a_restart_does_not_wait_for_a_silent_host_while_the_others_serve() -> None:
+    async def test() -> None:
+        async with open_cluster(5, seed=1) as cluster:
+            await cluster.advance(3)
+            cluster.partition(["n1", "n2", "n3", "n4"])
+            await cluster.advance(3)
+            await cluster.kill("n1")
+            with trio.fail_after(0.5):
+                await cluster.start("n1")
+
+    run_seeded(1, test)
+
+
+def test_a_copy_of_an_earlier_start_stops_and_is_logged_by_its_member() -> None:
+    async def test() -> None:
+        async with open_cluster(3, seed=1) as cluster:
+            await cluster.advance(3)
+            copy = clone_machine(cluster, "n1")
+            for _ in range(2):
+                await cluster.kill("n1")
+                await cluster.start("n1")
+            await cluster.advance(1)
+            assert "runs on a copy of its data directory" in await run_clone(cluster, copy, 5)
+            assert cluster.members["n1"].host.log.of("peer.member.copied")
+
+    run_seeded(1, test)

@@ -1,0 +1,54 @@
+"""What `coord explain` says of a cluster that meets the one that replaces it (S49)."""
+
+from __future__ import annotations
+
+from coord.cli.commands.endpoint import _beside
+from coord.client.responses import Health
+from coord.protocol.cluster_ids import restored_id
+from coord.tools.mixed_clusters import why_mixed
+
+from .test_explain_doubt import Story
+from .test_explain_evidence import read
+
+
+def stopped_story() -> Story:
+    story = Story()
+    for name in story.names:
+        story.say(10, name, "peer.link.refused", "n3", code="other-cluster")
+        story.say(10.1, name, "cluster.successor.met", old="c1", new="c2", url="http://n3:7380")
+        story.say(10.15, name, "node.shutdown.started")
+        story.say(10.15, name, "node.shutdown.finished")
+        story.say(10.2, name, "node.cluster.stopped", stopped="c1", chosen="c2", remedy="Move its data away")
+    return story
+
+
+def test_members_that_stop_for_another_cluster_are_one_incident_with_the_remedy() -> None:
+    (incident,) = read(stopped_story().lines)[0]
+    assert (incident.kind, incident.began_s, incident.ended_s) == ("cluster_stopped", 1010.2, None)
+    assert incident.summary.startswith("n1 and n2 stopped serving, because cluster c2 serves in place of this one.")
+    assert "Move its data away" in incident.advice
+
+
+def test_a_later_choice_ends_the_incident() -> None:
+    story = stopped_story()
+    story.say(50, "n2", "node.cluster.resumed", stopped="c2", chosen="c1")
+    (incident,) = read(story.lines)[0]
+    assert (incident.ended_s, "was chosen again" in incident.summary) == (1050, True)
+
+
+def test_the_cluster_that_goes_on_names_the_other_one_and_its_stopped_members() -> None:
+    story = Story(1)
+    story.say(10, "n1", "peer.hello.refused", "n2", code="other-cluster")
+    assert story.kinds == ["peer_refused"]
+    story.say(10.1, "n1", "cluster.successor.met", old="c0", new="c1", url="http://n2:7380")
+    story.say(11, "n1", "peer.link.refused", "n2", code="stopped")
+    assert story.kinds == ["cluster_met"]
+    assert "made cluster c1 to replace cluster c0. The two met at http://n2:7380. n2 stopped" in story.text
+
+
+def test_a_cluster_and_its_successor_are_not_healthy_side_by_side() -> None:
+    clusters = {"a:1": 0x77, "b:1": restored_id(0x77, 0), "c:1": 0x77, "d:1": 0}
+    assert "a:1, c:1 of cluster 77; b:1 of cluster 100000077. One was recovered" in why_mixed(clusters)
+    assert why_mixed({"a:1": 0x77, "d:1": 0}) == ""
+    health = _beside(Health("a:1", True, 0.0, "", 0x77), clusters.values())
+    assert (health.is_healthy, health.error) == (False, "its cluster 77 runs beside 100000077")

@@ -1,0 +1,15 @@
+"""S49: of a cluster and its successor, exactly one serves, whatever the order of starts, cuts and choices."""
+
+from __future__ import annotations
+
+import pytest
+
+from simulators.nodes.successors import STORIES, run_successors
+
+SEEDS = [*range(len(STORIES)), *(pytest.param(seed, marks=pytest.mark.sim) for seed in range(3000, 3050))]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", SEEDS)
+def test_story(seed: int) -> None:
+    assert run_successors(seed).found == []
