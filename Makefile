@@ -45,7 +45,7 @@ test-nightly: $(VENV)/.dev ## run the slow tests that CI leaves out (a quarter o
 
 test-all: test test-slow test-processes ui test-nightly ## run what CI runs, and then test-nightly
 
-release-check: ## install what the checks need, run all, and fail on a skip; STAGES="clients sim" runs some (four hours)
+release-check: ## install what the checks need, run all, and fail on a skip; STAGES="clients sim" runs some (hours)
 	@$(PYTHON) -m scripts.checks --release $(STAGES)
 
 ui: ## lint the web page, and test it in Chromium against three real nodes (a minute)
