@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
+from attrs import evolve
+
 from coord.observe.explain.incident import Incident
 from simulators.explain.truth import DOWN, NETWORK, Fact, Truth
 
@@ -58,9 +60,17 @@ def facts_behind(incident: Incident, truth: Truth) -> list[Fact]:
     return [one for one in facts if node in (None, *one.members) or not one.members]
 
 
+def _parts(incident: Incident) -> list[Incident]:
+    return [evolve(incident, began_s=one[0], ended_s=one[1]) for one in incident.intervals] or [incident]
+
+
 def facts_named(incident: Incident, truth: Truth) -> Iterator[Fact]:
-    """Yield the facts that a true incident names. One about a replaced disk includes the restart on it."""
-    for fact in facts_behind(incident, truth):
+    """Yield the facts that a true incident names. One about a replaced disk includes the restart on it.
+
+    One about links names only what happened in its intervals. Stalls and slow syncs between those are counted.
+    """
+    parts = _parts(incident) if MEANS.get(incident.kind) == NETWORK else [incident]
+    for fact in (fact for part in parts for fact in facts_behind(part, truth)):
         yield fact
         if incident.kind in ("disk_rollback", "disk_lost"):
             yield from truth.find(DOWN, incident.node, fact.began_s, fact.began_s)
@@ -80,10 +90,22 @@ def untruths(incident: Incident, truth: Truth, logs_end_s: float) -> Iterator[st
             yield "it was over"
     elif not (facts := facts_behind(incident, truth)):
         yield "no such fault"
+    elif not all(_has_held(part, truth) for part in _parts(incident)):
+        yield "not in each of its intervals"
     elif is_lasting and max(one.ended_s for one in facts) < logs_end_s - _OVER_S:
         yield "it was over"
     elif incident.kind in ("partition", "one_way_link"):
         yield from _false_links(incident, truth)
+
+
+def _has_held(part: Incident, truth: Truth) -> bool:
+    """A member that tells its own pause knows its length. Other faults show for longer than they last."""
+    facts = facts_behind(part, truth)
+    if part.kind != "member_paused" or all(line["node"] != part.node for line in part.evidence):
+        return bool(facts)
+    until_s = inf if part.ended_s is None else part.ended_s
+    paused_s = sum(min(one.ended_s, until_s) - max(one.began_s, part.began_s) for one in facts)
+    return bool(facts) and paused_s > until_s - part.began_s - _PAUSE_ERROR_S
 
 
 def _longest_gap_s(truth: Truth, since_s: float, until_s: float) -> float:
@@ -91,8 +113,10 @@ def _longest_gap_s(truth: Truth, since_s: float, until_s: float) -> float:
 
 
 def _false_pauses(incident: Incident, truth: Truth) -> Iterator[str]:
-    for said in re.findall(r"Writes paused for (?:at least )?([\d.]+) s", incident.summary):
-        gap_s = _longest_gap_s(truth, incident.began_s, (incident.ended_s or inf) + float(said))
+    for said in re.findall(r"(?:Writes paused|no leader answered) for (?:at least )?([\d.]+) s", incident.summary):
+        gap_s = _longest_gap_s(
+            truth, incident.began_s - _LATE_S * (incident.kind == "lock_lost"), (incident.ended_s or inf) + float(said)
+        )
         if float(said) > gap_s + _PAUSE_ERROR_S:
             yield f"writes paused for only {gap_s:.1f} s"
 
@@ -105,10 +129,11 @@ def _false_links(incident: Incident, truth: Truth) -> Iterator[str]:
         yield f"the links of {min(spared)} were whole"
     elif incident.kind == "one_way_link":
         senders, receivers = map(_names, sentence.split(" did not reach "))
-        if not any(
-            _is_one_way(one, facts) for one in facts if one.members[0] in senders and one.members[1] in receivers
-        ):
-            yield "not that direction alone"
+        links = [one for one in facts if one.members[0] in senders and one.members[1] in receivers]
+        for part in _parts(incident):
+            during = (one for one in links if one.overlaps(part.began_s - _LATE_S, part.ended_s or inf))
+            if not any(_is_one_way(one, facts) for one in during):
+                yield "not that direction alone"
 
 
 def _is_one_way(link: Fact, facts: list[Fact]) -> bool:

@@ -102,7 +102,11 @@ def _why_invented(incident: Incident, reading: Reading) -> str:
     cluster = int(incident.cluster or "0", 16)
     reasons = []
     for truth, by_s in [one for one in reading.truths if cluster and cluster in one[0].clusters] or reading.truths:
-        moved = evolve(incident, began_s=incident.began_s - by_s, ended_s=incident.ended_s and incident.ended_s - by_s)
+        (began_s, ended_s), *intervals = (
+            (began_s - by_s, ended_s and ended_s - by_s)
+            for began_s, ended_s in ((incident.began_s, incident.ended_s), *incident.intervals)
+        )
+        moved = evolve(incident, began_s=began_s, ended_s=ended_s, intervals=tuple(intervals))
         reasons.append(next(untruths(moved, truth, _logs_end_s(incident, reading) - by_s), ""))
     return reasons[0] if all(reasons) else ""
 

@@ -16,6 +16,7 @@ import trio
 
 from coord.errors import ApiError
 from coord.node.node import Node
+from coord.observe.event_spec import LONG_STALL_QUIET_S
 from coord.protocol.ops import Op
 from coord.testing.checks.history import History, WatchRecord
 from coord.testing.cluster import Cluster, State, open_cluster
@@ -37,9 +38,9 @@ from simulators.nodes.restores import back_up
 from simulators.nodes.workload import Workload
 
 
-def play(seed: int) -> Run:
-    """Play a seed. Every seventh ends with a lasting fault."""
-    plan = Plan.of(seed) if seed % 7 else Plan.degraded(seed, tuple(_LASTING)[seed // 7 % len(_LASTING)])
+def play(seed: int, fault: str = "") -> Run:
+    """Play a seed. Every seventh ends with a lasting fault, which `fault` may name."""
+    plan = Plan.of(seed) if seed % 7 else Plan.degraded(seed, fault or tuple(_LASTING)[seed // 7 % len(_LASTING)])
     # With so few writes, members would never need a snapshot.
     plan.options["catch_up_entries"] //= 4
     recorder = Recorder()
@@ -175,7 +176,30 @@ async def _expired_certificate(run: Degradation) -> None:
         run.cluster.trace("certificate renewed", member=victim)
 
 
+async def _flapping_link(run: Degradation) -> None:
+    """Each cut is long enough to end the link."""
+    victim, other = run.victims[0], run.randomness.choice([one for one in run.cluster.names if one not in run.victims])
+    for _ in range(4):
+        run.cluster.cut(victim, other)
+        run.cluster.cut(other, victim)
+        await trio.sleep(run.randomness.uniform(4, 6))
+        run.cluster.heal()
+        await trio.sleep(run.randomness.uniform(2, 5))
+
+
+async def _repeated_stalls(run: Degradation) -> None:
+    while await run.goes_on_after(1, 3):
+        for name in run.victims:
+            run.cluster.pause(name)
+        await trio.sleep(run.randomness.uniform(1, 1.5))
+        for name in run.victims:
+            run.cluster.resume(name)
+    await trio.sleep(LONG_STALL_QUIET_S)
+
+
 # Bulk writes are a fault only for clients that wait for a lock.
 _LASTING: Final = {name: fault for name, fault in LASTING_FAULTS.items() if name != "bulk writes"} | {
-    "expired certificate": LastingFault(_expired_certificate, lambda members: members[:1])
+    "expired certificate": LastingFault(_expired_certificate, lambda members: members[:1]),
+    "flapping link": LastingFault(_flapping_link, lambda members: members[:1]),
+    "repeated stalls": LastingFault(_repeated_stalls, lambda members: members[: 1 + len(members) // 2]),
 }

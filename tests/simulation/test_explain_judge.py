@@ -12,7 +12,7 @@ from coord.observe.explain import explainer
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Finding
 from simulators.explain import sim
-from simulators.explain.claims import untruths
+from simulators.explain.claims import facts_named, untruths
 from simulators.explain.damage import DAMAGES
 from simulators.explain.effects import faults_with_effect
 from simulators.explain.judge import judge
@@ -59,6 +59,27 @@ ACTIONS = [
 def test_a_claim_needs_its_fact(kind: str, node: str | None, at_s: float, summary: str, why: str) -> None:
     incident = Incident(kind, node, at_s, at_s + 2, summary, "", ())
     assert next(untruths(incident, Truth(ACTIONS), 60), "") == why
+
+
+@pytest.mark.parametrize(
+    ("kind", "summary", "intervals", "why"),
+    [
+        ("partition", "n2 and n3.", [(20, 25), (30, 35)], ""),
+        ("partition", "n2 and n3.", [(20, 25), (27, 28), (30, 35)], "not in each of its intervals"),
+        ("one_way_link", "Messages from n2 did not reach n3.", [(20, 25), (30, 35)], "not that direction alone"),
+        ("member_paused", "", [(50, 53)], ""),
+        ("member_paused", "", [(45, 53)], "not in each of its intervals"),
+        ("lock_lost", "No: no leader answered for 9.0 s.", [(9, 20)], "writes paused for only 2.0 s"),
+    ],
+)
+def test_a_claim_must_hold_in_each_interval(kind: str, summary: str, intervals: list, why: str) -> None:
+    incident = Incident(kind, "n3", intervals[0][0], intervals[-1][1], summary, "", ({"node": "n3"},), "", intervals)
+    assert next(untruths(incident, Truth(ACTIONS), 60), "") == why
+
+
+def test_a_cut_between_the_intervals_of_an_incident_is_not_named() -> None:
+    incident = Incident("partition", None, 20, 45, "n2 and n3.", "", (), intervals=((20, 25), (40, 45)))
+    assert [fact.began_s for fact in facts_named(incident, Truth(ACTIONS))] == [20]
 
 
 def test_only_faults_with_an_effect_must_be_named() -> None:
@@ -110,6 +131,17 @@ def test_a_few_seeds_invent_nothing() -> None:
     assert verdict.invented == []
     assert verdict.faults.total() >= 10
     assert verdict.share_named >= 0.7
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("fault", "words"), [("flapping link", "MTU"), ("repeated stalls", "It stalled")])
+def test_a_fault_that_repeats_is_one_incident_and_invents_nothing(fault: str, words: str) -> None:
+    run, reader = play(7, fault), explainer.Explainer()
+    for lines in run.logs.values():
+        for line in lines:
+            reader.feed(line)
+    assert any(words in one.summary + one.advice and len(one.intervals) > 1 for one in reader.incidents())
+    assert judge(run).invented == []
 
 
 @pytest.mark.slow

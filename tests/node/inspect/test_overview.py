@@ -125,7 +125,21 @@ def test_members_of_an_older_release_count_and_may_lead() -> None:
     health = judge("n3", members, configuration, ())
     assert (health.may_fail, health.members[1].role) == (1, "leader")
     members[2] = Heard(3, "n3", True, report(leader=0))
-    assert judge("n3", members, configuration, ()).summary == "No leader: an election is under way"
+    assert judge("n3", members, configuration, ()).summary == "No leader: n3 hears none"
+
+
+@pytest.mark.parametrize(
+    ("roles", "why"),
+    [
+        (("candidate", "follower"), "an election is under way"),
+        (("follower", "follower"), "n1 hears none"),
+        (("candidate", None), "n1 hears none"),
+    ],
+)
+def test_an_election_needs_a_candidate_and_a_quorum_without_a_leader(roles, why) -> None:
+    reports = [role and report(leader=0)._replace(role=role) for role in (*roles, None)]
+    members = [Heard(one, f"n{one}", True, told) for one, told in enumerate(reports, 1)]
+    assert judge("n1", members, Configuration(frozenset((1, 2, 3))), ()).summary == f"No leader: {why}"
 
 
 def test_samples_are_bounded_and_a_sync_that_hangs_shows_at_once() -> None:

@@ -10,6 +10,7 @@ from attrs import define, field
 from coord.node.members.apply_lag import Progress
 from coord.node.members.readiness import Readiness
 from coord.observe.log import RecordingLog
+from coord.types import Role
 from tests.node.fake_context import fake_context
 
 
@@ -24,11 +25,12 @@ class Rig:
     now: float = 50.0
     log: RecordingLog = field(factory=RecordingLog)
     reported: list[str] = field(factory=list)
+    raft: SimpleNamespace = field(factory=lambda: SimpleNamespace(term=3, role=Role.FOLLOWER))
     readiness: Readiness = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.readiness = Readiness(
-            fake_context(clock=lambda: self.now, log=self.log),
+            fake_context(clock=lambda: self.now, log=self.log, raft=self.raft),
             name="n1",
             leader_id=lambda: self.leader,
             others=lambda: self.others,
@@ -53,12 +55,31 @@ class Rig:
 def test_the_no_quorum_error_names_the_missing_members() -> None:
     rig = Rig()
     assert rig.readiness.no_leader().text == "etcdserver: no leader: n1 waits for n2, n3"
-    rig.linked = {2}
+    rig.linked, rig.raft.role = {2}, Role.CANDIDATE
     assert rig.readiness.no_leader().text == "etcdserver: no leader: an election is under way, n1 does not reach n3"
     rig.linked = {2, 3}
     assert rig.readiness.no_leader().text == "etcdserver: no leader: an election is under way"
     rig.others = {}
     assert rig.readiness.no_leader().text == "etcdserver: no leader: an election is under way"
+
+
+def test_only_a_new_term_without_a_leader_is_called_an_election() -> None:
+    def why() -> str:
+        return rig.readiness.no_leader().text.removeprefix("etcdserver: no leader: ")
+
+    rig = Rig(linked={2})
+    rig.raft.role = Role.PRE_CANDIDATE
+    assert why() == "n1 hears none, and does not reach n3"
+    rig.linked, rig.raft.term = {2, 3}, 4
+    assert why() == "an election is under way"
+    rig.tick(1.9)
+    assert why() == "an election is under way"
+    rig.tick(0.3)
+    assert why() == "n1 hears none, though it reaches all voters"
+    rig.leader, rig.raft.term = 2, 5
+    rig.tick(0.1)
+    rig.leader = 0
+    assert why() == "n1 hears none, though it reaches all voters"
 
 
 def test_two_of_four_are_no_quorum_and_an_unnamed_member_is_shown_by_id() -> None:

@@ -126,7 +126,17 @@ def test_the_command_prints_incidents_and_counts(tmp_path: Path, capsys: pytest.
     out, err = run("-w", "json")
     assert list(json.loads(out)) == ["unseen", "incidents", "changes", "warnings", "now"]
     incidents = json.loads(out)["incidents"]
-    assert list(incidents[0]) == ["kind", "node", "began", "ended", "summary", "advice", "evidence", "cluster"]
+    assert list(incidents[0]) == [
+        "kind",
+        "node",
+        "began",
+        "ended",
+        "summary",
+        "advice",
+        "evidence",
+        "cluster",
+        "intervals",
+    ]
     assert "Skipped 1 foreign line." in err
     out, _ = run("--verbose")
     assert out.startswith("There is no log of")
@@ -136,3 +146,24 @@ def test_the_command_prints_incidents_and_counts(tmp_path: Path, capsys: pytest.
     assert "No incidents match --until." in run("--until", "2020-01-01T00:00:00Z")[0]
     assert "No incidents match --lock." in run("--lock", "report")[0]
     assert main(["explain", str(tmp_path / "absent")]) == 1
+
+
+def test_common_warnings_are_one_line_and_all_else_is_told(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    logged = [
+        {"event": "log.condition.ended", "condition": "wal.sync.slow", "ms": 130, "count": 4},
+        {"event": "http.check.failed", "reason": "not now"},
+        {"event": "peer.task.failed", "error": "KeyError: 7"},
+        {"event": "backup.file.failed", "error": "read-only file system"},
+    ]
+    log = tmp_path / "log"
+    log.write_text("".join(json.dumps({"ts": "2027-01-15T08:00:00Z", "node": "n1", **one}) + "\n" for one in logged))
+
+    def run(*flags: str) -> str:
+        assert main(["explain", str(log), *flags]) == 0
+        return capsys.readouterr().out
+
+    short = run()
+    assert "\nWarnings: http.check.failed, wal.sync.slow. --verbose shows them.\n" in short
+    assert [text in short for text in ("KeyError: 7", "read-only file system", "not now")] == [True, True, False]
+    assert "n1 logged http.check.failed 1 time (reason: not now)" in run("-v")
+    assert len(json.loads(run("-w", "json"))["warnings"]) == 2

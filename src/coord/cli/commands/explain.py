@@ -25,7 +25,7 @@ from coord.printable import printable
 from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments
 from coord.tools.logs.files import STANDARD_INPUT, read_logs
 from coord.tools.logs.lines import LineReader
-from coord.tools.logs.text import report
+from coord.tools.logs.text import folded, report
 
 _PIPE_WAIT_S: Final = 2.0
 """A script may leave standard input open, and never write to it."""
@@ -49,8 +49,12 @@ def _explain(line: Parsed, settings: Settings) -> None:
     paragraphs = partial(report, width=width, has_evidence=line.on("verbose"))
     lines = [*map(printable, unseen), ""] if unseen else []
     lines += list(paragraphs(incidents)) or [_nothing(line, reader, explainer, bool(unseen)), ""]
-    for title, found in (("Changes:", explainer.changes), ("Warnings:", explainer.warnings)):
-        lines += [title, *paragraphs(found)] if found else []
+    if explainer.changes:
+        lines += ["Changes:", *paragraphs(explainer.changes)]
+    if explainer.warnings:
+        lines += (
+            ["Warnings:", *paragraphs(explainer.warnings)] if line.on("verbose") else folded(explainer.warnings, width)
+        )
     show(text_lines([*lines, *map(printable, notes)]))
 
 
@@ -145,7 +149,8 @@ explain = Command(
     text="""
     Say what went wrong in a cluster and why, with the cost and the next step.
 
-    The report begins with what the logs do not cover. Incidents follow, then planned changes, then other warnings.
+    The report begins with what the logs do not cover. Incidents follow, then planned changes. One line names
+    the warnings that healthy clusters log too.
 
     Without a FILE, it asks all nodes for their recent events, and how they are now. That needs no quorum, but with
     authentication the role root. A node forgets its events when it restarts.
@@ -162,7 +167,7 @@ explain = Command(
     journalctl -u coord | coord explain -
     """,
     flags=(
-        Flag("verbose", "Show the evidence, with a lane for each node.", short="v"),
+        Flag("verbose", "Show each warning, and the evidence with a lane for each node.", short="v"),
         Flag("since", f"Leave out incidents that ended before this time: {TIME_EXAMPLES}.", "", _time_value, "TIME"),
         Flag("until", "Leave out incidents that began after this time.", "", _time_value, "TIME"),
         Flag("lock", "Show only how this lock was lost.", "", text_value, "NAME"),

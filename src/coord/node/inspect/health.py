@@ -76,7 +76,11 @@ def judge(own_name: str, members: Sequence[Heard], configuration: Configuration,
         voters = configuration.all_voters
         state, summary = UNAVAILABLE, f"No quorum: {own_name} reaches {len(reached & voters)} of {len(voters)} voters"
     elif not leader:
-        state, summary = UNAVAILABLE, "No leader: an election is under way"
+        # Members that give no report may have a leader, and then a candidate's pre-vote elects nobody.
+        has_candidate = any(report.role == "candidate" for report in reports.values())
+        is_electing = has_candidate and _spare(configuration, set(reports)) >= 0
+        why = "an election is under way" if is_electing else f"{own_name} hears none"
+        state, summary = UNAVAILABLE, f"No leader: {why}"
     elif may_fail < 0 or "CORRUPT" in alarms:
         state, summary = UNAVAILABLE, f"Unavailable: {', '.join(troubles)}"
     elif troubles:

@@ -7,6 +7,7 @@ is not ready. If that lasts, it is suspended: it sends its clients to other memb
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from math import inf
 
 from attrs import define, field
 
@@ -16,6 +17,7 @@ from coord.node.context import Part
 from coord.node.members.apply_lag import ApplyLag, Progress
 from coord.node.storage.disk_health import DiskHealth
 from coord.reasons import Reason, ReasonCode
+from coord.types import Role
 
 _REPEAT_S = 1.0
 """The log counts a missing leader this often."""
@@ -56,6 +58,9 @@ class Readiness(Part):
     _unconfirmed_s: float = 0.0
     """For how long since then this member has run and known a leader."""
     _ticked_at: float = 0.0
+    _term: int = 0
+    _election_ends_at: float = -inf
+    """When the election of `_term` has found a leader, or its candidate has given up at the latest."""
     _lag: ApplyLag = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -66,6 +71,7 @@ class Readiness(Part):
     def start(self) -> None:
         """Start to count the time."""
         self._confirmed_at = self._ticked_at = self.clock()
+        self._term = self.raft.term
 
     @property
     def _round_interval_s(self) -> float:
@@ -147,7 +153,11 @@ class Readiness(Part):
         if reached and (unheard := self.why_unheard()):
             return unheard
         if not missing:
-            return "an election is under way"
+            return (
+                "an election is under way"
+                if self._is_electing
+                else f"{self.name} hears none, though it reaches all voters"
+            )
         names = ", ".join(missing)
         rolled_back = reached.intersection(self.rolled_back())
         quorum = (len(others) + 1) // 2 + 1
@@ -159,7 +169,15 @@ class Readiness(Part):
             return f"{self.name} waits for {names}: {without} counts in no quorum, {why}"
         if self.is_outdated():
             return f"{self.name} waits for {names}: committed entries are missing here"
-        return f"an election is under way, {self.name} does not reach {names}"
+        if self._is_electing:
+            return f"an election is under way, {self.name} does not reach {names}"
+        return f"{self.name} hears none, and does not reach {names}"
+
+    @property
+    def _is_electing(self) -> bool:
+        """Only a new term shows an election. A member that asks for pre-votes may be the only one without a leader."""
+        is_new_term = self.raft.term != self._term or self.clock() < self._election_ends_at
+        return is_new_term or self.raft.role is Role.CANDIDATE
 
     def _why_unconfirmed(self) -> str:
         missing = self.missing()
@@ -186,8 +204,10 @@ class Readiness(Part):
         # S11: a member that stalled has had no chance to ask.
         passed_s, self._ticked_at = min(now - self._ticked_at, self.tick_gap_s_max), now
         self._lag.tick(passed_s, self.progress())
+        if self.raft.term != self._term:
+            self._term, self._election_ends_at = self.raft.term, now + 2 * self.election_s
         if self.leader_id():
-            self._leaderless_since = None
+            self._leaderless_since, self._election_ends_at = None, -inf
             self._unconfirmed_s += passed_s
             if now - self._confirmed_at >= self._round_interval_s:
                 self.start_read_index()

@@ -94,7 +94,7 @@ def counted(count: int, noun: str) -> str:
 
 def span(seconds: float) -> str:
     """Return a duration for a sentence."""
-    if seconds < 1:
+    if round(seconds, 3) < 1:
         return f"{max(seconds, 0.001) * 1000:.0f} ms"
     if seconds < 120:
         return f"{seconds:.1f} s"

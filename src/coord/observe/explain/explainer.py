@@ -21,6 +21,7 @@ from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.old_texts import translated
 from coord.observe.explain.present import Present, present_faults
+from coord.observe.explain.repeats import with_repeats_joined
 from coord.observe.explain.rules import (
     alarms,
     changes,
@@ -164,7 +165,7 @@ class Explainer:
             logs = yield from self._apply(rules, name, cluster)
             if rules is RULES:
                 self.unseen += [label + text for text in logs.unseen()]
-            for finding in self._wanted(logs, label):
+            for finding in with_repeats_joined(logs, self._wanted(logs, label)):
                 incident = incident_of(logs, finding, self.present.get(name))
                 found = self.changes if finding.is_change else self.warnings if finding.is_minor else incidents
                 found.append(evolve(incident, summary=label + incident.summary))

@@ -8,10 +8,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from heapq import merge
 from math import inf
 from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 from attrs import define, field
 
+from coord.observe.event_spec import LONG_STALL_S
+from coord.observe.events import CONDITIONS
 from coord.observe.explain.clusters import Cluster
 from coord.observe.explain.coverage import Coverage
 from coord.observe.explain.event import Event, listed, show_second
@@ -30,6 +32,24 @@ _DISMISSED: Final = ("local", ReasonCode.MEMBER_REMOVED)
 ENDS: Final = ("member_died", "member_restarted", "member_upgraded", "disk_rollback", "disk_lost")
 
 
+class Interval(NamedTuple):
+    """A time without a break."""
+
+    began_s: float
+    ended_s: float
+
+
+def joined(intervals: Iterable[Interval]) -> tuple[Interval, ...]:
+    """Return the intervals in order, with one for those that overlap."""
+    found: list[Interval] = []
+    for one in sorted(intervals):
+        if found and one.began_s <= found[-1].ended_s:
+            found[-1] = Interval(found[-1].began_s, max(found[-1].ended_s, one.ended_s))
+        else:
+            found.append(one)
+    return tuple(found)
+
+
 class RiskyAdvice(str):
     """Advice that can lose data. It is given only with a check, unless the present confirms its finding."""
 
@@ -39,6 +59,9 @@ class RiskyAdvice(str):
 @define(eq=False)
 class Finding:
     """What a rule has found. `ended_s` is infinite if the logs show no end.
+
+    It may hold at any time from `began_s` to `ended_s`, and is known to hold in its `intervals`. So it explains the
+    symptoms of that whole time, but only an interval measures an outage.
 
     It explains the symptoms that involve one of `members`. Those in `away` could not help to form a quorum.
     """
@@ -68,6 +91,22 @@ class Finding:
     """True for a quorum that is lost for good, unless dead members return."""
     is_change: bool = False
     is_minor: bool = False
+    links: frozenset[frozenset[str]] = frozenset()
+    """The pairs of members that did not hear each other."""
+    length: str = ""
+    """A sentence that follows `cause`."""
+    times: tuple[Interval, ...] = ()
+    """Only a fault that can repeat has these."""
+
+    @property
+    def intervals(self) -> tuple[Interval, ...]:
+        """The times in which it is known to hold. Repeats that a node has only counted are not among them."""
+        return self.times or (Interval(self.began_s, self.ended_s),)
+
+    @property
+    def is_repeated(self) -> bool:
+        """True if it had breaks."""
+        return len(self.times) > 1
 
 
 class Logs:
@@ -250,6 +289,27 @@ class Logs:
         """Return the time of the last event. If that begins a condition, return its end, or that of its process."""
         last = self._ends.get(run[-1], run[-1])
         return self.process_end(last.node, last.at_s) if last.line.get("began") is True else last.at_s
+
+    def intervals_of(self, run: list[Event]) -> tuple[Interval, ...]:
+        """Return the times that events tell: each stall or sync, and all of any other condition."""
+        return joined(map(self._interval_of, run))
+
+    def _interval_of(self, event: Event) -> Interval:
+        condition = CONDITIONS.get(event.name)
+        if condition is None or not condition.is_timed:
+            return Interval(event.at_s - event.seconds(), self.end_of([event]))
+        took_s, others = event.seconds(), event.number("count") - 2
+        if event.is_end and others >= 0:
+            # It has the time of the last repeat, and the length of the longest. The sum limits how short the last was.
+            least_s = LONG_STALL_S if condition.is_stall and took_s >= LONG_STALL_S else 0
+            first_s = (self.start_of(event) or event).seconds()
+            took_s = min(took_s, max(least_s, event.seconds("total_ms") - first_s - others * took_s))
+        return Interval(event.at_s - took_s, event.at_s)
+
+    def may_last_until_s(self, finding: Finding) -> float:
+        """Return the end of a finding. Further stalls are only counted, until their condition ends."""
+        stalls = finding.events if finding.kind == "member_paused" else ()
+        return max([finding.ended_s, *(self.end_of([one]) for one in stalls)])
 
     def causes(self, members: Iterable[str], at_s: float) -> list[Finding]:
         """Return the findings that explain a symptom of one of these members at this time, the latest first."""

@@ -37,13 +37,18 @@ def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
             advice = RiskyAdvice(f"{advice} {_RECOVER}")
     elif ended_s == inf and finding.lasting:
         state = _UNKNOWN_END
-    summary = " ".join(filter(None, [finding.cause, state, *_costs(logs, finding)]))
+    summary = " ".join(filter(None, [finding.cause, finding.length, state, *_costs(logs, finding)]))
     is_risky = isinstance(advice, RiskyAdvice) or _quotes_risky_advice(finding, f"{summary} {advice}")
     if state == _UNKNOWN_END or (is_risky and not holds):
         advice = f"{_CHECK} {advice}"
-    began_s, lines = max(finding.began_s, 0), evidence(logs, finding.events + finding.elections)
-    ended = None if ended_s == inf else max(ended_s, began_s)
-    return Incident(finding.kind, finding.node, began_s, ended, summary, advice.strip(), lines, logs.cluster)
+    lines = evidence(logs, finding.events + finding.elections)
+    intervals = tuple(_interval(one.began_s, min(one.ended_s, ended_s)) for one in finding.intervals)
+    whole = _interval(finding.began_s, ended_s)
+    return Incident(finding.kind, finding.node, *whole, summary, advice.strip(), lines, logs.cluster, intervals)
+
+
+def _interval(began_s: float, ended_s: float) -> tuple[float, float | None]:
+    return max(began_s, 0), None if ended_s == inf else max(ended_s, began_s, 0)
 
 
 def _quotes_risky_advice(finding: Finding, said: str) -> bool:
@@ -61,7 +66,11 @@ def _costs(logs: Logs, finding: Finding) -> list[str]:
         return [finding.costs[0], f"The leader changed {len(finding.costs)} times in all."]
     if finding.costs or not finding.away or not finding.kind.startswith(("member_", "partition", "one_way")):
         return finding.costs
-    began_s, ended_s = finding.began_s, finding.ended_s
+    said = {_without_new_leader(logs, finding, *one) for one in finding.intervals}
+    return list(said) if len(said) == 1 else []
+
+
+def _without_new_leader(logs: Logs, finding: Finding, began_s: float, ended_s: float) -> str:
     since_s = began_s - (finding.kind == "member_restarted")  # a leader hands over in the second before it stops
     witnesses = [one for one in logs.voters(began_s) - finding.away if logs.coverage.is_whole(one, since_s, ended_s)]
     # The log of a member that died is whole too, but shows nothing of the time until its next start.
@@ -72,10 +81,10 @@ def _costs(logs: Logs, finding: Finding) -> list[str]:
     ]
     is_leaderless = any(one.kind == "quorum_lost" for one in logs.causes(finding.members, began_s))
     if is_leaderless or finding.is_unwitnessed or not witnesses:
-        return []
+        return ""
     near = logs.named("raft.leader.lost", "raft.leader.found", "raft.election.won", "raft.quorum.lost",
                       since_s=began_s, until_s=min(began_s + 5, ended_s))  # fmt: skip
     news = [one.name for one in near if one.node in witnesses]
     if not news:
-        return ["The leader did not change."]
-    return ["No new leader is known."] if ended_s == inf and set(news) == {"raft.leader.lost"} else []
+        return "The leader did not change."
+    return "No new leader is known." if ended_s == inf and set(news) == {"raft.leader.lost"} else ""

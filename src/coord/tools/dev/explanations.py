@@ -46,7 +46,9 @@ class Explanations:
         counts: Counter[_Wording] = Counter()
         found = {}
         for incident in self.explainer.incidents():
-            if incident.ended_s is None or incident.ended_s >= self._since_s:
+            # The lines of these two kinds are on the screen already.
+            is_raw = incident.kind in ("warning", "error")
+            if not is_raw and (incident.ended_s is None or incident.ended_s >= self._since_s):
                 wording = (incident.kind, incident.node, _NUMBER.sub("", incident.summary))
                 counts[wording] += 1
                 found[wording, counts[wording]] = incident

@@ -22,7 +22,17 @@ WIDTH_DEFAULT: Final = 120
 
 def paragraph(incident: Incident, width: int | None = None, zone: tzinfo | None = None) -> list[str]:
     """Return the time, the summary and the advice. Without a `width` they are one line, which suits `grep`."""
-    text = printable(f"{_moment(incident.began_s, zone):%H:%M:%S} {incident.summary} {incident.advice}").rstrip()
+    return _wrapped(f"{_moment(incident.began_s, zone):%H:%M:%S} {incident.summary} {incident.advice}", width)
+
+
+def folded(warnings: Sequence[Incident], width: int | None) -> list[str]:
+    """Return one sentence that names the events of all warnings."""
+    names = {str(line.get("condition", line["event"])) for one in warnings for line in one.evidence}
+    return _wrapped(f"Warnings: {', '.join(sorted(names))}. --verbose shows them.", width)
+
+
+def _wrapped(text: str, width: int | None) -> list[str]:
+    text = printable(text).rstrip()
     if width is None:
         return [text]
     return textwrap.wrap(text, width, subsequent_indent=_INDENT, break_long_words=False, break_on_hyphens=False)

@@ -1,7 +1,7 @@
 // What `coord explain` finds: a time line with a lane for each node, and each incident with its evidence.
 
 import { h } from "../page/dom.js";
-import { clock, count, duration, printable } from "../page/format.js";
+import { clock, count, printable } from "../page/format.js";
 import { live } from "../page/live.js";
 import { incidents, memberPages } from "../page/methods.js";
 import { badge, card, loaded, notice, silentMembers, state, table, time } from "../page/parts.js";
@@ -22,7 +22,7 @@ export function incidentsView(route) {
         : [card("Time line", found.more ? `the newest ${all.length}` : count(all.length, "incident"), timeLine(all, members, source.timeMs, route.show)),
           card("Incidents", "newest first", h("ol.incidents", all.toReversed().map((one) => entry(one, one.id === route.show))))],
       others("Changes", found.changes),
-      others("Warnings", found.warnings),
+      route.warnings ? others("Warnings", found.warnings) : folded(found.warnings),
     ];
   });
 }
@@ -30,6 +30,11 @@ export function incidentsView(route) {
 function others(title, rows) {
   return rows.length > 0 && card(title, "newest first",
     rows.toReversed().map((one) => h("p", time(one.beganMs), " ", printable(one.summary), " ", h("span.muted", printable(one.advice)))));
+}
+
+function folded(warnings) {
+  return warnings.length > 0 && card("Warnings", "",
+    h("p", `${count(warnings.length, "warning")} that healthy clusters log too. `, h("a", { href: linkWith({ warnings: "all" }) }, "Show the warnings")));
 }
 
 function timeLine(all, members, nowMs, shown) {
@@ -57,7 +62,7 @@ function entry(one, isShown) {
   return h("li", { key: one.id },
     h("p.head", h("span.count", one.number), time(one.beganMs), h("strong", printable(one.kind).replaceAll("_", " ")),
       one.node && badge(printable(one.node)),
-      one.endedMs === null ? badge("goes on", "bad") : one.endedMs > one.beganMs && h("span.muted", `lasted ${duration(one.endedMs - one.beganMs)}`)),
+      one.endedMs === null ? badge("goes on", "bad") : one.endedMs > one.beganMs && h("span.muted", `until ${clock(one.endedMs)}`)),
     h("p", printable(one.summary)),
     h("p.muted", printable(one.advice), " ",
       one.evidence.length > 0 && h("a", { href: linkWith({ show: isShown ? "" : one.id }), "aria-expanded": isShown }, isShown ? "Hide the evidence" : "Show the evidence")),

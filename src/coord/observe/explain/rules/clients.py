@@ -7,12 +7,14 @@ from typing import Final
 
 from coord.observe.event_spec import LIST_ITEMS_SHOWN
 from coord.observe.explain.event import STARTED, Event, listed, span
-from coord.observe.explain.logs import Finding, Logs, runs
-from coord.observe.explain.rules.outages import LEADER_KNOWN
+from coord.observe.explain.logs import Finding, Interval, Logs, runs
+from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S
 from coord.reasons import ReasonCode
 
 EXPIRIES: Final = ("lease.holder.expired", "lease.mass.expired")
 AUDITED: Final = "client.change.made"
+_ELECTION_S: Final = 5.0
+"""A new leader may come so long after the end of a fault."""
 
 
 def _who(event: Event) -> list[str]:
@@ -45,19 +47,20 @@ def _locks(run: list[Event]) -> str:
     return f"the {'locks' if len(set(locks)) > 1 else 'lock'} {listed(locks)}"
 
 
-def _outage_s(logs: Logs, fault: Finding, expiry: Event) -> float:
-    """Return for how long a fault kept every leader from renewing the lease."""
-    since_s = expiry.at_s - expiry.seconds("silent_ms")
+def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> float:
+    """Return for how long one interval of a fault kept every leader from renewing the lease."""
+    since_s, (began_s, ended_s) = expiry.at_s - expiry.seconds("silent_ms"), interval
     is_inherited = expiry.text("counted_from") != "renewal"
     # A renewal that has waited in a socket counts just after the fault. A later one shows that the client outlasted it.
-    if not is_inherited and since_s > fault.ended_s + 1:
+    if since_s > ended_s + (_ELECTION_S if is_inherited else 1):
         return 0
     if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
-        return min(fault.ended_s, expiry.at_s) - fault.began_s
+        return min(ended_s, expiry.at_s) - began_s
     terms = {one.term for one in fault.events + fault.elections if one.name in LEADER_KNOWN}
     if is_inherited and expiry.term in terms:
-        return since_s - fault.began_s
-    return expiry.seconds("stalled_ms") if expiry.node in fault.away else 0
+        return (min(since_s, ended_s + TIMEOUT_S) if fault.is_repeated else since_s) - began_s
+    # The leader tells the sum of its stalls.
+    return min(expiry.seconds("stalled_ms"), ended_s - began_s) if expiry.node in fault.away else 0
 
 
 def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
@@ -79,14 +82,24 @@ def lost_locks(logs: Logs) -> Iterator[Finding]:
         since_s = first.at_s - silent_s
         cause = f"{listed(name for event in run for name in _who(event))} lost {_locks(run)}: "
         cause += f"no renewal came for {span(silent_s)}."
-        faults = [one for one in logs.findings if one.away and one.began_s <= first.at_s and one.ended_s >= since_s - 5]
+        faults = [
+            one
+            for one in logs.findings
+            if one.away and one.began_s <= first.at_s and one.ended_s >= since_s - _ELECTION_S
+        ]
         # An outage does not count against a lease. But a client that reached no leader for so long has given up.
         half_s = (first.number("ttl_s") or silent_s) / 2
-        outages = [one for one in faults if one.began_s <= since_s + half_s and _outage_s(logs, one, first) >= half_s]
-        fault = next((one for one in outages if one.kind == "quorum_lost"), outages[0] if outages else None)
+        outages = [
+            (one, outage_s)
+            for one in faults
+            for interval in one.intervals
+            if interval.began_s <= since_s + half_s and (outage_s := _outage_s(logs, one, interval, first)) >= half_s
+        ]
+        fault, outage_s = min(outages, key=lambda one: one[0].kind != "quorum_lost", default=(None, 0.0))
+        away = {name for one in faults if one.ended_s >= since_s for name in one.away}
         advice = "Check that client for a crash, a pause or a lost network. A longer TTL outlasts short ones."
         if fault is not None:
-            cause += f" The cluster was away: no leader answered for {span(_outage_s(logs, fault, first))}."
+            cause += f" The cluster was away: no leader answered for {span(outage_s)}."
             advice = "Mend the cause of that outage. A longer TTL outlasts short ones."
         elif _follows_gap(logs, faults, first):
             cause += f" Cause unknown: {first.node} had just started, and no log shows for how long it was down."
@@ -95,8 +108,8 @@ def lost_locks(logs: Logs) -> Iterator[Finding]:
             first.node, since_s - 1, first.at_s
         ):
             cause += " Cause unknown: the leader had changed, and lines about that time are missing."
-        elif away := sorted({name for one in faults if one.ended_s >= since_s for name in one.away}):
-            cause += f" The cluster had a leader, so the client was away, or it reached only {listed(away)}."
+        elif away and logs.voters(since_s) - away:
+            cause += f" The cluster had a leader, so the client was away, or it reached only {listed(sorted(away))}."
         else:
             cause += " The cluster had a leader, so the client was away."
         node = fault.node if fault else None

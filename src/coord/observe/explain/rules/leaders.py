@@ -87,9 +87,11 @@ def _without_majority(logs: Logs) -> Iterator[tuple[float, float, list[Finding]]
 
 def _lost_quorum(logs: Logs, began_s: float, known_s: float, until_s: float, causes: list[Finding]) -> Finding:
     """There was no leader until `known_s` at least. The causes lasted until `until_s`."""
-    back = logs.named(*LEADER_KNOWN, since_s=known_s - PROMPT_S, until_s=max(known_s, until_s) + 10)[:1]
-    ended_s = back[0].at_s if back else max(known_s, until_s)
     causes = [one for one in causes if one.began_s < known_s and began_s < one.ended_s]
+    # Between the repeats of a cause, the same leader may have had its quorum again.
+    ended_s, election_s = (known_s, PROMPT_S) if any(one.is_repeated for one in causes) else (max(known_s, until_s), 10)
+    back = logs.named(*LEADER_KNOWN, since_s=known_s - PROMPT_S, until_s=ended_s + election_s)[:1]
+    ended_s = back[0].at_s if back else ended_s
     voters = logs.voters(began_s)
     away = sorted(voters.intersection(name for one in causes for name in one.away))
     cause = f"Without {listed(away)}, too few of the {len(voters)} voters could reach each other."

@@ -55,7 +55,7 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
         if first.name.startswith("raft.") and any(one.node == outage.sender and one.term for one in starts):
             return True
         # Members that both run hear each other within a second. So only a fault in that time explains a timeout.
-        return any(one.began_s <= first.at_s <= _may_last_until_s(logs, one) + TIMEOUT_S for one in causes)
+        return any(one.began_s <= first.at_s <= logs.may_last_until_s(one) + PROMPT_S + TIMEOUT_S for one in causes)
     # A link that breaks after a fault has ended is a new symptom.
     return any(outage.began_s <= one.ended_s + 0.5 for one in causes)
 
@@ -65,12 +65,6 @@ def _is_refused(logs: Logs, outage: Outage) -> bool:
     at_s, ends = outage.events[0].at_s, {outage.sender, outage.receiver}
     refusals = logs.named("peer.link.refused", since_s=at_s - 3_600, until_s=at_s + PROMPT_S)
     return any({one.node, logs.other(one)} == ends and logs.end_of([one]) >= outage.began_s for one in refusals)
-
-
-def _may_last_until_s(logs: Logs, fault: Finding) -> float:
-    """Further stalls are only counted, until their condition ends. And members need a moment to dial again."""
-    is_counted = fault.kind == "member_paused"
-    return max([fault.ended_s, *(logs.end_of([one]) for one in fault.events if is_counted)]) + PROMPT_S
 
 
 def broken_links(logs: Logs) -> Iterator[Finding]:
@@ -207,6 +201,10 @@ def _judge(logs: Logs, outages: list[Outage]) -> Iterator[Finding]:
         yield _cut(logs, proven)
 
 
+def _pairs(outages: list[Outage]) -> frozenset[frozenset[str]]:
+    return frozenset(frozenset((one.sender, one.receiver)) for one in outages)
+
+
 def _is_open(logs: Logs, symptom: Event) -> bool:
     return logs.coverage.is_whole(symptom.node, symptom.at_s, inf)
 
@@ -219,13 +217,13 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
     began_s = max(one.began_s for one in outages if one.began_s <= began_s + 1)
     events = [event for outage in outages for event in outage.events]
     down = {(one.sender, one.receiver) for one in outages}
-    pairs = {frozenset(link) for link in down}
+    pairs = _pairs(outages)
     involved = frozenset(name for pair in pairs for name in pair)
     is_timed = ended_s < inf and all(logs.is_unbroken(one.events) for one in seen)
-    lasted = f" It lasted {span(ended_s - began_s)}." if is_timed else ""
     found = partial(
-        Finding, began_s=began_s, ended_s=ended_s, events=events, members=involved, lasting="It still lasts."
-    )
+        Finding, began_s=began_s, ended_s=ended_s, events=events, members=involved, lasting="It still lasts.",
+        links=pairs, length=f"It lasted {span(ended_s - began_s)}." if is_timed else "",
+    )  # fmt: skip
     # What arrives after the first new link says nothing about the fault.
     healed_s = min([ended_s, *(one.at_s for one in events if is_link_up(one))])
     working = _working(logs, outages, began_s, healed_s)
@@ -236,7 +234,7 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
         cause = f"Messages from {listed(senders)} did not reach {listed(receivers)}, but the other direction worked."
         advice = f"Check the firewall and the routes from {listed(senders)} to {listed(receivers)}."
         away = frozenset({node} if node and len(pairs) > 1 else involved & set(receivers[:1]))
-        return found("one_way_link", node, cause=cause + lasted, advice=advice, away=away)
+        return found("one_way_link", node, cause=cause, advice=advice, away=away)
     # The smaller side is the one whose members have lost more of the others.
     losses = Counter(name for pair in pairs for name in pair)
     apart = sorted(name for name in involved if losses[name] == max(losses.values()))
@@ -246,7 +244,7 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
         cause = f"{listed(apart)} could not reach each other."
     advice = f"Check the network and the firewall between {listed([*apart, *rest])}."
     node, away = apart[0] if len(apart) == 1 else None, frozenset(apart if rest else apart[1:])
-    return found("partition", node, cause=cause + lasted, advice=advice, away=away)
+    return found("partition", node, cause=cause, advice=advice, away=away)
 
 
 def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
@@ -271,4 +269,8 @@ def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
         cause += "".join([f" A dial failed with: {one.text('error')}." for one in events if one.text("error")][:1])
         cause += f" Cause unknown: no line of {name} shows whether its process or the network failed."
     alone = frozenset({name})
-    return Finding(kind, name, began_s, ended_s, cause, advice, events, alone, alone, lasting="It still lasts.")
+    # A member that is not back may have died, and no series may hide that.
+    links = _pairs(outages) if kind == "unknown" and ended_s < inf else frozenset()
+    return Finding(
+        kind, name, began_s, ended_s, cause, advice, events, alone, alone, lasting="It still lasts.", links=links
+    )

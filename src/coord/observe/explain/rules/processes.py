@@ -227,22 +227,17 @@ def pauses(logs: Logs) -> Iterator[Finding]:
             event.text("cause") == "processor" for event in run
         ):
             continue
-        # The end of a condition repeats the longest stall, but has the time of the last one.
-        stalls = [event for event in run if not event.is_end] or run
-        name, longest = run[0].node, max(event.seconds() for event in run)
-        began_s = min(event.at_s - event.seconds() for event in stalls)
-        ended_s = run[-1].at_s
-        times = count_of([event for event in run if event.name == run[0].name])
-        cause = f"{name} did not run for {span(longest)}."
-        is_one = ended_s - began_s <= longest + 1
-        if not is_one:
-            cause += f" It stalled {times} times in {span(ended_s - began_s)}."
+        name, intervals = run[0].node, logs.intervals_of(run)
+        began_s, ended_s = intervals[0].began_s, intervals[-1].ended_s
+        cause = f"{name} did not run for {span(max(event.seconds() for event in run))}."
+        if len(intervals) > 1:
+            times = count_of([event for event in run if event.name == run[0].name])
+            cause += f" It stalled {max(times, len(intervals))} times in {span(ended_s - began_s)}."
         if any(event.line.get("was_stopped") is True for event in run):
             cause += " A signal had stopped its process."
         alone = frozenset({name})
-        yield Finding(
-            "member_paused", name, began_s, ended_s, cause, pause_advice(name), run, alone, alone, is_down=is_one
-        )
+        yield Finding("member_paused", name, began_s, ended_s, cause, pause_advice(name), run, alone, alone,
+                      is_down=len(intervals) == 1, times=intervals)  # fmt: skip
 
 
 def pause_advice(name: str) -> str:

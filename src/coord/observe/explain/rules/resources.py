@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
+from itertools import pairwise
 from math import inf
 from typing import Final
 
 from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
 from coord.observe.explain.event import Event, listed, span
-from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.logs import Finding, Interval, Logs, count_of, runs
 from coord.observe.explain.rules.downtimes import STALLS
 from coord.reasons import ReasonCode
 
@@ -26,9 +27,7 @@ def _was_paused(logs: Logs, event: Event) -> bool:
     is_long = any(one.node == event.node and one.seconds() > event.seconds() / 3 for one in stalls)
     near = [one for at_s in (since_s, event.at_s) for one in logs.causes([event.node], at_s)]
     pauses = [one for one in near if one.kind == "member_paused"]
-    # Further stalls are only counted, until their condition ends.
-    is_long |= any(logs.end_of([stall]) > since_s for one in pauses for stall in one.events if stall.at_s < since_s)
-    return any(is_long or not one.is_down for one in pauses)
+    return any(is_long or one.is_repeated or one.ended_s < since_s < logs.may_last_until_s(one) for one in pauses)
 
 
 def _excludes_pause(logs: Logs, event: Event) -> bool:
@@ -68,7 +67,9 @@ def slow_disks(logs: Logs) -> Iterator[Finding]:
         kind = "slow_disk"
         if not any(_excludes_pause(logs, event) for event in run):
             kind, cause = "unknown", f"{cause} Lines are missing, so the cause may also be a pause of {name}."
-        yield Finding(kind, name, began_s, ended_s, cause, advice, run, alone, away, lasting=lasting)
+        yield Finding(
+            kind, name, began_s, ended_s, cause, advice, run, alone, away, lasting=lasting, times=logs.intervals_of(run)
+        )
 
 
 def full_disks(logs: Logs) -> Iterator[Finding]:
@@ -86,13 +87,25 @@ def full_disks(logs: Logs) -> Iterator[Finding]:
             is_over = run[-1].name == "alarm.disk.cleared" or run[-1].text("ended_by") == "quiet"
             began_s, ended_s = run[0].at_s, run[-1].at_s if is_over else inf
             state = f"was full for {span(ended_s - began_s)}" if is_over and logs.is_unbroken(run) else "became full"
+            if repeats := _repeats(run, ended_s):
+                state = f"became full {len(repeats)} times"
             cause = f"The disk of {name} {state}."
             alarms = logs.named("alarm.state.raised", since_s=began_s - 1, until_s=ended_s)
             if alarms := [one for one in alarms if one.reason_code == ReasonCode.DISK_FULL]:
                 cause += " The cluster refused writes that need space."
             advice = f"Free space on the disk of {name}, or give it a larger one."
             yield Finding("disk_full", name, began_s, ended_s, cause, advice, run + alarms, frozenset({name}),
-                          lasting="It is still full.", alarm="NOSPACE")  # fmt: skip
+                          lasting="It is still full.", alarm="NOSPACE", times=repeats)  # fmt: skip
+
+
+def _repeats(run: list[Event], ended_s: float) -> tuple[Interval, ...]:
+    """Return the times of a disk that had space in between. Only a leader is sure not to replay old alarms."""
+    edges = [one for one in run if one.name.startswith("alarm.") and one.text("role") == "leader"]
+    times = [Interval(run[0].at_s, ended_s)]
+    for before, after in pairwise(edges):
+        if (before.name, after.name) == ("alarm.disk.cleared", "alarm.disk.full"):
+            times[-1:] = Interval(times[-1].began_s, before.at_s), Interval(after.at_s, ended_s)
+    return tuple(times) if len(times) > 1 else ()
 
 
 def overloads(logs: Logs) -> Iterator[Finding]:
@@ -119,6 +132,5 @@ def overloads(logs: Logs) -> Iterator[Finding]:
         began_s = run[0].at_s - run[0].seconds()
         latest = {event.node: event for event in run if event.name not in STALLS}.values()
         ends_s = [logs.process_end(one.node, one.at_s) for one in latest if not one.is_end]
-        yield Finding(
-            "overload", None, began_s, max([run[-1].at_s, *ends_s]), cause, advice, run, frozenset(nodes), away
-        )
+        yield Finding("overload", None, began_s, max([run[-1].at_s, *ends_s]), cause, advice, run, frozenset(nodes),
+                      away, times=logs.intervals_of(run))  # fmt: skip

@@ -1,0 +1,78 @@
+"""Joins the faults of a link that fails again and again. The rules have seen each alone, so they add none up."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from math import inf
+from typing import Final
+
+from coord.observe.explain.event import listed, span
+from coord.observe.explain.logs import Finding, Interval, Logs, joined
+
+_TIMES_MIN: Final = 3
+_APART_S_MAX: Final = 300.0
+
+
+def with_repeats_joined(logs: Logs, findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Yield the findings, with one for each series on the same links. They must come in the order of their times."""
+    repeated = [
+        series for series in _series(one for one in findings if one.links) if _count(logs, series) >= _TIMES_MIN
+    ]
+    series_of = {one: series for series in repeated for one in series}
+    for finding in findings:
+        if finding not in series_of:
+            yield finding
+        elif finding is series_of[finding][0]:
+            yield _join(logs, series_of[finding])
+
+
+def _count(logs: Logs, series: list[Finding]) -> int:
+    """One finding has many losses of a link, if its member found no leader between them."""
+    losses = {event for one in series for event in one.events if event.name == "peer.link.lost"}
+    by_witness = Counter((event.node, logs.other(event), event.text("direction")) for event in losses)
+    return max([len(series), *by_witness.values()])
+
+
+def _series(findings: Iterable[Finding]) -> Iterator[list[Finding]]:
+    """A host that loses packets loses now one of its links, and now all. Cuts of two hosts only share a link."""
+    current: dict[frozenset[frozenset[str]], list[Finding]] = {}
+    for finding in findings:
+        for links, series in list(current.items()):
+            if finding.began_s > _last_sign_s(series[-1]) + _APART_S_MAX:
+                yield current.pop(links)
+        nested = [links for links in current if links <= finding.links or finding.links <= links]
+        earlier = sorted((one for links in nested for one in current.pop(links)), key=lambda one: one.began_s)
+        current[finding.links.union(*nested)] = [*earlier, finding]
+    yield from current.values()
+
+
+def _last_sign_s(finding: Finding) -> float:
+    return finding.ended_s if finding.ended_s < inf else max(event.at_s for event in finding.events)
+
+
+def _join(logs: Logs, series: list[Finding]) -> Finding:
+    # The log of an idle member ends too soon to prove the last times, so `unknown` ones may be among them.
+    proven = [one for one in series if one.kind != "unknown"] or series
+    first, links = proven[0], [link for one in proven for link in one.links]
+    names, in_all = frozenset.union(*links), sorted(frozenset.intersection(*links))
+    hub = in_all[0] if len(in_all) == 1 else None
+    where = f"between {hub} and each of {listed(sorted(names - {hub}))}" if hub else f"between {listed(sorted(names))}"
+    kind, node, cause = first.kind, first.node, first.cause
+    if any(one.cause != cause for one in proven):
+        node, cause = hub, f"The {'link' if len(names) == 2 else 'links'} {where} failed."
+        kind, cause = (kind, f"{cause} Cause unknown.") if kind == "unknown" else ("partition", cause)
+    # A time whose end is among the missing lines must not swallow the later ones.
+    ends_s = {
+        one: one.ended_s if one is series[-1] or logs.would_show_end(one) else _last_sign_s(one) for one in series
+    }
+    began_s = series[0].began_s
+    length = f"That happened {_count(logs, series)} times in {span(max(map(_last_sign_s, series)) - began_s)}."
+    advice = f"Check the MTU and packet loss {where}: small packets may pass while large ones do not."
+    return Finding(
+        kind, node, began_s, max(ends_s.values()), cause, f"{advice} {first.advice}" if kind == "unknown" else advice,
+        [event for one in series for event in one.events], names,
+        frozenset(name for one in series for name in one.away), [cost for one in series for cost in one.costs],
+        [event for one in series for event in one.elections], length=length, lasting=first.lasting,
+        times=joined(Interval(one.began_s, ends_s[one]) for one in proven),
+    )  # fmt: skip
