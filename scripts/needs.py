@@ -33,7 +33,7 @@ DEBIAN: Final = {
     "node": "nodejs",
     "npm": "npm",
     "nsenter": "util-linux",
-    "patroni": "patroni python3-etcd",
+    "patroni": "patroni python3-etcd python3-idna",  # Patroni needs idna for TLS, but does not declare it
     "pgrep": "procps",
     "postgres": "postgresql",
     "promtool": "prometheus",
