@@ -34,7 +34,7 @@ LAYERS = (
     {"transport"},
     {"runtime"},
     {"_version", "types", "errors", "limits", "printable", "durations", "moments", "codec", "config", "disk", "moved"}
-    | {"reasons", "atomic_file", "members_file"},
+    | {"reasons", "redaction", "atomic_file", "members_file"},
 )
 """A package imports only from the layers below its own. The lowest layer may import from itself."""
 
@@ -48,6 +48,7 @@ OF_CLIENTS = {
     "limits",
     "printable",
     "reasons",
+    "redaction",
     "durations",
     "moments",
     "codec",
@@ -141,6 +142,27 @@ RETIRED_WORDS = {
 """Words that coord had invented, and the field's words for the same things. Each key is a regular expression."""
 FROZEN_TEXTS = ("new leases, users, roles and rights",)
 """Texts that are recorded at apply keep their words, because all releases must record the same (S15)."""
+
+CLASSIFIERS = {
+    "errors.kind_of": "the errors of coord and etcd",
+    "etcd.status._text_of": "coord's errors, for the clients of etcd",
+    "node.snapshots.receiver.rejection_of": "the refusal of a snapshot",
+    "observe.explain.old_texts": "the logs of releases whose reasons have no code",
+    "runtime.on_asyncio.scopes": "anyio's cancellations",
+    "store.lmdb.env.translate": "the errors of LMDB",
+    "testing.async_fixtures": "the errors of libraries that need asyncio",
+    "tools.logs.journal": "the messages of systemd",
+    "transport.tls.context._load_certificate": "the reasons of OpenSSL",
+    "transport.tls.socket": "the reasons of OpenSSL",
+}
+"""The modules and functions at which a text arrives that has no code, and what they classify."""
+ERROR_TEXT = re.compile(
+    r"(str|repr)\(\w*(error|failure|cause)\w*(\[0\])?\)"
+    r"|(.*\.)?\w*(error|failure|refusal|why)\w*\.(text|args\[0\])"
+    r"|(.*\.)?(error|reason|why)|.*\.(message|strerror)"
+    r"|.*(\.text\(|\.get\(|\[)'(error|reason|why)'.*"
+)
+"""How the text of an error or of an event's reason is written."""
 
 EVENT_NAME = re.compile(r"[a-z]+\.[a-z_]+\.[a-z_]+")
 
@@ -380,6 +402,69 @@ def test_files_and_functions_are_within_their_size_limits() -> None:
                 if lines > FUNCTION_LINES_MAX:
                     wrong.append(f"{module.at(node)}: {node.name} has {lines} lines, {FUNCTION_LINES_MAX} are allowed")
     assert not wrong, "\n".join(wrong)
+
+
+def matches_on_text(function: ast.AST) -> Iterator[ast.AST]:
+    """Yield each place that compares the text of an error with words, or searches it."""
+    nodes = list(ast.walk(function))
+    aliases: set[str] = set()
+
+    def is_text(node: ast.AST) -> bool:
+        written = re.sub(r"\.(lower|strip)\(\)$", "", ast.unparse(node))
+        return written in aliases or bool(ERROR_TEXT.fullmatch(written))
+
+    def is_wording(node: ast.AST) -> bool:
+        if isinstance(node, ast.Tuple | ast.Set | ast.List):
+            return any(map(is_wording, node.elts))
+        if isinstance(node, ast.Constant):
+            return isinstance(node.value, str) and node.value != ""
+        return isinstance(node, ast.JoinedStr) or bool(re.fullmatch(r"[A-Z_]+|.*\)\.text", ast.unparse(node)))
+
+    aliases |= {ast.unparse(one.targets[0]) for one in nodes if isinstance(one, ast.Assign) and is_text(one.value)}
+    for node in nodes:
+        if isinstance(node, ast.Compare) and not isinstance(node.ops[0], ast.Is | ast.IsNot):
+            sides = (node.left, *node.comparators)
+            if any(map(is_wording, sides)) and any(map(is_text, sides)):
+                yield node
+        elif isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
+            is_method = node.func.attr in {"startswith", "endswith", "find", "count"} and is_text(node.func.value)
+            if is_method or (node.func.attr in {"search", "match", "fullmatch"} and any(map(is_text, node.args))):
+                yield node
+
+
+def test_only_classifiers_decide_by_the_text_of_an_error() -> None:
+    """Two places that search a text come to disagree. Ask for `kind`, `cause` or `reason_code` instead."""
+    wrong = {
+        f"{module.at(node)}: {ast.unparse(node)}"
+        for module in MODULES
+        if module.name not in CLASSIFIERS
+        for function in module.nodes
+        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef)
+        if f"{module.name}.{function.name}" not in CLASSIFIERS
+        for node in matches_on_text(function)
+    }
+    text = "(message|reason|detail)"
+    in_page = re.compile(rf'{text}(\.(includes|startsWith|endsWith|match)\(| [=!]== "\w+ )|\.test\([\w.]*{text}\)')
+    wrong |= {
+        f"{path.relative_to(ROOT)}: {line.strip()}"
+        for path in SOURCE.rglob("*.js")
+        for line in path.read_text(encoding="utf-8").splitlines()
+        if in_page.search(line) and "REFUSALS" not in line
+    }
+    assert not wrong, "\n".join(sorted(wrong))
+
+
+def test_matches_on_the_text_of_an_error_are_found() -> None:
+    for code in (
+        "'certificate' in str(error)",
+        "text = str(error)\n'TLS' in text.lower()",
+        "error.text == errors.no_space().text",
+        "failure.text.startswith(_LIMITS)",
+        "reason in RESUME_REASONS",
+        "'hands over' in event.text('reason')",
+        "_PATTERN.search(health.error)",
+    ):
+        assert list(matches_on_text(ast.parse(code))), code
 
 
 def test_the_source_has_no_markers_of_unfinished_work() -> None:

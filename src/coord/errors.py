@@ -70,6 +70,7 @@ class Kind(StrEnum):
     NOT_CAPABLE = "not capable"
     NOT_FOR_LEARNER = "rpc not supported for learner"
     LEADER_IS_OLDER = "leader is older"
+    LINK_BROKE = "link to the leader broke"
     SERVER_STOPPED = "server stopped"
     TIMED_OUT = "request timed out"
     CORRUPT = "corrupt cluster"
@@ -110,6 +111,7 @@ _IRREGULAR: Final = {
     Kind.IMPORT_INTERRUPTED: ".*: nothing was written; import again$",
     Kind.BAD_LEASE_ID: "a lease id must be ",
     Kind.LEADER_IS_OLDER: "no member calls method ",
+    Kind.LINK_BROKE: "(?:leader changed: )?the link to the leader broke",
     Kind.ALARM: r"memberID:\w+ alarm:",
     Kind.BACKUP_FAILED: r"there is no backup|the last backup is |old backups stay: |backup-\w+: |the archive.* lacks",
     Kind.WRONG_PASSWORD: "authentication failed",

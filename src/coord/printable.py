@@ -6,13 +6,11 @@ report, or control the reader's terminal.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import Final
 from unicodedata import east_asian_width
 
 _ESCAPES: Final = {"\a": "\\a", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v"}
-_LOGIN_IN_URL: Final = re.compile(r"(://[^/:@\s]*+:)[^\s\"']{0,256}@")
 
 
 class Lines(str):
@@ -44,11 +42,6 @@ def pad(text: str, width: int, *, is_right: bool = False) -> str:
 def join_lines(lines: Iterable[str]) -> Lines:
     """Return the text of an error with several lines. Any other line break in an error is shown as an escape."""
     return Lines("\n".join(map(printable, lines)))
-
-
-def hide_passwords(text: str) -> str:
-    """Return `text` without the passwords of the URLs in it."""
-    return _LOGIN_IN_URL.sub(r"\1…@", text) if "@" in text else text
 
 
 def _escaped(char: str) -> str:

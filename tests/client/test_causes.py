@@ -12,6 +12,7 @@ import pytest
 import trio
 
 import coord
+from bench.launcher import until
 from coord import errors
 from coord.client.core.retry import other_cluster, unreachable
 from coord.client.endpoints import Rotation, parse_endpoint, parse_endpoints
@@ -20,6 +21,9 @@ from coord.client.reconnect import dial_websocket
 from coord.errors import ApiError, ConnectionCause, ConnectionFailed, Kind, kind_of
 from coord.tools.errors import describe_error
 from coord.transport.link import LinkFailed
+
+from .fake_node import FakeNode
+from .threaded_fakes import listening
 
 
 @pytest.mark.parametrize(
@@ -173,3 +177,21 @@ def test_a_recipe_that_outlasts_outages_ends_at_a_port_that_wants_tls():
     ):
         job(client)
     assert raised.value.causes == {address: ConnectionCause.TLS_REQUIRED}
+
+
+def test_a_client_that_has_worked_outlasts_a_wrong_certificate(monkeypatch):
+    async def refuse(*_, **__):
+        raise LinkFailed("expired", ConnectionCause.CERTIFICATE_REFUSED)
+
+    with listening(FakeNode()) as (listener,), coord.connect_sync(listener.endpoint, timeout=60) as client:
+        client.put("k", b"v")
+        with monkeypatch.context() as rotation:
+            rotation.setattr("coord.client.reconnect.open_link", refuse)
+            listener.stop()
+            listener.start()
+            until(lambda: "expired" in client._driver.core.rotation.explain(), 30, "a refused certificate")
+            with pytest.raises(ConnectionFailed) as raised:
+                client.get("k", timeout=0.05)
+        assert raised.value.causes == {listener.endpoint: ConnectionCause.CERTIFICATE_REFUSED}
+        assert is_outage(raised.value)
+        client.get("k")

@@ -512,6 +512,8 @@ def test_the_log_names_the_user_of_a_refused_read_write_or_login() -> None:
         assert (write["peer"], write["user"]) == ("10.0.0.7", "ann")
         (login,) = machine.log.of("client.login.refused")
         assert (login["peer"], login["user"]) == ("10.0.0.7", "ann")
+        await refused(ann, Method.AUTHENTICATE, "ann:her password", "")
+        assert machine.log.of("client.login.refused")[-1]["user"] == "ann:…"
 
     play(scenario, host())
 

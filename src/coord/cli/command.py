@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from textwrap import dedent, indent
@@ -9,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from coord.cli.flags import HELP, Flag, Parsed, list_value, parse, repeated
+from coord.cli.flags import HELP, Flag, Parsed, list_value, parse, refuse_secrets, repeated
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings, settings_of
 from coord.cli.stdio import report_ignored
 from coord.tools.errors import CommandError
@@ -19,6 +20,8 @@ Run = Callable[[Parsed, Settings], None]
 COMPLETE_VARIABLE: Final = "_COORD_COMPLETE"
 """Set by the shell when it asks for completions."""
 _HELP_COLUMN: Final = 30
+_NAMES_FILES: Final = re.compile(r"file|FILE|<dir>|^NAME")
+"""In the usage of a command whose first arguments name files. Those of other commands are data, such as values."""
 
 
 class Command(click.Command):
@@ -64,6 +67,8 @@ class Command(click.Command):
         """Run the command."""
         if not self.has_log:
             report_ignored(ctx.obj.ignored)
+        if _NAMES_FILES.search(self.usage):
+            refuse_secrets("an argument", *ctx.obj.words[:2])
         return self.run(ctx.obj, settings_of(ctx.obj, has_profile=bool(self.global_flags)))
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

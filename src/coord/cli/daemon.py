@@ -18,6 +18,7 @@ from coord.cli.waiting import may_pass
 from coord.client.client import Client
 from coord.client.recipes.outages import PAUSE_S
 from coord.errors import CoordError
+from coord.redaction import redact
 from coord.tools.errors import SHOWN_MAX, CommandError
 from coord.tools.services.status import Status
 
@@ -30,7 +31,7 @@ def require(module: str, library: str) -> None:
 
 def report(text: str) -> None:
     """Show a message, which may quote data of any size."""
-    show_message(text[:SHOWN_MAX])
+    show_message(redact(text)[:SHOWN_MAX])
 
 
 def connected(settings: Settings, *, waits: bool) -> AbstractAsyncContextManager[Client]:

@@ -12,6 +12,7 @@ from typing import Any, Final
 from attrs import field, frozen
 
 from coord.durations import UNITS_NS, duration_ns
+from coord.redaction import HIDDEN, refuse_secret
 from coord.tools.errors import SHOWN_MAX, CommandError, bad_arguments
 from coord.tools.quoting import quote, quote_char
 
@@ -20,6 +21,8 @@ _TRUE: Final = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE: Final = frozenset({"0", "f", "F", "FALSE", "false", "False"})
 INT64_MAX: Final = 2**63 - 1
 UINT64_MAX: Final = 2**64 - 1
+_ANY_TEXT: Final = ("PASSWORD", "COMMAND", "NAME=VALUE", "PREFIX")
+"""The metavars of flags whose values are the user's own data."""
 
 
 def text_value(text: str) -> str:
@@ -141,6 +144,12 @@ class Flag:
         """The flag as etcdctl names it in an error."""
         return f"-{self.short}, --{self.name}" if self.short else f"--{self.name}"
 
+    def check(self, place: str, text: str) -> None:
+        """Raise `CommandError` if `text` is a secret that this flag does not take. `place` is where it was given."""
+        is_inline_pem = self.name.rpartition("-")[2] in ("cacert", "cert", "key") and "-----BEGIN " in text
+        if not (is_inline_pem or self.metavar.startswith(_ANY_TEXT)):
+            refuse_secrets(place, text.partition(":")[0] if self.metavar == "NAME[:PASSWORD]" else text)
+
     def hint(self, text: str) -> str:
         """Return what to write instead of a text that could not be read; empty where that is not known."""
         if self.read is duration_value and text.replace(".", "", 1).isdecimal():
@@ -220,6 +229,20 @@ def refuse_extra_arguments(line: Parsed, taken: int = 0, hint: str = "") -> None
         raise bad_arguments(f"too many arguments: nothing is done with {surplus}", hint)
 
 
+def refuse_secrets(place: str, *texts: str) -> None:
+    """Raise `CommandError` if one of `texts` is a secret, which `place` does not take."""
+    try:
+        for text in texts:
+            refuse_secret(place, text)
+    except ValueError as error:
+        raise CommandError(str(error)) from None
+
+
+def _without_value(word: str) -> str:
+    """Return an unknown flag without the password or the login that may be joined to it, as in `-pWORD`."""
+    return re.sub(r"(?s)^(--[a-z-]*password(?!-)|-+[a-z-]+[=: ]|-p(?=.*[^a-z-])).+", rf"\1{HIDDEN}", word)
+
+
 class _Parser:
     def __init__(self, flags: tuple[Flag, ...]) -> None:
         self._long = {flag.name: flag for flag in (*flags, HELP)}
@@ -258,7 +281,7 @@ class _Parser:
             raise CommandError(f"bad flag syntax: {word}")
         flag = self._long.get(name)
         if flag is None:
-            raise CommandError(f"unknown flag: --{name}", hint=_ABSENT.get(name, ""))
+            raise CommandError(f"unknown flag: {_without_value(f'--{name}')}", hint=_ABSENT.get(name, ""))
         if equals:
             self._set(flag, value)
         elif flag.is_bool:
@@ -275,7 +298,7 @@ class _Parser:
             flag = self._short.get(letter)
             if flag is None:
                 hint = _ABSENT.get(letter, "") or "a key or value that begins with '-' goes behind '--'"
-                raise CommandError(f"unknown shorthand flag: {quote_char(letter)} in {word}", hint=hint)
+                raise CommandError(f"unknown shorthand flag: {quote_char(letter)} in {_without_value(word)}", hint=hint)
             if letters.startswith("=") and len(letters) > 1:
                 self._set(flag, letters[1:])
                 return
@@ -288,6 +311,7 @@ class _Parser:
             return
 
     def _set(self, flag: Flag, text: str) -> None:
+        flag.check(f"--{flag.name}", text)
         try:
             value = flag.read(text)
         except ValueError as error:

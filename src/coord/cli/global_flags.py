@@ -17,6 +17,7 @@ from coord.cli.stdio import show, show_message
 from coord.client.endpoints import parse_endpoints
 from coord.client.profile import HOST_PROFILE, Profile, read_profile
 from coord.errors import ApiError, ClientError, Kind, PermissionDenied
+from coord.redaction import HIDDEN
 from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError, describe_error
 
 if TYPE_CHECKING:
@@ -242,6 +243,7 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None, *, has_p
         if flag.name in line.given or not text:
             values[flag.name] = line.given.get(flag.name, flag.default)
             continue
+        flag.check(variable, text)
         try:
             values[flag.name] = flag.read(text)
         except ValueError as error:
@@ -303,7 +305,7 @@ def _show_values(values: Mapping[str, Any]) -> None:
     for flag in GLOBAL_FLAGS:
         shown = flag.shown(values[flag.name])
         is_secret = values[flag.name] if flag.name in _SECRETS else flag.name == "endpoints" and "@" in shown
-        show_message(f"{_variable(flag)}={'…' if is_secret else shown}")
+        show_message(f"{_variable(flag)}={HIDDEN if is_secret else shown}")
 
 
 def _variable(flag: Flag) -> str:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
+from collections.abc import Mapping, Sequence
 from getpass import getpass
 
 from coord.cli.stdin import read_line
@@ -37,6 +39,22 @@ def ask_password(prompt: str, hint: str) -> str:
         raise bad_arguments("no password was typed", hint) from None
     except UnicodeDecodeError:
         raise bad_arguments("the password is not in the encoding of this terminal", hint) from None
+
+
+def stray_passwords(arguments: Sequence[str], environ: Mapping[str, str]) -> list[str]:
+    """Return the words that only their place marks as passwords. A command may take them for something else.
+
+    Such a word follows a flag for a password, as in `--password= WORD`. Without any, it follows `--user NAME`.
+    """
+    found = [environ.get("COORD_PASSWORD", "")]
+    after_user = []
+    for word, second, third in zip(arguments, [*arguments[1:], ""], [*arguments[2:], "", ""], strict=False):
+        if flag := re.fullmatch(r"(?s)--?[a-z-]*password(?:=(.*))?", word):
+            found.append(flag[1] or second)
+        elif flag := re.fullmatch(r"(?s)--[a-z-]*user(?:=(.*))?", word):
+            found.append((flag[1] or second).partition(":")[2])
+            after_user.append(second if flag[1] else third)
+    return list(filter(None, found)) or list(filter(None, after_user))
 
 
 def _has_terminal() -> bool:

@@ -16,7 +16,8 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
-from coord.printable import hide_passwords, printable
+from coord.printable import printable
+from coord.redaction import redact
 from coord.tools.errors import EXIT_INPUT, CommandError
 
 if TYPE_CHECKING:
@@ -40,6 +41,14 @@ def prepare_stdio() -> None:
     sys.stdin = io.TextIOWrapper(io.BufferedReader(_Input(0)))
     sys.stdout = io.TextIOWrapper(io.BufferedWriter(_Output(1)), line_buffering=os.isatty(1))
     sys.stderr = io.TextIOWrapper(io.BufferedWriter(_Messages(2)), errors="backslashreplace", line_buffering=True)
+    sys.excepthook = _show_traceback
+
+
+def _show_traceback(_: object, error: BaseException, __: object) -> None:
+    """The errors of the system and of libraries quote their arguments."""
+    from traceback import format_exception
+
+    sys.stderr.writelines(map(redact, format_exception(error)))
 
 
 def show(data: bytes) -> None:
@@ -54,13 +63,13 @@ def show(data: bytes) -> None:
 
 def show_message(text: str) -> None:
     """Write one line to stderr, whatever `text` holds."""
-    print(printable(hide_passwords(text)), file=sys.stderr, flush=True)
+    print(printable(redact(text)), file=sys.stderr, flush=True)
 
 
 def show_progress(text: str) -> None:
     """Replace the line of progress, if stderr is a terminal. An empty text removes it."""
     if sys.stderr.isatty():
-        print(f"\r\033[K{text}", end="", file=sys.stderr, flush=True)
+        print(f"\r\033[K{redact(text)}", end="", file=sys.stderr, flush=True)
 
 
 def report_ignored(texts: Iterable[str]) -> None:

@@ -12,6 +12,7 @@ from attrs import define, evolve, field, frozen
 
 from coord.client.log import LOG
 from coord.errors import ConnectionCause, ConnectionFailed
+from coord.redaction import refuse_secret
 from coord.transport.resolver import address_of, is_resolving
 
 PORT_DEFAULT: Final = 7379
@@ -111,7 +112,8 @@ def over_tcp(urls: Sequence[str]) -> list[str]:
 
 
 def _refuse_login(text: str) -> None:
-    """Refuse an endpoint with a user, and do not repeat it: it may have a password."""
+    """Refuse an endpoint with a secret, or with a user, who may have a password. Do not repeat it."""
+    refuse_secret("an endpoint", text)
     if "@" in text:
         raise ValueError("an endpoint has no user and no password: give them by --user, or as user= and password=")
 

@@ -12,6 +12,7 @@ from attrs import evolve, field, frozen
 from coord.client.core.credentials import Credentials
 from coord.client.endpoints import VARIABLE as ENDPOINTS_VARIABLE
 from coord.client.endpoints import Endpoint, parse_endpoints
+from coord.redaction import redact, redacted_repr, refuse_secret
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import Tls
@@ -30,10 +31,10 @@ class Profile:
     """How to reach a cluster. `cacert`, `cert` and `key` are each a text in PEM format, or the path of a file."""
 
     endpoints: tuple[str, ...]
-    cacert: str = ""
-    cert: str = ""
+    cacert: str = field(default="", repr=redacted_repr)
+    cert: str = field(default="", repr=redacted_repr)
     key: str = field(default="", repr=False)
-    user: str = ""
+    user: str = field(default="", repr=redacted_repr)
     password: str = field(default="", repr=False)
     members_file: str = ""
     """The `--members-file` of a node on this host. `read_profile` adds its members to the endpoints."""
@@ -76,6 +77,7 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
     import tomllib  # only here: most commands start faster without these
     from pathlib import Path
 
+    refuse_secret("the path of the profile", os.fsdecode(path))
     try:
         file = Path(path).expanduser().absolute()
         with file.open("rb") as opened:
@@ -86,7 +88,7 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
         texts, endpoints = _texts_in(table), _endpoints_in(table)
         requires_tls = all(endpoint.is_tls for endpoint in parse_endpoints(endpoints))
     except OSError as error:
-        raise ValueError(f"profile {path}: {error.strerror}") from None
+        raise ValueError(f"profile {redact(str(path))}: {error.strerror}") from None
     except UnicodeError:
         raise ValueError(f"profile {path}: it is no text in UTF-8") from None
     except tomllib.TOMLDecodeError as error:
@@ -108,7 +110,9 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
 
 def _texts_in(table: Mapping[str, Any]) -> dict[str, str]:
     if unknown := sorted(table.keys() - {"endpoints", *_TEXT_KEYS}):
-        raise ValueError(f"{unknown[0]!r} is no key of a profile: it takes endpoints, {', '.join(_TEXT_KEYS)}")
+        raise ValueError(
+            f"{redacted_repr(unknown[0])} is no key of a profile: it takes endpoints, {', '.join(_TEXT_KEYS)}"
+        )
     texts = {key: table.get(key, "") for key in _TEXT_KEYS}
     for key, text in texts.items():
         if not isinstance(text, str):

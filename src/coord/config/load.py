@@ -19,6 +19,7 @@ from coord.config.text import decode_text, repetition_hint, typography_hint
 from coord.errors import ConfigError
 from coord.limits import KIB
 from coord.printable import join_lines
+from coord.redaction import refuse_secret
 
 _BY_NAME: Final = {option.name: option for option in OPTIONS}
 _HOUR_MS: Final = 3_600_000
@@ -103,6 +104,11 @@ def config_of(settings: Mapping[str, Setting], earlier_problems: Iterable[str] =
     problems = list(earlier_problems)
     for name, setting in settings.items():
         option = _BY_NAME[name]
+        try:
+            refuse_secret(f"--{name} ({setting.place})", setting.text)
+        except ValueError as error:
+            problems.append(str(error))
+            continue
         try:
             if name == "auto-compaction-retention":
                 values[option.attribute] = _retention(settings.get("auto-compaction-mode"), setting.text)

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from coord.errors import ApiError, Code, OutcomeUnknown
+from coord.errors import ApiError, Code, Kind, OutcomeUnknown
 
 ETCD_RELEASE: Final = "3.7.0"
 """The release of etcd whose API is served. Clients use it to choose their requests."""
@@ -79,7 +79,7 @@ def _text_of(error: ApiError) -> str:
     text = found[0]
     if isinstance(error, OutcomeUnknown) and text != _TIMED_OUT:
         # S14: from etcd, "no leader" and "leader changed" mean that nothing was written. Callers then write again.
-        cause = "connection lost" if "link" in error.text else "previous leader failure"
+        cause = "connection lost" if error.kind is Kind.LINK_BROKE else "previous leader failure"
         return f"{_TIMED_OUT}, possibly due to {cause}"
     if error.code is Code.UNAVAILABLE and not text.startswith(_UNAVAILABLE_TEXTS):
         return _BEHIND

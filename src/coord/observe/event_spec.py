@@ -9,6 +9,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from coord.printable import printable
+from coord.redaction import redact
 
 LIMITED_PER_S: Final = 10
 """How many lines a second a limited event may write."""
@@ -78,16 +79,18 @@ class Condition:
 
 
 def clip(text: str | BaseException) -> str:
-    """Return `text` fit for a log line: without control characters, at most `TEXT_CHARACTERS_MAX` long.
+    """Return `text` fit for a log line: without secrets or control characters, at most `TEXT_CHARACTERS_MAX` long.
 
     An exception becomes its type and message. Untrusted input may hold line ends or escape sequences,
     which would forge lines on a console.
     """
     if isinstance(text, BaseException):
         text = f"{type(text).__name__}: {text}"
+    # The end of a secret can be what tells it, so more is searched than is kept.
+    shown = redact(text[: 2 * TEXT_CHARACTERS_MAX])
     if len(text) > TEXT_CHARACTERS_MAX:
-        text = f"{text[:TEXT_CHARACTERS_MAX]}… ({len(text)} characters)"
-    return printable(text)
+        shown = f"{shown[:TEXT_CHARACTERS_MAX]}… ({len(text)} characters)"
+    return printable(shown)
 
 
 def show_key(key: bytes) -> str:

@@ -7,6 +7,8 @@ import socket
 from collections.abc import MutableMapping
 from typing import Final
 
+from coord.redaction import redact
+
 _TRY_S_MAX: Final = 300
 """One try of a waiting node takes a few election timeouts, which can be longer than `WatchdogSec`."""
 _STATUS_CHARACTERS_MAX: Final = 1000
@@ -92,4 +94,4 @@ class Notifier:
 
 
 def _line(text: str) -> str:
-    return " ".join(text.split())[:_STATUS_CHARACTERS_MAX]
+    return " ".join(redact(text).split())[:_STATUS_CHARACTERS_MAX]

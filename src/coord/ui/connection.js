@@ -9,13 +9,25 @@ const HANDSHAKE_TIMEOUT_MS = 5000;
 /** A node answers within a request's timeout. One that is later by this much is paused or cut off. */
 const LATE_MS = 1000;
 
-/** An error of a node or of the client. `code` is gRPC's name, and `kind` the more exact outcome, if there is one. */
+/** The refusals that the wire tells apart only by how their texts begin. */
+const REFUSALS = {
+  NoLogin: "etcdserver: user name is empty",
+  WrongPassword: "etcdserver: authentication failed",
+  NoLeader: "etcdserver: no leader",
+  ServerStopped: "etcdserver: server stopped",
+};
+
+/**
+ * An error of a node or of the client. `code` is gRPC's name, and `kind` the more exact outcome, if there is one.
+ * `refusal` is a name of `REFUSALS`, or empty.
+ */
 export class CoordError extends Error {
   constructor(code, message, details = []) {
     super(message);
     this.name = "CoordError";
     this.code = code;
     this.kind = details[0] ?? "";
+    this.refusal = Object.keys(REFUSALS).find((name) => this.message.startsWith(REFUSALS[name])) ?? "";
     this.details = details;
   }
 }

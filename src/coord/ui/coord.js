@@ -282,8 +282,9 @@ class Client {
       } else if (kind === CANCELED && revision > 0) {
         this.#endWatch(watch, new CoordError("OutOfRange", "the revision is compacted", ["Compacted", revision]));
       } else if (kind === CANCELED) {
-        if (/no leader|server stopped/.test(detail)) this.#retryWatch(watch);
-        else this.#endWatch(watch, new CoordError("Aborted", detail));
+        const error = new CoordError("Aborted", detail);
+        if (error.refusal === "NoLeader" || error.refusal === "ServerStopped") this.#retryWatch(watch);
+        else this.#endWatch(watch, error);
       }
     }
   }

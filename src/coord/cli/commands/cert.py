@@ -15,6 +15,7 @@ from coord.cli.global_flags import GLOBAL_FLAGS, Settings
 from coord.cli.output.printer import Report, text_lines
 from coord.cli.stdio import show
 from coord.printable import printable
+from coord.redaction import redact
 from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, read_client, read_cluster, read_days, read_hosts
 from coord.tools.errors import CommandError, bad_arguments
 
@@ -100,11 +101,11 @@ def _show(line: Parsed, settings: Settings) -> None:
             found = list(describe(load_with_key_and_ca(path, ca), datetime.now(UTC)))
         except CommandError as failure:
             # The other files are still checked.
-            found = [({}, [failure.text])]
+            found = [({}, [redact(failure.text)])]
         for facts, problems in found:
-            items.append({"file": str(path), **facts, "wrong": problems})
+            items.append({"file": redact(str(path)), **facts, "wrong": problems})
             pairs = [*facts.items(), *(("wrong", problem) for problem in problems)]
-            words += [str(path), *(f"  {label:<10}{text}" for label, text in pairs)]
+            words += [redact(str(path)), *(f"  {label:<10}{text}" for label, text in pairs)]
     are_good = not any(item["wrong"] for item in items)
     show(printer.report(Report("certificates", ("file",), (), {"good": are_good}, [*map(printable, words)], items)))
     if not are_good:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from coord.config.etcd.flags import DURATIONS, EXPERIMENTAL, NAMES
 from coord.config.text import typography_hint
+from coord.redaction import HIDDEN
 
 _SECTIONS: Final = {
     "client-transport-security": "",
@@ -40,7 +41,9 @@ def read_yaml(text: str) -> list[tuple[str, str, str]]:
         documents = [node for node in yaml.compose_all(text, yaml.SafeLoader) if not _is_null(node)]
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
-        raise ValueError(f"line {line}: {error.problem}; {_WANTED}") from None
+        # A password that begins with * or ! is taken for an alias or a tag, and quoted.
+        problem = re.sub(r"(alias|handle) .*", rf"\1 {HIDDEN}", str(error.problem))
+        raise ValueError(f"line {line}: {problem}; {_WANTED}") from None
     except (yaml.YAMLError, RecursionError):
         raise ValueError(f"it has control characters, or is nested too deeply; {_WANTED}") from None
     if len(documents) > 1:

@@ -48,7 +48,7 @@ class StoredAuth:
 
     is_enabled: bool = False
     revision: int = 1
-    token_key: bytes = b""
+    token_key: bytes = field(default=b"", repr=False)
     users: dict[str, User] = field(factory=dict)
     roles: dict[str, Permissions] = field(factory=dict)
 

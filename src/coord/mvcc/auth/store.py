@@ -111,7 +111,7 @@ class AuthStore:
     is_enabled: bool = False
     revision: int = 1
     """Rises with each change, as in etcd."""
-    token_key: bytes = b""
+    token_key: bytes = field(default=b"", repr=False)
     """Signs the tokens of logins. Each member can check them."""
     users: dict[str, User] = field(factory=dict)
     roles: dict[str, Permissions] = field(factory=dict)

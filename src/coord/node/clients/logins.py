@@ -37,6 +37,7 @@ from coord.node.watches.watcher import Watch
 from coord.protocol.id_run import Ids
 from coord.protocol.ops import Method, Op, Resolved
 from coord.protocol.passwords import DUMMY_HASH, SALT_BYTES, hash_password, is_password
+from coord.redaction import HIDDEN
 
 FREE_FAILURES: Final = 5
 """So many wrong passwords in a row are answered at once."""
@@ -70,7 +71,7 @@ class Logins(Part):
     """Returns True while this member's users may be those of long ago (S44)."""
     token_life_s: float
     connected: ConnectedClients = field(init=False)
-    _secret: bytes = b""
+    _secret: bytes = field(default=b"", repr=False)
     """The key of these digests. It is drawn when the first password comes."""
     _known: dict[str, dict[int, bytes]] = field(factory=dict)
     """For each user that has logged in, a digest of each of its passwords, by generation."""
@@ -366,6 +367,8 @@ class Logins(Part):
 
     def _refused(self, name: str, address: str, error: ApiError) -> ApiError:
         """Log a refused login, and return the reason."""
+        if ":" in name and name not in self.machine.auth.users:
+            name = f"{name.partition(':')[0]}:{HIDDEN}"  # NAME:PASSWORD is only the command line's form
         self.log("client.login.refused", peer=address, user=name, reason=error.text)
         return error
 

@@ -46,6 +46,16 @@ class SnapshotRejectedError(CoordError):
     """This member rejects the snapshot, or did not get all of it. The text says why."""
 
 
+class SnapshotOutdatedError(SnapshotRejectedError):
+    """The member has all that the snapshot has."""
+
+
+def rejection_of(refusal: str) -> SnapshotRejectedError:
+    """Return the error for the refusal of another member, which sends only a text."""
+    kind = SnapshotOutdatedError if refusal.endswith(APPLIED_ALREADY) else SnapshotRejectedError
+    return kind(f"the member did not take it: {refusal}")
+
+
 @define(eq=False)
 class _PartFile:
     """The file while it is received. All methods run on the worker, which keeps their order."""

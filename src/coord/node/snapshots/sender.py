@@ -17,7 +17,7 @@ from coord.limits import SNAPSHOT_BYTES_PER_S, SNAPSHOT_CHUNK_BYTES
 from coord.node.context import Part
 from coord.node.peers.links import Peers
 from coord.node.ports import SnapshotNode, Worker
-from coord.node.snapshots.receiver import APPLIED_ALREADY, SnapshotReceiver, SnapshotRejectedError
+from coord.node.snapshots.receiver import SnapshotOutdatedError, SnapshotReceiver, SnapshotRejectedError, rejection_of
 from coord.node.storage.worker import ignore, run_on_worker
 from coord.protocol.peer.snapshot import (
     SnapshotChunk,
@@ -176,7 +176,7 @@ class Snapshotter(Part):
                 return await self._deliver(member, file)
             except _FAILURES as error:
                 self.log("snapshot.transfer.failed", member=member, error=error)
-                if file.failure or self.clock() >= file.expires_at or str(error).endswith(APPLIED_ALREADY):
+                if file.failure or self.clock() >= file.expires_at or isinstance(error, SnapshotOutdatedError):
                     self._release(transfer)
                     life_s = min(2 * life_s, _FILE_LIFE_S_MAX)
             # A quick refusal is repeated soon. Tries that fail after much work get a fifth of the time.
@@ -234,7 +234,7 @@ class Snapshotter(Part):
         if isinstance(outcome, CoordError):
             raise outcome
         if outcome.refusal:
-            raise SnapshotRejectedError(f"the member did not take it: {outcome.refusal}")
+            raise rejection_of(outcome.refusal)
         took_ms = round((self.clock() - began) * 1000, 1)
         self.log("snapshot.transfer.finished", member=member, index=file.index, bytes=file.size_bytes, ms=took_ms)
 

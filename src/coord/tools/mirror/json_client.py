@@ -155,7 +155,7 @@ class Cluster:
     _next: int = 0
     _connection: tuple[socket.socket, Connection] | None = None
     _lacks_gateway: bool = False
-    _token: str = ""
+    _token: str = field(default="", repr=False)
 
     @property
     def endpoint(self) -> Endpoint:

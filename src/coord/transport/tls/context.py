@@ -14,6 +14,7 @@ from typing import Any, Final, NoReturn
 from attrs import define, field, frozen
 
 from coord.limits import MIB
+from coord.redaction import redacted_repr, refuse_secret
 from coord.transport.tls.pem import pem_flaw
 from coord.transport.tls.revocation import revoked_serials
 
@@ -37,13 +38,15 @@ class Tls:
     Changed files are read again for the next connection.
     """
 
-    ca_file: str = ""
-    cert_file: str = ""
-    key_file: str = ""
+    ca_file: str = field(default="", repr=redacted_repr)
+    cert_file: str = field(default="", repr=redacted_repr)
+    key_file: str = field(default="", repr=redacted_repr)
     verify: bool = True
 
     def context(self) -> ssl.SSLContext:
         """Return the context for one connection. Raises `ValueError`, which names the file and what is wrong."""
+        for name in ("ca_file", "cert_file", "key_file"):
+            refuse_secret(name, str(getattr(self, name)))
         context = _new_context(ssl.PROTOCOL_TLS_CLIENT)
         context.hostname_checks_common_name = False
         context.set_alpn_protocols(["http/1.1"])

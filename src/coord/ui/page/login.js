@@ -29,7 +29,7 @@ async function onsubmit(event) {
   try {
     await logIn(user.value, password.value);
   } catch (error) {
-    problem = error.message.includes("authentication failed") ? "The user or the password is wrong." : sentence(error.message);
+    problem = error.refusal === "WrongPassword" ? "The user or the password is wrong." : sentence(error.message);
     password.select();
   }
   isBusy = false;

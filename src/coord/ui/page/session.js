@@ -44,7 +44,7 @@ export async function checked(call) {
   try {
     return await call;
   } catch (error) {
-    if (error.code === "Unauthenticated" || error.message.includes("user name is empty")) setNeedsLogin(true);
+    if (error.code === "Unauthenticated" || error.refusal === "NoLogin") setNeedsLogin(true);
     throw error;
   }
 }
