@@ -62,24 +62,29 @@ def places(tmp_path_factory):
 @pytest.mark.parametrize(
     ("endpoint", "flags", "advice"),
     [
-        ("{secure}", "", "--cacert"),
+        ("{secure}", "", "https://"),
         ("https://{plain}", "", "write http://"),
-        ("https://{secure}", "", "--cacert"),
+        ("https://{secure}", "", "cacert"),
         ("https://{secure}", "--cacert={dir}/ca.crt", "--cert and --key"),
         ("{peer}", "", "client port"),
-        ("{plain}", "--user=root:wrong", "coord user passwd"),
+        ("{plain}", "--user={user}:wrong", "coord user passwd"),
     ],
     ids=["TLS required", "no TLS", "unknown CA", "no certificate", "peer port", "wrong password"],
 )
 def test_a_command_ends_with_advice(places, command, endpoint, flags, advice):
-    endpoint, flags = endpoint.format(**places), flags.format(**places)
+    endpoint, flags = endpoint.format(**places), flags.format(**places, user=command.split()[0])
     if command.startswith("mirror"):
         flags += " " + flags.replace("--", "--dest-")
     line = command.format(**places, endpoint=endpoint, flags=flags)
     status, _, stderr = run_here(line.split(), clean_environ(COORD_ENDPOINTS=endpoint, COORD_COMMAND_TIMEOUT="60s"))
     assert status != 0
-    assert stderr.decode().startswith("Error: "), stderr
+    assert b"waits" not in stderr
     assert advice in stderr.decode()
+
+
+def test_a_mirror_says_that_its_logins_are_throttled(places):
+    line = "mirror {plain} {plain} --prefix=a --dest-prefix=b --dest-user=root:wrong".format(**places).split()
+    assert any(b"too many wrong passwords" in run_here(line, clean_environ())[2] for _ in range(20))
 
 
 def test_a_command_waits_while_one_endpoint_is_absent(places):

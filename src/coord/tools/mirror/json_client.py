@@ -248,7 +248,7 @@ class Cluster:
 
     def _with_failover(self, call: Callable[[], Answer]) -> Answer:
         """Make a call, through each endpoint if need be."""
-        failures = []
+        failures, hint = [], ""
         for _ in self.endpoints:
             try:
                 return self._with_login(call)
@@ -262,10 +262,12 @@ class Cluster:
                 why = error.text
             except (OSError, HTTPException, ValueError) as error:
                 why = _why(error)
+                if isinstance(error, ssl.SSLError):
+                    hint = f"--{self.flag_prefix}cacert names the CA; if that port has no TLS, write http://"
             failures.append(f"{self.endpoint}: {why}")
             self.close()
             self._next = (self._next + 1) % len(self.endpoints)
-        raise MirrorError(f"the {self.role} cannot be reached: {'; '.join(failures)}", is_transient=True)
+        raise MirrorError(f"the {self.role} cannot be reached: {'; '.join(failures)}", hint, is_transient=True)
 
     def _with_login(self, call: Callable[[], Answer]) -> Answer:
         if self.user and not self._token:
@@ -283,6 +285,8 @@ class Cluster:
         self._token = ""
         try:
             self._token = self._request("auth/authenticate", {"name": self.user, "password": self.password})["token"]
+        except ResourceExhausted as error:
+            raise MirrorError(f"the {self.role} refuses: {error.text}", is_transient=True) from error
         except ApiError as error:
             if error.kind is not Kind.AUTH_DISABLED:
                 raise
@@ -300,7 +304,11 @@ class Cluster:
             self._lacks_gateway = True
             try:
                 answers = self._exchange(path, body, bytes_max)
+                # A port of coord that serves no gRPC to this caller takes no message at all.
+                if not self.id and isinstance(_error(answers[-1].get("error", {})), ResourceExhausted):
+                    raise error
             except (OSError, HTTPException, ValueError):
+                self.close()
                 self._lacks_gateway = False
                 # A proxy answers so while the cluster behind it restarts.
                 if self.id:
