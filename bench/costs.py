@@ -41,6 +41,7 @@ from coord.observe.event_spec import Level
 from coord.observe.log import open_log
 from coord.observe.sdnotify import Notifier
 from coord.server import main as server
+from coord.server.event_saver import EventSaver
 from coord.server.tls.self_signed import SelfSignedCertificate, make_none
 from coord.transport.http2 import PREFACE
 from coord.transport.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PING, SETTINGS, WINDOW_UPDATE, frame
@@ -207,7 +208,9 @@ def recover_nodes(stack: ExitStack, clock: MockClock, nodes: dict[int, Node]) ->
         flags |= dict.fromkeys(("listen-client-urls", "advertise-client-urls"), f"http://127.0.0.1:{port}")
         flags |= dict.fromkeys(("listen-peer-urls", "initial-advertise-peer-urls"), f"http://127.0.0.1:{peer}")
         config, log = load(flags, {}, str), open_log(Level.ERROR, "json", {})
-        recovered = server._recovered(config, SelfSignedCertificate(config, make_none), log, Notifier.from_environ({}))
+        certificate, saver = SelfSignedCertificate(config, make_none), EventSaver(log)
+        stack.callback(saver.stop)
+        recovered = server._recovered(config, certificate, log, Notifier.from_environ({}), saver)
         process = stack.enter_context(recovered)
 
         def make_node(env: Environment, make: Any = process.make_node, port: int = port) -> Node:

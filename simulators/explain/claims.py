@@ -30,18 +30,24 @@ MEANS: Final[dict[str, tuple[str, ...]]] = {
     "one_way_link": NETWORK,
     "lock_lost": ("lost lock", "lock after the last look"),
     "slow_reader": ("slow reader",),
+    "quorum_lost": ("power cut",),
+    "large_delete": ("large delete",),
+    "access_lost": ("lost access",),
+    "history_dropped": ("dropped history",),
 }
 """An incident needs one of these facts. One of a kind that is not listed anywhere here is invented."""
 _NO_CAUSE: Final = ("unknown", "error", "warning")
 """These show a symptom or a log line, and claim no cause."""
 _UNRECORDED: Final = (
     "member_paused", "slow_disk", "overload", "quorum_lost", "lock_lost", "slow_reader", "quota_full", "tls_refused",
-    "peer_refused", "alarm",
+    "peer_refused", "alarm", "large_delete", "access_lost", "history_dropped",
 )  # fmt: skip
 """With real processes, a busy machine or a test's own clients and files cause these too."""
 _LATE_S: Final = 1.0
 """A member may notice a fault so long after its end."""
 _PAUSE_ERROR_S: Final = 1.0
+_SAVED_S: Final = 7.0
+"""A power cut takes back the times of last life of so long."""
 _OVER_S: Final = 12.0
 """Members log the end of a condition when it has been quiet for ten seconds."""
 _LASTING: Final = re.compile("It still lasts|No end is logged|It is not back|No write succeeds")
@@ -57,7 +63,7 @@ def facts_behind(incident: Incident, truth: Truth) -> list[Fact]:
         return [one for one in facts if sides.issuperset(one.members)]
     # Without a line that tells its name, a member is called by its id.
     node = {f"{member:x}": name for member, name in truth.names.items()}.get(incident.node or "", incident.node)
-    return [one for one in facts if node in (None, *one.members) or not one.members]
+    return [one for one in facts if (node in (None, *one.members) or not one.members) and one.words in incident.summary]
 
 
 def _parts(incident: Incident) -> list[Incident]:
@@ -81,6 +87,7 @@ def untruths(incident: Incident, truth: Truth, logs_end_s: float) -> Iterator[st
     is_lasting = bool(_LASTING.search(incident.summary))
     if not truth.is_real:
         yield from _false_pauses(incident, truth)
+        yield from _false_power_cuts(incident, truth)
     if incident.kind in _NO_CAUSE or (truth.is_real and incident.kind in _UNRECORDED):
         return
     if incident.kind == "quorum_lost":
@@ -119,6 +126,21 @@ def _false_pauses(incident: Incident, truth: Truth) -> Iterator[str]:
         )
         if float(said) > gap_s + _PAUSE_ERROR_S:
             yield f"writes paused for only {gap_s:.1f} s"
+
+
+def _false_power_cuts(incident: Incident, truth: Truth) -> Iterator[str]:
+    began_s, ended_s = incident.began_s - _LATE_S, incident.ended_s or inf
+    booted = _names("".join(re.findall(r"The hosts of (.*) booted", incident.summary)))
+    for name in sorted(booted | ({incident.node or ""} if "Its host has booted" in incident.summary else set())):
+        # A simulated host boots in no time, and clocks are aligned only roughly.
+        if not truth.find(["booted"], name, began_s - _SAVED_S, ended_s + 0.5):
+            yield f"the host of {name} did not boot"
+    for said in re.findall(r"down for at most ([\d.]+) s", incident.summary):
+        cuts = truth.find(["power cut"], None, began_s, ended_s)
+        if any(float(said) < one.ended_s - one.began_s - _PAUSE_ERROR_S for one in cuts):
+            yield "it was down for longer"
+        elif float(said) > (gap_s := _longest_gap_s(truth, began_s, ended_s)) + _SAVED_S:
+            yield f"it was down for only {gap_s:.1f} s"
 
 
 def _false_links(incident: Incident, truth: Truth) -> Iterator[str]:

@@ -9,6 +9,9 @@ from simulators.explain.truth import DOWN, NETWORK, Fact, Step, Truth
 
 _AWAY: Final = (*DOWN, "starting", "paused")
 _CAUSES: Final = (*_AWAY, *NETWORK, "slow disk", "rolled back", "wiped", "moved")
+_ALWAYS: Final = (
+    "failed start", "lost lock", "expired certificate", "power cut", "large delete", "lost access", "dropped history",
+)  # fmt: skip
 _NOTICED: Final = 0.45
 """In election timeouts. No member gives up another sooner, so an earlier loss has another cause."""
 _REAL_S: Final = 4.0
@@ -36,7 +39,7 @@ def _had_effect(truth: Truth, fact: Fact) -> bool:
             has_served = not truth.find(["starting"], fact.members[0], fact.began_s - 1e-6, fact.began_s - 1e-6)
             # The last end is no fault: the test is over, or the member was removed.
             return has_served and fact.ended_s < truth.ended_s
-        case "failed start" | "lost lock" | "expired certificate":
+        case kind if kind in _ALWAYS:
             return True
         case "paused" if truth.is_real:
             return lasted_s >= 1.5 * truth.election_s

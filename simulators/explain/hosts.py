@@ -6,6 +6,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from math import inf
+from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -14,6 +16,7 @@ from attrs import define, field
 
 from coord.errors import NodeError
 from coord.node.node import Node
+from coord.observe.event_file import EventFile
 from coord.observe.event_spec import Level
 from coord.observe.log import LogContext, RecordingLog
 from coord.reasons import Reason, ReasonCode
@@ -22,6 +25,7 @@ from coord.testing.sim.node import SimHost, Workers, client_url, peer_url
 
 EPOCH_S: Final = 1_800_000_000
 """The Unix time at which a run begins."""
+_EVENTS: Final = Path("/data/member/events")
 _PAUSE_S: Final = 0.5
 _CALLS: Final = ("call", "done", "failed")
 
@@ -71,9 +75,11 @@ class ProcessLog(RecordingLog):
 
 
 class _Host(SimHost):
+    _saving: EventFile | None
+
     def __init__(self, recorder: Recorder, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._recorder = recorder
+        self._recorder, self._booted_at = recorder, -inf
 
     async def run(self, task_status: trio.TaskStatus[Node]) -> None:
         place, logs = self.settings.location, self._recorder.logs[self.settings.location]
@@ -81,12 +87,14 @@ class _Host(SimHost):
         logs.append(log)
         self._ended = trio.Event()
         self._recorder("process", member=place, release=self.release.name)
+        self._saving, self._save_at = None, 0.0
         log("node.process.started", version=self.release.name, python="3", pid=len(logs), data_dir="/data")
         try:
             async with trio.open_nursery() as self._tasks:
                 node = await self._tasks.start(super().run)
                 urls = {"client_urls": [client_url(place)], "peer_urls": [peer_url(place)]}
                 log("node.service.ready", **urls, revision=node.revision, auth=False, ms=0.0)
+                self._save()
                 self._recorder("serves", member=place)
                 task_status.started(node)
         except* NodeError as group:
@@ -94,6 +102,7 @@ class _Host(SimHost):
             for error in leaves(group):
                 log("node.process.failed", actor="node", error=error)
             self._recorder("fails", member=place, error=str(error))
+            self._save()
             raise
         finally:
             self._ended.set()
@@ -104,6 +113,23 @@ class _Host(SimHost):
         if self.directory.is_new:
             self.log("node.identity.created", member=identity.member, incarnation=identity.incarnation)
         self.log("node.identity.loaded", member=identity.member, incarnation=identity.incarnation, boot=identity.boot)
+        self._saving = EventFile(self.disk, _EVENTS, identity.boot, self.log, trio.current_time, self._uptime_s)
+        self.log.recent.follow(self._saving.add)
+        self._save()
+        self.log.pump()
+
+    def lose_power(self) -> None:
+        super().lose_power()
+        self._booted_at = trio.current_time()
+        self._recorder("boots", member=self.settings.location)
+
+    def _uptime_s(self) -> float:
+        return trio.current_time() - self._booted_at
+
+    def _save(self) -> None:
+        """Do what the thread of a real process does. It leaves the sync that is to fail to the log."""
+        if self._saving is not None and self.disk.fail_sync_at is None:
+            self._save_at = trio.current_time() + self._saving.save()
 
     def recover_node(self, workers: Workers) -> Node:
         node = super().recover_node(workers)
@@ -115,15 +141,19 @@ class _Host(SimHost):
         if (late_s := node.schedule.late_s) > _PAUSE_S:
             self.log("loop.wake.delayed", ms=late_s * 1000, cause="processor", cpu_ms=0, disk_ms=0, was_stopped=False)
         self.log.pump()
+        if trio.current_time() >= self._save_at:
+            self._save()
 
     async def shut_down(self, node: Node) -> None:
         is_removed, began = node.removed.is_set(), trio.current_time()
         removal = Reason("this member was removed from the cluster", ReasonCode.MEMBER_REMOVED)
         self._recorder("leaves" if is_removed else "stops", member=self.settings.location)
         self.log("node.shutdown.started", reason=removal if is_removed else "SIGTERM")
+        self._save()
         await super().shut_down(node)
         self.log.end_conditions()
         self.log("node.shutdown.finished", ms=(trio.current_time() - began) * 1000)
+        self._save()
         # The tasks of a real process end before its sockets do, and say goodbye on them.
         self._tasks.cancel_scope.cancel()
         await self._ended.wait()

@@ -63,6 +63,8 @@ def readings(run: Run, truth: Truth, other: Run | None) -> Iterator[Reading]:
     """Yield the whole logs, and then each damage. The same run always gets the same damage."""
     randomness, own = random.Random(truth.ended_s), [(truth, 0.0)]
     yield Reading("whole logs", run.logs, own)
+    if run.kept:
+        yield Reading("the members' own events", run.kept, own)
     for name, damage in DAMAGES.items():
         yield Reading(name, damage(run.logs, randomness), own)
     skews_s = {name: randomness.uniform(-300, 300) for name in run.logs}

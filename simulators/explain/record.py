@@ -24,6 +24,8 @@ class Run:
     logs: Logs
     actions: list[Action]
     found: list[str] = field(factory=list)
+    kept: Logs = field(factory=dict)
+    """What the members that run at the end have in memory and on their disks."""
 
     def save(self, path: Path) -> None:
         """Write the file whole or not at all."""

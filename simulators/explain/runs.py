@@ -17,6 +17,7 @@ import trio
 from coord.errors import ApiError
 from coord.node.node import Node
 from coord.observe.event_spec import LONG_STALL_QUIET_S
+from coord.observe.recent import RecentEvents
 from coord.protocol.ops import Op
 from coord.testing.checks.history import History, WatchRecord
 from coord.testing.cluster import Cluster, State, open_cluster
@@ -27,7 +28,8 @@ from coord.testing.sim.node import peer_url
 from coord.transport.link import Link, LinkFailed
 from simulators.checks.progress import ProgressChecker
 from simulators.explain.hosts import EPOCH_S, Recorder
-from simulators.explain.record import Run
+from simulators.explain.record import Line, Run
+from simulators.explain.scenes import BULK_LEASE, SCENES, SMALL_QUOTA, Scene, dropped_history
 from simulators.nodes import sim
 from simulators.nodes.clients import EVERYTHING, Caller, World
 from simulators.nodes.convergence import converge, differences
@@ -39,16 +41,17 @@ from simulators.nodes.workload import Workload
 
 
 def play(seed: int, fault: str = "") -> Run:
-    """Play a seed. Every seventh ends with a lasting fault, which `fault` may name."""
+    """Play a seed. Every seventh has a lasting fault, which `fault` may name. Some end with one of the `SCENES`."""
     plan = Plan.of(seed) if seed % 7 else Plan.degraded(seed, fault or tuple(_LASTING)[seed // 7 % len(_LASTING)])
     # With so few writes, members would never need a snapshot.
     plan.options["catch_up_entries"] //= 4
-    recorder = Recorder()
+    scene, recorder = SCENES[seed % len(SCENES)], Recorder()
+    plan.options |= SMALL_QUOTA if scene is dropped_history else {}
     with recorder.hosts():
-        return run_seeded(seed, lambda: _play(plan, recorder))
+        return run_seeded(seed, lambda: _play(plan, scene, recorder))
 
 
-async def _play(plan: Plan, recorder: Recorder) -> Run:
+async def _play(plan: Plan, scene: Scene | None, recorder: Recorder) -> Run:
     randomness, report = random.Random(plan.seed), sim.Report(plan)
     with trio.fail_after(sim.DURATION_S_MAX * plan.election_s):
         async with (
@@ -68,12 +71,20 @@ async def _play(plan: Plan, recorder: Recorder) -> Run:
                 await lasting.play(lambda: None)
             found = await converge(cluster, world) or differences(cluster)
             await trio.sleep(randomness.uniform(1, 3))
+            if scene is not None and not found and plan.election_s == 1:
+                await scene(cluster, fork(randomness))
             recorder("end", lasting=plan.lasting_fault, election_s=plan.election_s)
             # Nobody knows of a clone, so nobody collects its log.
             known = {name: logs for name, logs in recorder.logs.items() if not name.endswith("-copy")}
             lines = {name: [json.loads(one) for log in known[name] for one in log.output.lines] for name in known}
+            kept = {name: _kept(known[name][-1].recent) for name in cluster.in_state(State.UP)}
             nursery.cancel_scope.cancel()
-    return Run(lines, recorder.actions, found)
+    return Run(lines, recorder.actions, found, kept)
+
+
+def _kept(recent: RecentEvents) -> list[Line]:
+    processes = (*(one.lines for one in recent.earlier), recent.lines)
+    return [json.loads(line) for lines in processes for line in lines.values()]
 
 
 async def _observe(cluster: Cluster, step_s: float) -> None:
@@ -107,8 +118,9 @@ def _state_of(node: Node) -> dict[str, Any]:
         "is_at_quota": node.quota.in_use_bytes >= node.quota.quota_bytes > 0,
         "has_alarm": bool(machine.alarms),
         "disk": node.readiness.disk.problem(),
+        "compacted": machine.compact_revision if node.options.compacts_before_quota else 0,
         "applied": machine.applied_index,
-        "locks": [lease for lease, _ in machine.leases() if machine.lease_keys(lease)],
+        "locks": [lease for lease, _ in machine.leases() if lease != BULK_LEASE and machine.lease_keys(lease)],
     }
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from attrs import define, frozen
 
+from coord.limits import LARGE_DELETE_KEYS
 from coord.protocol.release import OWN
 from simulators.explain.record import Action
 
@@ -20,6 +21,8 @@ _DROPPED_S: Final = 4.0
 """Members give up a silent link within this time."""
 _SLOW_S_MAX: Final = 4.0
 """The simulator delays a link for so long at most, and does not trace the end."""
+_LEASE_S: Final = 5.0
+"""The lease of a large delete has expired by then."""
 _STARVED_S: Final = 0.05
 """A process that runs for less between two pauses is still paused."""
 
@@ -32,6 +35,8 @@ class Fact:
     members: tuple[str, ...]
     began_s: float
     ended_s: float = inf
+    words: str = ""
+    """An incident about it must say these."""
 
     def overlaps(self, since_s: float, until_s: float) -> bool:
         """Return whether it held at some moment of that time."""
@@ -64,7 +69,7 @@ class Truth:
         self._wiped_ids: set[int] = set()
         self._newest: dict[str, Any] = {"applied": 0, "locks": [], "cluster": 0}
         for action in actions:
-            for read in (self._read_process, self._read_disk, self._read_network, self._read_state):
+            for read in (self._read_process, self._read_disk, self._read_network, self._read_scene, self._read_state):
                 read(action, action.get("member", ""), action["at"])
         self._stop_looking(self.ended_s)
         self.clusters = {step.after["cluster"] for step in self.steps}
@@ -180,6 +185,19 @@ class Truth:
             case "reads again":
                 self._end(at_s, ["slow reader"], member)
 
+    def _read_scene(self, action: Action, member: str, at_s: float) -> None:
+        match action["what"]:
+            case "boots":
+                self.facts.append(Fact("booted", (member,), at_s, at_s))
+            case "power cut" if action["size"] > 1:
+                self._begin(at_s, "power cut")
+            case "commit" if self.find(["power cut"], None, inf, inf) and self._open(["running"]):
+                self._end(at_s, ["power cut"])
+            case "deletes" if action["keys"] >= LARGE_DELETE_KEYS:
+                self.facts.append(Fact("large delete", (), at_s, at_s + _LEASE_S, f"{action['keys']:,} keys"))
+            case "takes access":
+                self.facts.append(Fact("lost access", (), at_s, at_s + 1, f"{action['user']} was refused"))
+
     def _read_state(self, action: Action, member: str, at_s: float) -> None:
         if action["what"] == "recovers":
             self._states[member] = {}
@@ -190,8 +208,11 @@ class Truth:
         if state["is_ready"] and not state["is_rejoining"]:
             self._end(at_s, ["rolled back", "wiped"], member)
         if state["applied"] >= self._newest["applied"]:
-            if state["cluster"] == self._newest["cluster"] and set(self._newest["locks"]) - set(state["locks"]):
+            is_same = state["cluster"] == self._newest["cluster"]
+            if is_same and set(self._newest["locks"]) - set(state["locks"]):
                 self.facts.append(Fact("lost lock", (), at_s - self.election_s / 5, at_s))
+            if is_same and state.get("compacted", 0) > self._newest.get("compacted", 0):
+                self._begin(at_s, "dropped history")
             self._newest = state
         if state["is_at_quota"]:
             self._begin(at_s, "at quota")

@@ -155,10 +155,15 @@ MEMBER_ANSWER_BYTES_MAX: Final = 1 * MIB
 """One member's answer to such a request. It shares a link with Raft's messages."""
 RECENT_EVENTS_BYTES_MAX: Final = 1 * MIB
 """The log events that a node keeps in memory for `coord explain`."""
+SAVED_EVENTS_BYTES_MAX: Final = 512 * KIB
+"""The log events of earlier processes that a node keeps. Their file grows to twice as much before it is trimmed."""
+SAVED_PROCESSES_MAX: Final = 16
 RECENT_EVENTS_PAGE_BYTES: Final = 128 * KIB
+LARGE_DELETE_KEYS: Final = 1_000
+"""A write that deletes so many keys is logged."""
 INCIDENTS_MAX: Final = 100
 """Incidents in one answer."""
-INCIDENT_EVENTS_BYTES_MAX: Final = 1 * MIB
+INCIDENT_EVENTS_BYTES_MAX: Final = RECENT_EVENTS_BYTES_MAX + SAVED_EVENTS_BYTES_MAX
 """The log events of one member that a node keeps to find incidents."""
 INCIDENT_REQUESTS_MAX: Final = 256
 """Requests for incidents that wait for the members' events."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
+import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -21,7 +22,8 @@ if __name__ == "__main__":
     directory, write, free_bytes = Path(sys.argv[1]), os.pwritev, RealDisk.free_bytes
 
     def has(fault: str) -> bool:
-        if is_there := (directory / fault).exists():
+        is_there = (directory / fault).exists()
+        if is_there and threading.current_thread().name != "coord-events":  # it writes each second
             (directory / "noticed").touch()
         return is_there
 

@@ -102,7 +102,31 @@ def test_a_member_that_is_restarted(calm: ProcessCluster, capsys: pytest.Capture
     calm.start()
     expect(calm.directory, "member_restarted", name, since_s)
     assert main(["explain", f"--endpoints={calm[name].endpoint}", "--dial-timeout=60s"]) == 0
-    assert f"{name} has forgotten the events before its last start" in capsys.readouterr().out
+    assert f"{name} was stopped in order" in capsys.readouterr().out
+
+
+def test_all_members_die_at_once_and_remember_it(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(3)
+    cluster.start()
+    cluster.check_agreement()
+    nodes = list(cluster.nodes.values())
+    files = [node.data / "events" for node in nodes]
+    until(lambda: all(b"cluster.version.changed" in file.read_bytes() for file in files), WAIT_S, "the saved events")
+    assert {file.stat().st_mode & 0o777 for file in files} == {0o600}
+    for name in cluster.nodes:
+        cluster.pause(name)  # so that none sees another die
+    for node in nodes:
+        node.kill()
+    time.sleep(2)
+    nodes[0].spawn()
+    nodes[0].wait_for_event("cluster.leader.missing")
+    live = f"--endpoints={nodes[0].endpoint}"
+    for source in (cluster.directory, live):
+        assert "The quorum is still lost." in expect(source, "quorum_lost", None, time.time())
+    cluster.start()
+    cluster.check_agreement()
+    assert "All voters were down at once. The cluster was down for at most" in expect(live, "quorum_lost", None)
+    assert all("It was back within" in expect(live, "member_died", name) for name in cluster.nodes)
 
 
 @pytest.mark.nightly

@@ -10,6 +10,7 @@ from coord.observe.event_spec import Level
 from coord.observe.events import CATALOGUE, CONDITIONS
 from coord.observe.log import Log, RecordingLog
 from coord.observe.output import MemoryOutput
+from coord.observe.recent import page
 from coord.server.tls.weak_settings import WARN_INTERVAL_S
 from coord.tools.dev.log_format import DELAYS, format_event, is_shown
 
@@ -103,13 +104,13 @@ def test_memory_keeps_json_at_any_level_and_a_flood_pushes_out_only_itself() -> 
     rig.log("raft.election.won", votes=2, quorum=2)
     for _ in range(1_500):
         rig.log("config.flag.ignored", reason="x" * 1_000)
-    lines, has_more = rig.log.recent.page(0, 2 * RECENT_EVENTS_BYTES_MAX)
+    lines, has_more = page(rig.log.recent.lines, 0, 2 * RECENT_EVENTS_BYTES_MAX)
     assert not rig.output.lines
     assert not has_more
     assert sum(map(len, lines)) < RECENT_EVENTS_BYTES_MAX
     assert json.loads(lines[0])["event"] == "raft.election.won"
     assert json.loads(lines[-1])["seq"] == 1_501 == len(lines) + rig.log.recent.dropped
-    assert rig.log.recent.page(1, 1) == (lines[1:2], True)
+    assert page(rig.log.recent.lines, 1, 1) == (lines[1:2], True)
 
 
 def test_coord_dev_hides_the_short_stalls_of_a_busy_laptop() -> None:

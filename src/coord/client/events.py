@@ -17,7 +17,8 @@ class EventsResponse:
     """Lines of the log of the member `name`, each a JSON object, the oldest first.
 
     `boot` counts the member's starts, and `now_ms` is the Unix time of its clock. If `more` is True, ask again with
-    `last_seq` and `boot`. `dropped` is the number of lines that no longer fit into the member's memory.
+    `last_seq` and `boot`. `dropped` is the number of lines that no longer fit into the member's memory. To get the
+    lines that earlier processes have saved too, begin with `boot=1`. Each page then has the `boot` of its lines.
     """
 
     header: Header

@@ -17,9 +17,9 @@ from attrs import define, field
 from coord import errors
 from coord.codec import NULL, encode
 from coord.errors import ApiError, Code, FenceLost, NodeError
-from coord.limits import ANSWER_BYTES_KEPT, ANSWER_BYTES_MAX, ENTRY_ANSWER_BYTES_MAX
+from coord.limits import ANSWER_BYTES_KEPT, ANSWER_BYTES_MAX, ENTRY_ANSWER_BYTES_MAX, LARGE_DELETE_KEYS
 from coord.mvcc.admission import REQUIRED_FEATURE, admit
-from coord.mvcc.apply_result import Answer, ApplyResult
+from coord.mvcc.apply_result import Answer, ApplyResult, Note
 from coord.mvcc.auth.store import SYSTEM, AuthStore
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.cluster import ID_KEY, ClusterState
@@ -35,6 +35,7 @@ from coord.mvcc.imports import Imports
 from coord.mvcc.key_index import CREATE, LEASE
 from coord.mvcc.leases import LockNote
 from coord.mvcc.locks import Locks
+from coord.mvcc.notable import access_change, large_delete
 from coord.mvcc.ranges import RangeReader
 from coord.mvcc.revert import revert
 from coord.mvcc.slicing import WRITE_WORK, Steps, run
@@ -52,6 +53,7 @@ _TXN: Final = int(Op.TXN)
 _ALARM: Final = int(Op.ALARM)
 _REVOKE: Final = int(Op.LEASE_REVOKE)
 _COMPACT: Final = int(Op.COMPACT)
+_LARGE_ITEMS: Final = 4 * LARGE_DELETE_KEYS
 
 
 @define
@@ -79,6 +81,11 @@ class EntryContext:
     """The client's record, the first sequence number, and the count of puts, for each run."""
     clients: set[int] = field(factory=set)
     """The registered clients of these runs."""
+
+    def add_notable(self, note: Note) -> None:
+        """Note something about the current write."""
+        self.applied.notable = self.applied.notable or {}
+        self.applied.notable.setdefault(self.position, []).append(note)
 
 
 @define
@@ -307,10 +314,12 @@ class WriteApplier:
             yield from writer.rollback()
             return self._failed(context, error)
         self.applied_by_op[op] += 1
-        if writer.draft:
+        if items := len(writer.draft):
             while (changes := writer.commit()) is None:
                 yield
             context.applied.changes.append(changes)
+            if items >= _LARGE_ITEMS and (note := (yield from large_delete(changes, op, arguments))):
+                context.add_notable(note)
         if isinstance(result, bytes) and len(result) <= ANSWER_BYTES_KEPT:
             return writer.revision, True, result
         return _large_answer(context, writer.revision, result)
@@ -425,8 +434,10 @@ class WriteApplier:
 
     def _change_auth(self, op: int, context: EntryContext, arguments: list[Any]) -> Steps[bytes]:
         resolved = context.resolved
+        note = access_change(self.auth, op, arguments)
         yield from self.auth.change(op, arguments, resolved[1] if resolved is not None else b"")
         context.applied.auth_changed = True
+        context.add_notable(note)
         return NULL
 
     def _import_part(self, context: EntryContext, arguments: list[Any]) -> bytes:

@@ -22,6 +22,9 @@ Answer = tuple[int, bool, bytes]
 revision + payload`.
 """
 
+Note = tuple[str, dict[str, Any]]
+"""A log event, as `(name, fields)`."""
+
 RawEvent = tuple[bytes, int, bytes, Position | None]
 """`(key, type, record, previous)`: the `EventType`, the encoded key-value, and the position of the key's last record,
 if the key existed."""
@@ -147,8 +150,10 @@ class ApplyResult:
     """The user whose import has made these changes."""
     hash_request: HashRequest | None = None
     """The leader asks all members to hash their state after this entry."""
-    notes: list[tuple[str, dict[str, Any]]] = field(factory=list)
-    """Log events, as `(name, fields)`."""
+    notes: list[Note] = field(factory=list)
+    """Every member logs these."""
+    notable: dict[int, list[Note]] | None = None
+    """By the position of a write's answer. Only the member that knows its client logs these."""
 
     @property
     def answers(self) -> list[Answer]:

@@ -42,6 +42,11 @@ _warn("node.descriptors.limited",
 _info("node.identity.created", "The node created its identity in an empty data directory.", member=ID, incarnation=ID)
 _info("node.identity.loaded", "The node read its identity from its data directory. `boot` counts its starts.",
       member=ID, incarnation=ID, boot=INT)
+_info("node.downtime.measured",
+      "The process before this one was last known to be alive so long ago. Its `state` was `starting`, `serving`, "
+      "`stopping` or `failed`. It ended up to a second later, or five if the host lost power. If the host has booted "
+      "since, `uptime_ms` says when.",
+      boot=INT, ms=FLOAT, state=TEXT, cluster_id=ID, uptime_ms=FLOAT)
 _info("node.service.ready",
       "The node has replayed its log and opened its ports, and now serves clients. `auth` says whether "
       "authentication is enabled.",
@@ -147,6 +152,10 @@ _warn("config.bind.exposed",
       "unless the address is for clients and authentication is enabled.",
       url=TEXT)
 _warn("log.lines.dropped", "Nobody read stderr for a while, and this many log lines were lost.", lines=INT)
+_warn("log.file.failed",
+      "The node cannot save its events in its data directory. It goes on, and tries again. After a restart, "
+      "`coord explain` may need its log.",
+      error=TEXT)
 _warn("log.condition.ended",
       "The `condition` that began in line `began_seq` is over, since `quiet_ms`. Its event came `count` times in "
       "`lasted_ms`, and these took `total_ms` together. `ended_by` is `quiet`, `event`, `worse` or `shutdown`. The "
@@ -336,6 +345,10 @@ _error("apply.write.raised",
        "A bug in coord made a write fail. The write changed nothing on any member. Please report it.",
        limited=True, index=INT, position=INT, error=TEXT)
 _info("compaction.automatic.proposed", "The leader starts an automatic compaction.", mode=TEXT, revision=INT)
+_warn("compaction.history.dropped",
+      "A store is near its quota, so the history up to this revision was compacted before its retention had passed. "
+      "The revision was `age_ms` old. Write less, or raise the quota.",
+      revision=INT, age_ms=FLOAT, retention_ms=FLOAT, retention_revisions=INT)
 _warn("alarm.state.raised", "The leader raised an alarm: the cluster refuses some writes.",
       alarm=TEXT, member=ID, reason=TEXT)
 _warn("alarm.disk.full", "The disk of a member is full. The others go on without it, if those with space are a quorum.",
@@ -416,7 +429,7 @@ _warn("lease.clock.delayed", "The node did not run for a while. That time does n
       ms=FLOAT)
 _info("watch.stream.denied",
       "A watch ended, because its user has lost the permission to read the keys, or its token is no longer valid.",
-      limited=True, watch=INT, reason=TEXT)
+      limited=True, watch=INT, peer=TEXT, user=TEXT, code=TEXT, reason=TEXT)
 _warn("watch.client.lagging",
       "A client reads too slowly. Its watchers are unsynced, and get their events from the history.",
       client=TEXT, user=TEXT, peer=TEXT, watches=INT, revision=INT)
@@ -431,12 +444,12 @@ _warn("client.login.refused",
       limited=True, peer=TEXT, user=TEXT, reason=TEXT)
 _warn("client.write.denied",
       "A client wants to write, but has not logged in, its token has expired, or its user lacks the permission. "
-      "With `--audit`, a missing permission is logged as `client.change.made`.",
-      limited=True, peer=TEXT, user=TEXT, reason=TEXT)
+      "With `--audit`, a missing permission is also logged as `client.change.made`.",
+      limited=True, peer=TEXT, user=TEXT, code=TEXT, reason=TEXT)
 _warn("client.read.denied",
       "A client was refused a read, a watch, or another request that is no write. It has not logged in, its token "
       "has expired, or its user lacks the permission.",
-      limited=True, peer=TEXT, user=TEXT, operation=TEXT, reason=TEXT)
+      limited=True, peer=TEXT, user=TEXT, operation=TEXT, code=TEXT, reason=TEXT)
 _info("client.call.failed",
       "A call of etcd's API failed. Its client got etcd's text, `error`. Few clients show the details, which have the "
       "`reason`.",
@@ -447,6 +460,14 @@ _info("client.change.made",
       "`branch` is `success` or `failure`, and `keys` are those that this branch writes. `detail` names a lease, an "
       "alarm, or the like. `lock` is the key of a lock that was broken.",
       user=TEXT, peer=TEXT, operation=TEXT, keys=TEXTS, revision=INT, outcome=TEXT, branch=TEXT, detail=TEXT, lock=TEXT)
+_info("client.keys.deleted",
+      "One write has deleted 1,000 keys or more, which all begin with `prefix`. The member of its client logs this. "
+      "For a lease that expired, and for an import, the leader does.",
+      client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, keys=INT, prefix=KEY, revision=INT, lease=ID)
+_info("client.access.changed",
+      "A client of this member has changed a user or a role. `users` are the first 64 whom that concerns. With "
+      "`is_loss`, they have lost a permission or a password.",
+      client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, users=TEXTS, of_role=TEXT, keys=TEXT, is_loss=BOOL)
 _info("client.order.given",
       "A client of this member has asked to change the members, the leader or the cluster version, or to save a "
       "backup. Logged with `--audit`. `client.order.ended` follows.",

@@ -13,6 +13,7 @@ import logging
 import os
 import sys
 import time
+from collections import deque
 from collections.abc import Callable, Mapping
 from types import SimpleNamespace
 from typing import Any, Final
@@ -89,6 +90,7 @@ class Log:
         self.recent = RecentEvents()
         self._now_ns, self._clock = now_ns, clock
         self._seq = 0
+        self._deferred: deque[Callable[[], None]] = deque()
         self._limits: dict[str, tuple[int, int, int]] = {}
         self._conditions = Conditions(self._write_end, lambda: self._seq)
 
@@ -110,6 +112,10 @@ class Log:
             else:
                 self._reported_lost += lines
 
+    def defer(self, write: Callable[[], None]) -> None:
+        """Call `write` at the next `pump`. The log has no lock, so this is how another thread logs."""
+        self._deferred.append(write)
+
     @property
     def now_ms(self) -> int:
         """The Unix time that a line would get now."""
@@ -130,6 +136,8 @@ class Log:
 
         At the end of the process a `timeout_s` gives a slow reader its last chance.
         """
+        while self._deferred:
+            self._deferred.popleft()()
         self._conditions.end_quiet(self._clock())
         self._output.pump(timeout_s)
 

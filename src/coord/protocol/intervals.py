@@ -168,3 +168,11 @@ def each_operation(*branches: list[Any]) -> Iterator[list[Any]]:
                 break
         else:
             rest.pop()
+
+
+def format_interval(start: bytes, end: bytes | None) -> str:
+    """Return a key or an interval for the log."""
+    first = start.decode("utf-8", "backslashreplace")
+    if end == start + b"\0":
+        return first
+    return f"{first} … {'' if end is None else end.decode('utf-8', 'backslashreplace')}"

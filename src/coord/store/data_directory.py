@@ -51,6 +51,9 @@ STORE_NAME: Final = "store"
 RESTORED_PART: Final = "restore.part"
 """Holds what a restore has made, until it is whole."""
 _SNAPSHOTS: Final = "snapshots"
+EVENTS_NAME: Final = "events"
+OF_EVENTS: Final = frozenset((EVENTS_NAME, EVENTS_NAME + _PART))
+"""The saved log events are no data. A directory that has only these counts as empty."""
 OWN_NAMES: Final = frozenset(
     (IDENTITY_NAME, LOCK_NAME, LOG_NAME, STORE_NAME, RESTORED_PART, _PEERS, _HISTORY, _REPLAYING, _SNAPSHOTS)
 ) | {LINEAGE_NAME, CHOICE_NAME}
@@ -304,7 +307,8 @@ def write_lineage(disk: Disk, file: Path, lineage: Lineage) -> None:
 
 def names_in(disk: Disk, path: Path, *, ignores_others: bool) -> list[str]:
     """Return what keeps a directory from counting as empty."""
-    return [name for name in disk.list(path) if (name in OWN_NAMES if ignores_others else name not in OF_OTHERS)]
+    names = [name for name in disk.list(path) if name not in OF_EVENTS]
+    return [name for name in names if (name in OWN_NAMES if ignores_others else name not in OF_OTHERS)]
 
 
 def _read_identity(disk: Disk, path: Path, knows: int, *, ignores_others: bool = False) -> Identity | None:

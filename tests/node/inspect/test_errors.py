@@ -38,7 +38,7 @@ def test_a_bug_in_a_question_ends_only_that_request(method: Method, arguments: l
                 await client.request(method, arguments)
             assert caught.value.code is Code.INTERNAL
             await trio.sleep(1)
-        lines, _ = node.env.log.recent.page(0, 1 << 20)
+        lines = node.env.log.recent.lines.values()
         assert any(b"client.request.failed" in line and b"planted" in line for line in lines)
         await client.put(b"k", b"2")
         await client.request(method, arguments)

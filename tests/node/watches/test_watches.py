@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trio
 
-from coord.errors import ApiError, Compacted
+from coord.errors import ApiError, Compacted, PermissionDenied
 from coord.node.node import Node
 from coord.node.watches.watch_broadcaster import WatchBroadcaster
 from coord.protocol.ops import Method, Op
@@ -451,7 +451,7 @@ def test_a_disconnect_after_a_refused_watch_loses_no_events_of_other_clients() -
         await watch(leaving, b"a")
         await watch(leaving, b"b")
         watch_id, _ = await watch(staying, b"a")
-        node.watches.cancel_denied(lambda watch: "denied" if watch.sink is leaving else "")
+        node.watches.cancel_denied(lambda watch: PermissionDenied("denied") if watch.sink is leaving else None)
         await trio.sleep(0.01)
         assert node.watches.watch_count == 1
         await staying.put(b"a", b"x")

@@ -153,7 +153,7 @@ explain = Command(
     the warnings that healthy clusters log too.
 
     Without a FILE, it asks all nodes for their recent events, and how they are now. That needs no quorum, but with
-    authentication the role root. A node forgets its events when it restarts.
+    authentication the role root. Nodes keep their recent events through restarts.
 
     A FILE is a log, a directory of logs, or - for standard input. Logs may be compressed and in any order, and one may
     be missing. Lines may have what journald, Docker or Kubernetes put around them. What systemd says about the end

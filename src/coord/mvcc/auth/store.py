@@ -143,6 +143,10 @@ class AuthStore:
             for role in user.roles:
                 self._holders.setdefault(role, {})[name] = None
 
+    def holders(self, role: str) -> Iterable[str]:
+        """Return the users that have a role."""
+        return self._holders.get(role, ())
+
     def copy(self) -> bytes:
         """Return all state as bytes that are equal on all members."""
         return b"".join(self.stored().parts())

@@ -99,7 +99,8 @@ class Logins(Part):
             self.machine.auth.check_login(sink.login)
         except ApiError as error:
             if not isinstance(error, errors.Unavailable):
-                self.log("client.write.denied", peer=sink.login.address, user=sink.login.name, reason=error.text)
+                login, code = sink.login, error.code.name.lower()
+                self.log("client.write.denied", peer=login.address, user=login.name, code=code, reason=error.text)
             self.outbox.refuse(sink, ids, error)
             self.wake()
             return False
@@ -372,17 +373,17 @@ class Logins(Part):
         self.log("client.login.refused", peer=address, user=name, reason=error.text)
         return error
 
-    def why_not_watch(self, watch: Watch) -> str:
-        """Return why an open watch is not allowed any more, or an empty string."""
+    def why_not_watch(self, watch: Watch) -> ApiError | None:
+        """Return why an open watch is not allowed any more, or None."""
         auth = self.machine.auth
         if not auth.is_enabled:
-            return ""
+            return None
         try:
             auth.check_login(watch.sink.login)
             auth.check(watch.sink.login.name, Method.WATCH_CREATE, [watch.key, watch.range_end])
         except ApiError as error:
-            return error.text
-        return ""
+            return error
+        return None
 
     # ---- changes of users
 

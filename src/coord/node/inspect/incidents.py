@@ -17,7 +17,7 @@ from attrs import define, field
 from coord import errors
 from coord.codec import array_head, encode
 from coord.errors import ApiError
-from coord.limits import INCIDENT_EVENTS_BYTES_MAX, INCIDENT_REQUESTS_MAX, INCIDENTS_MAX
+from coord.limits import INCIDENT_EVENTS_BYTES_MAX, INCIDENT_REQUESTS_MAX, INCIDENTS_MAX, SAVED_PROCESSES_MAX
 from coord.mvcc.auth.store import Login
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.inspect.fan_out import Answer, FanOut
@@ -34,16 +34,17 @@ FRESH_S: Final = 0.5
 _PAUSE_PER_WORK: Final = 300
 """After a search, the next one waits this many times as long as it took. So searches take 0.3 % of a processor."""
 _PAUSE_S_MAX: Final = 30.0
-_PAGES_MAX: Final = 16
+_PAGES_MAX: Final = 16 + SAVED_PROCESSES_MAX
+"""A page has the lines of one process."""
 _LINE_WORK: Final = 4
 
 
 @define
 class _Events:
-    """What one member has logged. It outlives the member's process, whose own memory does not."""
+    """What one member has logged. It outlives the member's process, and needs no answer of it."""
 
     name: str = ""
-    boot: int = 0
+    boot: int = 1
     seq: int = 0
     lines: deque[bytes] = field(factory=deque)
     size_bytes: int = 0

@@ -33,6 +33,7 @@ class QuotaCompaction(Part):
     _last_revision: int = 0
     """The revision at which the rounds began, or 0. They end there at the latest."""
     _compacted: int = 0
+    _proposed: int = 0
     _removing: int = 0
     """How many compactions have not freed their space yet."""
     _removed_at: float = 0.0
@@ -42,12 +43,30 @@ class QuotaCompaction(Part):
         """Begin the next round, if one is due."""
         if self.machine.compact_revision > self._compacted:
             self._compacted = self.machine.compact_revision
+            if self._compacted == self._proposed:
+                self._log_if_early()
             self._removing += 1
             self.compactor.after_removal(self._on_removed)
         elif not self._removing:
             # A report from before the last round would cost history for space that is free already.
             self._decide(self.quota.fullest(reported_after=self._removed_at + _RETRY_S))
         return False
+
+    def _log_if_early(self) -> None:
+        revision, retention = self._compacted, self.options.compaction_retention
+        made_ms = self.machine.times.time_ms(revision)
+        age_ms = max(self.env.wall_clock() * 1000 - made_ms, 0) if made_ms else None
+        is_periodic = self.options.compaction_mode == "periodic"
+        kept = (age_ms or 0) / 1000 if is_periodic else self.machine.revision - revision
+        # A retention of 0 keeps everything.
+        if not retention or kept < retention:
+            self.log(
+                "compaction.history.dropped",
+                revision=revision,
+                age_ms=age_ms,
+                retention_ms=retention * 1000 if retention and is_periodic else None,
+                retention_revisions=int(retention) if retention and not is_periodic else None,
+            )
 
     def _on_removed(self) -> None:
         self._removing -= 1
@@ -66,7 +85,8 @@ class QuotaCompaction(Part):
         self._last_revision = self._last_revision or self.machine.revision
         self._resumes_at = self.clock() + _RETRY_S
         if (revisions := self._last_revision - self._compacted) > 0:
-            self.propose(self._compacted + (revisions + 2) // 3)
+            self._proposed = self._compacted + (revisions + 2) // 3
+            self.propose(self._proposed)
         else:
             # The current data alone is above the mark. Watches need some history, so it gets half of what is left.
             self._mark, self._last_revision = min((1 + share) / 2, QUOTA_CLEAR_RATIO), 0

@@ -248,13 +248,13 @@ class WatchBroadcaster(Part):
             self._leave(sink)
         self.wake()
 
-    def cancel_denied(self, denial_of: Callable[[Watch], str]) -> None:
+    def cancel_denied(self, denial_of: Callable[[Watch], errors.ApiError | None]) -> None:
         """Cancel the watches that have lost their permission. `denial_of` returns the reason, or an empty string."""
         if self.watch_count:
             self._permission_check = self._cancel_denied(denial_of)
             self.wake()
 
-    def _cancel_denied(self, denial_of: Callable[[Watch], str]) -> Steps[None]:
+    def _cancel_denied(self, denial_of: Callable[[Watch], errors.ApiError | None]) -> Steps[None]:
         """Check all watches in slices (S39)."""
         budget = SliceBudget()
         for sink, watch_set in list(self._watch_sets.items()):
@@ -263,13 +263,15 @@ class WatchBroadcaster(Part):
                     yield
                 while not self.machine.auth.merge_slice(sink.login.name):
                     yield
-                if watch.is_open and (reason := denial_of(watch)):
+                if watch.is_open and (error := denial_of(watch)) is not None:
                     budget.work += _DENIAL_WORK
-                    self.log("watch.stream.denied", watch=watch.id, reason=reason)
+                    who = {"peer": sink.login.address, "user": sink.login.name}
+                    code = error.code.name.lower()
+                    self.log("watch.stream.denied", watch=watch.id, **who, code=code, reason=error.text)
                     # S30: a sink may end with all its watches when it is notified. If this one were among them, it
                     # would be subtracted twice, and at a count of 0 the node makes no events for the others.
                     self._remove(watch)
-                    self.delivery.send_canceled(sink, [watch], 0, reason)
+                    self.delivery.send_canceled(sink, [watch], 0, error.text)
 
     def _tick(self) -> None:
         """Check whether slow clients have read. Nothing else reports that."""

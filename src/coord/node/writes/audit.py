@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final
 
 from attrs import Factory, define, field
@@ -12,21 +12,25 @@ from attrs import Factory, define, field
 from coord.codec import decode_trusted, encode
 from coord.errors import ApiError, Code, Unavailable
 from coord.mvcc.apply_result import Answer, ApplyResult, Changes, RawEvent
-from coord.mvcc.auth.store import Login, is_auth_error
+from coord.mvcc.auth.store import SYSTEM, Login, is_auth_error
 from coord.mvcc.exactly_once import GONE_TEXT
+from coord.mvcc.notable import LARGE_DELETE
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.context import Part
 from coord.node.ports import Sink
+from coord.node.slow_requests import client_of
 from coord.node.writes.admin_audit import DONE, Orders
 from coord.node.writes.waiters import Waiter
 from coord.protocol.entries import Frame, decode_entry, read_writes
 from coord.protocol.id_run import Ids
-from coord.protocol.intervals import interval
+from coord.protocol.intervals import format_interval, interval
 from coord.protocol.ops import AUTH_CHANGES, AlarmAction, EntryKind, Method, OldPassword, Op
 from coord.protocol.requests import SHAPES, accessed
 from coord.protocol.write_batches import writes_of
 from coord.types import AlarmType, PermissionType
 
+_Sent = tuple[Frame, str, Sink | None]
+"""A frame, the address of its client, and that client if it is still connected."""
 _KEYS_SHOWN: Final = 16
 _LINE_WORK: Final = 10
 _LEADER_OPERATIONS: Final[dict[int, str]] = {EntryKind.EXPIRY: "lease_expire", EntryKind.IMPORT_STEP: "import"}
@@ -43,7 +47,7 @@ class Audit(Part):
     """Logs applied entries and refused requests.
 
     With `is_full`, it logs each change that this member's clients have made or were refused. Otherwise it logs only
-    denied permissions and broken locks.
+    denied permissions, broken locks, large deletes, and changes of users and roles.
     """
 
     is_full: bool
@@ -74,25 +78,36 @@ class Audit(Part):
     def _lines(self, applied: ApplyResult, data: bytes, waiters: Sequence[Waiter] | None) -> Iterator[None]:
         """Yield after each line. The end of a lease has a line for every few of its keys."""
         if waiters is not None:
-            made: Iterable[tuple[Frame, str]] = [(waiter.frame, waiter.address) for waiter in waiters]
+            made: Iterable[_Sent] = [(one.frame, one.address, one.sink) for one in waiters]
         elif applied.origin == self.member_id and applied.index > self.replay_to:
             # Nobody waits any more. But nobody escapes the audit by disconnecting.
             _, header, body = decode_entry(data)
-            made = [(frame, "") for frame in read_writes(header, body)[1]]
+            made = [(frame, "", None) for frame in read_writes(header, body)[1]]
         else:
-            if self.is_full and applied.kind in _LEADER_OPERATIONS and self.is_leader():
-                for revision, events in applied.events:
-                    yield from self._log_change(
-                        applied.importer, "", _LEADER_OPERATIONS[applied.kind], _keys_of(events), revision, DONE
-                    )
+            if applied.kind in _LEADER_OPERATIONS and self.is_leader():
+                yield from self._log_leaders_entry(applied)
             return
         changes = {change.revision: change for change in applied.changes if isinstance(change, Changes)}
-        for frame, address, write, answer in _written(made, applied.answers):
+        for position, ((frame, address, sink), write, answer) in enumerate(_written(made, applied.answers)):
             if self.is_full or _is_break(write, answer):
                 yield from self._log_write(changes, frame.principal, address, write, answer)
-            elif not answer[1] and (error := _error(answer))[0] == Code.PERMISSION_DENIED:
-                self.log("client.write.denied", peer=address, user=frame.principal, reason=error[1])
+            if not answer[1] and (error := _error(answer))[0] == Code.PERMISSION_DENIED:
+                code = Code.PERMISSION_DENIED.name.lower()
+                self.log("client.write.denied", peer=address, user=frame.principal, code=code, reason=error[1])
                 yield
+            for event, fields in applied.notable.get(position, ()) if applied.notable else ():
+                user = "" if frame.principal == SYSTEM.name else frame.principal
+                self.log(event, client=client_of(sink)["client"], user=user, peer=address, **fields)
+                yield
+
+    def _log_leaders_entry(self, applied: ApplyResult) -> Iterator[None]:
+        operation = _LEADER_OPERATIONS[applied.kind]
+        for revision, events in applied.events if self.is_full else ():
+            yield from self._log_change(applied.importer, "", operation, _keys_of(events), revision, DONE)
+        for event, fields in chain.from_iterable((applied.notable or {}).values()):
+            named = fields | {"operation": operation} if event == LARGE_DELETE else fields
+            self.log(event, client=None, user=applied.importer, peer=None, **named)
+            yield
 
     def log_order(self, sink: Sink, request_id: int, method: int, arguments: Sequence[Any]) -> None:
         """Log a request to change the members, or to copy everything, and later how it has ended."""
@@ -109,6 +124,7 @@ class Audit(Part):
                 peer=login.address,
                 user=login.name,
                 operation=str(method) if shape is None else shape.name,
+                code=error.code.name.lower(),
                 reason=error.text,
             )
 
@@ -131,7 +147,7 @@ class Audit(Part):
             keys = _keys_of(changed) if op in (Op.LEASE_REVOKE, Op.REVERT) else _subjects(op, arguments)
             detail, lock = _detail(op, arguments, answer), None
             if op == Op.LEASE_REVOKE and guard is not None:
-                lock = _format_interval(*interval(guard[0], b""))
+                lock = format_interval(*interval(guard[0], b""))
                 detail = f"{detail}, to break the lock {lock} with fence {guard[1]}"
             yield from self._log_change(user, address, name, keys, revision, DONE, detail=detail, lock=lock)
 
@@ -169,13 +185,11 @@ class Audit(Part):
                 return
 
 
-def _written(
-    made: Iterable[tuple[Frame, str]], answers: Sequence[Answer]
-) -> Iterator[tuple[Frame, str, list[Any], Answer]]:
+def _written(made: Iterable[_Sent], answers: Sequence[Answer]) -> Iterator[tuple[_Sent, list[Any], Answer]]:
     left = iter(answers)
-    for frame, address in made:
-        for write, answer in zip(writes_of(frame.decoded), left, strict=False):
-            yield frame, address, write, answer
+    for sent in made:
+        for write, answer in zip(writes_of(sent[0].decoded), left, strict=False):
+            yield sent, write, answer
 
 
 def _is_break(write: list[Any], answer: Answer) -> bool:
@@ -224,7 +238,7 @@ def _name(kind: type[IntEnum], number: int) -> str:
 
 
 def _keys_of(events: Iterable[RawEvent]) -> Iterator[str]:
-    return (_format_interval(key, key + b"\0") for key, *_ in events)
+    return (format_interval(key, key + b"\0") for key, *_ in events)
 
 
 def _subjects(op: int, arguments: list[Any]) -> list[str]:
@@ -235,15 +249,8 @@ def _subjects(op: int, arguments: list[Any]) -> list[str]:
     if op in (Op.ROLE_GRANT, Op.ROLE_REVOKE):
         role, *keys = arguments
         access = [_name(PermissionType, keys.pop(0))] if op == Op.ROLE_GRANT else []
-        return [role, *access, _format_interval(*interval(keys[0], keys[1] if len(keys) > 1 else b""))]
+        return [role, *access, format_interval(*interval(keys[0], keys[1] if len(keys) > 1 else b""))]
     if op in AUTH_CHANGES:
         # The second argument can be the hash of a password.
         return list(arguments[:1]) if op in (Op.USER_ADD, Op.USER_PASSWORD) else [str(one) for one in arguments[:2]]
-    return list(dict.fromkeys(_format_interval(start, end) for _, (start, end) in accessed(op, arguments)))
-
-
-def _format_interval(start: bytes, end: bytes | None) -> str:
-    first = start.decode("utf-8", "backslashreplace")
-    if end == start + b"\0":
-        return first
-    return f"{first} … {'' if end is None else end.decode('utf-8', 'backslashreplace')}"
+    return list(dict.fromkeys(format_interval(start, end) for _, (start, end) in accessed(op, arguments)))

@@ -15,6 +15,7 @@ CONDITION_ENDED: Final = "log.condition.ended"
 HOST_ENDED: Final = "host.process.ended"
 """Stands for a line of systemd or the kernel about the end of a node's process."""
 STARTED: Final = "node.identity.loaded"
+DOWNTIME: Final = "node.downtime.measured"
 LINK_UP: Final = ("peer.link.opened", "peer.link.accepted")
 ERRORS: Final = ("node.process.failed", "wal.sync.failed", "store.flush.failed")
 """A process ends after each of these."""

@@ -24,9 +24,11 @@ from coord.observe.explain.present import Present, present_faults
 from coord.observe.explain.repeats import with_repeats_joined
 from coord.observe.explain.rules import (
     alarms,
+    blackouts,
     changes,
     clients,
     leaders,
+    losses,
     network,
     processes,
     refusals,
@@ -55,12 +57,16 @@ RULES: Final[Sequence[Rule]] = (
     alarms.full_quotas,
     alarms.corruptions,
     resources.overloads,
+    blackouts.blackouts,
     network.broken_links,
     leaders.lost_quorums,
     leaders.leader_changes,
     clients.lost_locks,
     clients.broken_locks,
     clients.slow_readers,
+    losses.dropped_history,
+    losses.large_deletes,
+    losses.lost_access,
 )
 """Causes come before what they can cause, because a rule skips the symptoms that earlier findings explain."""
 EVENTS_MAX: Final = 10_000
@@ -182,6 +188,7 @@ class Explainer:
             event.at_s = event.logged_s - offsets.get(event.node, 0.0) - event.seconds("quiet_ms")
         yield
         logs = Logs(name, cluster, Coverage(cluster.runs, offsets, kept_since_s), offsets)
+        logs.has_quorum_now = self.present[name].has_quorum if name in self.present else None
         yield
         for before, after in hidden_gaps(logs) if rules is RULES else ():
             logs.coverage.add_gap(before.node, before.at_s, after.at_s)

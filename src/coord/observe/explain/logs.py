@@ -80,7 +80,7 @@ class Finding:
     """The evidence for `costs`. Who logged it need not be a witness of the fault."""
     caused_by: Finding | None = None
     is_unwitnessed: bool = False
-    """True for a death that only the next start shows. It came at an unknown time before `began_s`."""
+    """True for a death that only the next start shows. `began_s` is its time of last life, or that start."""
     lasting: str = ""
     remedy: str = ""
     """These two are said only if the finding is known to last. `remedy` then replaces `advice`."""
@@ -117,6 +117,8 @@ class Logs:
         self.events = sorted(cluster.events, key=_ORDER)
         self.nodes = frozenset({run.node for run in cluster.runs} | {event.node for event in self.events})
         """The members whose log is there."""
+        self.has_quorum_now: bool | None = None
+        """What the nodes say, if they were asked."""
         self.findings: list[Finding] = []
         self._about: dict[str, list[Finding]] = defaultdict(list)
         self._named: dict[str, list[Event]] = defaultdict(list)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Final
@@ -13,6 +14,7 @@ from coord.client.client import Client
 from coord.client.endpoints import parse_endpoint, parse_endpoints
 from coord.client.overview import OverviewResponse
 from coord.errors import ApiError, ClientError, FailedPrecondition, Unimplemented
+from coord.observe.explain.event import parse_time, show_second
 from coord.observe.explain.present import Present, problem_of
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, describe_error
@@ -85,7 +87,7 @@ class _Asking:
         return urls
 
     async def _fetch(self, client: Client, cluster: int) -> None:
-        page = await client.events(timeout=self.timeout_s)
+        page = await client.events(boot=1, timeout=self.timeout_s)
         node = (page.header.cluster_id, page.header.member_id)
         if cluster and node[0] not in (0, cluster):
             # A client URL such as localhost means another node here than on the member's host.
@@ -96,7 +98,8 @@ class _Asking:
         if page.dropped:
             self.forgotten.append(f"{page.name} had no room for {page.dropped} older events. Its log has them.")
         elif page.boot > 1:
-            self.forgotten.append(f"{page.name} has forgotten the events before its last start. Its log has them.")
+            since = show_second(parse_time(json.loads(page.lines[0])["ts"]) or 0) if page.lines else "its last start"
+            self.forgotten.append(f"{page.name} has forgotten the events before {since}. Its log has them.")
         for _ in range(_PAGES_MAX):
             for line in page.lines:
                 self.reader.take(line.decode("utf-8", "replace"))

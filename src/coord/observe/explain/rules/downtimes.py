@@ -11,7 +11,7 @@ from attrs import define, field
 
 from coord.observe.event_spec import LONG_STALL_S
 from coord.observe.explain.clusters import ends_second_process
-from coord.observe.explain.event import ERRORS, HOST_ENDED, LINK_UP, STARTED, Event
+from coord.observe.explain.event import DOWNTIME, ERRORS, HOST_ENDED, LINK_UP, STARTED, Event
 from coord.observe.explain.logs import Logs
 from coord.observe.explain.rules.outages import is_link_up
 from coord.reasons import ReasonCode
@@ -20,6 +20,8 @@ STALLS: Final = ("loop.wake.delayed", "lease.clock.delayed", "loop.turn.stalled"
 STOPS: Final = ("node.shutdown.started", "node.shutdown.forced")
 FAREWELLS: Final = (ReasonCode.NODE_STOPPED, ReasonCode.NODE_FAILED)
 GONE: Final = "peer.process.gone"
+ALIVE_LAG_S: Final = 7.0
+"""A process can have lived for so long after the last time that it saved."""
 _READY: Final = "node.service.ready"
 _LATE_S: Final = 0.5
 """Others may log the end of a process so much earlier or later than it came."""
@@ -142,3 +144,30 @@ def next_sign_of_life(logs: Logs, name: str, since_s: float) -> float:
         if is_farewell or (event.node == name and logs.coverage.ran_until(name, since_s) < event.at_s):
             return event.at_s
     return inf
+
+
+def last_life(logs: Logs, down: Downtime) -> tuple[Event | None, float]:
+    """Return the line in which the next process tells when this one was last alive, and the latest such time.
+
+    An older copy of the disk tells of an earlier time. So a line that the logs contradict does not count.
+    """
+    start, name = down.start, down.member
+    if start is None or start.name != STARTED:
+        return None, -inf
+    run_s, next_run_s = logs.coverage.run_at(name, start.at_s)
+    for told in logs.named(DOWNTIME, since_s=start.at_s, until_s=next_run_s):
+        is_ours = told.text("cluster_id") in ("0", logs.cluster)
+        if (told.node, told.number("boot")) == (name, start.number("boot")) and is_ours:
+            saved_s = told.at_s - told.seconds()
+            own = logs.events_of(name, saved_s + 0.01, run_s - 1e-6)
+            links = [one for one in logs.named(*LINK_UP, since_s=saved_s, until_s=run_s) if logs.other(one) == name]
+            links = [one for one in links if one.number("boot") != start.number("boot")]
+            alive_s = max([saved_s, *(one.at_s for one in (*own, *links))])
+            if alive_s <= min(saved_s + ALIVE_LAG_S, run_s) and not any(one.name == STARTED for one in own):
+                return told, alive_s
+    return None, -inf
+
+
+def has_booted(events: list[Event], since_s: float) -> bool:
+    """Return whether the events of a downtime show that its host has booted after this time."""
+    return any(one.at_s - one.seconds("uptime_ms") >= since_s - 0.01 for one in events if "uptime_ms" in one.line)

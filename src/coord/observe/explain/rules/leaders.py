@@ -25,7 +25,7 @@ _TOGETHER_S: Final = 60.0
 
 def lost_quorums(logs: Logs) -> Iterator[Finding]:
     """`quorum_lost`: faults had taken away too many voters, in a time without a leader."""
-    spans = leaderless_spans(logs)
+    spans, told = leaderless_spans(logs), [one for one in logs.findings if one.kind == "quorum_lost"]
     for since_s, until_s, causes in _without_majority(logs):
         during = spans[bisect_right(spans, since_s, key=_ENDED) : bisect_left(spans, (until_s,))]
         told_s = -inf
@@ -34,7 +34,8 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
             # Who does not know the voters may count members that never had a vote.
             is_same = logs.voters(began_s) == logs.voters(known_s)
             is_sure = logs.knows_voters(began_s) or (is_same and logs.knows_voters(known_s))
-            if not is_sure or _kept_leading(logs, began_s, known_s, causes):
+            is_told = any(one.began_s < known_s and began_s < one.ended_s for one in told)
+            if is_told or not is_sure or _kept_leading(logs, began_s, known_s, causes):
                 continue
             if began_s >= told_s and min(known_s, until_s) - max(began_s, since_s) >= 0.9 * TIMEOUT_S:
                 found = _lost_quorum(logs, max(began_s, since_s), known_s, until_s, causes)
@@ -66,7 +67,7 @@ def _kept_leading(logs: Logs, began_s: float, ended_s: float, causes: list[Findi
 
 def _without_majority(logs: Logs) -> Iterator[tuple[float, float, list[Finding]]]:
     """Yield each time in which the findings leave too few voters, and those findings."""
-    faults = [one for one in logs.findings if one.away]
+    faults = [one for one in logs.findings if one.away and one.kind != "quorum_lost"]
     edges = sorted([*((one.began_s, False, n) for n, one in enumerate(faults)),
                     *((max(one.began_s, one.ended_s), True, n) for n, one in enumerate(faults))])  # fmt: skip
     active: dict[Finding, None] = {}

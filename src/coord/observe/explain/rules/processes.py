@@ -17,7 +17,9 @@ from coord.observe.explain.rules.downtimes import (
     STOPS,
     Downtime,
     downtimes,
+    has_booted,
     is_read_late,
+    last_life,
     next_sign_of_life,
 )
 from coord.observe.explain.rules.outages import LEADER_UNHEARD, PROMPT_S, is_link_up, silent_since
@@ -88,17 +90,21 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     is_back = down.start or any(logs.other(one) == name for one in again)
     near = logs.named("peer.link.lost", since_s=linked_s, until_s=first.at_s + (0.1 if is_back else 0.5))
     lost = [one for one in lost if one.at_s >= began_s] + [one for one in near if logs.other(one) == name]
-    kind, cause, advice = _how_it_ended(logs, down, lost)
+    saved, alive_s = last_life(logs, down)
+    kind, cause, advice = _how_it_ended(logs, down, lost, saved.text("state") if saved else "")
     if kind != "unknown" and not _has_own_log(logs, down):
         began_s = max(began_s, first.at_s - PROMPT_S)  # it may have run behind a cut until then
     cause, advice = cause.replace("{0}", name, 1), advice.format(name)
     is_unwitnessed = not down.signs and not lost
     ended_s = down.back.at_s if down.back else inf if down.start else next_sign_of_life(logs, name, events[-1].at_s)
-    if is_unwitnessed:
+    if saved:
+        began_s, events = alive_s if is_unwitnessed else max(began_s, min(alive_s, first.at_s)), [*events, saved]
+        cause += " Its host has booted since." * (kind == "member_died" and has_booted([saved], began_s))
+    if is_unwitnessed and not saved:
         cause += " No log shows when it ended, so the time is that of its return."
     elif down.back and logs.is_removed(name, ended_s, slack_s=0):
         ended_s = inf  # `Logs.add` ends it with the removal
-    elif down.back and _has_own_log(logs, down) and logs.is_unbroken(events):
+    elif down.back and not is_unwitnessed and _has_own_log(logs, down) and logs.is_unbroken(events):
         cause += f" It was back after {span(ended_s - began_s)}."
     elif ended_s < inf:
         cause += f" It was back within {span(ended_s - began_s)}."
@@ -112,8 +118,8 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     )  # fmt: skip
 
 
-def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, str, str]:
-    """Return the kind, the cause and the advice, with `{0}` for the name."""
+def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event], state: str) -> tuple[str, str, str]:
+    """Return the kind, the cause and the advice, with `{0}` for the name. `state` is the last that it saved."""
     signs = [one for one in down.signs if not down.start or one.at_s <= down.start.at_s]
     host = {event.text("cause"): event for event in signs if event.name == HOST_ENDED}
     errors = [event.text("error").rstrip(".") for event in signs if event.name in ERRORS]
@@ -127,6 +133,7 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
     if "stop" in host or any(one.name == STOPS[0] for one in signs):
         return _stopped(logs, down)
     is_orderly = ReasonCode.NODE_STOPPED in farewells or any(one.name in STOPS for one in signs)
+    is_orderly |= state == "stopping" and not host
     is_orderly |= bool(down.start and not host and _has_own_log(logs, down) and _follows_a_shutdown(logs, down.start))
     if (is_orderly or ReasonCode.NODE_FAILED in farewells) and not host and _may_be_removed(logs, down):
         return "unknown", "{0} ended by itself. Cause unknown: it may have been stopped or removed.", _ADD_LOG
@@ -139,6 +146,7 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event]) -> tuple[str, s
         return "member_died", f"{died} systemd says: {exited.text('text').rstrip('.')}.", _LOOK_AT_HOST
     # A process that stops in order says so in its log, and on each link that it has opened.
     is_abrupt = any((one.text("direction"), one.text("end")) == ("in", "broken") for one in proven)
+    is_abrupt |= state == "serving"
     is_abrupt &= not farewells  # a process that dies closes no link in order
     if (is_abrupt or _would_show_shutdown(logs, down)) and not any(one.reason_code in FAREWELLS for one in told):
         return "member_died", died, _LOOK_AT_HOST

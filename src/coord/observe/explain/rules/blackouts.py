@@ -1,0 +1,112 @@
+"""Rules for a quorum that was lost at a stroke, as in a power cut. No member was left to log it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from math import inf
+from typing import Final
+
+from coord.observe.explain.event import DOWNTIME, LINK_UP, STARTED, Event, listed, span
+from coord.observe.explain.logs import Finding, Logs
+from coord.observe.explain.rules.downtimes import ALIVE_LAG_S, has_booted
+from coord.observe.explain.rules.outages import LEADER_KNOWN
+
+_CRASH_LAG_S: Final = 1.5
+_ADVICE: Final = "Keep members on hosts and power supplies that do not fail together."
+
+
+def blackouts(logs: Logs) -> Iterator[Finding]:
+    """`quorum_lost`, from the times of last life, or from a member that is back and alone."""
+    downs = [one for one in logs.findings if one.is_down and one.kind != "member_paused"]
+    latest = list({one.node: one for one in downs}.values())
+    told_s = -inf
+    for down in downs:
+        found = _down_together(logs, down.began_s) if down.began_s > told_s else None
+        if found:
+            told_s = found.ended_s
+            yield found
+    for down in latest:
+        if down.ended_s > told_s and (found := _back_alone(logs, down, latest)):
+            yield found
+            return
+
+
+def _start(down: Finding) -> Event | None:
+    return next((one for one in down.events if one.name == STARTED), None)
+
+
+def _is_quorum(some: set[str], voters: set[str]) -> bool:
+    return 2 * len(some & voters) > len(voters)
+
+
+def _down_together(logs: Logs, began_s: float) -> Finding | None:
+    """Return the time without a quorum that began with the end of a process, if nobody saw one of the ends."""
+    voters = logs.voters(began_s)
+    # Each may have lived a little longer than is known. So those that end just after this one count too.
+    near = dict.fromkeys([*logs.about(voters, began_s), *logs.about(voters, began_s + ALIVE_LAG_S)])
+    causes = [one for one in near if one.is_down and _down_until_s(one) > max(began_s, one.began_s) + _lag_s(one)]
+    early = {name for one in causes for name in one.away if one.began_s <= began_s}
+    if len(voters) < 2 or _is_quorum(voters - early, voters) or not any(one.is_unwitnessed for one in causes):
+        return None
+    first_back_s = min(map(_down_until_s, causes))
+    back = logs.named(*LEADER_KNOWN, since_s=began_s + max(map(_lag_s, causes)))[:1]
+    if not back or back[0].at_s < first_back_s:
+        return None
+    away, ended_s = {name for one in causes for name in one.away if one.began_s < first_back_s}, back[0].at_s
+    cause = "All voters were down at once." if away == voters else f"Too few voters ran without {listed(sorted(away))}."
+    cause += f" The cluster was down for at most {span(ended_s - began_s)}."
+    if len(booted := sorted({one.node or "" for one in causes if has_booted(one.events, one.began_s)})) > 1:
+        cause += f" The hosts of {listed(booted)} booted meanwhile, as after a power cut."
+    events = [event for one in causes for event in one.events if event.name == DOWNTIME]
+    events += [*back, *logs.named("cluster.leader.missing", since_s=began_s, until_s=ended_s)]
+    return Finding("quorum_lost", None, began_s, ended_s, cause, _ADVICE, events, frozenset(voters), frozenset(away))
+
+
+def _lag_s(down: Finding) -> float:
+    """Return by how much a process can have outlived its time of last life."""
+    return ALIVE_LAG_S if has_booted(down.events, -inf) else _CRASH_LAG_S
+
+
+def _down_until_s(down: Finding) -> float:
+    """Without a witness and without a time of last life, nothing is known of the time before a start."""
+    if down.is_unwitnessed and not any(one.name == DOWNTIME for one in down.events):
+        return -inf
+    return start.at_s if (start := _start(down)) else -inf
+
+
+def _back_alone(logs: Logs, down: Finding, latest: list[Finding]) -> Finding | None:
+    """Return the quorum that is still lost, if a member is back and finds too few others."""
+    name, start = down.node or "", _start(down)
+    if start is None or logs.named(*LEADER_KNOWN, since_s=start.at_s):
+        return None
+    complaints = [one for one in logs.named("cluster.leader.missing", since_s=start.at_s) if one.node == name]
+    if not (logs.has_quorum_now is False or (complaints and logs.coverage.is_whole(name, start.at_s, inf))):
+        return None
+    voters = logs.voters(inf)
+    linked = {logs.other(one) for one in logs.named(*LINK_UP, since_s=start.at_s)}
+    gone = {one for one in voters - linked - {name} if _is_gone(logs, one, down, start)}
+    witnessed = {one.node for one in latest if one.ended_s == inf}
+    if name not in voters or _is_quorum(voters - gone, voters) or gone <= witnessed:
+        return None
+    missing = listed(sorted(gone))
+    cause = f"{name} is back, but has not reached {missing}. That leaves too few of the {len(voters)} voters."
+    cause += " No log shows that they ran since." * (gone <= logs.nodes)
+    dials = [one for one in logs.named("peer.link.failed", since_s=start.at_s) if logs.other(one) in gone]
+    return Finding(
+        "quorum_lost", None, start.at_s, inf, cause, _ADVICE, [start, *dials, *complaints], frozenset(voters),
+        frozenset(gone), lasting="The quorum is still lost. No write succeeds.", remedy=f"Bring back {missing}.",
+        is_beyond_repair=True,
+    )  # fmt: skip
+
+
+def _is_gone(logs: Logs, other: str, down: Finding, start: Event) -> bool:
+    """Return whether a member is down too, and not only cut off from the one that is back."""
+    if logs.coverage.last_s(other) >= start.at_s:
+        return False
+    if logs.has_quorum_now is False:
+        return True
+    dials = [one for one in logs.named("peer.link.failed", since_s=start.at_s) if logs.other(one) == other]
+    if not dials or not logs.coverage.has_info(other):
+        return False
+    # A member that ran on would have logged that it lost its links. One log may end early by chance, but hardly all.
+    return down.is_unwitnessed or dials[-1].line.get("is_refused") is True

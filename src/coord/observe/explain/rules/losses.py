@@ -1,0 +1,155 @@
+"""Rules for what clients have lost without a fault of the cluster: history, keys, or their access."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from coord.observe.explain.event import Event, counted, listed, span
+from coord.observe.explain.logs import Finding, Logs, count_of, runs
+
+_REPEATS_S: Final = 3_600.0
+_REFUSALS: Final = ("client.login.refused", "client.write.denied", "client.read.denied", "watch.stream.denied")
+_RECENT_S: Final = 86_400.0
+"""A refusal is not traced to an older change."""
+_APPLIED_S: Final = 0.1
+"""Another member can apply a change, and refuse somebody, before the one that logs the change does."""
+_CHANGES_MAX: Final = 16
+"""For one user. Each of its refusals is compared with them."""
+_DELETED_BY: Final = {"txn": " in a transaction", "revert": " by a revert", "import": " by an import"}
+_CHANGED: Final = {
+    "user_delete": "deleted the user {user}",
+    "user_password": "changed the password of {user}",
+    "user_revoke": "revoked the role {role} from {user}",
+    "role_delete": "deleted the role {role}, which {user} had",
+    "role_revoke": "removed the permission for {keys} from the role {role}, which {user} had",
+    "role_grant": "narrowed the permission for {keys} of the role {role}, which {user} had",
+}
+
+
+def _who(event: Event) -> str:
+    user, client, peer = event.text("user"), event.text("client"), event.text("peer")
+    who = f"the user {user}" if user else "a client"
+    return who + f" ({client})" * bool(client) + f" at {peer}" * bool(peer)
+
+
+def dropped_history(logs: Logs) -> Iterator[Finding]:
+    """`history_dropped`."""
+    for run in runs(logs.named("compaction.history.dropped"), _REPEATS_S, by_node=False):
+        last = run[-1]
+        times = f" {len(run)} times" * (len(run) > 1)
+        cause = f"A store was near its quota, so the history of all keys was compacted early{times}"
+        cause += f", up to revision {last.number('revision'):.0f}."
+        if ages_s := [one.seconds("age_ms") for one in run if "age_ms" in one.line]:
+            cause += f" Only the last {span(min(ages_s))} stayed."
+        if last.number("retention_ms"):
+            cause += f" The retention is {span(last.seconds('retention_ms'))}."
+        elif last.number("retention_revisions"):
+            cause += f" The retention is {last.number('retention_revisions'):.0f} revisions."
+        advice = "Run 'coord du' to see what fills the store. Write less, or raise --quota-backend-bytes."
+        yield Finding("history_dropped", None, run[0].at_s, last.at_s, cause, advice, run)
+
+
+def large_deletes(logs: Logs) -> Iterator[Finding]:
+    """`large_delete`. What one user does again and again in one place is one incident."""
+    # A member that restarts may log a revision again.
+    once = {event.number("revision"): event for event in reversed(logs.named("client.keys.deleted"))}
+    alike: dict[tuple[str, ...], list[Event]] = defaultdict(list)
+    for event in reversed(once.values()):
+        place = event.text("prefix").partition("/")[0]
+        alike[event.text("user"), event.text("peer").rpartition(":")[0], event.text("operation"), place].append(event)
+    for events in alike.values():
+        for run in runs(sorted(events, key=lambda one: one.at_s), _REPEATS_S, by_node=False):
+            yield _large_delete(logs, run)
+
+
+def _large_delete(logs: Logs, run: list[Event]) -> Finding:
+    largest = max(run, key=lambda one: one.number("keys"))
+    operation, lease, prefix = largest.text("operation"), largest.text("lease"), largest.text("prefix")
+    revision, events = largest.number("revision"), list(run)
+    keys = f"{largest.number('keys'):,.0f} keys " + (f"with the prefix {prefix}" if prefix else "with no common prefix")
+    if operation == "lease_expire":
+        near = logs.named("lease.holder.expired", since_s=largest.at_s - 1, until_s=largest.at_s + 60)
+        holders = [one for one in near if one.text("lease") == lease and one.text("peer")][:1]
+        cause = f"The lease {lease}{''.join(f' of {_who(one)}' for one in holders)} expired, which deleted {keys}"
+        advice, events = "Check why its client stopped renewing it.", events + holders
+    else:
+        who = _who(largest)
+        did = f"revoked the lease {lease}, which deleted" if lease else "deleted"
+        cause = f"{who[0].upper()}{who[1:]} {did} {keys}{_DELETED_BY.get(operation, '')}"
+        advice = f"If that was a mistake, try 'coord revert --to {revision - 1:.0f} PREFIX' before the next compaction."
+        advice = "Check whether that client meant to end all keys of the lease." if lease else advice
+    cause += f" (revision {revision:.0f})."
+    if len(run) > 1:
+        total = sum(one.number("keys") for one in run)
+        cause += f" It was the largest of {len(run)} such deletes, of {total:,.0f} keys in all."
+    return Finding("large_delete", None, run[0].at_s, run[-1].at_s, cause, advice, events)
+
+
+def _subject(change: Event) -> tuple[str, str, str]:
+    """Return what a change is about. A later one about the same thing overrules it."""
+    operation = change.text("operation")
+    if operation in ("user_add", "user_delete"):
+        return "user", "", ""
+    return "password" if operation == "user_password" else "role", change.text("of_role"), change.text("keys")
+
+
+def _can_cause(change: Event, refusal: Event) -> bool:
+    is_login = refusal.name == _REFUSALS[0] or refusal.text("code") == "unauthenticated"
+    if (what := _subject(change)[0]) == "role":
+        return refusal.text("code") == "permission_denied"
+    return is_login or what == "user"
+
+
+def lost_access(logs: Logs) -> Iterator[Finding]:
+    """`access_lost`: a user was refused after a change that took something from it, and was not undone."""
+    about: dict[str, list[tuple[float, Event]]] = defaultdict(list)
+    for change in logs.named("client.access.changed"):
+        for user in change.texts("users"):
+            about[user].append((change.at_s - _APPLIED_S, change))
+    for refusal in logs.named(*_REFUSALS):
+        if refusal.text("user") in about:
+            about[refusal.text("user")].append((refusal.at_s, refusal))
+    for user, events in about.items():
+        ordered = [event for _, event in sorted(events, key=lambda pair: pair[0])]
+        for change, refusals in _refusals_by_change(ordered).items():
+            yield _lost_access(user, change, refusals)
+
+
+def _refusals_by_change(events: list[Event]) -> dict[Event, list[Event]]:
+    in_force: dict[tuple[str, str, str], Event] = {}
+    after: dict[Event, list[Event]] = defaultdict(list)
+    for event in events:
+        if event.name in _REFUSALS:
+            cause = next((one for one in reversed(in_force.values()) if _precedes(one, event)), None)
+            if cause and (cause in after or event.at_s < cause.at_s + _RECENT_S):
+                after[cause].append(event)
+            continue
+        if (subject := _subject(event))[0] == "user":
+            in_force.clear()
+        in_force.pop(subject, None)
+        if event.line.get("is_loss") is True:
+            in_force[subject] = event
+            if len(in_force) > _CHANGES_MAX:
+                del in_force[next(iter(in_force))]
+    return after
+
+
+def _precedes(change: Event, refusal: Event) -> bool:
+    is_earlier = refusal.node == change.node and refusal.order < change.order
+    return not is_earlier and change.text("operation") in _CHANGED and _can_cause(change, refusal)
+
+
+def _lost_access(user: str, change: Event, refusals: list[Event]) -> Finding:
+    """The logs prove the order, and not that the change is the reason. So the refusal is quoted."""
+    who, first, last = _who(change), refusals[0], refusals[-1]
+    did = _CHANGED[change.text("operation")].format(user=user, role=change.text("of_role"), keys=change.text("keys"))
+    hosts = sorted({host for one in refusals if (host := one.text("peer").rpartition(":")[0])})
+    cause = f"{who[0].upper()}{who[1:]} {did}. After that, {user} was refused {counted(count_of(refusals), 'time')}"
+    cause += f" at {listed(hosts)}" * bool(hosts)
+    cause += f": {first.text('reason').removeprefix('etcdserver: ').rstrip('.')}."
+    advice = f"Undo the change, or stop the programs that run as {user}."
+    if change.text("operation") == "user_password":
+        advice = f"Give the programs of {user} the new password. 'coord user passwd --keep-old' avoids this."
+    return Finding("access_lost", None, min(change.at_s, first.at_s), last.at_s, cause, advice, [change, *refusals])

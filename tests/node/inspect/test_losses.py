@@ -1,0 +1,162 @@
+"""Nodes log what takes history, keys or access from clients, and `incidents` names it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+import trio
+import trio.testing
+
+from coord.errors import ApiError
+from coord.limits import KIB, LARGE_DELETE_KEYS
+from coord.mvcc.auth.store import Login
+from coord.observe.recent import ProcessLines
+from coord.protocol.ops import Method, OldPassword, Op
+from coord.testing.cluster import open_cluster
+from coord.testing.sim.node import SimClient
+
+ROOT = Login("root", 0, "10.0.0.1:1")
+HASH = "$2a$04$" + "." * 53
+APP = [b"app/", b"app0"]
+
+
+def play(scene, size=1, **options):
+    """Return the summaries of the incidents by their kind."""
+
+    async def main():
+        async with open_cluster(size, founds_newest=True, **options) as cluster:
+            root = SimClient(cluster.node(await cluster.leader()), login=ROOT)
+            await root.put(b"first", b"")
+            await scene(cluster, root)
+            await trio.sleep(1)
+            assert not any(HASH.encode() in line for line in root.node.env.log.recent.lines.values())
+            rows = (await root.request(Method.INCIDENTS, []))[0]
+            return [(row[0], row[4]) for row in rows if row[0] != "warning"]
+
+    return trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+async def fill(client, count, lease=0):
+    for first in range(0, count, 250):
+        numbers = range(first, min(first + 250, count))
+        await client.write_many([[0, int(Op.PUT), None, [b"app/%d" % one, b"", lease]] for one in numbers])
+
+
+@pytest.mark.parametrize(
+    ("write", "count", "says"),
+    [
+        ((Op.DELETE_RANGE, APP), 1_000, "The user root at 10.0.0.1:1 deleted 1,000 keys with the prefix app/ (revis"),
+        ((Op.DELETE_RANGE, [b"\0", b"\0"]), 999, "deleted 1,000 keys with no common prefix (revision 1002)."),
+        ((Op.TXN, [[], [[2, APP], [1, [b"z", b""]]], []]), 1_000, "1,000 keys with the prefix app/ in a transaction"),
+        ((Op.TXN, [[], [[2, APP], [1, [b"z", b""]]], []]), 999, ""),
+        ((Op.LEASE_REVOKE, [255]), 1_000, "root at 10.0.0.1:1 revoked the lease ff, which deleted 1,000 keys"),
+        (None, 1_000, "The lease ff of a client ("),
+    ],
+)
+def test_a_large_delete(write, count, says):
+    async def scene(cluster, root):
+        async with cluster.client("app") as client:
+            await client.lease_grant(3, lease=255)
+        await fill(root, count, 255)
+        if write:
+            await root.write(*write)
+        await trio.sleep(5)
+
+    found = play(scene)
+    assert [(kind, says in summary) for kind, summary in found] == [("large_delete", True)] * bool(says), found
+
+
+@pytest.mark.slow
+def test_repeated_deletes_are_one_incident_and_only_their_member_logs_them():
+    async def scene(cluster, root):
+        for count in (LARGE_DELETE_KEYS, 1_200):
+            await fill(root, count)
+            await root.write(Op.DELETE_RANGE, APP)
+        await trio.sleep(1)
+        logged = [b"".join(cluster.node(name).env.log.recent.lines.values()) for name in cluster.names]
+        assert sorted(lines.count(b"client.keys.deleted") for lines in logged) == [0, 0, 2]
+
+    ((_, summary),) = play(scene, 3)
+    assert summary.endswith("1,200 keys with the prefix app/ (revision 2204). It was the largest of 2 such deletes, "
+                            "of 2,200 keys in all.")  # fmt: skip
+
+
+REVOKE, GRANT = (Op.USER_REVOKE, ["ann", "app"]), (Op.USER_GRANT, ["ann", "app"])
+
+
+@pytest.mark.parametrize("is_audited", [False, True])
+@pytest.mark.parametrize(
+    ("changes", "key", "says"),
+    [
+        (
+            [REVOKE],
+            b"app/a",
+            "The user root at 10.0.0.1:1 revoked the role app from ann. After that, ann was refused 1",
+        ),
+        ([(Op.ROLE_REVOKE, ["app", *APP])], b"app/a", "removed the permission for app/ … app0 from the role app"),
+        ([(Op.ROLE_GRANT, ["app", 0, *APP])], b"app/a", "narrowed the permission for app/ … app0 of the role app"),
+        ([(Op.ROLE_DELETE, ["app"])], b"app/a", "deleted the role app, which ann had"),
+        ([(Op.USER_DELETE, ["ann"])], b"app/a", "deleted the user ann"),
+        ([(Op.USER_PASSWORD, ["ann", HASH]), REVOKE], b"app/a", "changed the password of ann"),
+        ([(Op.USER_PASSWORD, ["ann", HASH, int(OldPassword.STAYS)])], b"other", ""),
+        ([(Op.ROLE_GRANT, ["app", 0, b"more"])], b"other", ""),
+        ([REVOKE, GRANT], b"other", ""),
+        ([(Op.USER_DELETE, ["bob"])], b"other", ""),
+    ],
+)
+def test_the_change_behind_a_refusal(changes, key, says, is_audited):
+    async def scene(cluster, root):
+        users = [(Op.USER_ADD, [name, HASH]) for name in ("root", "ann", "bob")]
+        roles = [(Op.ROLE_ADD, ["app"]), (Op.ROLE_GRANT, ["app", 2, *APP]), (Op.USER_GRANT, ["root", "root"]), GRANT]
+        for write in (*users, *roles, (Op.AUTH_ENABLE, [True])):
+            await root.write(*write)
+        ann = SimClient(root.node, login=Login("ann", root.node.machine.auth.users["ann"].generation, "10.0.0.2:1"))
+        await ann.put(b"app/a", b"")
+        with suppress(ApiError):
+            await ann.put(b"refused before the change", b"")
+        for write in changes:
+            await root.write(*write)
+        with pytest.raises(ApiError):
+            await ann.put(key, b"")
+
+    found = play(scene, is_audited=is_audited)
+    assert [(kind, says in summary) for kind, summary in found] == [("access_lost", True)] * bool(says), found
+
+
+@pytest.mark.parametrize(
+    ("mode", "retention", "says"),
+    [
+        ("periodic", 86_400, "s stayed. The retention is 24.0 h."),
+        ("revision", 1_000, "The retention is 1000 revisions."),
+        ("periodic", 0, "the history of all keys was compacted early"),
+        ("revision", 1, ""),
+    ],
+)
+def test_history_that_goes_before_its_retention(mode, retention, says):
+    async def scene(cluster, root):
+        for _ in range(28):
+            await root.put(b"state", bytes(16 * KIB))
+            await trio.sleep(0.3)
+        assert root.node.machine.compact_revision > 0
+
+    options = {"compaction_mode": mode, "compaction_retention": retention}
+    found = play(scene, quota_bytes=512 * KIB, compacts_before_quota=True, **options)
+    assert [(kind, says in summary) for kind, summary in found] == [("history_dropped", True)] * bool(says), found
+
+
+def test_saved_events_are_served_on_request_and_not_from_before_a_recovery():
+    async def scene(cluster, root):
+        await cluster.kill("n1")
+        for _ in range(3):
+            await cluster.start("n1")
+            await cluster.kill("n1")
+        await cluster.start("n1")
+        root.node = cluster.node(await cluster.leader())
+        clusters = {1: "", 2: "old", 3: "", 4: f"{root.node.cluster_id:x}"}
+        root.node.env.log.recent.earlier = [ProcessLines(*one, {7: b'{"seq":7}'}) for one in clusters.items()]
+        for after_seq, boot, answered in ((0, 0, 5), (0, 1, 3), (9, 2, 3), (7, 3, 4), (6, 4, 4), (7, 4, 5), (0, 6, 5)):
+            page = await root.request(Method.EVENTS, [after_seq, boot])
+            assert (page[0], page[4]) == (answered, answered < 5)
+
+    play(scene)

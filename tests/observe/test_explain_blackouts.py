@@ -1,0 +1,119 @@
+"""All members end at once, so that none of them can log it."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.observe.explain.explainer import Explainer
+from coord.observe.explain.present import Present
+
+from .test_explain_doubt import Story
+from .test_explain_evidence import read
+
+
+def restart(story, at_s, node, alive_s, **fields):
+    story.start(at_s, node, boot=2)
+    told = {"boot": 2, "ms": (at_s - alive_s) * 1000, "state": "serving", "cluster_id": "c1"}
+    story.say(at_s, node, "node.downtime.measured", **told | fields)
+
+
+def told(story, kind):
+    return [(one.began_s - 1000, one.summary) for one in read(story.lines)[0] if one.kind == kind]
+
+
+@pytest.mark.parametrize(("fields", "is_power_cut"), [({}, False), ({"uptime_ms": 9_000}, True)])
+def test_the_length_of_a_blackout(fields, is_power_cut):
+    story = Story(3)
+    for place, name in enumerate(story.names):
+        restart(story, 160 + place, name, 100 + place / 2, **fields)
+    story.say(163, "n1", "raft.election.won", term=2)
+    ((began_s, summary),) = told(story, "quorum_lost")
+    assert began_s == 100.5
+    assert summary.startswith("All voters were down at once. The cluster was down for at most 62.5 s.")
+    assert ("The hosts of n1, n2 and n3 booted meanwhile, as after a power cut." in summary) == is_power_cut
+    assert [began_s for began_s, _ in told(story, "member_died")] == [100, 100.5, 101]
+
+
+@pytest.mark.parametrize(("down_s", "fields", "count"), [(1, {}, 0), (2, {}, 1), (6, {"uptime_ms": 1}, 0)])
+def test_times_of_last_life_must_overlap_by_more_than_their_error(down_s, fields, count):
+    story = Story(3)
+    for name in story.names:
+        restart(story, 100 + down_s, name, 100, **fields)
+    story.say(100.1 + down_s, "n1", "raft.election.won", term=2)
+    assert len(told(story, "quorum_lost")) == count
+
+
+@pytest.mark.parametrize(("dead", "says"), [(["n2"], []), (["n1", "n2"], ["Too few voters ran without n1 and n2"])])
+def test_only_a_majority_costs_the_quorum(dead, says):
+    story = Story(3)
+    for name in dead:
+        restart(story, 160, name, 100)
+    story.say(161, "n1", "raft.election.won", term=2)
+    assert [summary.partition(".")[0] for _, summary in told(story, "quorum_lost")] == says
+
+
+@pytest.mark.parametrize(
+    ("fields", "later_s", "says"),
+    [
+        ({}, 0, "died without a shutdown. It was back within 60.0 s."),
+        ({}, 104, "died without a shutdown. It was back within 56.0 s."),
+        ({"uptime_ms": 20_000}, 0, "Its host has booted since."),
+        ({"state": "stopping"}, 0, "was stopped in order. It was back within 60.0 s."),
+        ({}, 120, "No log shows when it ended"),
+        ({"cluster_id": "c0"}, 0, "No log shows when it ended"),
+        ({"boot": 3}, 0, "No log shows when it ended"),
+    ],
+)
+def test_a_time_of_last_life_counts_unless_the_logs_contradict_it(fields, later_s, says):
+    story = Story(1)
+    if later_s:
+        story.say(later_s, "n1", "raft.term.advanced", to_term=1)
+    restart(story, 160, "n1", 100, **fields)
+    assert says in story.text
+
+
+def alone(*, is_refused=False):
+    story = Story(3)
+    for name in ("n2", "n3"):
+        story.link(1, "n1", name)
+        story.link(1, name, "n1")
+    story.start(160, "n1", boot=2)
+    for name in ("n2", "n3"):
+        story.say(161, "n1", "peer.link.failed", name, is_refused=is_refused, began=True)
+    story.say(162, "n1", "cluster.leader.missing", ms=1_000, missing=["n2", "n3"], began=True)
+    return story
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_only_one_host_returns(is_refused):
+    died, lost = read(alone(is_refused=is_refused).lines)[0]
+    assert (died.kind, lost.kind, lost.ended_s) == ("member_died", "quorum_lost", None)
+    assert lost.summary.startswith("n1 is back, but has not reached n2 and n3.")
+    assert "The quorum is still lost." in lost.summary
+    assert "Bring back n2 and n3." in lost.advice
+
+
+@pytest.mark.parametrize("sign", ["line", "link", "leader", "witness"])
+def test_a_member_that_may_only_be_cut_off_proves_no_lost_quorum(sign):
+    story = alone()
+    match sign:
+        case "line":
+            story.say(170, "n2", "wal.segment.rolled")
+        case "link":
+            story.link(170, "n1", "n2")
+        case "leader":
+            story.say(170, "n1", "raft.leader.found", leader="b")
+        case "witness":
+            story.say(100, "n2", "peer.link.lost", "n1", end="silent", direction="in")
+    assert "still lost" not in story.text
+
+
+@pytest.mark.parametrize("is_asked", [False, True])
+def test_the_log_of_the_one_member_needs_the_present(is_asked):
+    story, explainer = alone(), Explainer()
+    if is_asked:
+        explainer.present["c1"] = Present(1200, "No quorum", False, {}, frozenset(), frozenset({"n1"}))
+    for line in story.lines:
+        if line["node"] == "n1":
+            explainer.feed(line)
+    assert any("The quorum is still lost." in one.summary for one in explainer.incidents()) == is_asked
