@@ -47,7 +47,7 @@ def redact(text: str) -> str:
     if not (has_long_word or "@" in text or "PRIVATE KEY" in text or "passw" in text.lower()):
         return text
     text = re.sub("|".join(_REFUSALS), HIDDEN, text)
-    return re.sub(_SECRETS, lambda found: found[found.lastgroup or 0] + HIDDEN, text)
+    return re.sub(_SECRETS, lambda found: found[str(found.lastgroup)] + HIDDEN, text)
 
 
 def redacted_repr(value: object) -> str:

@@ -131,6 +131,7 @@ def test_no_argument_is_printed(run, address, secret):
         f"member list --user=root --password= {WORD}",
         f"member list --endpoints --password {WORD}",
         f"lease revoke {WORD} --password={WORD}",
+        f"lease revoke --user=root:{WORD} -- {WORD}",
         f"user passwd ann {WORD}",
         f"user add ann {WORD}",
         f"serve --password={WORD}",

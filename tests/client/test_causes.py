@@ -14,13 +14,14 @@ import trio
 import coord
 from bench.launcher import until
 from coord import errors
+from coord.client import reconnect
 from coord.client.core.retry import other_cluster, unreachable
 from coord.client.endpoints import Rotation, parse_endpoint, parse_endpoints
 from coord.client.recipes.outages import is_outage
 from coord.client.reconnect import dial_websocket
 from coord.errors import ApiError, ConnectionCause, ConnectionFailed, Kind, kind_of
 from coord.tools.errors import describe_error
-from coord.transport.link import LinkFailed
+from coord.transport.link import CLOSE_NORMAL, CLOSE_TRY_LATER, LinkClosed, LinkEnd, LinkFailed
 
 from .fake_node import FakeNode
 from .threaded_fakes import listening
@@ -195,3 +196,30 @@ def test_a_client_that_has_worked_outlasts_a_wrong_certificate(monkeypatch):
         assert raised.value.causes == {listener.endpoint: ConnectionCause.CERTIFICATE_REFUSED}
         assert is_outage(raised.value)
         client.get("k")
+
+
+@pytest.mark.parametrize(
+    ("error", "cause"),
+    [
+        (other_cluster(1, 2), ConnectionCause.OTHER_CLUSTER),
+        (errors.no_leader(), ConnectionCause.BUSY),
+        (errors.InvalidArgument("etcdserver: authentication failed"), ConnectionCause.FORBIDDEN),
+        (LinkClosed(CLOSE_TRY_LATER, "full", LinkEnd.PEER), ConnectionCause.BUSY),
+        (LinkClosed(CLOSE_NORMAL, "", LinkEnd.PEER), ConnectionCause.UNREACHABLE),
+    ],
+)
+def test_a_failed_hello_or_login_has_its_cause(error, cause):
+    assert reconnect._cause_of(error) is cause
+
+
+def test_a_full_or_absent_cluster_is_an_outage_and_a_wrong_request_is_none():
+    assert all(map(is_outage, (errors.no_space(), errors.no_leader(), ConnectionFailed("gone"))))
+    assert not any(map(is_outage, (errors.answer_too_large(), errors.empty_key())))
+
+
+def test_an_endpoint_that_is_being_dialed_has_not_failed():
+    rotation = Rotation(parse_endpoints("n1:1"), Random(0))
+    rotation.dialing(endpoint := rotation.endpoints[0])
+    assert (rotation.has_failed(endpoint), rotation.cause_of(endpoint)) == (False, ConnectionCause.TIMED_OUT)
+    rotation.failed(endpoint, "refused")
+    assert rotation.has_failed(endpoint)
