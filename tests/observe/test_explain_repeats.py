@@ -165,3 +165,15 @@ def test_coord_dev_does_not_repeat_the_warnings_that_it_has_shown() -> None:
         dev.explainer.feed(one)
     dev.follow(1009)
     assert [[one.kind for one in dev.news(at_s)] for at_s in (1011, 1012)] == [[], ["member_paused"]]
+
+
+def test_a_series_takes_in_the_later_faults_of_one_of_its_links() -> None:
+    (links,) = explain(cluster(*cut(10), *cut(10.002, "n2"), *cut(20), *cut(30, "n2")))
+    assert (links.node, len(links.intervals)) == ("n3", 3)
+
+
+def test_unknown_faults_of_different_lengths_stay_unknown() -> None:
+    longer = [one | {"silent_ms": 4000} for one in cut(30)]
+    (link,) = explain([one for one in cluster(*cut(10), *cut(20), *longer) if one["node"] != "n3"])
+    assert link.kind == "unknown"
+    assert link.summary.startswith("The link between n1 and n3 failed. Cause unknown. That happened 3 times")
