@@ -16,6 +16,7 @@ MUTANTS: Final = (
         "S49",
         (Patch(_ACTOR, "        await self.ask(until=lambda: self._own().served is not None)\n", ""),),
         SEEDS_MAX,
+        first_seed=4,
         finds="has served, and must not",
         setting="old_members_return",
     ),
@@ -24,6 +25,7 @@ MUTANTS: Final = (
         "S49",
         (Patch(_RULE, "news = other.replacements if is_at_member else ()", "news = ()"),),
         SEEDS_MAX,
+        first_seed=3,
         setting="old_members_return",
     ),
     Mutant(
@@ -31,6 +33,7 @@ MUTANTS: Final = (
         "S49",
         (Patch(_ACTOR, "if standing.cluster_id == hello.cluster_id and standing.served is not None:", "if False:"),),
         SEEDS_MAX,
+        first_seed=3,
         finds="a recovery was a mistake",
         setting="recovery_by_mistake",
     ),

@@ -19,11 +19,13 @@ from typing import Final
 import trio
 from attrs import define, evolve, field
 
+from coord.codec import decode
 from coord.disk import RealDisk
 from coord.errors import ApiError, CoordError
 from coord.node.identity.succession import ClusterStopped
 from coord.node.node import Node
-from coord.protocol.ops import Method
+from coord.protocol.ops import PEER_SUBPROTOCOL, Method, PeerFrame
+from coord.protocol.peer.hello import RefusalCode
 from coord.store.offline.reader import open_survivor
 from coord.store.offline.recover import force_new_cluster, resume_cluster
 from coord.store.offline.restore import NewCluster, restore
@@ -31,7 +33,8 @@ from coord.testing.cluster import PING_TIMEOUTS, TracingLog
 from coord.testing.deterministic import Freezer, Trace, fork, run_traced
 from coord.testing.programs import Programs
 from coord.testing.sim.network import SimNetwork
-from coord.testing.sim.node import SimClient, SimHost, SimSettings
+from coord.testing.sim.node import SimClient, SimHost, SimSettings, peer_url
+from coord.transport.memory import MemoryLink
 from simulators.nodes.data_dirs import export_data_dir, import_data_dir, temp_directory
 
 SETTLE_S: Final = 4.0
@@ -267,10 +270,12 @@ async def old_members_return(site: Site) -> None:
         successors.append(grown)
         site.cut([first], others)
     # Those that do not reach the successor may serve until a fellow member tells them.
-    unaware = others[1:] if draw.random() < 0.3 else []
+    unaware = others[1:] if draw.random() < (0.7 if len(others) > 3 else 0.3) else []
     site.cut(successors, unaware)
+    # On a slow link, the old members elect a leader before the successor has answered.
+    delay_s = draw.choice((0.0, 1.6))
     for one, other in product(successors, others):
-        site.network.slow(one, other, draw.choice((0.0, 0.0, 1.6)))
+        site.network.slow(one, other, delay_s)
     since = trio.current_time()
     for name in draw.sample(others, len(others)):
         site.start(name)
@@ -294,7 +299,7 @@ async def recovery_by_mistake(site: Site) -> None:
     is_alone = len(site.machines[first].host.settings.names) == 1
     if is_cut_off:
         await site.serving(first)
-        for name in others if len(others) > 2 and draw.random() < 0.7 else ():
+        for name in others if len(others) > 2 else ():
             await site.kill(name)
             site.start(name)
             await site.serving(*others)
@@ -370,25 +375,37 @@ async def drill(site: Site) -> None:
 
 async def late_hellos(site: Site) -> None:
     """The hellos of a member arrive when it has started again, perhaps several times."""
-    draw = site.randomness
-    first, *others = await site.found(draw.choice((2, 3, 5)))
-    cluster = await site.serving(first)
-    for _ in range(draw.randint(1, 3)):
-        await site.kill(first)
-        for other in others:
-            site.network.slow(first, other, draw.uniform(0.2, 1.5))
-        site.start(first)
-        await trio.sleep(draw.uniform(0.01, 0.3))
-        # The host is gone before its last packets arrive.
-        site.machines[first].scope.cancel()
-        for other in others:
-            site.network.slow(first, other, 0.0)
-    await site.kill(first)
-    site.start(first)
+    draw, network = site.randomness, site.network
+    held: list[tuple[str, bytes]] = []
+
+    def hold(link: MemoryLink, message: bytes) -> None:
+        if link.name == "n1" and decode(message)[0] == PeerFrame.HELLO:
+            held.append((link.peer, message))
+
+    async def deliver(to: str, hello: bytes) -> None:
+        await trio.sleep(draw.uniform(0.0, 1.0))
+        async with await network.dial("n1", peer_url(to), PEER_SUBPROTOCOL) as link:
+            link.send(hello)
+            await trio.sleep(draw.uniform(0.1, 1.0))
+
+    names = await site.found(draw.choice((2, 3, 5)))
+    cluster = await site.serving(*names)
+    network.on_send = hold
+    for _ in range(draw.randint(2, 3)):
+        late = list(held)
+        await site.kill("n1")
+        site.start("n1")
+        await trio.sleep(draw.uniform(0.1, 0.5))
+    async with trio.open_nursery() as nursery:
+        for to, hello in late:
+            nursery.start_soon(deliver, to, hello)
     await site.expect([cluster], "hellos were late")
-    await site.serving(first, *others)
-    if site.report.happened["peer.member.copied"]:
+    await site.serving(*names)
+    codes = {line["code"] for one in site.machines.values() for line in one.host.log.of("peer.hello.refused")}
+    if site.report.happened["peer.member.copied"] or RefusalCode.COPIED in codes:
         site.report.found.append("a late hello was taken for that of a copy")
+    elif RefusalCode.EARLIER_START not in codes:
+        site.report.found.append("no hello was late")
 
 
 async def _choice_lasts(site: Site, chosen: tuple[int, Sequence[str]], stopped: tuple[int, Sequence[str]]) -> None:

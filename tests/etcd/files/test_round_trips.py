@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
+from attrs import evolve
 
 from coord.disk import RealDisk
 from coord.errors import DamageError, DataDirError
@@ -17,13 +18,15 @@ from coord.etcd.files.key_values import row_key
 from coord.etcd.files.to_etcd import write_etcd
 from coord.mvcc.records import decode_record
 from coord.mvcc.restore import JUMP
+from coord.protocol.cluster_ids import is_successor
 from coord.protocol.passwords import is_password
+from coord.store.data_directory import LINEAGE_NAME, read_lineage
 from coord.store.offline.restore import restore
 from tests.clients.etcd import etcd_node
 from tests.clients.run_etcd_files import founded, place, started
 from tests.etcd.files.files import RELEASES, contents, made, opened, real, written
 from tests.integration.mirrors import Side, text
-from tests.store.offline.test_restore import FOUNDERS, random64
+from tests.store.offline.test_restore import FOUNDERS, make_snapshot, random64
 from tests.store.offline.test_restore import opened as opened_directory
 
 MOVED = (b"key", b"lease", b"auth", b"authUsers", b"authRoles")
@@ -165,3 +168,20 @@ def test_a_real_etcd_writes_and_compacts_in_the_file(tmp_path: Path, count: int)
         assert etcd.values() == {keys[-1]: "new"}
     finally:
         node.cleanup()
+
+
+def test_a_restore_from_etcds_format_succeeds_the_cluster_that_wrote_it(tmp_path: Path) -> None:
+    """S49: under `coord etcd`, all backups have that format."""
+    native, rig = make_snapshot(tmp_path)
+    old = rig.machine.cluster_id
+    with native.open("rb") as source:
+        write_etcd(source.read, "native", RealDisk().create(tmp_path / "etcd"))
+    for name, by_each in (("one", False), ("each", True)):
+        cluster = evolve(FOUNDERS, is_restored_by_each=by_each)
+        restore(
+            RealDisk(), snapshot(tmp_path / "etcd"), "etcd", tmp_path / name, cluster, random64, wall_clock=lambda: 5
+        )
+        lineage = read_lineage(RealDisk(), tmp_path / name / LINEAGE_NAME)
+        (made,) = lineage.replacements
+        assert (made.old, made.made_ms) == (old, 5000)
+        assert is_successor(old, lineage.new_id(1) if by_each else made.new)

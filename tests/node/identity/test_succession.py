@@ -12,7 +12,7 @@ from coord.node.identity.clone_check import ask
 from coord.node.identity.hello_check import LocalView, check_hello
 from coord.node.identity.succession import ClusterStopped, question
 from coord.node.identity.succession_rule import joined, learned, merged
-from coord.protocol.cluster_ids import is_successor, replaces, restored_id
+from coord.protocol.cluster_ids import is_related, is_successor, replaces, restored_id
 from coord.protocol.entries import Member
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.checksum import encode_with_checksum
@@ -236,3 +236,33 @@ def test_a_copy_of_an_earlier_start_stops_and_is_logged_by_its_member() -> None:
             assert cluster.members["n1"].host.log.of("peer.member.copied")
 
     run_seeded(1, test)
+
+
+def test_without_records_on_both_sides_the_higher_id_is_new() -> None:
+    assert not stops(Standing(NEWER, 0), Standing(OLD, 500))
+    assert stops(new(), Standing(NEWER, 50))
+    # That it has outlasted a mistaken recovery does not make a cluster younger.
+    assert stops(
+        Standing(OLD, 900, (Replacement(OLD, SIBLING, 800, 2),)), Standing(NEWER, 350, (Replacement(NEW, NEWER, 300),))
+    )
+
+
+def test_a_record_decides_which_cluster_is_new_whatever_the_ids_say() -> None:
+    known = Replacement(NEW, SIBLING, 300)
+    assert not stops(Standing(NEW, 0, (), (200, 400)), Standing(SIBLING, 350, (known,)))
+
+
+def test_a_clock_that_was_set_back_makes_no_restored_cluster_younger_than_its_process() -> None:
+    assert stops(old((200, 400)), Standing(NEWER, 150, (Replacement(NEW, NEWER, 900),)))
+
+
+def test_a_later_choice_brings_the_urls_that_a_member_lacked() -> None:
+    later = evolve(MADE, choice=2, old_urls=("url",))
+    assert merged(NEW, [MADE, later]) == (later,)
+    assert merged(NEW, [MADE, evolve(MADE, old_urls=("url",))]) == (MADE,)
+
+
+def test_only_different_ids_of_one_family_are_related() -> None:
+    assert not any(is_related(*pair) for pair in ((OLD, OLD), (OLD, NEW + 1), (0, 1 << 32)))
+    assert not is_successor(OLD, NEW + 1)
+    assert list(Lineage((MADE,)).of(NEWER)) == [MADE]

@@ -16,6 +16,9 @@ from coord.mvcc.backend import Table
 from coord.mvcc.restore import JUMP
 from coord.node.members.bootstrap import forget_old_cluster
 from coord.protocol.cluster_ids import is_successor
+from coord.protocol.peer.standing import Replacement
+from coord.store.data_directory import LINEAGE_NAME, write_lineage
+from coord.store.lineage import Lineage
 from coord.store.offline.reader import open_survivor
 from coord.store.offline.recover import force_new_cluster
 from tests.kill_points import kill_at_every_step
@@ -135,3 +138,14 @@ def test_a_recovery_that_is_killed_leaves_the_old_cluster_or_the_new_one(tmp_pat
     check_recovered(path, rig)
     assert outcomes == sorted(outcomes), "one step decides"
     assert set(outcomes) == {False, True}
+
+
+def test_the_new_cluster_records_what_it_replaces_and_no_longer_counts_as_stopped(tmp_path: Path) -> None:
+    """S49."""
+    old = make_directory(path := tmp_path / "data").machine.cluster_id
+    write_lineage(RealDisk(), path / LINEAGE_NAME, Lineage((Replacement(old, old + 1, 1, 1),), old))
+    with open_survivor(RealDisk(), path) as survivor:
+        force_new_cluster(RealDisk(), survivor, random64, wall_clock=lambda: 5.0)
+    urls = tuple(member.peer_urls[0] for member in (OWN, *OTHERS))
+    with started(path) as found:
+        assert found.directory.lineage == Lineage((Replacement(old, found.machine.cluster_id, 5000, 0, urls),))

@@ -74,8 +74,9 @@ def why_waiting(own: int, found: Mapping[str, Welcome]) -> str:
         )
     if any(is_successor(welcome.cluster_id, own) for welcome in found.values()):
         return (
-            f"{names} still run the cluster that this one was made from: stop all its nodes to go on with this one; to "
-            "replace one member instead, stop this node and use 'coord member remove' and 'coord member add'"
+            f"{names} still run the cluster that this one was made from: from coord 0.5 on, one of the two stops by "
+            "itself. If none does, stop all its nodes to go on with this one; to replace one member instead, stop this "
+            "node and use 'coord member remove' and 'coord member add'"
         )
     return (
         f"{names} started before this restored node, and founded another cluster: stop them, empty their --data-dir, "
