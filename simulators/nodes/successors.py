@@ -312,6 +312,8 @@ async def recovery_by_mistake(site: Site) -> None:
             await trio.sleep(draw.uniform(1.5, 3.0))
         site.network.heal()
     await site.expect([old], "a recovery was a mistake", since=None if is_cut_off or is_alone else since)
+    if site.report.found:
+        return
     await site.serving(*others)
     new = site.machines[first].host.directory.lineage.stopped
     await _choice_lasts(site, chosen=(old, others), stopped=(new, [first]))
