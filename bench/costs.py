@@ -68,6 +68,7 @@ class InlineWorker:
     """Writes the log on the loop, as a node does whose disk is quick."""
 
     is_quick = True
+    busy_for_s = took_s = 0.0
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         job()

@@ -35,6 +35,7 @@ LISTS: Final = (
     "simulators.mutants.features",
     "simulators.mutants.reads",
     "simulators.mutants.failover",
+    "simulators.mutants.slow_disks",
     "simulators.mutants.entries",
     "simulators.mutants.progress",
     "simulators.mutants.jobs",

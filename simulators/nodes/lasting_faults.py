@@ -1,4 +1,4 @@
-"""Partial faults that last longer than every bound of progress. Each leaves a healthy quorum."""
+"""Faults that last longer than every bound of progress. Each leaves a healthy quorum, or slows all members alike."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method, Op
 from coord.protocol.release import OWN
 from coord.testing.cluster import Cluster
-from simulators.checks.progress import DEAD_TTL, TTL, ProgressChecker
+from simulators.checks.progress import DEAD_TTL, LEADER, TTL, ProgressChecker
 from simulators.nodes.convergence import upgrade_outdated
 from simulators.nodes.operator import Operator
 from simulators.nodes.probes import LOCK_NAMES, Probes, is_ready
@@ -208,6 +208,67 @@ async def _bulk_writes(run: Degradation) -> None:
     connection.close()
 
 
+def _shared(inject: Callable[[Degradation], Awaitable[None]], elections_max: int) -> LastingFault:
+    """Return a fault that all members have. No remedy can help then, so the leader should stay (S48)."""
+
+    async def inject_and_count(run: Degradation) -> None:
+        cluster = run.cluster
+        elections = cluster.happened["raft.election.won"]
+        await inject(run)
+        await run.goes_on_after(run.duration, run.duration)
+        if (elections := cluster.happened["raft.election.won"] - elections) > elections_max:
+            run.checker.fail(LEADER, f"there were {elections} elections")
+        for name in cluster.names:
+            cluster.repair_disk(name)
+
+    return LastingFault(inject_and_count, _nobody)
+
+
+async def _all_disks_slow(run: Degradation) -> None:
+    low_s, high_s = run.randomness.choice(((1.1, 1.9), (0.0, 2.0), (2.0, 2.0)))
+    log_only = run.randomness.random() < 0.3
+    for name in run.cluster.names:
+        # A simulated write has two delays.
+        run.cluster.slow_disk(name, high_s / 2, delay_s_min=low_s / 2, log_only=log_only)
+
+
+async def _all_disks_stall(run: Degradation) -> None:
+    """Shared storage fails over now and then. Its stall reaches the members one after the other."""
+    cluster, is_on = run.cluster, True
+    while is_on:
+        for name in run.randomness.sample(cluster.names, len(cluster.names)):
+            cluster.hang_disk(name)
+            await run.goes_on_after(0, 0.05)
+        await run.goes_on_after(2, 8)
+        for name in cluster.names:
+            cluster.repair_disk(name)
+        is_on = await run.goes_on_after(4, 6)
+
+
+async def _all_starve(run: Degradation) -> None:
+    """The members run on one host, whose CPUs are all busy."""
+    stall = run.randomness.choice((0.15, 0.3))
+
+    async def starve(name: str) -> None:
+        while await run.goes_on_after(0.005, 0.05):
+            run.cluster.pause(name)
+            await run.goes_on_after(0.02, stall)
+            run.cluster.resume(name)
+
+    async with trio.open_nursery() as nursery:
+        for name in run.cluster.names:
+            nursery.start_soon(starve, name)
+
+
+async def _all_links_slow(run: Degradation) -> None:
+    """The timers are not made for this network, whose delay also changes."""
+    delay_s, is_on = run.randomness.choice((0.1, 0.2, 0.3)), True
+    while is_on:
+        for pair in permutations(run.cluster.names, 2):
+            run.cluster.network.slow(*pair, run.randomness.uniform(delay_s / 2, delay_s))
+        is_on = await run.goes_on_after(0.5, 3)
+
+
 LASTING_FAULTS: Final = {
     "lasting slow disk": LastingFault(_slow_disk, _minority),
     "hung disk": LastingFault(_hung_disk, _minority),
@@ -220,4 +281,9 @@ LASTING_FAULTS: Final = {
     "leader changes": LastingFault(_leader_changes, _nobody),
     "rolling upgrade": LastingFault(_rolling_upgrade, list),
     "bulk writes": LastingFault(_bulk_writes, _nobody),
+    "all disks slow": _shared(_all_disks_slow, 0),
+    "all disks stall": _shared(_all_disks_stall, 0),
+    # Followers take the first stall of their leader for a lost host, and then back off (S10).
+    "all members starve": _shared(_all_starve, 2),
+    "all links slow": _shared(_all_links_slow, 0),
 }

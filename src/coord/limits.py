@@ -189,6 +189,8 @@ ENTRY_COPIED_BYTES_MAX: Final = MAX_TXN_OPS_DEFAULT * MAX_REQUEST_BYTES_DEFAULT
 """The values that the puts with `ignore_value` of one entry store again: as much as one transaction can by default."""
 INTERNAL_RESERVE: Final = 1_024
 """The part of the proposal queue that is reserved for internal entries (S11)."""
+SLOW_DISK_REMEMBERED_S: Final = 60.0
+"""For this long after a slow write, a member's disk does not count as much faster than the leader's (S48)."""
 DISK_STUCK_S: Final = 2.0
 """A write that takes longer is logged before it ends. That is before its clients time out, and before systemd acts."""
 READ_INDEX_ROUNDS_MAX: Final = 32

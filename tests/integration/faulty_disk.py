@@ -1,5 +1,6 @@
 """Runs the command `python -m coord …` that follows a directory. Files there make its disk `slow`, `hung` or `full`.
 
+The file `slow` may hold the seconds that each sync takes longer.
 A write that meets such a fault leaves the file `noticed`. LMDB's own writes can be slow or hang, but do not fail.
 """
 
@@ -27,10 +28,16 @@ if __name__ == "__main__":
             (directory / "noticed").touch()
         return is_there
 
+    def slow_s() -> float:
+        try:
+            return float((directory / "slow").read_text() or 1.2)
+        except FileNotFoundError:
+            return 0.0
+
     def delayed(call: Callable[..., Any]) -> Callable[..., Any]:
         def wait_and_call(*arguments: Any, **named: Any) -> Any:
             if has("slow"):
-                time.sleep(1.2)
+                time.sleep(slow_s())
             while has("hung"):
                 time.sleep(0.1)
             return call(*arguments, **named)
@@ -43,6 +50,7 @@ if __name__ == "__main__":
         return write(*arguments)
 
     os.pwritev = delayed(write_unless_full)
+    os.fsync = delayed(os.fsync)
     LmdbEngine.commit = delayed(LmdbEngine.commit)
     RealDisk.free_bytes = lambda disk, path: 0 if has("full") else free_bytes(disk, path)
     sys.exit(main(sys.argv[5:]))

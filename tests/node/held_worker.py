@@ -13,6 +13,7 @@ class HeldWorker:
 
     jobs: list[tuple[Job, Done]] = field(factory=list)
     is_quick: bool = False
+    busy_for_s = took_s = 0.0
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         self.jobs.append((job, done))

@@ -168,6 +168,9 @@ class Rig:
         self.known[member] = (incarnation, boot, nonce)
         self._note("remembered", member, boot)
 
+    async def wait_remembered(self, member: int) -> None:
+        pass
+
     def received(self, sender: int, messages: list[PeerMessage]) -> None:
         self.got.setdefault(sender, []).extend(messages)
         self._note("received", sender, len(messages))

@@ -474,6 +474,7 @@ class _StuckWorker:
 
     jobs: list[tuple[Job, Done]]
     is_quick: bool = False
+    busy_for_s = took_s = 0.0
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         self.jobs.append((job, done))
@@ -489,6 +490,7 @@ class _InstantWorker:
     node: Node
     lags: list[int] = field(factory=list)
     is_quick: bool = True
+    busy_for_s = took_s = 0.0
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         self.lags.append(self.node.applier.lag)

@@ -107,6 +107,7 @@ def test_candidates_that_split_the_vote_retry_at_different_times() -> None:
     for member, rank in ((2, 0), (3, 1), (4, 2)):
         rig = Rig.make(voters(1, 2, 3, 4, 5), member=member, options=options)
         rig.step(Heartbeat(1, member, 1, 0, 0))
+        rig.sync()
         rig.raft.link_broken(1, True)
         rig.tick(2 * rank)
         for other in {2, 3, 4, 5} - {member}:

@@ -15,14 +15,19 @@ from coord.observe.stalls import UNKNOWN
 from coord.server.watchdog import Watchdog
 
 
-@pytest.mark.parametrize(("writing_s", "is_fed"), [(0.0, True), (0.5, True), (6.0, False)])
-def test_the_watchdog_is_fed_unless_one_write_takes_seconds(writing_s: float, is_fed: bool) -> None:
-    """The time is measured by the writer's clock: a member whose disk is only busy must not be restarted."""
+@pytest.mark.parametrize(
+    ("writing_s", "others", "is_fed"),
+    [(0.0, "faster", True), (0.5, "faster", True), (6.0, "faster", False), (6.0, "none", False), (6.0, "alike", True)],
+)
+def test_the_watchdog_is_fed_unless_one_write_takes_seconds(writing_s: float, others: str, is_fed: bool) -> None:
+    """A member whose disk is only busy must not be restarted. Nor must all members, when their storage stalls."""
     fed: list[float] = []
     now_s = 1000.0
     node: Any = SimpleNamespace(
         env=SimpleNamespace(clock=lambda: now_s),
-        log_writer=SimpleNamespace(writing_for_s=lambda now: now - (now_s - writing_s)),
+        log_writer=SimpleNamespace(writing_for_s=writing_s),
+        disk_health=SimpleNamespace(is_log_outrun=others == "faster"),
+        election=SimpleNamespace(is_single_voter=others == "none"),
     )
     notifier: Any = SimpleNamespace(watchdog_interval_s=1.0, watchdog=lambda: fed.append(now_s))
     log = RecordingLog()

@@ -57,6 +57,7 @@ QUICK = {
         "let a watch outlive its permission",
     ),
     "simulators.mutants.progress": ("be ready by a round that is not applied",),
+    "simulators.mutants.slow_disks": ("hand over after one slow write", "begin a new term while votes are synced"),
     "simulators.mutants.jobs": ("delete an item after an error",),
     "simulators.mutants.scripted": (
         "drop the rest of a compare's line",

@@ -292,7 +292,7 @@ def test_a_peer_is_not_remembered_if_its_write_meets_a_full_disk() -> None:
     disk.write_budget_bytes = 3
     with pytest.raises(DiskFullError):
         opened.remember_peer(2, 5, 1, 6)
-    assert not opened.peers
+    assert not opened.has_saved(2)
     disk.write_budget_bytes = None
     opened.remember_peer(2, 5, 1, 6)
     opened.close()

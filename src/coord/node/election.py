@@ -53,16 +53,12 @@ class Election(Part):
     propose: Callable[[bytes], bool]
     founders: Callable[[], list[Member]]
     begin_duties: Callable[[], Duties]
-    writing_for_s: Callable[[], float]
-    """How long the current write to this member's disk has taken so far."""
     is_leading: bool = False
     """This member leads, has committed an entry of its own term, and has applied everything before that entry."""
     is_stopping: bool = False
     _term: _Term | None = None
     _is_elected: trio.Event = field(factory=trio.Event)
     _bootstrapped_term: int = 0
-    _transferred_at_s: float = 0.0
-    """How long the write had taken when this leader last tried to transfer leadership."""
     replay_to: int = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -108,9 +104,9 @@ class Election(Part):
             while not self.raft.leader_id:
                 await self.loop.poll()
 
-    def hand_over(self) -> bool:
-        """Start a leadership transfer. Return False if one is under way, or no voter can take over."""
-        return not self.raft.transferee and self.raft.transfer() != 0
+    def hand_over(self, to: int = 0) -> bool:
+        """Start a leadership transfer, by default to the best voter. Return False if none can start now."""
+        return not self.raft.transferee and self.raft.transfer(to) != 0
 
     def turn(self) -> bool:
         """Follow Raft's role."""
@@ -134,8 +130,6 @@ class Election(Part):
         if not self.is_leading and self.machine.applied_term == raft.term:
             self._begin(self._term)
         if self.is_leading:
-            if not self.is_single_voter:
-                self._check_disk()
             for turn in self._term.duties.turns:
                 turn()
         return False
@@ -160,21 +154,6 @@ class Election(Part):
             if decode_entry(data)[0] in (EntryKind.MEMBERS, EntryKind.CLUSTER):
                 return
             log.screened_index = index
-
-    def _check_disk(self) -> None:
-        """Transfer leadership when this member's disk hangs.
-
-        The others can commit, but this member's clients would wait forever. Heartbeats need no disk, so nobody else
-        would campaign.
-        """
-        took_s = self.writing_for_s()
-        if took_s < self.options.election_s:
-            self._transferred_at_s = 0.0
-        elif took_s >= self._transferred_at_s + self.options.election_s:
-            self._transferred_at_s = took_s
-            self.log("raft.leader.stuck", ms=round(took_s * 1000, 1))
-            self.raft.transfer()
-            self.wake()
 
     def _campaign(self) -> None:
         # S12: a single voter waits for nobody, but first applies what it had committed.

@@ -169,6 +169,8 @@ class Environment:
     """Makes backups that etcd can restore."""
     backup_worker: Worker
     """Writes backups by schedule, perhaps to a slow or dead network disk."""
+    directory_worker: Worker
+    """Writes what the data directory remembers of other members. New links wait for it, so it has no long jobs."""
     is_log_stuck: Callable[[], bool]
     explain_stall: Callable[[float, float], dict[str, object]]
     """See `StallCauses.explain`."""

@@ -237,6 +237,14 @@ class Worker(Protocol):
     def is_quick(self) -> bool:
         """True if a short job might run at once, in its caller's place."""
 
+    @property
+    def busy_for_s(self) -> float:
+        """How long the current job has run, or 0. The time that its completion waits for the loop does not count."""
+
+    @property
+    def took_s(self) -> float:
+        """During a call of `done`: how long its job has run."""
+
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         """Run `job` on the worker, then `done` on the loop with the job's exception or None.
 
@@ -264,7 +272,10 @@ class PeerHandler(Protocol):
         """Return this node's hello to `to`, or to an unknown member if that is 0."""
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
-        """Make a member's identity durable before anything depends on it (S1). Blocks for one small write.
+        """Record a member's identity. Nothing may depend on it before `wait_remembered` has returned (S1)."""
+
+    async def wait_remembered(self, member: int) -> None:
+        """Return when what is recorded of `member` is durable.
 
         Raises `DiskFullError`. Any other error of the disk ends the node.
         """

@@ -51,6 +51,7 @@ def steps(node: Node) -> Sequence[Step]:
         (False, node.repacker.turn),
         (False, node.hash_check.hasher.turn),
         (False, node.flusher.turn),
+        (False, node.directory_writer.turn),
         *(() if node.archiver is None else ((False, node.archiver.turn),)),
         to_peers,
         to_clients,

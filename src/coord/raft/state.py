@@ -27,6 +27,8 @@ class State:
     random_below: Callable[[int], int]
     durable_term: int
     """The term that is on the disk."""
+    durable_vote: int
+    """The vote of that term that is on the disk, or 0."""
     role: Role = Role.FOLLOWER
     leader_id: int = 0
     ticks: int = 0
@@ -39,6 +41,8 @@ class State:
     """A snapshot has replaced the log, and the store does not hold it yet."""
     is_watched: bool = False
     """Somebody here would notice that entries are applied late: see `Raft.is_watched`."""
+    sync_ticks: int = 0
+    """How long this member's syncs take at present: see `Raft.note_sync`."""
     messages: list[RaftMessage] = field(factory=list)
     durable_messages: list[RaftMessage] = field(factory=list)
     reads: list[tuple[int, int]] = field(factory=list)
@@ -50,6 +54,11 @@ class State:
     def term(self) -> int:
         """The current term."""
         return self.hard_state.term
+
+    @property
+    def is_durable(self) -> bool:
+        """True if the term and the vote are on the disk."""
+        return self.durable_term == self.hard_state.term and self.durable_vote == self.hard_state.vote
 
     @property
     def is_voter(self) -> bool:

@@ -58,11 +58,13 @@ class Watchdog:
             self.notifier.status(self.status())
         if (interval_s := self.notifier.watchdog_interval_s) is not None and now >= self._next_feed:
             self._next_feed = now + interval_s / 2
-            self._feed(now)
+            self._feed()
 
-    def _feed(self, now: float) -> None:
-        writing_s = self.node.log_writer.writing_for_s(now)
-        if writing_s > _DISK_STALL_S:
+    def _feed(self) -> None:
+        node = self.node
+        writing_s = node.log_writer.writing_for_s
+        # S48: if the storage of all members stalls, they still renew leases. Killed, none could start again.
+        if writing_s > _DISK_STALL_S and (node.disk_health.is_log_outrun or node.election.is_single_voter):
             self.log("loop.watchdog.withheld", reason=f"the log has been writing for {writing_s:.1f} s")
         else:
             self.notifier.watchdog()

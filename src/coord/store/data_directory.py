@@ -7,6 +7,7 @@ them, and syncs them before any link opens. The other members remember all three
 from __future__ import annotations
 
 import hashlib
+import threading
 from collections.abc import Callable, Mapping
 from enum import IntEnum
 from pathlib import Path
@@ -119,6 +120,12 @@ class DataDirectory:
     _peers: dict[int, tuple[int, int, int]] = field(factory=dict)
     history: PeerHistory = field(factory=PeerHistory)
     lineage: Lineage = field(factory=Lineage)
+    _saved_peers: Mapping[int, tuple[int, int, int]] = field(init=False)
+    _saved_history: PeerHistory = field(init=False)
+    _saving: threading.Lock = field(init=False, factory=threading.Lock, eq=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._saved_peers, self._saved_history = self._peers, self.history
 
     @property
     def peers(self) -> Mapping[int, tuple[int, int, int]]:
@@ -141,21 +148,44 @@ class DataDirectory:
             raise ValueError(f"this is member {self.identity.member:x}, not {member:x}")
         self._change(evolve(self.identity, member=member, is_id_assigned=True))
 
+    def note_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
+        """Record a member's identity in memory. It must be saved before the answer to its hello (S1)."""
+        self._peers = {**self._peers, member: (incarnation, boot, nonce)}
+
+    def has_saved(self, member: int) -> bool:
+        """Return True if what `peers` holds of `member` is durable."""
+        return self._saved_peers.get(member) == self._peers.get(member)
+
+    @property
+    def is_saved(self) -> bool:
+        """True if `peers` and `history` are durable."""
+        return self._saved_peers == self._peers and self._saved_history == self.history
+
+    def write_unsaved(self) -> None:
+        """Make `peers` and `history` durable. Any thread may call this. Raises `DiskFullError`."""
+        with self._saving:
+            if (peers := self._peers) != self._saved_peers:
+                rows = [[known, *peers[known]] for known in sorted(peers)]
+                _replace(self._disk, self.path / _PEERS, encode([PEERS_FORMAT, rows]))
+                self._saved_peers = peers
+            if (history := self.history) != self._saved_history:
+                _replace(self._disk, self.path / _HISTORY, encode([HISTORY_FORMAT, *history.to_items()]))
+                self._saved_history = history
+
+    @disk_wait()
+    def save(self) -> None:
+        """Call `write_unsaved` on the main loop."""
+        INLINE_SYNCS.run("data directory", self.write_unsaved)
+
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
-        """Save a member's identity. This comes before the answer to its hello (S1). Raises `DiskFullError`."""
-        triple = (incarnation, boot, nonce)
-        if self._peers.get(member) == triple:
-            return
-        peers = {**self._peers, member: triple}
-        _write(self._disk, self.path / _PEERS, [PEERS_FORMAT, [[known, *peers[known]] for known in sorted(peers)]])
-        # Not earlier, so that a write that failed on a full disk is tried again.
-        self._peers = peers
+        """Record a member's identity, and `save`."""
+        self.note_peer(member, incarnation, boot, nonce)
+        self.save()
 
     def remember_history(self, history: PeerHistory) -> None:
-        """Save the evidence of disk rollbacks. Raises `DiskFullError`."""
-        if history != self.history:
-            _write(self._disk, self.path / _HISTORY, [HISTORY_FORMAT, *history.to_items()])
-            self.history = history
+        """Record the evidence of disk rollbacks, and `save`."""
+        self.history = history
+        self.save()
 
     def remember_lineage(self, lineage: Lineage) -> None:
         """Save which clusters this one has replaced, or has stopped for (S49). Raises `DiskFullError`."""
@@ -199,7 +229,8 @@ class DataDirectory:
         for name in (_PEERS, _HISTORY):
             remove_if_there(self._disk, self.path / name)
         self._disk.sync_directory(self.path)
-        self._peers, self.history = {}, PeerHistory()
+        self._saved_peers = self._peers = {}
+        self._saved_history = self.history = PeerHistory()
 
     def need(self, cluster_version: int) -> None:
         """Save that only releases that know this cluster version may start here. Raises `DiskFullError`."""

@@ -278,13 +278,16 @@ class Cluster:
         member.disks_before_rollback.append(member.disk)
         member.host.roll_back(copy)
 
-    def slow_disk(self, name: str, delay_s_max: float | None = None, *, log_only: bool = False) -> None:
-        """Make a member's writes, or only those of its log, take up to `delay_s_max` seconds.
+    def slow_disk(
+        self, name: str, delay_s_max: float | None = None, *, log_only: bool = False, delay_s_min: float = 0.0
+    ) -> None:
+        """Delay a member's writes, or only those of its log, by `delay_s_min` to `delay_s_max` seconds.
 
-        None makes them as fast as usual; so does a new start.
+        A write waits that long before it takes effect, and again before it returns. None makes writes as fast as usual;
+        so does a new start.
         """
         self.trace("slow disk", member=name, delay_s_max=delay_s_max, log_only=log_only)
-        self.members[name].host.slow_down(delay_s_max, log_only=log_only)
+        self.members[name].host.slow_down(delay_s_max, log_only=log_only, delay_s_min=delay_s_min)
 
     def hang_disk(self, name: str, *, log: bool = True, store: bool = True) -> None:
         """Let no write of a member's log or store return, until `repair_disk` or a new start."""

@@ -34,6 +34,27 @@ def test_jobs_run_in_order_and_complete_on_the_loop() -> None:
     assert trio.run(main) == ["first", None, OSError]
 
 
+def test_a_job_is_timed_in_its_thread_and_a_busy_loop_adds_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    now, seen = [100.0], []
+    monkeypatch.setattr("coord.node.storage.worker.perf_counter", lambda: now[0])
+
+    async def main() -> None:
+        worker, finished = ThreadWorker("test"), trio.Event()
+
+        def job() -> None:
+            now[0] += 2
+            seen.append(worker.busy_for_s)
+
+        worker.submit(job, lambda _: (seen.append(worker.took_s), finished.set()))
+        assert worker.close()
+        now[0] += 30  # the job has ended, and the loop has not run since
+        seen.append(worker.busy_for_s)
+        await finished.wait()
+
+    trio.run(main)
+    assert seen == [2, 0, 2]
+
+
 def test_the_poller_counts_each_job_until_its_completion() -> None:
     """While a thread runs a job, the poller leaves the interpreter to that thread."""
 

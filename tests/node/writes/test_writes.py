@@ -156,6 +156,7 @@ class Held:
     """A worker that does nothing until it is released."""
 
     is_quick = False
+    busy_for_s = took_s = 0.0
 
     def __init__(self) -> None:
         self.jobs: list[tuple[Job, Done]] = []

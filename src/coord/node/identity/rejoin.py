@@ -21,6 +21,7 @@ from attrs import define, evolve, field
 
 from coord.errors import DiskFullError
 from coord.node.context import Part
+from coord.node.storage.directory_writer import DirectoryWriter
 from coord.protocol.entries import Member
 from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
 from coord.store.peer_history import PeerHistory
@@ -34,6 +35,7 @@ class Rejoin(Part):
     """Knows who is rejoining. Called in the node's turns, like Raft. `incarnation` is this member's own."""
 
     incarnation: int
+    writer: DirectoryWriter
     on_new_incarnation: Callable[[], None]
     """Called when this member's disk was rolled back. It then counts in no quorum, and must reconnect."""
     on_blank_changed: Callable[[], None]
@@ -231,8 +233,5 @@ class Rejoin(Part):
         return row.incarnation if row is not None else 0
 
     def _remember(self, history: PeerHistory) -> None:
-        try:
-            self.env.directory.remember_history(history)
-        except DiskFullError as error:
-            # S16: a full disk does not end the node. This is written with the next thing that is learned.
-            self.log("node.past.unwritten", error=error)
+        self.env.directory.history = history
+        self.writer.write()

@@ -54,7 +54,7 @@ class Overview:
             node.env.count_requests(),
             writer.syncs,
             writer.synced_s,
-            writer.writing_for_s(now),
+            writer.writing_for_s,
             max(0, committed - oldest) if oldest else 0,
             node.quota.in_use_bytes,
         )
@@ -92,6 +92,7 @@ class Overview:
             *(self._sampler.load(self._reading()) if sees_load else (0, 0)),
             self._sampler.samples() if sees_load and with_samples else [],
             self._now_ms(),
+            round(node.disk_health.flush_s * 1000),
         )
         node.reader.responder.answer(request, report)
 

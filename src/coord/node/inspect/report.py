@@ -37,6 +37,8 @@ class Report(NamedTuple):
     sync_us: int
     samples: list[Any]
     now_ms: int
+    flush_ms: int = 0
+    """The slowest recent flush of the store, also one that has not ended. Release 0.4 does not send it."""
 
 
 def _fields(names: tuple[str, ...], *kinds: Any) -> tuple[Field, ...]:
@@ -44,7 +46,7 @@ def _fields(names: tuple[str, ...], *kinds: Any) -> tuple[Field, ...]:
 
 
 _REPORT: Final = _fields(
-    Report._fields, TEXT, *[UINT] * 4, TEXT, TEXT, UINT, INT, INT, *[LIST] * 3, UINT, UINT, LIST, UINT
+    Report._fields, TEXT, *[UINT] * 4, TEXT, TEXT, UINT, INT, INT, *[LIST] * 3, UINT, UINT, LIST, UINT, UINT
 )
 _FOLLOWER: Final = _fields(Follower._fields, UINT, UINT, BOOL)
 _ALARM: Final = _fields(("member", "alarm"), UINT, UINT)
@@ -53,7 +55,7 @@ _SAMPLE: Final = _fields(Sample._fields, *[UINT] * 5)
 
 def read_report(items: Any) -> Report:
     """Return the report that a member has sent. Raises `DecodeError`."""
-    report = Report(*read_fields("a report", items, _REPORT))
+    report = Report(*read_fields("a report", [*items, 0] if type(items) is list else items, _REPORT))
     if not all(type(text) is str for text in report.warnings):
         raise DecodeError("the warnings of a report must be texts")
     return report._replace(

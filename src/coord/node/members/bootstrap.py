@@ -187,7 +187,10 @@ class _ProbeHandler:
         return evolve(hello_of(self.flags, self.directory.identity, self.release), to=to, purpose=purpose)
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
-        self.directory.remember_peer(member, incarnation, boot, nonce)
+        self.directory.note_peer(member, incarnation, boot, nonce)
+
+    async def wait_remembered(self, member: int) -> None:
+        self.directory.save()  # nobody is served yet, so the loop may wait
 
     def received(self, sender: int, messages: list[PeerMessage]) -> None:
         """Not called."""

@@ -100,8 +100,9 @@ class Readiness(Part):
 
     @property
     def _is_log_stuck(self) -> bool:
-        """A leader hands over instead. While it cannot, no other member would serve its clients better."""
-        return not self._lag.progress.is_leader and (self.disk.is_log_full or self.disk.is_log_hung)
+        """A leader hands over instead. While it cannot, or all logs hang, no member would serve clients better."""
+        disk = self.disk
+        return not self._lag.progress.is_leader and (disk.is_log_full or (disk.is_log_hung and disk.is_log_outrun))
 
     @property
     def is_leaderless(self) -> bool:

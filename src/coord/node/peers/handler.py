@@ -86,7 +86,10 @@ class NodePeerHandler:
         node = self.node
         if node.env.directory.peers.get(member) != (incarnation, boot, nonce):
             node.consensus.enqueue(node.raft.restarted, member)
-        node.env.directory.remember_peer(member, incarnation, boot, nonce)
+            node.env.directory.note_peer(member, incarnation, boot, nonce)
+
+    async def wait_remembered(self, member: int) -> None:
+        await self.node.directory_writer.wait_for_peer(member)
 
     def received(self, sender: int, messages: list[PeerMessage]) -> None:
         node = self.node

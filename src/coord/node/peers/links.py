@@ -323,14 +323,32 @@ class Peers:
             if refusal.code in ROLLBACK_CODES:
                 self.handler.on_knowledge(answer.member, answer.knowledge)
             raise HelloRefused(url, refusal, is_theirs=False)
-        return self._accept_welcome(answer)
-
-    def _accept_welcome(self, welcome: Welcome) -> Welcome:
+        self._accept_welcome(answer)
         # S1: the identity of who answered is durable here before any message goes to it.
+        if why := await self._wait_remembered(answer.member):
+            raise LinkFailed(why)
+        return answer
+
+    async def _wait_remembered(self, member: int) -> str:
+        """Wait until the identity of `member` is durable. Return why no link may open, or an empty string."""
+
+        def identities() -> object:
+            view = self.handler.local_view()
+            return view.incarnation, view.peers.get(member)
+
+        before = identities()
         try:
-            self.handler.remember_peer(welcome.member, welcome.incarnation, welcome.boot, welcome.nonce)
+            with trio.fail_after(self.timeouts.dial_s):
+                await self.handler.wait_remembered(member)
+        except trio.TooSlowError:
+            return "this member's disk is slow, and has not saved who the other member is yet"
         except DiskFullError as error:
-            raise LinkFailed(f"{_FULL}: {error}") from error
+            # S16: a full disk does not end the node, and the links that exist continue.
+            return f"{_FULL}: {error}"
+        return "" if identities() == before else "one of the two members has restarted or rejoined since the hello"
+
+    def _accept_welcome(self, welcome: Welcome) -> None:
+        self.handler.remember_peer(welcome.member, welcome.incarnation, welcome.boot, welcome.nonce)
         inbound = self._inbound.get(welcome.member)
         if inbound is not None and inbound.boot_id != (welcome.incarnation, welcome.boot, welcome.nonce):
             # S31: what another process has still on its way must not count for this one.
@@ -338,7 +356,6 @@ class Peers:
         self.handler.on_knowledge(welcome.member, welcome.knowledge)
         if welcome.cluster_id:
             self.handler.on_welcome(welcome)
-        return welcome
 
     # Inbound links.
 
@@ -386,11 +403,9 @@ class Peers:
             # S1: the identity of a responder is durable here before the answer. If nobody answers at the registered
             # address, which may be outdated here, the sender is accepted but not remembered. It gets no messages, and
             # whoever answers there later is the member.
-            try:
-                self.handler.remember_peer(hello.member, hello.incarnation, hello.boot, hello.nonce)
-            except DiskFullError as error:
-                # S16: a full disk does not end the node, and the links that exist continue.
-                answer = Refusal(RefusalCode.NOT_READY, f"{_FULL}: {error}")
+            self.handler.remember_peer(hello.member, hello.incarnation, hello.boot, hello.nonce)
+        if isinstance(answer, Welcome) and (why := await self._wait_remembered(hello.member)):
+            answer = Refusal(RefusalCode.NOT_READY, why)
         if hello.purpose is Purpose.PROBE and not hello.member:
             answer = evolve(answer, standing=self.handler.standing())
         if isinstance(answer, Refusal):

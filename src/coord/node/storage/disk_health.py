@@ -20,16 +20,20 @@ def log_stuck_disk(log: Log, what: str, for_s: float) -> None:
 
 @define
 class TimedWorker:
-    """A worker for a part that has one job at a time. It knows how long that has taken."""
+    """A shared worker, as a part sees it that has one job at a time."""
 
     worker: Worker
-    clock: Callable[[], float]
-    _began: float | None = None
+    _has_job: bool = False
 
     @property
     def busy_for_s(self) -> float:
-        """The time of the current job so far, or 0."""
-        return 0.0 if self._began is None else self.clock() - self._began
+        """The time so far of this part's job, or of the one that it waits for. It is 0 without a job."""
+        return self.worker.busy_for_s if self._has_job else 0.0
+
+    @property
+    def took_s(self) -> float:
+        """See `Worker`."""
+        return self.worker.took_s
 
     @property
     def is_quick(self) -> bool:
@@ -40,10 +44,10 @@ class TimedWorker:
         """See `Worker`."""
 
         def end(error: BaseException | None) -> None:
-            self._began = None
+            self._has_job = False
             done(error)
 
-        self._began = self.clock()
+        self._has_job = True
         self.worker.submit(job, end, is_short=is_short)
 
     def close(self) -> bool:
@@ -59,6 +63,7 @@ class DiskHealth(Part):
     flusher: Callable[[], Flusher]
     flush_worker: TimedWorker
     prepare_worker: TimedWorker
+    directory_worker: Worker
     why_no_snapshot: Callable[[], str]
     """Returns why this member could not take the snapshot that it needs, or an empty string."""
     timeout_s: float
@@ -75,12 +80,23 @@ class DiskHealth(Part):
     @property
     def is_log_hung(self) -> bool:
         """True if a write to the log has exceeded the timeout."""
-        return self.log_writer().writing_for_s(self.clock()) > self.timeout_s
+        return self.log_writer().writing_for_s > self.timeout_s
 
-    def blocked_for_s(self, *, is_behind: bool) -> float:
-        """Return for how long the disk has held up writes. A flush does so only once apply waits for it."""
-        now = self.clock()
-        return max(self.log_writer().writing_for_s(now), self.flush_worker.busy_for_s if is_behind else 0.0)
+    @property
+    def is_log_outrun(self) -> bool:
+        """True if other members have committed what this member's log lacks. So their disks do better (S48)."""
+        return self.raft.log.committed > self.raft.log.persisted_index
+
+    @property
+    def sync_s(self) -> float:
+        """The slowest sync of the log in the last seconds, also one that has not ended."""
+        writer = self.log_writer()
+        return max(writer.writing_for_s, writer.slow_syncs.at(self.clock()))
+
+    @property
+    def flush_s(self) -> float:
+        """The slowest recent flush of the store, also one that has not ended."""
+        return max(self.flush_worker.busy_for_s, self.flusher().slow_flushes.at(self.clock()))
 
     def problem(self) -> str:
         """Return what is wrong, or an empty string."""
@@ -97,8 +113,9 @@ class DiskHealth(Part):
 
     def _stuck(self) -> list[tuple[str, float]]:
         writes = (
-            ("log", self.log_writer().writing_for_s(self.clock())),
+            ("log", self.log_writer().writing_for_s),
             ("store", self.flush_worker.busy_for_s),
             ("next segment", self.prepare_worker.busy_for_s),
+            ("data directory", self.directory_worker.busy_for_s),
         )
         return [write for write in writes if write[1] >= DISK_STUCK_S]

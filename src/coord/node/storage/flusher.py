@@ -17,17 +17,19 @@ from coord.limits import (
     LOG_BYTES_ALL_PRESENT_MAX,
     LOG_BYTES_CATCHING_UP_MAX,
     LOG_BYTES_IN_MEMORY_MAX,
+    SLOW_DISK_REMEMBERED_S,
     WAL_BYTES_BEFORE_SYNC,
 )
 from coord.node.context import Part
 from coord.node.ports import Job, Worker
+from coord.node.storage.recent_max import RecentMax
 from coord.raft.log import RaftLog
 from coord.store.port import FlushJobPort
 
 _RETRY_FULL_S = 1.0
 """Nothing reports that space is free again, so the flush is repeated."""
 _SLOW_S = 0.5
-"""A longer flush is only logged."""
+"""A longer flush is logged, and reported to the leader."""
 
 
 @define(eq=False, repr=False)
@@ -51,6 +53,7 @@ class Flusher(Part):
     catch_up_entries_max: int
     is_member_away: Callable[[], bool]
     flushes: int = 0
+    slow_flushes: RecentMax = field(factory=lambda: RecentMax(SLOW_DISK_REMEMBERED_S))
     is_disk_full: bool = False
     is_held: bool = False
     """True while a snapshot replaces the store. Nothing is flushed, synced or released then."""
@@ -197,7 +200,6 @@ class Flusher(Part):
     def _run_flush(self, job: FlushJobPort) -> None:
         self._pending = job
         self._is_working = True
-        started = self.clock()
 
         def done(error: BaseException | None) -> None:
             self._is_working = False
@@ -211,7 +213,7 @@ class Flusher(Part):
                 self._failure = error
                 self.log("store.flush.failed", error=error)
             else:
-                self._flushed(job, self.clock() - started)
+                self._flushed(job, self.worker.took_s)
             self.wake()
 
         self.worker.submit(job.run, done)
@@ -224,6 +226,7 @@ class Flusher(Part):
         self.flushes += 1
         self.observe_commit(took_s)
         if took_s >= _SLOW_S:
+            self.slow_flushes.add(took_s, self.clock())
             self.log("store.flush.slow", ms=round(took_s * 1000, 1), overlay_bytes=self.store.overlay_bytes)
         _call(self._covered)
         self._release_log()

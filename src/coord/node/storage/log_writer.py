@@ -15,13 +15,16 @@ from coord.errors import DiskFullError
 from coord.node.context import Part
 from coord.node.ports import Worker
 from coord.node.slow_requests import NOTED_S, SlowRequests
+from coord.node.storage.recent_max import RecentMax
 from coord.protocol.peer.messages import RaftMessage
 from coord.raft.types import Entry, HardState
 from coord.wal.batch import SnapshotMark
 from coord.wal.log import ReleaseJob, Wal, WriteJob
 
 _SLOW_S = 0.1
-"""Ten times what a spinning disk needs. It only decides what is logged."""
+"""Ten times what a spinning disk needs. A shorter sync is not logged, and changes no timeout."""
+_SLOW_FOR_S = 5.0
+"""After a slow sync, the disk counts as slow for this long."""
 _RETRY_FULL_S = 0.5
 """Nothing reports freed space. More tries would keep the disk busy."""
 _SHORT_BYTES = 4096
@@ -68,6 +71,7 @@ class LogWriter(Part):
     synced_s: float = 0.0
     written_bytes: int = 0
     written_entries: int = 0
+    slow_syncs: RecentMax = field(factory=lambda: RecentMax(_SLOW_FOR_S))
     is_write_full: bool = False
     """True while a write waits for space."""
     start_index: int = field(default=Factory(lambda writer: writer.wal.start_index, takes_self=True))
@@ -122,9 +126,10 @@ class LogWriter(Part):
             self.append((), self.wal.hard_state)
             self.wake()
 
-    def writing_for_s(self, now: float) -> float:
-        """Return how long the current write has taken so far, or 0 if there is none."""
-        return now - self._started if self._writing is not None else 0.0
+    @property
+    def writing_for_s(self) -> float:
+        """How long the disk has been busy with the current write, or 0. S48: a busy loop adds nothing to it."""
+        return self.worker.busy_for_s
 
     def syncing(self) -> tuple[float, int] | None:
         """Return when the current write began, and the index before its entries. None if there is none."""
@@ -193,10 +198,10 @@ class LogWriter(Part):
                 return
             self.is_write_full = False
             self._writing = None
-            ended, count = self.clock(), len(write.entries)
-            if ended - started >= NOTED_S:
-                self.slow.syncs.append((started, ended, index - count, is_inline))
-            self._written(job, count, index, ended - started)
+            took_s, count = self.worker.took_s, len(write.entries)
+            if took_s >= NOTED_S:
+                self.slow.syncs.append((started, started + took_s, index - count, is_inline))
+            self._written(job, count, index, took_s)
             self.persisted(term, index, write.state)
             if write.messages:
                 self.send(write.messages)
@@ -215,6 +220,7 @@ class LogWriter(Part):
         self.written_entries += count
         self.observe_sync(took_s)
         if took_s > _SLOW_S:
+            self.slow_syncs.add(took_s, self.clock())
             self.log("wal.sync.slow", ms=round(took_s * 1000, 1), bytes=job.bytes, entries=count)
         if job.segments:
             self._may_prepare = True

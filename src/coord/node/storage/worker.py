@@ -72,6 +72,8 @@ class ThreadWorker:
         self._open = 0
         """Jobs whose completion has not run yet."""
         self._credit_s = 0.0
+        self._began: float | None = None
+        self.took_s = 0.0
         self._thread.start()
 
     @property
@@ -79,10 +81,17 @@ class ThreadWorker:
         """See `Worker`."""
         return not self._open and self._credit_s >= TRUSTED_S
 
+    @property
+    def busy_for_s(self) -> float:
+        """See `Worker`."""
+        began = self._began
+        return 0.0 if began is None else perf_counter() - began
+
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         """See `Worker`."""
         if is_short and self.is_quick:
-            done(self._execute(partial(INLINE_SYNCS.run, "log", job), is_short))
+            error, self.took_s = self._execute(partial(INLINE_SYNCS.run, "log", job), is_short)
+            done(error)
             return
         self._open += 1
         if self._poller is not None:
@@ -98,27 +107,29 @@ class ThreadWorker:
     def _run(self) -> None:
         while (item := self._jobs.get()) is not None:
             job, done, is_short = item
-            error = self._execute(job, is_short)
+            outcome = self._execute(job, is_short)
             try:
-                self._token.run_sync_soon(self._finish, done, error)
+                self._token.run_sync_soon(self._finish, done, *outcome)
             except trio.RunFinishedError:
                 return
             if self._poller is not None:
                 self._poller.kick()
 
-    def _execute(self, job: Job, is_short: bool) -> BaseException | None:
-        began = perf_counter()
+    def _execute(self, job: Job, is_short: bool) -> tuple[BaseException | None, float]:
+        began = self._began = perf_counter()
         error: BaseException | None = None
         try:
             job()
         except BaseException as caught:
             error = caught
+        took_s, self._began = perf_counter() - began, None
         if is_short:
             least, most = SAVED_S
-            self._credit_s = max(least, min(most, self._credit_s + QUICK_S - (perf_counter() - began)))
-        return error
+            self._credit_s = max(least, min(most, self._credit_s + QUICK_S - took_s))
+        return error, took_s
 
-    def _finish(self, done: Done, error: BaseException | None) -> None:
+    def _finish(self, done: Done, error: BaseException | None, took_s: float) -> None:
+        self.took_s = took_s
         self._open -= 1
         if self._poller is not None:
             self._poller.thread_jobs -= 1

@@ -211,6 +211,7 @@ class SimHost:
             login_worker=workers[-1],
             archive_worker=workers[-1],
             backup_worker=workers[-1],
+            directory_worker=workers[-1],
             write_for_etcd=None,
             is_log_stuck=bool,
             explain_stall=lambda stall_s, sync_s: UNKNOWN,
@@ -228,12 +229,13 @@ class SimHost:
         self._workers = log, store, prepare, snapshot
         return log, store, prepare, snapshot
 
-    def slow_down(self, delay_s_max: float | None, *, log_only: bool) -> None:
+    def slow_down(self, delay_s_max: float | None, *, log_only: bool, delay_s_min: float = 0.0) -> None:
         """Make each job of this process take up to `delay_s_max` before and after its effect; None means as usual.
 
         With `log_only`, only the syncs of the log are slow, as if log and store had separate disks.
         """
         for worker in self._workers[: 1 if log_only else None]:
+            worker.delay_s_min = delay_s_min
             worker.delay_s_max = DELAY_S_MAX if delay_s_max is None else delay_s_max
 
     def hang_disk(self, *, log: bool, store: bool) -> None:

@@ -6,6 +6,7 @@ can happen here.
 
 from __future__ import annotations
 
+import math
 import random
 from collections import deque
 from typing import Final
@@ -25,6 +26,10 @@ class SimWorker:
     def __init__(self, randomness: random.Random, delay_s_max: float = DELAY_S_MAX) -> None:
         self._randomness = randomness
         self.delay_s_max = delay_s_max
+        self.delay_s_min = 0.0
+        self.took_s = 0.0
+        self._began = self._ends = 0.0
+        """When the current job began and ends. A paused process notices the end later."""
         self._is_busy = False
         self._jobs: deque[tuple[Job, Done]] = deque()
         self._arrived = trio.Event()
@@ -34,6 +39,11 @@ class SimWorker:
     @property
     def is_quick(self) -> bool:
         return self.delay_s_max <= DELAY_S_MAX and not self._jobs and not self._is_busy and self._resumed is None
+
+    @property
+    def busy_for_s(self) -> float:
+        now = trio.current_time() if self._is_busy else math.inf
+        return now - self._began if now < self._ends else 0.0
 
     def hang(self) -> None:
         """Do no job until `resume`."""
@@ -47,6 +57,7 @@ class SimWorker:
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         if is_short and self.is_quick and self._randomness.random() < AT_ONCE_SHARE:
+            self.took_s = 0.0
             done(self._do(job))
             return
         self._jobs.append((job, done))
@@ -63,14 +74,23 @@ class SimWorker:
                 self._arrived = trio.Event()
                 await self._arrived.wait()
             job, done = self._jobs.popleft()
-            self._is_busy = True
-            await trio.sleep(self._randomness.uniform(0, self.delay_s_max))
+            self._is_busy, self.took_s = True, 0.0
+            await self._delay()
             while self._resumed is not None:
+                self._ends = math.inf
                 await self._resumed.wait()
+                self.took_s = trio.current_time() - self._began
             error = self._do(job)
-            await trio.sleep(self._randomness.uniform(0, self.delay_s_max))
+            await self._delay()
             self._is_busy = False
             done(error)
+
+    async def _delay(self) -> None:
+        delay_s = self._randomness.uniform(self.delay_s_min, self.delay_s_max)
+        self._began = trio.current_time() - self.took_s
+        self.took_s += delay_s
+        self._ends = self._began + self.took_s
+        await trio.sleep(delay_s)
 
     def _do(self, job: Job) -> Exception | None:
         self.finished += 1

@@ -1,0 +1,56 @@
+"""Bugs planted in handovers and elections on slow disks (S48). A scenario or a shared fault must find them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from simulators.mutants import progress
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
+
+SEEDS_MAX: Final = 8
+_HANDOVER: Final = "coord.node.storage.disk_handover"
+_ELECTION: Final = "coord.raft.election"
+_EVIDENCE: Final = "if log_s >= stuck_s and self._syncs >= _SYNCS_MIN:"
+
+
+def _mutant(name: str, setting: str, *patches: Patch) -> Mutant:
+    return Mutant(name, "S48", patches, SEEDS_MAX, setting=setting)
+
+
+MUTANTS: Final = (
+    _mutant(
+        "hand over after one slow write",
+        "all disks slow",
+        Patch(_HANDOVER, _EVIDENCE, "if log_s >= options.election_s:"),
+    ),
+    _mutant(
+        "take one sync of the others for evidence",
+        "all_disks_stall_just_after_the_followers_sync",
+        Patch(_HANDOVER, _EVIDENCE, "if log_s >= options.election_s and self.disk.is_log_outrun:"),
+    ),
+    _mutant(
+        "give the others nothing to sync",
+        "only_the_leaders_disk_is_slow",
+        Patch(_HANDOVER, "            self._probe()\n", "            pass\n"),
+    ),
+    _mutant(
+        "begin a new term while votes are synced",
+        "the_leader_is_lost_while_disks_are_slow",
+        Patch(_ELECTION, "if not self.awaits(self._expected & linked):", "if True:"),
+    ),
+)
+
+
+def hunt(seed: int, setting: str) -> SeedResult:
+    """Run one seed of the scenario or the lasting fault that `setting` names."""
+    from coord.testing.cluster import innermost
+    from simulators.nodes.scenarios import play
+    from simulators.nodes.slow_disk_scenarios import SLOW_DISK_SCENARIOS
+
+    if setting not in SLOW_DISK_SCENARIOS:
+        return progress.hunt(seed, setting)
+    try:
+        play(SLOW_DISK_SCENARIOS[setting], seed)
+    except Exception as error:
+        return SeedResult(0, repr(innermost(error)))
+    return SeedResult(1, "")

@@ -1,0 +1,31 @@
+"""The highest of recent measurements. Pure."""
+
+from __future__ import annotations
+
+from attrs import define
+
+
+@define
+class RecentMax:
+    """A value counts for at least `window_s`, and at most twice as long."""
+
+    window_s: float
+    _window: int = 0
+    _current: float = 0.0
+    _previous: float = 0.0
+
+    def add(self, value: float, now: float) -> None:
+        """Note a measurement."""
+        self._advance(now)
+        self._current = max(self._current, value)
+
+    def at(self, now: float) -> float:
+        """Return the highest value that still counts, or 0."""
+        self._advance(now)
+        return max(self._current, self._previous)
+
+    def _advance(self, now: float) -> None:
+        window = int(now // self.window_s)
+        if window != self._window:
+            self._previous = self._current if window == self._window + 1 else 0.0
+            self._window, self._current = window, 0.0
