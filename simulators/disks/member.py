@@ -156,7 +156,7 @@ def _log_of(disk: Disk) -> RaftLog:
 def vote_guard(member: Member, fault: Fault) -> VoteGuard:
     """Return the product's `VoteGuard` after it has received what this member has received. Do not change it."""
     disk, ticks = member.disk, _LISTEN_TICKS if member.has_waited else 0
-    state = State(member.id, _OPTIONS, _log_of(disk), HardState(), view(member).configuration, int, 0, ticks=ticks)
+    state = State(member.id, _OPTIONS, _log_of(disk), HardState(), view(member).configuration, int, 0, 0, ticks=ticks)
     found = VoteGuard(state)
     found.await_peers(0 if fault is Fault.DOES_NOT_LISTEN else _LISTEN_TICKS)
     found.on_knowledge(0, Knowledge(disk.reported_committed))

@@ -232,6 +232,7 @@ SUCCESSORS: Final = Feature(
         "peer.cddl welcome",
     ),
 )
+FLUSH_TIMES: Final = Feature("flush-times", 1, ("coord.cddl member-report-result",))
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -273,6 +274,7 @@ FEATURES: Final = (
     LEADER_NOTICES,
     INCIDENT_GAPS,
     SUCCESSORS,
+    FLUSH_TIMES,
 )
 
 

@@ -133,6 +133,7 @@ def test_a_node_whose_disk_stalls_is_not_ready() -> None:
         writes = [[0, int(Op.PUT), None, [b"a", b"1"]]]
         node.service.writes(client, 0, 0, [(99, 0)], encode(writes), writes)
         await trio.sleep(6)
+        held.busy_for_s = 6.0
         assert "its disk has not finished a write to the log for 6 s" in str(node.service.health()["linearizable_read"])
         held.release()
         assert await client.get(b"a") == b"1"
@@ -168,7 +169,7 @@ class Held:
             self.release()
 
     def release(self) -> None:
-        self.is_held = False
+        self.is_held, self.busy_for_s = False, 0.0
         while self.jobs:
             job, done = self.jobs.pop(0)
             job()

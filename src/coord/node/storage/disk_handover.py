@@ -85,7 +85,7 @@ class DiskHandover(Part):
     def _time_others(self, passed_s: float, now: float) -> None:
         raft = self.raft
         heard = {member: match for member, (match, is_active, _) in raft.progress().items() if is_active}
-        if not raft.configuration.has_quorum(heard.keys()):
+        if not raft.configuration.has_quorum(set(heard)):
             self._timed_s, self._syncs = 0.0, 0
             return
         if self._timed_s is not None:
