@@ -31,6 +31,7 @@ def run(rig: Rig, seconds: float, confirms: int | None = None) -> None:
 def break_disk(rig: Rig, fault: str = "") -> None:
     disk = rig.readiness.disk
     disk.is_log_full, disk.is_log_hung, disk.problem = fault == "full", fault == "hung", lambda: "a bad disk"
+    disk.is_log_outrun = True
 
 
 def test_a_member_that_does_not_apply_is_first_not_ready_and_then_suspended() -> None:
