@@ -98,7 +98,7 @@ def test_a_missing_quorum_is_named_before_a_bad_disk() -> None:
 @pytest.mark.parametrize("awaits_peers", [False, True])
 def test_the_schedule_starts_and_ticks_it_unless_the_member_waits_for_its_peers(awaits_peers: bool) -> None:
     rig = Rig(leader=2)
-    rig.readiness.raft = SimpleNamespace(is_awaiting_peers=awaits_peers)
+    rig.readiness.raft = SimpleNamespace(term=1, is_awaiting_peers=awaits_peers)
     rig.readiness.caught_up()
     rig.now += 100
     rig.readiness.schedule.start.fire()
