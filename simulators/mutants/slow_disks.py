@@ -4,29 +4,30 @@ from __future__ import annotations
 
 from typing import Final
 
+from simulators.checks.progress import LEADER
 from simulators.mutants import progress
 from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 SEEDS_MAX: Final = 8
 _HANDOVER: Final = "coord.node.storage.disk_handover"
 _ELECTION: Final = "coord.raft.election"
-_EVIDENCE: Final = "if log_s >= stuck_s and self._syncs >= _SYNCS_MIN:"
 
 
-def _mutant(name: str, setting: str, *patches: Patch) -> Mutant:
-    return Mutant(name, "S48", patches, SEEDS_MAX, setting=setting)
+def _mutant(name: str, setting: str, patch: Patch, finds: str = "") -> Mutant:
+    return Mutant(name, "S48", (patch,), SEEDS_MAX, finds=finds, setting=setting)
 
 
 MUTANTS: Final = (
     _mutant(
         "hand over after one slow write",
         "all disks slow",
-        Patch(_HANDOVER, _EVIDENCE, "if log_s >= options.election_s:"),
+        Patch(_HANDOVER, "if log_s >= stuck_s and self._syncs >= _SYNCS_MIN:", "if log_s >= options.election_s:"),
+        LEADER.text,
     ),
     _mutant(
         "take one sync of the others for evidence",
         "all_disks_stall_just_after_the_followers_sync",
-        Patch(_HANDOVER, _EVIDENCE, "if log_s >= options.election_s and self.disk.is_log_outrun:"),
+        Patch(_HANDOVER, "_SYNCS_MIN: Final = 4", "_SYNCS_MIN: Final = 1"),
     ),
     _mutant(
         "give the others nothing to sync",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coord.protocol.peer.messages import Heartbeat, TimeoutNow, VoteReply, VoteRequest
+from coord.raft.types import HardState
 from coord.types import Role
 
 from .rig import OPTIONS, Rig
@@ -96,6 +97,63 @@ def test_a_voter_helps_to_no_later_term_until_its_vote_is_durable() -> None:
     rig.step(VoteRequest(3, 1, 3, 1, 1, is_pre=True))
     assert rig.role is Role.FOLLOWER
     assert [(one.to, one.refusal) for one in rig.take(VoteReply)] == [(2, ""), (3, "")]
+
+
+def test_a_vote_in_a_durable_term_is_synced_too_and_refuses_only_pre_votes_for_later_terms() -> None:
+    rig = Rig.make(terms=[1], state=HardState(2))
+    rig.step(VoteRequest(2, 1, 2, 1, 1))
+
+    rig.raft.persisted(1, 1, HardState(1, 2))  # a completion that comes late
+    rig.step(VoteRequest(3, 1, 3, 1, 1, is_pre=True), VoteRequest(2, 1, 2, 1, 1, is_pre=True))
+    assert [one.refusal for one in rig.take(VoteReply)] == ["its vote of this term is not on its disk yet", ""]
+
+    rig.sync()
+    rig.raft.persisted(1, 1, HardState(1, 3))
+    rig.sent.clear()
+    rig.step(VoteRequest(3, 1, 3, 1, 1, is_pre=True))
+    assert [one.refusal for one in rig.take(VoteReply)] == [""]
+
+
+def test_a_voter_that_syncs_still_votes_in_a_later_term() -> None:
+    rig = Rig.make(terms=[1])
+    rig.step(VoteRequest(2, 1, 2, 1, 1), VoteRequest(3, 1, 3, 1, 1))
+    assert rig.raft.hard_state.vote == 3
+
+
+def test_a_candidate_does_not_count_on_a_voter_that_refused_its_pre_vote() -> None:
+    rig = linked()
+    rig.raft.campaign("test")
+    rig.step(VoteReply(3, 1, 1, True, "no"), VoteReply(2, 1, 2, True))
+    rig.sync()
+    rig.raft.link_broken(2, False)
+
+    assert timeouts_as_candidate(rig) == 1
+
+
+def test_a_won_election_ends_the_back_off_and_a_pre_vote_has_none() -> None:
+    rig = linked()
+    stand(rig)
+    timeouts_as_candidate(rig)
+    rig.tick(3 * TIMEOUT)
+    assert [one["pre"] for one in rig.noted("raft.election.started")] == [True, False, *[True] * 4]
+    rig.win(2)
+    rig.tick(2 * TIMEOUT)  # it hears nobody, and steps down
+    stand(rig)
+
+    assert timeouts_as_candidate(rig) == 8
+
+
+def test_a_fast_election_waits_until_the_term_is_durable() -> None:
+    rig = Rig.make(terms=[1])
+    rig.step(Heartbeat(3, 1, 2, 0, 0))
+    rig.raft.link_broken(3, True)
+    rig.tick(TIMEOUT)
+    assert rig.role is Role.FOLLOWER
+
+    rig.sync()
+    rig.tick()
+
+    assert rig.role is Role.PRE_CANDIDATE
 
 
 def test_a_term_that_is_not_durable_refuses_no_pre_vote_and_stops_the_timer() -> None:
