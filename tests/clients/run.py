@@ -16,13 +16,14 @@ import tempfile
 import time
 import traceback
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from attrs import frozen
 
 from scripts.needs import find, search_path
 from tests.integration.processes import ProcessCluster
-from tests.integration.secured import SecuredCluster
+from tests.integration.secured import TOKEN_LIFE_S, SecuredCluster
 
 from . import (
     control_plane,
@@ -58,6 +59,7 @@ class Client:
     is_secured: bool = False
     """The cluster takes only TLS, and lets in only users."""
     nodes: int = 3
+    token_life_s: int = TOKEN_LIFE_S
 
 
 CLIENTS = {
@@ -79,7 +81,8 @@ CLIENTS = {
     "java": Client(run_java.check, ("java", "mvn")),
     "rust": Client(run_rust.check, ("cargo", "protoc"), run_rust.lacks),
     "patroni": Client(run_patroni.check, ("patroni", "postgres", "psql")),
-    "patroni-secured": Client(run_patroni.check, ("patroni", "postgres", "psql"), is_secured=True),
+    # Patroni 3.0 does not log in again to renew its lease. Its token must outlast its longest pause, but not the run.
+    "patroni-secured": Client(run_patroni.check, ("patroni", "postgres", "psql"), is_secured=True, token_life_s=10),
     "kubernetes": Client(run_kubernetes.check, (), control_plane.lacks),
     "manifests": Client(run_kubernetes.check_manifests, (), control_plane.lacks, nodes=1),
     "pods": Client(run_pods.check, run_pods.NEEDS, run_pods.lacks, nodes=0),
@@ -96,7 +99,8 @@ def check(name: str, *, is_etcd: bool) -> bool:
     print(f"{name}: ...", flush=True)
     started = time.monotonic()
     with tempfile.TemporaryDirectory() as directory:
-        make = EtcdCluster if is_etcd else SecuredCluster if client.is_secured else ProcessCluster
+        secured = partial(SecuredCluster, token_life_s=client.token_life_s)
+        make = EtcdCluster if is_etcd else secured if client.is_secured else ProcessCluster
         cluster = make(Path(directory), client.nodes)
         try:
             cluster.start()

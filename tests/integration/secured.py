@@ -23,6 +23,7 @@ class SecuredCluster(ProcessCluster):
 
     has_tls: ClassVar[bool] = True
 
+    token_life_s: int = TOKEN_LIFE_S
     files: Files = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -37,7 +38,8 @@ class SecuredCluster(ProcessCluster):
             url = f"https://{node.endpoint}"
             node.flags = (
                 *node.flags, *self.files.flags(node.name), f"--trusted-ca-file={self.files.ca}", "--client-cert-auth",
-                f"--listen-client-urls={url}", f"--advertise-client-urls={url}", f"--auth-token-ttl={TOKEN_LIFE_S}s",
+                f"--listen-client-urls={url}", f"--advertise-client-urls={url}",
+                f"--auth-token-ttl={self.token_life_s}s",
             )  # fmt: skip
         ca = str(self.files.ca)
         self.access = {

@@ -215,6 +215,28 @@ def test_a_token_survives_a_restart_but_not_a_key_change_or_its_expiry() -> None
 
 
 @pytest.mark.slow
+def test_a_token_that_one_member_prolongs_is_valid_on_all_until_it_is_idle() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        node, other = cluster.nodes[await cluster.leader()], cluster.nodes[cluster.followers()[0]]
+        await until(lambda: node.machine.version > 1)
+        await secure(SimClient(node))
+        node.logins.token_life_s = other.logins.token_life_s = 4.0
+        ann = await user(node, "ann")
+        token = await ann.request(Method.AUTHENTICATE, ["ann", "secret"])
+        for _ in range(5):
+            await trio.sleep(2)
+            node.service.verify_token(token, "")
+        assert other.service.verify_token(token, "").name == "ann"
+        await trio.sleep(6)
+        assert "permission denied" in await refused(ann, Method.TOKENS_USED, [token])
+        for one in (node, other):
+            with pytest.raises(Unauthenticated):
+                one.service.verify_token(token, "")
+
+    play_on_cluster(scenario, options=NEW)
+
+
+@pytest.mark.slow
 def test_password_guesses_are_throttled_and_the_real_user_logs_in_from_elsewhere() -> None:
     async def scenario(machine: SimHost, node: Node) -> None:
         await secure(SimClient(node))

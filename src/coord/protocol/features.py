@@ -232,6 +232,7 @@ SUCCESSORS: Final = Feature(
         "peer.cddl welcome",
     ),
 )
+SHARED_TOKENS: Final = Feature("shared-tokens", 1, ("coord.cddl tokens-used",))
 FLUSH_TIMES: Final = Feature("flush-times", 1, ("coord.cddl member-report-result",))
 
 FEATURES: Final = (
@@ -275,6 +276,7 @@ FEATURES: Final = (
     INCIDENT_GAPS,
     SUCCESSORS,
     FLUSH_TIMES,
+    SHARED_TOKENS,
 )
 
 

@@ -9,7 +9,9 @@ from __future__ import annotations
 import hmac
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from itertools import islice
 from math import ceil, inf
 from typing import Any, Final
 
@@ -22,14 +24,16 @@ from coord.limits import (
     LOGIN_FAILURES_KEPT,
     LOGIN_PASSWORD_LENGTH_MAX,
     TOKENS_PROLONGED_MAX,
+    TOKENS_SHARED_PER_S,
     USER_NAME_BYTES_MAX,
 )
-from coord.mvcc.auth.store import Login, check_permission_range, invalid_token
+from coord.mvcc.auth.store import SYSTEM, Login, check_permission_range, invalid_token
 from coord.node.clients import tokens
 from coord.node.clients.connected import ConnectedClients
 from coord.node.clients.login_throttle import LoginThrottle
 from coord.node.clients.replies import reply_ok
 from coord.node.context import Part
+from coord.node.inspect.fan_out import FanOut
 from coord.node.ports import Sink
 from coord.node.reads.reader import Reader
 from coord.node.request import Request, Serve
@@ -82,7 +86,9 @@ class Logins(Part):
     _awaiting_read_index: dict[str, tuple[int, float]] = field(factory=dict)
     """By user: how many unknown passwords wait for a ReadIndex round, and until when at most."""
     _used_at: OrderedDict[str, float] = field(factory=OrderedDict)
-    """By token: when this node last accepted it. The one that was idle longest comes first."""
+    """By token: when a member last accepted it. The one that was idle longest comes first."""
+    _unshared: dict[str, None] = field(factory=dict)
+    """Tokens past half of their time, whose last use the other members do not know."""
     hashes: int = 0
     """The passwords that were hashed, for metrics."""
     throttle: LoginThrottle = field(init=False)
@@ -339,7 +345,7 @@ class Logins(Part):
         return tokens.sign(auth.token_key, [self.machine.cluster_id, login.name, login.generation, expires_at])
 
     def verify_token(self, token: str, address: str) -> Login:
-        """Return whom a token belongs to, and prolong it on this node. Raises `ApiError`."""
+        """Return whom a token belongs to, and prolong it. Raises `ApiError`."""
         self._check_current()
         auth = self.machine.auth
         if not auth.is_enabled:
@@ -354,11 +360,36 @@ class Logins(Part):
         except ApiError as error:
             self._refused(name, address, error)
             raise
+        self._prolong(token)
+        if expires_at - self.wall_clock() < self.token_life_s / 2 and len(self._unshared) < TOKENS_PROLONGED_MAX:
+            self._unshared[token] = None
+        return login
+
+    def share_tokens(self, fan_out: FanOut) -> None:
+        """Name the old tokens that are in use here to the other members. Call it each second.
+
+        A client that logged in long ago would else be refused just when its member fails, and could lose its lease.
+        """
+        if some := list(islice(self._unshared, TOKENS_SHARED_PER_S)):
+            with suppress(ApiError):
+                others = self.machine.members.keys() - {self.member_id}
+                fan_out.ask(SYSTEM, Method.TOKENS_USED, [some], lambda _: None, members=others)
+                for token in some:
+                    del self._unshared[token]
+
+    def prolong_tokens(self, request: Request, used: list[Any]) -> None:
+        """Handle `tokens-used`."""
+        for token in used[:TOKENS_SHARED_PER_S]:
+            with suppress(ApiError):
+                tokens.read(self.machine.auth.token_key, str(token))
+                self._prolong(token)
+        self.reader.responder.answer(request, None)
+
+    def _prolong(self, token: str) -> None:
         self._used_at[token] = self.clock()
         self._used_at.move_to_end(token)
         if len(self._used_at) > TOKENS_PROLONGED_MAX:
             self._used_at.popitem(last=False)
-        return login
 
     def _has_expired(self, token: str, expires_at: int) -> bool:
         # Many of etcd's clients log in once, and count on each use to prolong their token.

@@ -72,7 +72,9 @@ class FanOut(Part):
     members: Callable[[], Mapping[int, Member]]
     peers: Peers
     serve: Dispatch
-    methods: set[int] = field(factory=lambda: {Method.MEMBER_REPORT, Method.MEMBER_CONNECTIONS, Method.EVENTS})
+    methods: set[int] = field(
+        factory=lambda: {Method.MEMBER_REPORT, Method.MEMBER_CONNECTIONS, Method.EVENTS, Method.TOKENS_USED}
+    )
     """The methods that members may send each other this way. Their handlers answer for one node."""
     _rounds: dict[int, _Round] = field(factory=dict)
     _calls: deque[Call] = field(factory=lambda: deque(maxlen=4 * FAN_OUTS_OPEN_MAX))
