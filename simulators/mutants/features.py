@@ -52,7 +52,7 @@ MUTANTS: Final = (
         "keep a lock's session over a restore",
         "S38",
         (
-            Patch("coord.client.reconnect", "            core.on_restored()\n", ""),
+            Patch("coord.client.core.client_core", "        self.on_restored()\n", ""),
             # A lock adopts no key that it finds (S26). That alone keeps an old fence from coming back.
             Patch(
                 "coord.node.clients.service",
@@ -105,8 +105,8 @@ MUTANTS: Final = (
             Patch(
                 "coord.node.watches.watch_broadcaster",
                 "                    self._remove(watch)\n"
-                "                    self.delivery.send_canceled(sink, [watch], 0, reason)\n",
-                "                    self.delivery.send_canceled(sink, [watch], 0, reason)\n"
+                "                    self.delivery.send_canceled(sink, [watch], 0, error.text)\n",
+                "                    self.delivery.send_canceled(sink, [watch], 0, error.text)\n"
                 "                    self._remove(watch)\n",
             ),
             Patch(
@@ -122,7 +122,7 @@ MUTANTS: Final = (
     Mutant(
         "let a watch outlive its permission",
         "S30",
-        (Patch("coord.node.watches.watch_broadcaster", "if watch.is_open and (reason :=", "if False and (reason :="),),
+        (Patch("coord.node.watches.watch_broadcaster", "if watch.is_open and (error :=", "if False and (error :="),),
         SEEDS_MAX,
         finds="without permission",
         setting="users",

@@ -95,7 +95,7 @@ MUTANTS: Final = (
         "keep sessions across a restore",
         "S38",
         "tests/client/recipes/lease/test_keepalive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
-        ("coord.client.reconnect", "            core.on_restored()\n", ""),
+        ("coord.client.core.client_core", "        self.on_restored()\n", ""),
     ),
     _mutant(
         "send etcd's clients a progress before the start of a watch",

@@ -50,6 +50,10 @@ class Reason(str):
         # So the text of an exception keeps its code.
         return self
 
+    def __reduce__(self) -> tuple[type[Self], tuple[str, ReasonCode | None]]:
+        # Pickle's older protocols ask `str` for the text, and would get this object again.
+        return type(self), (self[:], self.code)
+
 
 def code_of(reason: object) -> ReasonCode | None:
     """Return the code of a text or of an exception, if it has one."""

@@ -18,7 +18,7 @@ from crc32c import crc32c
 
 from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
-from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskError
+from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskError, DiskFullError
 from coord.observe.inline_syncs import INLINE_SYNCS
 from coord.observe.stalls import disk_wait
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
@@ -183,9 +183,13 @@ class DataDirectory:
         self.save()
 
     def remember_history(self, history: PeerHistory) -> None:
-        """Record the evidence of disk rollbacks, and `save`."""
-        self.history = history
-        self.save()
+        """Record the evidence of disk rollbacks, and `save`. Raises `DiskFullError`, and then records nothing."""
+        before, self.history = self.history, history
+        try:
+            self.save()
+        except DiskFullError:
+            self.history = before
+            raise
 
     def remember_lineage(self, lineage: Lineage) -> None:
         """Save which clusters this one has replaced, or has stopped for (S49). Raises `DiskFullError`."""

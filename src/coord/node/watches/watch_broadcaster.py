@@ -249,7 +249,7 @@ class WatchBroadcaster(Part):
         self.wake()
 
     def cancel_denied(self, denial_of: Callable[[Watch], errors.ApiError | None]) -> None:
-        """Cancel the watches that have lost their permission. `denial_of` returns the reason, or an empty string."""
+        """Cancel the watches that have lost their permission. `denial_of` returns the error, or None."""
         if self.watch_count:
             self._permission_check = self._cancel_denied(denial_of)
             self.wake()
