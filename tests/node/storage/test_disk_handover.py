@@ -35,7 +35,7 @@ class Rig:
             SimpleNamespace(log_writer=lambda: self.writer, flush_worker=self.flush),
             self.readiness,
             SimpleNamespace(ask=lambda login, method, arguments, done: self.asked.append(done)),
-            SimpleNamespace(is_single_voter=False, hand_over=self.hand_over),
+            SimpleNamespace(hand_over=self.hand_over),
             self.append,
         )
         part = self.part
@@ -110,6 +110,23 @@ def test_the_others_slowest_recent_sync_delays_it(others_s: float, quiet_s: floa
     rig.run(quiet_s)
     rig.run(10, log=True)
     assert rig.handovers[0][0] == pytest.approx(at_s, abs=STEP_S)
+
+
+def test_quick_syncs_of_clients_writes_do_not_shorten_that_delay() -> None:
+    rig = Rig()
+    rig.part.options.election_s = 2.0
+    rig.others_take(20)
+    for _ in range(150):
+        rig.append()
+        rig.run(STEP_S, log=True)
+    assert rig.handovers[0][0] == 18.0
+
+
+def test_a_busy_loop_compares_no_more_often() -> None:
+    rig = Rig()
+    rig.run(0.25, log=True)
+    rig.raft.progress = lambda: pytest.fail("it has looked again")
+    rig.run(3 / 64, log=True, step_s=1 / 64)
 
 
 def test_others_that_are_as_slow_get_no_empty_entries() -> None:

@@ -55,7 +55,7 @@ class DiskHandover(Part):
     def turn(self) -> bool:
         """Compare the disks, about once a heartbeat."""
         now, options = self.clock(), self.options
-        if now < self._checked_at + options.heartbeat_s / 2 or self.election.is_single_voter:
+        if now < self._checked_at + options.heartbeat_s / 2:
             return False
         # A stall of this member says nothing of the others.
         self._time_others(min(now - self._checked_at, 2 * options.heartbeat_s), now)
