@@ -38,6 +38,8 @@ _SECRETS: Final = "|".join(
     )
 )
 """Each begins with a group that stays."""
+_LOGIN: Final = r"(?s)(?:^|[,=]|://)(?!localhost:|unixs?:)([A-Za-z_][\w.-]*:)(?!//|:|\d{1,5}(?:[,/:\s]|$))(.+)"
+"""`NAME:PASSWORD`, which an address is not."""
 
 
 def redact(text: str) -> str:
@@ -48,6 +50,20 @@ def redact(text: str) -> str:
         return text
     text = re.sub("|".join(_REFUSALS), HIDDEN, text)
     return re.sub(_SECRETS, lambda found: found[str(found.lastgroup)] + HIDDEN, text)
+
+
+def hide_login(message: str, refused: str) -> str:
+    """Return `message` without the password of `refused`, if that looks like `NAME:PASSWORD`.
+
+    Keys look the same, so `redact` cannot do this. It is for a text that its place does not take.
+    """
+    if not (found := re.search(_LOGIN, refused)):
+        return message
+    name, password = found.groups()
+    # As it is, and in the quotes of Python and of Go.
+    for written in (password, repr(password)[1:-1], re.sub(r'["\\]', r"\\\g<0>", password)):
+        message = message.replace(name + written, name + HIDDEN)
+    return message
 
 
 def redacted_repr(value: object) -> str:

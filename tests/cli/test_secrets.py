@@ -19,7 +19,7 @@ from coord.config.options import OPTIONS
 from coord.errors import ConnectionFailed
 from coord.observe.event_spec import clip
 from coord.protocol.invites import Token
-from coord.redaction import redact
+from coord.redaction import hide_login, redact
 from tests.cli.runners import clean_environ, run_here
 from tests.cli.test_command import commands
 from tests.client.test_causes import answering, http
@@ -49,8 +49,8 @@ def assert_clean(text, where=""):
 
 @pytest.fixture
 def address():
-    """Of a server that is no node, so each command ends at once."""
-    with answering(http(404)) as address:
+    """Of a server that refuses all, so each command ends at once."""
+    with answering(http(403)) as address:
         yield address
 
 
@@ -130,6 +130,12 @@ def test_no_argument_is_printed(run, address, secret):
         f"member list --user=root {WORD}",
         f"member list --user=root --password= {WORD}",
         f"member list --endpoints --password {WORD}",
+        f"member list password {WORD}",
+        f"member list token={WORD}",
+        f"member list secret={WORD}",
+        f"get a --cacert=root:{WORD}",
+        f"explain root:{WORD}",
+        f"etcd root:{WORD}",
         f"lease revoke {WORD} --password={WORD}",
         f"lease revoke --user=root:{WORD} -- {WORD}",
         f"user passwd ann {WORD}",
@@ -146,8 +152,57 @@ def test_a_password_in_a_wrong_place_of_the_line_is_not_printed(run, line):
 
 
 @pytest.mark.parametrize(
+    "line",
+    [
+        "get a --endpoints={} --debug",
+        "get a --endpoints={}:7379",
+        "get a --endpoints=http://{}/a",
+        "get a --endpoints=127.0.0.1:1,{}",
+        "get a --profile={}",
+        "get a --rev={}",
+        "{} get a",
+        "member list {}",
+        "lease grant {}",
+        "mirror {0} {0}",
+        "serve {}",
+        "serve --initial-cluster=n1=http://{}",
+        "etcd --listen-client-urls={}",
+        "init --dir=a --dry-run --address={}",
+        "dns --listen={}",
+    ],
+)
+def test_a_login_in_a_wrong_place_of_the_line_keeps_only_its_name(run, line):
+    assert "shop:…" in run(*line.format(f"shop:{WORD}").split())
+
+
+@pytest.mark.parametrize("variable", ["COORD_ENDPOINTS", "COORD_PROFILE", "COORD_COMMAND_TIMEOUT"])
+def test_a_login_in_a_wrong_variable_keeps_only_its_name(run, variable):
+    assert "shop:…" in run("get", "a", **{variable: f"shop:{WORD}"})
+
+
+@pytest.mark.parametrize("place", ["endpoints", "profile"])
+def test_a_login_in_a_wrong_argument_of_the_library_keeps_only_its_name(place):
+    with pytest.raises(ValueError, match="shop:…") as raised:
+        coord.connect_sync(**{place: f"shop:{WORD}"})
+    assert_clean("".join(traceback.format_exception(raised.value)))
+
+
+def test_a_file_that_may_be_a_key_keeps_its_name(run):
+    assert "app:config" in run("import", "app:config")
+
+
+@pytest.mark.parametrize(
+    "text", ["n1:7379", "n1:99999,n2:1", "10.0.0.1:x", "localhost:x", "http://n1:1/", "fe80::1", "unix:/a", "n1:"]
+)
+def test_an_address_is_no_login(text):
+    assert hide_login(text, text) == text
+
+
+@pytest.mark.parametrize(
     "text",
     [
+        f'endpoints = ["shop:{WORD}"]',
+        f'listen-client-urls = "shop:{WORD}"',
         f"password = {WORD}",
         f'password = "{WORD}',
         f'password = "\\{WORD}"',

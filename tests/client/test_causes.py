@@ -180,6 +180,31 @@ def test_a_recipe_that_outlasts_outages_ends_at_a_port_that_wants_tls():
     assert raised.value.causes == {address: ConnectionCause.TLS_REQUIRED}
 
 
+def test_a_new_client_outlasts_a_proxy_that_has_no_route_yet(monkeypatch):
+    answers = [LinkFailed("404", ConnectionCause.OTHER_PROTOCOL, status=404) for _ in range(2)]
+    real = reconnect.open_link
+
+    async def open_link(*arguments, **options):
+        if answers:
+            raise answers.pop()
+        return await real(*arguments, **options)
+
+    monkeypatch.setattr(reconnect, "open_link", open_link)
+    with listening(FakeNode()) as (listener,), coord.connect_sync(listener.endpoint, timeout=60) as client:
+        client.put("k", b"v")
+    assert not answers
+
+
+def test_a_port_of_another_protocol_is_tried_for_one_timeout():
+    with (
+        answering(http(404)) as address,
+        coord.connect_sync(address, timeout=0.3) as client,
+        pytest.raises(ConnectionFailed, match=r"^no endpoint reached within 0\.3 s") as raised,
+    ):
+        client.get("a")
+    assert not is_outage(raised.value)
+
+
 def test_a_client_that_has_worked_outlasts_a_wrong_certificate(monkeypatch):
     async def refuse(*_, **__):
         raise LinkFailed("expired", ConnectionCause.CERTIFICATE_REFUSED)

@@ -13,6 +13,7 @@ import click
 from coord.cli.flags import HELP, Flag, Parsed, list_value, parse, refuse_secrets, repeated
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings, settings_of
 from coord.cli.stdio import report_ignored
+from coord.redaction import hide_login
 from coord.tools.errors import CommandError
 from coord.tools.quoting import quote
 
@@ -144,7 +145,7 @@ class Group(click.Group):
         command = self.get_command(ctx, args[0])
         if command is None and not ctx.resilient_parsing:
             raise CommandError(
-                f"unknown command {quote(args[0])} for {quote(ctx.command_path)}",
+                hide_login(f"unknown command {quote(args[0])} for {quote(ctx.command_path)}", args[0]),
                 hint=f"Run '{ctx.command_path} --help' for usage.",
             )
         return (command.name if command else None), command, args[1:]

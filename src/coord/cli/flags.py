@@ -12,7 +12,7 @@ from typing import Any, Final
 from attrs import field, frozen
 
 from coord.durations import UNITS_NS, duration_ns
-from coord.redaction import HIDDEN, refuse_secret
+from coord.redaction import HIDDEN, hide_login, refuse_secret
 from coord.tools.errors import SHOWN_MAX, CommandError, bad_arguments
 from coord.tools.quoting import quote, quote_char
 
@@ -316,7 +316,7 @@ class _Parser:
             value = flag.read(text)
         except ValueError as error:
             message = f"invalid argument {quote(text)} for {quote(flag.label)} flag: {error}"
-            raise CommandError(message, hint=flag.hint(text)) from None
+            raise CommandError(hide_login(message, text), hint=flag.hint(text)) from None
         if flag.read is list_value:
             value = self._given.get(flag.name, ()) + value
         elif self._given.get(flag.name, value) != value:

@@ -17,7 +17,7 @@ from coord.cli.stdio import show, show_message
 from coord.client.endpoints import parse_endpoints
 from coord.client.profile import HOST_PROFILE, Profile, read_profile
 from coord.errors import ApiError, ClientError, Kind, PermissionDenied
-from coord.redaction import HIDDEN
+from coord.redaction import HIDDEN, hide_login
 from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError, describe_error
 
 if TYPE_CHECKING:
@@ -248,7 +248,7 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None, *, has_p
             values[flag.name] = flag.read(text)
         except ValueError as error:
             hint = flag.hint(text) or f"unset {variable}"
-            raise CommandError(f"invalid value in {variable}: {error}", hint=hint) from None
+            raise CommandError(hide_login(f"invalid value in {variable}: {error}", text), hint=hint) from None
     user, colon, password = values["user"].partition(":")
     if "user" not in line.given:
         user = user.removeprefix("\ufeff").strip()
@@ -305,7 +305,7 @@ def _show_values(values: Mapping[str, Any]) -> None:
     for flag in GLOBAL_FLAGS:
         shown = flag.shown(values[flag.name])
         is_secret = values[flag.name] if flag.name in _SECRETS else flag.name == "endpoints" and "@" in shown
-        show_message(f"{_variable(flag)}={HIDDEN if is_secret else shown}")
+        show_message(f"{_variable(flag)}={HIDDEN if is_secret else hide_login(shown, shown)}")
 
 
 def _variable(flag: Flag) -> str:

@@ -11,12 +11,11 @@ from typing import Final
 import click
 
 from coord.cli.command import COMPLETE_VARIABLE, Group
-from coord.cli.passwords import stray_passwords
+from coord.cli.passwords import without_passwords
 from coord.cli.stdio import discard, prepare_stdio, show_message
 from coord.printable import Lines, printable
-from coord.redaction import HIDDEN, redact
-from coord.tools.errors import SHOWN_MAX, CommandError
-from coord.tools.quoting import quote
+from coord.redaction import redact
+from coord.tools.errors import EXIT_ARGUMENTS, SHOWN_MAX, CommandError
 
 _OUT_OF_MEMORY: Final = -1
 COMMANDS: Final = {
@@ -103,7 +102,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         status = _run(arguments)
         sys.stdout.flush()
     except CommandError as failure:
-        return _report(failure, stray_passwords(arguments, os.environ))
+        return _report(failure, arguments)
     except MemoryError:
         # Reported below: until this block ends, the error holds on to what has filled the memory.
         status = _OUT_OF_MEMORY
@@ -143,7 +142,7 @@ def _run(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _report(failure: CommandError, passwords: Sequence[str] = ()) -> int:
+def _report(failure: CommandError, arguments: Sequence[str] = ()) -> int:
     try:
         sys.stdout.flush()
     except (BrokenPipeError, CommandError):
@@ -152,8 +151,7 @@ def _report(failure: CommandError, passwords: Sequence[str] = ()) -> int:
     if failure.text:
         first, *rest = failure.text.split("\n") if isinstance(failure.text, Lines) else [failure.text]
         for line in (f"Error: {first}", *rest, *filter(None, [failure.hint])):
-            for password in passwords:
-                line = line.replace(quote(password), quote(HIDDEN))
+            line = without_passwords(line, arguments, os.environ, is_usage=failure.status == EXIT_ARGUMENTS)
             shown = printable(redact(line[: 2 * SHOWN_MAX])[: SHOWN_MAX + 1])
             show_message(shown[:SHOWN_MAX] + "…" * (len(shown) > SHOWN_MAX))
     return failure.status

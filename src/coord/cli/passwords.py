@@ -9,7 +9,9 @@ from getpass import getpass
 
 from coord.cli.stdin import read_line
 from coord.printable import printable
+from coord.redaction import HIDDEN, hide_login
 from coord.tools.errors import bad_arguments
+from coord.tools.quoting import quote
 
 
 def clean_password(text: str) -> str:
@@ -41,7 +43,20 @@ def ask_password(prompt: str, hint: str) -> str:
         raise bad_arguments("the password is not in the encoding of this terminal", hint) from None
 
 
-def stray_passwords(arguments: Sequence[str], environ: Mapping[str, str]) -> list[str]:
+def without_passwords(message: str, arguments: Sequence[str], environ: Mapping[str, str], *, is_usage: bool) -> str:
+    """Return a command's error without the passwords of its line. `is_usage` means that the arguments are wrong.
+
+    In other errors, `NAME:PASSWORD` is more likely a key or the name of a lock.
+    """
+    for password in _stray_passwords(arguments, environ):
+        message = message.replace(quote(password), quote(HIDDEN))
+    for word in arguments:
+        if is_usage or re.match(r"(?:--[a-z-]+=)?root:", word):
+            message = hide_login(message, word)
+    return message
+
+
+def _stray_passwords(arguments: Sequence[str], environ: Mapping[str, str]) -> list[str]:
     """Return the words that only their place marks as passwords. A command may take them for something else.
 
     Such a word follows a flag for a password, as in `--password= WORD`. Without any, it follows `--user NAME`.
@@ -49,8 +64,10 @@ def stray_passwords(arguments: Sequence[str], environ: Mapping[str, str]) -> lis
     found = [environ.get("COORD_PASSWORD", "")]
     after_user = []
     for word, second, third in zip(arguments, [*arguments[1:], ""], [*arguments[2:], "", ""], strict=False):
-        if flag := re.fullmatch(r"(?s)--?[a-z-]*password(?:=(.*))?", word):
+        if flag := re.fullmatch(r"(?s)[a-z-]*password(?:=(.*))?", word):
             found.append(flag[1] or second)
+        elif re.match(r"(?i)[a-z_]*(?:secret|token)=", word):
+            found.append(word)
         elif flag := re.fullmatch(r"(?s)--[a-z-]*user(?:=(.*))?", word):
             found.append((flag[1] or second).partition(":")[2])
             after_user.append(second if flag[1] else third)

@@ -12,7 +12,7 @@ from attrs import define, evolve, field, frozen
 
 from coord.client.log import LOG
 from coord.errors import ConnectionCause, ConnectionFailed
-from coord.redaction import refuse_secret
+from coord.redaction import hide_login, refuse_secret
 from coord.transport.resolver import address_of, is_resolving
 
 PORT_DEFAULT: Final = 7379
@@ -78,6 +78,8 @@ def parse_endpoint(text: str) -> Endpoint:
     `NAME:PORT at ADDRESS` is one address of a name. Raises `ValueError`, which says what is wrong.
     """
     _refuse_login(text)
+    if (shown := hide_login(text, text.strip())) != text:
+        raise ValueError(f"endpoint {shown!r}: what follows the colon is not a port, expected 1 to 65535")
     name, is_one, chosen = text.strip().partition(" at ")
     if is_one:
         endpoint = parse_endpoint(name)
@@ -312,6 +314,14 @@ class Rotation:
         if self.was_reached:
             return causes != {ConnectionCause.OTHER_CLUSTER}
         return any(cause.may_pass for cause in causes)
+
+    @property
+    def is_hopeless(self) -> bool:
+        """True if a new client need not try until its timeout.
+
+        During a deploy, a proxy without a route answers as a server of another protocol does.
+        """
+        return not self.may_pass and ConnectionCause.OTHER_PROTOCOL not in map(self.cause_of, self.endpoints)
 
     def error(self, summary: str) -> ConnectionFailed:
         """Return the error that names each endpoint, and why it cannot be used."""

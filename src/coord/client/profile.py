@@ -12,7 +12,7 @@ from attrs import evolve, field, frozen
 from coord.client.core.credentials import Credentials
 from coord.client.endpoints import VARIABLE as ENDPOINTS_VARIABLE
 from coord.client.endpoints import Endpoint, parse_endpoints
-from coord.redaction import redact, redacted_repr, refuse_secret
+from coord.redaction import hide_login, redact, redacted_repr, refuse_secret
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import Tls
@@ -88,7 +88,7 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
         texts, endpoints = _texts_in(table), _endpoints_in(table)
         requires_tls = all(endpoint.is_tls for endpoint in parse_endpoints(endpoints))
     except OSError as error:
-        raise ValueError(f"profile {redact(str(path))}: {error.strerror}") from None
+        raise ValueError(hide_login(f"profile {redact(str(path))}: {error.strerror}", str(path))) from None
     except UnicodeError:
         raise ValueError(f"profile {path}: it is no text in UTF-8") from None
     except tomllib.TOMLDecodeError as error:

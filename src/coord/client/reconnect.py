@@ -263,7 +263,7 @@ class Reconnector:
         except LinkFailed as error:
             rotation.failed(endpoint, str(error).removeprefix(f"{endpoint}: "), error.cause, is_standby=is_standby)
             # A new client fails at once if waiting cannot help.
-            if not self.connected.is_set() and not rotation.may_pass:
+            if not self.connected.is_set() and rotation.is_hopeless:
                 self._refuse(rotation.error("no endpoint reached"))
             return False
         is_kept = False

@@ -19,7 +19,7 @@ from coord.config.text import decode_text, repetition_hint, typography_hint
 from coord.errors import ConfigError
 from coord.limits import KIB
 from coord.printable import join_lines
-from coord.redaction import refuse_secret
+from coord.redaction import hide_login, refuse_secret
 
 _BY_NAME: Final = {option.name: option for option in OPTIONS}
 _HOUR_MS: Final = 3_600_000
@@ -69,7 +69,7 @@ class Setting:
     place: str
 
     def __str__(self) -> str:
-        return f'"{self.text}" ({self.place})'
+        return hide_login(f'"{self.text}" ({self.place})', self.text)
 
 
 def read_file(path: str) -> str:
