@@ -7,6 +7,7 @@ import socket
 import threading
 from contextlib import contextmanager, suppress
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -133,6 +134,47 @@ def test_the_answer_of_a_server_gives_the_cause(scheme, answer, cause):
 def test_a_server_that_greets_and_waits_speaks_another_protocol():
     with answering(b"220 mail\r\n", hangs_up=False) as address:
         assert cause_at(address) is ConnectionCause.OTHER_PROTOCOL
+
+
+def error_of_new_client(monkeypatch, scheme, other):
+    """The server hangs up on `scheme`. `other` is the cause of a failure with the other one, or None for a link."""
+    real = reconnect.open_link
+
+    async def open_link(host, port, *, tls, **options):
+        if (tls is not None) == (scheme == "https"):
+            return await real(host, port, tls=tls, **options)
+        if other is None:
+            return SimpleNamespace(abort=lambda: None)
+        raise LinkFailed("other", other)
+
+    monkeypatch.setattr(reconnect, "open_link", open_link)
+    with answering(b"") as address, coord.connect_sync(f"{scheme}://{address}", timeout=0.05) as client:
+        with pytest.raises(ConnectionFailed):
+            client.get("a")
+        until(lambda: client._driver.core.rotation.rounds, 30, "a failed try")
+        with pytest.raises(ConnectionFailed) as raised:
+            client.get("a")
+    return raised.value
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize("other", [None, ConnectionCause.OTHER_PROTOCOL, ConnectionCause.CERTIFICATE_REFUSED])
+def test_a_server_that_hangs_up_on_a_wrong_scheme_as_etcd_does_is_no_outage(monkeypatch, scheme, other):
+    error = error_of_new_client(monkeypatch, scheme, other)
+    assert not is_outage(error)
+    assert f"but it answers {'without' if scheme == 'https' else 'with'} TLS" in str(error)
+
+
+@pytest.mark.parametrize(
+    ("scheme", "other"),
+    [
+        ("http", ConnectionCause.UNREACHABLE),
+        ("http", ConnectionCause.TLS_UNSUPPORTED),
+        ("https", ConnectionCause.TLS_REQUIRED),
+    ],
+)
+def test_a_server_that_hangs_up_on_the_right_scheme_may_return(monkeypatch, scheme, other):
+    assert is_outage(error_of_new_client(monkeypatch, scheme, other))
 
 
 def failed_with(*causes, was_reached=False):

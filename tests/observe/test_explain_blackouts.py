@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
 from coord.observe.explain.explainer import Explainer
@@ -117,3 +119,52 @@ def test_the_log_of_the_one_member_needs_the_present(is_asked):
         if line["node"] == "n1":
             explainer.feed(line)
     assert any("The quorum is still lost." in one.summary for one in explainer.incidents()) == is_asked
+
+
+def crashes(*times):
+    """Each is a member, its last life, and its next start."""
+    story, boots = Story(3), Counter()
+    for node, alive_s, at_s in times:
+        boots[node] += 1
+        story.start(at_s, node, boot=boots[node] + 1)
+        fields = {"boot": boots[node] + 1, "ms": (at_s - alive_s) * 1000, "state": "serving", "cluster_id": "c1"}
+        story.say(at_s, node, "node.downtime.measured", **fields)
+    story.go_on(2000)
+    return [one for one in read(story.lines)[0] if one.kind == "member_died"]
+
+
+def test_a_crash_loop_is_one_incident():
+    (loop,) = crashes(("n3", 100, 103), ("n3", 110, 117), ("n3", 120, 124))
+    assert loop.summary == (
+        "The process of n3 died without a shutdown. That happened 3 times in 24.0 s. It was always back within 7.0 s."
+    )
+    assert (loop.node, loop.began_s, loop.ended_s) == ("n3", 1100, 1124)
+    assert loop.intervals == ((1100, 1103), (1110, 1117), (1120, 1124))
+    assert loop.advice.startswith("Look on the host of n3")
+    assert sum(line["event"] == "node.downtime.measured" for line in loop.evidence) == 3
+
+
+@pytest.mark.parametrize("last", [("n2", 120, 124), ("n3", 500, 504)], ids=["another member", "much later"])
+def test_other_crashes_stay_apart(last):
+    assert len(crashes(("n3", 100, 103), ("n3", 110, 117), last)) == 3
+
+
+@pytest.mark.parametrize(
+    ("size", "operation", "at_s", "boot", "is_setup"),
+    [
+        (1, "auth_enable", 9, 2, True),
+        (1, "user_add", 9, 2, False),
+        (1, "auth_enable", 1, 2, False),
+        (1, "auth_enable", 9, 3, False),
+        (2, "auth_enable", 9, 2, False),
+    ],
+)
+def test_the_restart_of_init_is_no_incident(size, operation, at_s, boot, is_setup):
+    story = Story(size)
+    story.say(at_s, "n1", "client.access.changed", operation=operation)
+    story.say(10, "n1", "node.shutdown.started", reason="SIGTERM")
+    story.start(11, "n1", boot=boot)
+    story.say(11.1, "n1", "raft.election.won", term=2)
+    story.go_on(100)
+    assert ("member_restarted" in story.kinds) != is_setup
+    assert (story.kinds == []) == is_setup

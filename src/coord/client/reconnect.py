@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.client.core.calls import Connection
 from coord.client.core.retry import (
@@ -48,6 +48,7 @@ STANDBY_RETRY_S: Final = 2.0
 """Nobody waits for a standby, so a member that is down is dialed seldom."""
 REDIAL_PAUSE_S: Final = 0.5
 """Between two connections that replace open ones. Without a leader, each new one would be replaced at once."""
+_OTHER_SCHEME_TIMEOUT_S: Final = 1.0
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 
 
@@ -66,6 +67,23 @@ async def dial_websocket(endpoint: Endpoint, timeout: float, tls: Tls | None = N
         tls=tls,
         address=endpoint.address,
     )
+
+
+async def _after_other_scheme(error: LinkFailed, endpoint: Endpoint, *, had_tls: bool) -> LinkFailed:
+    """Return why a server has hung up. A proxy without a node does that, but so does etcd at a wrong scheme.
+
+    Only the other scheme tells them apart. Its handshake has no certificate or login of this client.
+    """
+    from coord.transport.tls.context import Tls
+
+    other = evolve(endpoint, is_tls=False), _OTHER_SCHEME_TIMEOUT_S, None if had_tls else Tls(verify=False)
+    try:
+        (await dial_websocket(*other)).abort()
+    except LinkFailed as second:
+        if second.cause.may_pass or second.cause in (ConnectionCause.TLS_REQUIRED, ConnectionCause.TLS_UNSUPPORTED):
+            return error
+    # A node would have said which scheme it wants.
+    return LinkFailed(f"{error}, but it answers {'without' if had_tls else 'with'} TLS", ConnectionCause.OTHER_PROTOCOL)
 
 
 class LoginRefused(Exception):
@@ -261,7 +279,11 @@ class Reconnector:
         try:
             link = await self.dial(endpoint, timeout)
         except LinkFailed as error:
-            rotation.failed(endpoint, str(error).removeprefix(f"{endpoint}: "), error.cause, is_standby=is_standby)
+            failure = error
+            if error.has_hung_up and not rotation.was_reached:
+                had_tls = endpoint.is_tls or "tls" in getattr(self.dial, "keywords", ())
+                failure = await _after_other_scheme(error, endpoint, had_tls=had_tls)
+            rotation.failed(endpoint, str(failure).removeprefix(f"{endpoint}: "), failure.cause, is_standby=is_standby)
             # A new client fails at once if waiting cannot help.
             if not self.connected.is_set() and rotation.is_hopeless:
                 self._refuse(rotation.error("no endpoint reached"))

@@ -79,6 +79,7 @@ class LinkFailed(CoordError):
 
     `is_refused` is True if the host answered, but nobody listens there (S10). `status` is the HTTP status of a refused
     handshake, or 0. `is_unanswered` is True if the host accepted the connection, but no process answered the handshake.
+    `has_hung_up` is True if it closed that connection instead.
     """
 
     def __init__(
@@ -89,10 +90,12 @@ class LinkFailed(CoordError):
         is_refused: bool = False,
         status: int = 0,
         is_unanswered: bool = False,
+        has_hung_up: bool = False,
     ) -> None:
         super().__init__(text)
         self.cause = cause
         self.is_unanswered = is_unanswered
+        self.has_hung_up = has_hung_up
         self.is_refused = is_refused
         self.status = status
 

@@ -1,4 +1,4 @@
-"""Joins the faults of a link that fails again and again. The rules have seen each alone, so they add none up."""
+"""Joins the faults of a link or process that fails again and again. The rules have seen each alone, and add none up."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from math import inf
 from typing import Final
+
+from attrs import evolve
 
 from coord.observe.explain.event import listed, span
 from coord.observe.explain.logs import Finding, Interval, Logs, joined
@@ -15,16 +17,17 @@ _APART_S_MAX: Final = 300.0
 
 
 def with_repeats_joined(logs: Logs, findings: Sequence[Finding]) -> Iterator[Finding]:
-    """Yield the findings, with one for each series on the same links. They must come in the order of their times."""
+    """Yield the findings, with one for each series of the same fault. They must come in the order of their times."""
     repeated = [
         series for series in _series(one for one in findings if one.links) if _count(logs, series) >= _TIMES_MIN
     ]
+    repeated += [series for series in _crash_loops(findings) if len(series) >= _TIMES_MIN]
     series_of = {one: series for series in repeated for one in series}
     for finding in findings:
         if finding not in series_of:
             yield finding
         elif finding is series_of[finding][0]:
-            yield _join(logs, series_of[finding])
+            yield _join(logs, series_of[finding]) if finding.links else _join_deaths(series_of[finding])
 
 
 def _count(logs: Logs, series: list[Finding]) -> int:
@@ -45,6 +48,31 @@ def _series(findings: Iterable[Finding]) -> Iterator[list[Finding]]:
         earlier = sorted((one for links in nested for one in current.pop(links)), key=lambda one: one.began_s)
         current[finding.links.union(*nested)] = [*earlier, finding]
     yield from current.values()
+
+
+def _crash_loops(findings: Iterable[Finding]) -> Iterator[list[Finding]]:
+    """A cause names its member. A death without a known end stays apart, with what to do about it."""
+    current: dict[str, list[Finding]] = {}
+    for death in (one for one in findings if one.kind == "member_died" and one.length and one.ended_s < inf):
+        if death.cause in current and death.began_s > current[death.cause][-1].ended_s + _APART_S_MAX:
+            yield current.pop(death.cause)
+        current.setdefault(death.cause, []).append(death)
+    yield from current.values()
+
+
+def _join_deaths(series: list[Finding]) -> Finding:
+    began_s, ended_s = series[0].began_s, series[-1].ended_s
+    longest = span(max(one.ended_s - one.began_s for one in series))
+    return evolve(
+        series[0],
+        ended_s=ended_s,
+        length=f"That happened {len(series)} times in {span(ended_s - began_s)}. It was always back within {longest}.",
+        events=[event for one in series for event in one.events],
+        costs=[cost for one in series for cost in one.costs],
+        elections=[event for one in series for event in one.elections],
+        is_unwitnessed=any(one.is_unwitnessed for one in series),
+        times=tuple(Interval(one.began_s, one.ended_s) for one in series),
+    )
 
 
 def _last_sign_s(finding: Finding) -> float:

@@ -81,7 +81,7 @@ async def open_link(
             is_open, answer, received = await handshake(sock, host, port, subprotocol)
             if not is_open:
                 why, cause = _why_declined(answer, received, subprotocol), _cause_of(answer, received)
-                raise LinkFailed(f"{where}: {why}", cause, status=status_of(answer))
+                raise LinkFailed(f"{where}: {why}", cause, status=status_of(answer), has_hung_up=not answer)
             link = WebSocketLink(
                 sock,
                 is_client=True,
@@ -109,7 +109,8 @@ def _failure(where: str, error: OSError, cert_file: str) -> LinkFailed:
     if cert_file:
         text = text.replace("this side's certificate", f"the certificate in {cert_file}")
     cause = error.cause if isinstance(error, TlsFailed) else ConnectionCause.UNREACHABLE
-    return LinkFailed(Reason(f"{where}: {text}", code_of(error)), cause, is_refused=is_refused(error))
+    reason, is_reset = Reason(f"{where}: {text}", code_of(error)), isinstance(error, ConnectionResetError)
+    return LinkFailed(reason, cause, is_refused=is_refused(error), has_hung_up=is_reset)
 
 
 async def _secure(sock: socket.socket, host: str, tls: Tls | ReloadingContext) -> socket.socket:

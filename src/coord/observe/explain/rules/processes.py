@@ -29,6 +29,7 @@ from coord.reasons import ReasonCode
 _MISSED_S_MIN: Final = 0.3
 """A quorum can give up a leader that is silent for so long."""
 _SHUTDOWN_S: Final = 2.0
+_SETUP_S: Final = 5.0
 _FINISHED: Final = "node.shutdown.finished"
 _ADD_LOG: Final = "Add the whole log of {0}."
 _READ_LOG: Final = "Read the last lines of the log of {0}, and mend what they name."
@@ -100,22 +101,32 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     if saved:
         began_s, events = alive_s if is_unwitnessed else max(began_s, min(alive_s, first.at_s)), [*events, saved]
         cause += " Its host has booted since." * (kind == "member_died" and has_booted([saved], began_s))
+    length = ""
     if is_unwitnessed and not saved:
         cause += " No log shows when it ended, so the time is that of its return."
     elif down.back and logs.is_removed(name, ended_s, slack_s=0):
         ended_s = inf  # `Logs.add` ends it with the removal
     elif down.back and not is_unwitnessed and _has_own_log(logs, down) and logs.is_unbroken(events):
-        cause += f" It was back after {span(ended_s - began_s)}."
+        length = f"It was back after {span(ended_s - began_s)}."
     elif ended_s < inf:
-        cause += f" It was back within {span(ended_s - began_s)}."
+        length = f"It was back within {span(ended_s - began_s)}."
     remedy = (
         _READ_LOG.format(name) if down.start else f"Start {name} again. {'' if kind == 'member_restarted' else advice}"
     )
     alone = frozenset({name})
     return Finding(
         kind, name, began_s, ended_s, cause, advice, lost + events, alone, alone, is_unwitnessed=is_unwitnessed,
-        lasting="It is not back.", remedy=remedy, is_down=True, is_change=kind == "member_upgraded",
+        lasting="It is not back.", remedy=remedy, is_down=True, length=length,
+        is_change=kind == "member_upgraded" or (kind == "member_restarted" and _ends_setup(logs, down, began_s)),
     )  # fmt: skip
+
+
+def _ends_setup(logs: Logs, down: Downtime, at_s: float) -> bool:
+    """`coord init` enables authentication in a first process, and then starts the node for its clients."""
+    if not down.start or down.start.number("boot") != 2 or logs.voters(at_s) != {down.member}:
+        return False
+    changes = logs.named("client.access.changed", since_s=at_s - _SETUP_S, until_s=at_s)
+    return any(one.text("operation") == "auth_enable" for one in changes)
 
 
 def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event], state: str) -> tuple[str, str, str]:
