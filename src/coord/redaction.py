@@ -38,8 +38,8 @@ _SECRETS: Final = "|".join(
     )
 )
 """Each begins with a group that stays."""
-_LOGIN: Final = r"(?s)(?:^|[,=]|://)(?!localhost:|unixs?:)([A-Za-z_][\w.-]*:)(?!//|:|\d{1,5}(?:[,/:\s]|$))(.+)"
-"""`NAME:PASSWORD`, which an address is not."""
+_LOGIN: Final = r"(?s)(?:^|[,=]|://)(?!localhost:|unixs?:)([A-Za-z_][\w.-]*:)(?!//|:|\d{1,5}(?:[,/:\s]|$))(.{4,})"
+"""`NAME:PASSWORD`, which an address is not. Fewer characters are rather a mistyped port."""
 
 
 def redact(text: str) -> str:

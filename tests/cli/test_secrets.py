@@ -192,7 +192,17 @@ def test_a_file_that_may_be_a_key_keeps_its_name(run):
 
 
 @pytest.mark.parametrize(
-    "text", ["n1:7379", "n1:99999,n2:1", "10.0.0.1:x", "localhost:x", "http://n1:1/", "fe80::1", "unix:/a", "n1:"]
+    "text",
+    [
+        "n1:7379",
+        "n1:99999,n2:1",
+        "10.0.0.1:http",
+        "localhost:http",
+        "http://n1:7379/",
+        "fe80::1:2:3",
+        "unix:/run/a",
+        "n1:x",
+    ],
 )
 def test_an_address_is_no_login(text):
     assert hide_login(text, text) == text
