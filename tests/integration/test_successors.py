@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
 
@@ -44,9 +45,13 @@ def test_old_members_stop_until_an_operator_chooses_them(cluster: ProcessCluster
                 in node.wait_for_event("node.cluster.stopped")["remedy"]
             )
         n3.stop()
+        assert "in place of this one: it runs on n1" in command("recover", "--yes", f"--data-dir={n3.data}").stderr
         n3.spawn()
         until(lambda: "n3 has stopped serving" in n3.http("/readyz")[1], 60, "n3 says why it is not ready")
         assert (n3.http("/readyz")[0], n3.http("/livez")[0]) == (503, 200)
+        with socket.create_connection(("127.0.0.1", int(n3.endpoint.rpartition(":")[2])), 30) as grpc:
+            grpc.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+            assert grpc.recv(12) == b"HTTP/1.1 505", "etcd's clients would send a share of their writes here"
         health = command(
             "endpoint", "health", "--dial-timeout=1s", "--command-timeout=1s", f"--endpoints={n2.endpoint}"
         )

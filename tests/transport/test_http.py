@@ -214,11 +214,13 @@ def test_allowed_origins_and_any_host() -> None:
     assert one(head(Host=b"whatever.example"), hosts=("*",)).admitted
 
 
-def over_http2(*requests: dict[str, str], **options: object) -> tuple[Client, list[tuple[int, str]]]:
+def over_http2(
+    *requests: dict[str, str], messages: tuple[bytes, ...] = (), **options: object
+) -> tuple[Client, list[tuple[int, str]]]:
     """Send requests together to a router that makes no link for them. Return their client, and the refusals."""
     client = Client(connects=False)
     for headers in requests:
-        client.call(**{":authority": "localhost"} | headers)
+        client.call(*messages, **{":authority": "localhost"} | headers)
     seen = one(client.machine.data_to_send(), **options)
     for event in client.machine.receive_data(seen.reply):
         client.on_event(event)
@@ -232,7 +234,7 @@ def page(target: str) -> dict[str, str]:
 
 
 def test_grpc_at_a_port_without_it_is_sent_elsewhere() -> None:
-    client, refused = over_http2({})
+    client, refused = over_http2({}, messages=(b"a request",))
     assert client.answers[1].status == ("14", "gRPC is not served at this port")
     assert refused[0][0] == 505
 

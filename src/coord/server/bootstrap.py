@@ -104,6 +104,8 @@ class Arrival:
         # The wait can be long, and a probe that finds the client port closed would have the process restarted.
         context = None if tls.metrics is None else tls.metrics.context
         clients = MetricsListener(self.log, context, monitors.requires_certificate, monitors.allowed, pages, hint)
+        # etcd's clients spread their calls over all addresses that shake hands, and repeat no write that is refused.
+        clients.accepts_http2 = False
         with closing(clients):
             clients.listen(config.listen_client_urls)
             peers.listen(config.listen_peer_urls)

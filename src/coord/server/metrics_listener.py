@@ -43,6 +43,7 @@ class MetricsListener:
     pages: Callable[[HttpRequest], HttpResponse] = answer_while_starting
     hint: str = _HINT
     """For callers that ask for more than the pages."""
+    accepts_http2: bool = True
     _listeners: ListenSockets = field(factory=ListenSockets)
     _connections: int = 0
 
@@ -81,6 +82,7 @@ class MetricsListener:
             on_refused=self._on_refused,
             on_answered=lambda peer, path, status: self.log("http.request.served", peer=peer, path=path, status=status),
             why_full=lambda peer, is_native: self.hint,
+            accepts_http2=self.accepts_http2,
             tls=self.tls,
             allows_plain=not is_tls,
             requires_certificate=self.requires_certificate and is_tls,

@@ -175,6 +175,8 @@ class Router:
     on_answered: Callable[[str, str, int], None] = _ignore
     http2: Callable[[socket.socket, bytes, AnswerPlain], Link] | None = None
     """Makes a link from a socket with HTTP/2 and the bytes received so far. Without it, HTTP/2 gets only pages."""
+    accepts_http2: bool = True
+    """If False, HTTP/2 gets no handshake. gRPC clients then avoid this address, as if its port were closed."""
     api: Callable[[socket.socket, bytes, AnswerPlain], Link] | None = None
     """Makes a link from a socket with calls over HTTP/1.1, like `http2`."""
     is_api: Callable[[str], bool] = lambda _: False
@@ -277,6 +279,8 @@ class Router:
 
     async def _route_http2(self, sock: socket.socket, received: bytes) -> Link | None:
         """Make a link. A client that gets none may still ask for one page, as over HTTP/1.1."""
+        if not self.accepts_http2:
+            raise RefusedError(505, "this port takes only HTTP/1.1 now")
         try:
             self._check_certificate(sock)
             if self.http2 is None:
@@ -288,7 +292,8 @@ class Router:
         return self.http2(sock, received, partial(self._answer_later, sock))
 
     async def _answer_one_stream(self, sock: socket.socket, received: bytes, refusal: RefusedError) -> None:
-        server, is_answered = Http2Server(message_bytes_max=0, streams_max=1), False
+        # A request that is too large would get that error, in place of the refusal.
+        server, is_answered = Http2Server(message_bytes_max=HTTP_HEAD_BYTES_MAX, streams_max=1), False
         while received:
             for event in server.receive(received):
                 if type(event) is Requested and server.is_open(event.stream):

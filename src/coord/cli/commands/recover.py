@@ -22,7 +22,7 @@ from coord.cli.stdio import show, show_message
 from coord.config import ServeConfig, load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
 from coord.mvcc.restore import JUMP
-from coord.node.identity.living_quorum import living_quorum
+from coord.node.identity.living_quorum import LivingQuorum, living_quorum
 from coord.printable import join_lines
 from coord.protocol.entries import Member
 from coord.runtime.shared_tasks import supervise
@@ -81,13 +81,19 @@ def _resume(path: Path, settings: Settings) -> None:
 
 def _check_quorum_is_lost(survivor: Survivor, config: ServeConfig) -> None:
     network = SocketNetwork(peer_timeouts_of(config), read_peer_tls(config))
-    running: list[Member] = trio.run(supervise, partial(living_quorum, network.dial, survivor, network.timeouts.dial_s))
-    if running:
-        raise CommandError(
-            f"nothing was changed, because the cluster still has a quorum: it runs on {_names(running)}",
-            hint="start this member again, or replace it with 'coord member remove' and 'coord member add'. To give up "
-            "that cluster, stop its nodes first; --force skips this check",
-        )
+    ask = partial(living_quorum, network.dial, survivor, network.timeouts.dial_s)
+    quorum: LivingQuorum | None = trio.run(supervise, ask)
+    if quorum is None:
+        return
+    if quorum.is_other:
+        why, advice = "another cluster serves in place of this one", "start this node, and do what its log says"
+    else:
+        why = "the cluster still has a quorum"
+        advice = "start this member again, or replace it with 'coord member remove' and 'coord member add'"
+    raise CommandError(
+        f"nothing was changed, because {why}: it runs on {_names(quorum.members)}",
+        hint=f"{advice}. To give up that cluster, stop its nodes first; --force skips this check",
+    )
 
 
 def _data_dir(line: Parsed) -> Path:
@@ -221,7 +227,7 @@ recover = Command(
 
     The directory keeps all that it has. The command first says what may be missing, and asks. It makes another cluster:
     the old members join it with empty data directories. As after a restore, the revision jumps ahead by 10⁹, and users
-    log in again. The command refuses while it can reach a quorum of the old cluster.
+    log in again. The command refuses while it can reach a quorum of the old cluster, or of its successor.
 
     Old members that return with their data stop serving when they reach the new cluster. If their quorum has served
     without a break, the new cluster stops instead. --resume, on one stopped member, reverses that choice. Clusters that

@@ -6,9 +6,11 @@ from collections.abc import Collection
 from typing import Final
 
 import trio
+from attrs import frozen
 
 from coord.errors import ConnectionCause
 from coord.node.identity.clone_check import Dial, ask
+from coord.protocol.cluster_ids import is_related
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.release import OWN
@@ -23,14 +25,23 @@ _WANT_TLS: Final = (
 )
 
 
-async def living_quorum(dial: Dial, survivor: Survivor, timeout_s: float) -> list[Member]:
-    """Return the other members that run, if they are a quorum or know a leader. Else return none."""
+@frozen
+class LivingQuorum:
+    """The members at whose addresses a cluster runs. `is_other` is true if that has taken the survivor's place."""
+
+    members: list[Member]
+    is_other: bool
+
+
+async def living_quorum(dial: Dial, survivor: Survivor, timeout_s: float) -> LivingQuorum | None:
+    """Return the other members that run, if they are a quorum, know a leader, or serve a related cluster."""
     own, machine, identity = survivor.member, survivor.machine, survivor.identity
     assert own is not None
     boot_id = identity.incarnation, identity.boot, identity.nonce
     hello = Hello(0, machine.cluster_id, 0, own.peer_urls, *boot_id, 0, own.name, (), 0, Purpose.PROBE, release=OWN)
     running: set[int] = set()
     leaders: set[int] = set()
+    replaced: set[int] = set()
 
     async def ask_at(member: int, url: str) -> None:
         async def dial_member(url: str) -> Link:
@@ -48,6 +59,13 @@ async def living_quorum(dial: Dial, survivor: Survivor, timeout_s: float) -> lis
             leaders.add(answer.leader)
         elif isinstance(answer, Refusal) and answer.code in (RefusalCode.NOT_ADDED, RefusalCode.ALREADY_JOINED):
             running.add(member)  # the cluster has gone on, and has removed or replaced the survivor
+        elif (
+            isinstance(answer, Refusal)
+            and (other := answer.standing) is not None
+            and other.served is not None
+            and is_related(other.cluster_id, machine.cluster_id)
+        ):
+            replaced.add(member)
 
     others = [member for member in machine.members.values() if member.id != own.id]
     with trio.move_on_after(timeout_s):
@@ -55,8 +73,9 @@ async def living_quorum(dial: Dial, survivor: Survivor, timeout_s: float) -> lis
             for member in others:
                 for url in member.peer_urls:
                     nursery.start_soon(ask_at, member.id, url)
-    lives = leaders - {0, own.id} or _are_quorum(running, machine.members.values())
-    return [member for member in others if member.id in running] if lives else []
+    if replaced or leaders - {0, own.id} or _are_quorum(running, machine.members.values()):
+        return LivingQuorum([member for member in others if member.id in (replaced or running)], bool(replaced))
+    return None
 
 
 def _are_quorum(running: set[int], members: Collection[Member]) -> bool:
