@@ -118,6 +118,25 @@ async def the_leader_is_lost_while_disks_are_slow(cluster: Cluster) -> None:
     cluster.resume(leader)
 
 
+async def the_leader_shuts_down_while_all_disks_are_slow(cluster: Cluster) -> None:
+    """Its handover fails, and it waits for its disk. Nobody else is elected meanwhile, so it must go on renewing."""
+    leader, (name, *_) = await _roles(cluster)
+    async with cluster.client(endpoints=[name]) as client, trio.open_nursery() as nursery:
+        lease = await client.lease_grant(60)
+        slow_down(cluster, cluster.names, SYNC_S, SYNC_S)
+        nursery.start_soon(cluster.connection(name).put, b"k", b"")
+        await cluster.advance(0.1)
+        nursery.start_soon(cluster.stop, leader)
+        await cluster.advance(1.5)
+        for _ in range(2):
+            assert cluster.leader_now() == leader
+            with trio.move_on_after(0.5) as wait:
+                await client.lease_keep_alive_once(lease.id)
+            assert not wait.cancelled_caught, "the leader renews no lease"
+            await cluster.advance(0.5)
+        nursery.cancel_scope.cancel()
+
+
 SLOW_DISK_SCENARIOS: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
     scenario.__name__: scenario
     for scenario in (
@@ -126,5 +145,6 @@ SLOW_DISK_SCENARIOS: Final[dict[str, Callable[[Cluster], Awaitable[None]]]] = {
         a_follower_restarts_while_all_disks_are_slow,
         only_the_leaders_disk_is_slow,
         the_leader_is_lost_while_disks_are_slow,
+        the_leader_shuts_down_while_all_disks_are_slow,
     )
 }

@@ -173,8 +173,9 @@ def check_back(shell: Shell, said: Said) -> None:
     hashes = {line.split(", ")[1] for line in put.splitlines() if ", " in line}
     assert len(hashes) == 1
     for name in ("n1", "n2", "n3"):
-        # One more line may follow, about a peer that could not be reached because it was stopped too.
-        assert "node.shutdown.finished" in [line["event"] for line in shell.log(name)[-3:]]
+        # More lines may follow, about peers that were stopped too.
+        last = [line["event"] for line in shell.log(name) if not line["event"].startswith(("peer.", "log."))][-3:]
+        assert "node.shutdown.finished" in last
 
 
 CHECKS: dict[str, Callable[[Shell, Said], None]] = {
