@@ -25,7 +25,9 @@ MEANS: Final[dict[str, tuple[str, ...]]] = {
     "quota_full": ("at quota",),
     "alarm": ("at quota", "full disk"),
     "tls_refused": ("expired certificate",),
-    "peer_refused": ("cloned", "wiped", "rolled back", "old release"),
+    "peer_refused": ("cloned", "wiped", "rolled back", "old release", "old member"),
+    "cluster_met": ("old member",),
+    "cluster_stopped": ("gave way",),
     "partition": NETWORK,
     "one_way_link": NETWORK,
     "lock_lost": ("lost lock", "lock after the last look"),
@@ -40,7 +42,7 @@ _NO_CAUSE: Final = ("unknown", "error", "warning")
 """These show a symptom or a log line, and claim no cause."""
 _UNRECORDED: Final = (
     "member_paused", "slow_disk", "overload", "quorum_lost", "lock_lost", "slow_reader", "quota_full", "tls_refused",
-    "peer_refused", "alarm", "large_delete", "access_lost", "history_dropped",
+    "peer_refused", "alarm", "large_delete", "access_lost", "history_dropped", "cluster_met", "cluster_stopped",
 )  # fmt: skip
 """With real processes, a busy machine or a test's own clients and files cause these too."""
 _LATE_S: Final = 1.0
@@ -59,8 +61,7 @@ def facts_behind(incident: Incident, truth: Truth) -> list[Fact]:
     facts = truth.find(kinds, None, incident.began_s - _LATE_S, until_s + 0.5)
     if incident.kind in ("peer_refused", "partition", "one_way_link"):
         # Each has two sides.
-        sides = _names(incident.summary.partition(". ")[0])
-        return [one for one in facts if sides.issuperset(one.members)]
+        return [one for one in facts if _blamed(incident).issuperset(one.members)]
     # Without a line that tells its name, a member is called by its id.
     node = {f"{member:x}": name for member, name in truth.names.items()}.get(incident.node or "", incident.node)
     return [one for one in facts if (node in (None, *one.members) or not one.members) and one.words in incident.summary]
@@ -103,6 +104,10 @@ def untruths(incident: Incident, truth: Truth, logs_end_s: float) -> Iterator[st
         yield "it was over"
     elif incident.kind in ("partition", "one_way_link"):
         yield from _false_links(incident, truth)
+    elif incident.kind in ("cluster_met", "cluster_stopped"):
+        yield from _false_successors(incident, truth, facts)
+    elif incident.kind == "slow_disk" and (spared := _blamed(incident).difference(*(one.members for one in facts))):
+        yield f"the disk of {min(spared)} was fast"
 
 
 def _has_held(part: Incident, truth: Truth) -> bool:
@@ -147,7 +152,7 @@ def _false_links(incident: Incident, truth: Truth) -> Iterator[str]:
     """A connection needs both directions, so a cut of either is a partition. The claim of one way must be exact."""
     facts = truth.find(NETWORK, None, incident.began_s - _LATE_S, incident.ended_s or inf)
     sentence = incident.summary.partition(". ")[0]
-    if spared := _names(sentence).difference(*(fact.members for fact in facts)):
+    if spared := _blamed(incident).difference(*(fact.members for fact in facts)):
         yield f"the links of {min(spared)} were whole"
     elif incident.kind == "one_way_link":
         senders, receivers = map(_names, sentence.split(" did not reach "))
@@ -156,6 +161,23 @@ def _false_links(incident: Incident, truth: Truth) -> Iterator[str]:
             during = (one for one in links if one.overlaps(part.began_s - _LATE_S, part.ended_s or inf))
             if not any(_is_one_way(one, facts) for one in during):
                 yield "not that direction alone"
+
+
+def _false_successors(incident: Incident, truth: Truth, facts: list[Fact]) -> Iterator[str]:
+    """In these runs the lost cluster is always the one that stops."""
+    olds = re.findall(r"to replace cluster (\w+)", incident.summary)
+    news = re.findall(r"(?:made|because) cluster (\w+)", incident.summary)
+    olds += [incident.cluster] * (incident.kind == "cluster_stopped")
+    if {int(one, 16) for one in olds} - set(truth.replaced) or {int(one, 16) for one in news} & set(truth.replaced):
+        yield "not in that order"
+    stopped = _names("".join(re.findall(r"[^.:]* stopped serving", incident.summary)))
+    for name in sorted(stopped):
+        if not truth.find(["gave way"], name, min(one.began_s for one in facts), incident.ended_s or inf):
+            yield f"{name} did not stop"
+
+
+def _blamed(incident: Incident) -> set[str]:
+    return _names(incident.summary.partition(". ")[0])
 
 
 def _is_one_way(link: Fact, facts: list[Fact]) -> bool:

@@ -11,6 +11,7 @@ _AWAY: Final = (*DOWN, "starting", "paused")
 _CAUSES: Final = (*_AWAY, *NETWORK, "slow disk", "rolled back", "wiped", "moved")
 _ALWAYS: Final = (
     "failed start", "lost lock", "expired certificate", "power cut", "large delete", "lost access", "dropped history",
+    "gave way",
 )  # fmt: skip
 _NOTICED: Final = 0.45
 """In election timeouts. No member gives up another sooner, so an earlier loss has another cause."""

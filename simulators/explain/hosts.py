@@ -15,6 +15,7 @@ import trio
 from attrs import define, field
 
 from coord.errors import NodeError
+from coord.node.identity.succession import ClusterStopped
 from coord.node.node import Node
 from coord.observe.event_file import EventFile
 from coord.observe.event_spec import Level
@@ -87,16 +88,9 @@ class _Host(SimHost):
         logs.append(log)
         self._ended = trio.Event()
         self._recorder("process", member=place, release=self.release.name)
-        self._saving, self._save_at = None, 0.0
-        log("node.process.started", version=self.release.name, python="3", pid=len(logs), data_dir="/data")
         try:
-            async with trio.open_nursery() as self._tasks:
-                node = await self._tasks.start(super().run)
-                urls = {"client_urls": [client_url(place)], "peer_urls": [peer_url(place)]}
-                log("node.service.ready", **urls, revision=node.revision, auth=False, ms=0.0)
-                self._save()
-                self._recorder("serves", member=place)
-                task_status.started(node)
+            while not await self._boot(len(logs), task_status):
+                pass
         except* NodeError as group:
             log.end_conditions()
             for error in leaves(group):
@@ -105,7 +99,33 @@ class _Host(SimHost):
             self._save()
             raise
         finally:
+            self._recorder("ends", member=place)
             self._ended.set()
+
+    async def _boot(self, pid: int, task_status: trio.TaskStatus[Node]) -> bool:
+        """Run one boot of the node. Return False if its cluster has stopped, so that the next one waits (S49)."""
+        place, log, has_ended = self.settings.location, self.log, True
+        self._saving, self._save_at = None, 0.0
+        log("node.process.started", version=self.release.name, python="3", pid=pid, data_dir="/data")
+        try:
+            async with trio.open_nursery() as self._tasks:
+                node = await self._tasks.start(super().run)
+                urls = {"client_urls": [client_url(place)], "peer_urls": [peer_url(place)]}
+                log("node.service.ready", **urls, revision=node.revision, auth=False, ms=0.0)
+                self._save()
+                self._recorder("serves", member=place)
+                task_status.started(node)
+        except* ClusterStopped as group:
+            log.end_conditions()
+            log("node.shutdown.started", reason=Reason(str(leaves(group)[0]), ReasonCode.CLUSTER_STOPPED))
+            log("node.shutdown.finished", ms=0.0)
+            self._save()
+            self._recorder("gives way", member=place)
+            log.context, has_ended = partial(LogContext, self.settings.name, log.context().cluster), False
+            assert self.settings.network is not None
+            self.settings.network.kill(place)
+            self.restart()
+        return has_ended
 
     def open_directory(self) -> None:
         super().open_directory()
@@ -134,7 +154,8 @@ class _Host(SimHost):
     def recover_node(self, workers: Workers) -> Node:
         node = super().recover_node(workers)
         node.schedule.tick.jobs.insert(0, partial(self._on_tick, node))
-        self._recorder("recovers", member=self.settings.location, id=node.member_id, index=node.raft.log.last_index)
+        found = {"id": node.member_id, "index": node.raft.log.last_index, "cluster": node.cluster_id}
+        self._recorder("recovers", member=self.settings.location, **found)
         return node
 
     def _on_tick(self, node: Node) -> None:

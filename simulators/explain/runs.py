@@ -78,8 +78,9 @@ async def _play(plan: Plan, scene: Scene | None, recorder: Recorder) -> Run:
             known = {name: logs for name, logs in recorder.logs.items() if not name.endswith("-copy")}
             lines = {name: [json.loads(one) for log in known[name] for one in log.output.lines] for name in known}
             kept = {name: _kept(known[name][-1].recent) for name in cluster.in_state(State.UP)}
+            actions = list(recorder.actions)
             nursery.cancel_scope.cancel()
-    return Run(lines, recorder.actions, found, kept)
+    return Run(lines, actions, found, kept)
 
 
 def _kept(recent: RecentEvents) -> list[Line]:

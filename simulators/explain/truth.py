@@ -67,9 +67,12 @@ class Truth:
         self._states: dict[str, dict[str, Any]] = defaultdict(dict)
         self._ids: dict[str, int] = {}
         self._wiped_ids: set[int] = set()
+        self.replaced: list[int] = []
+        """The ids of the clusters that were lost, and restored or recovered."""
         self._newest: dict[str, Any] = {"applied": 0, "locks": [], "cluster": 0}
+        readers = self._read_process, self._read_disk, self._read_network, self._read_scene, self._read_return
         for action in actions:
-            for read in (self._read_process, self._read_disk, self._read_network, self._read_scene, self._read_state):
+            for read in (*readers, self._read_state):
                 read(action, action.get("member", ""), action["at"])
         self._stop_looking(self.ended_s)
         self.clusters = {step.after["cluster"] for step in self.steps}
@@ -197,6 +200,20 @@ class Truth:
                 self.facts.append(Fact("large delete", (), at_s, at_s + _LEASE_S, f"{action['keys']:,} keys"))
             case "takes access":
                 self.facts.append(Fact("lost access", (), at_s, at_s + 1, f"{action['user']} was refused"))
+
+    def _read_return(self, action: Action, member: str, at_s: float) -> None:
+        """A member of a lost cluster boots on its old disk, beside the successor."""
+        match action["what"]:
+            case "restored":
+                self.replaced.append(self._newest["cluster"])
+            case "recovers" if action.get("cluster") in self.replaced:
+                self._begin(at_s, "old member", member)
+            case "gives way":
+                self._begin(at_s, "gave way", member)
+            case "ends" if self._open(["old member"], member):
+                self._end(at_s, ["old member"], member)
+                # Its host is switched off again.
+                self._read_process({"what": "kill"}, member, at_s)
 
     def _read_state(self, action: Action, member: str, at_s: float) -> None:
         if action["what"] == "recovers":

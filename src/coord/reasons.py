@@ -22,6 +22,7 @@ class ReasonCode(StrEnum):
     NODE_STOPPED = "node-stopped"
     NODE_FAILED = "node-failed"
     MEMBER_REMOVED = "member-removed"
+    CLUSTER_STOPPED = "cluster-stopped"
     MEMBER_NOT_JOINED = "member-not-joined"
     HELLO_TIMEOUT = "hello-timeout"
     SLOW_READER = "slow-reader"

@@ -8,7 +8,7 @@ from coord.protocol.cluster_ids import restored_id
 from coord.tools.mixed_clusters import why_mixed
 
 from .test_explain_doubt import Story
-from .test_explain_evidence import read
+from .test_explain_evidence import kinds, read
 
 
 def stopped_story() -> Story:
@@ -44,6 +44,44 @@ def test_the_cluster_that_goes_on_names_the_other_one_and_its_stopped_members() 
     story.say(11, "n1", "peer.link.refused", "n2", code="stopped")
     assert story.kinds == ["cluster_met"]
     assert "made cluster c1 to replace cluster c0. The two met at http://n2:7380. n2 stopped" in story.text
+
+
+def returned_story(*, stops: bool = True, caller: str = "n2") -> Story:
+    """Both members die at 10 s. n1 is recovered as c2 at 20 s, and n2 boots on its old disk at 60 s."""
+    story = Story()
+    story.say(1, "n1", "node.service.ready", peer_urls=["http://n1:7380"])
+    story.go_on(10)
+    first = len(story.lines)
+    story.start(20, "n1", boot=2)
+    story.lines[-1] |= {"revision": 10**9, "peer_urls": ["http://n1:7380"]}
+    story.say(60, "n1", "peer.hello.refused", caller, code="other-cluster")
+    story.say(60.1, "n1", "cluster.successor.met", old="c1", new="c2", url="http://n2:7380")
+    for line in story.lines[first + 2 :]:
+        line["cluster"] = "c2"
+    story.start(60, "n2", boot=2)
+    story.lines[-1] |= {"event": "node.downtime.measured", "boot": 2, "ms": 50_000, "cluster_id": "c1"}
+    story.say(60.1, "n2", "cluster.successor.met", old="c1", new="c2", url="http://n1:7380")
+    if stops:
+        story.say(60.1, "n2", "node.shutdown.started")
+        story.say(60.1, "n2", "node.identity.loaded", member="b", incarnation="n2", boot=3)
+        story.say(60.2, "n2", "node.cluster.stopped", stopped="c1", chosen="c2", remedy="Move its data away")
+    story.say(90, "n2", "wal.segment.rolled")
+    return story
+
+
+def test_an_old_member_that_returns_hides_no_death_and_nobody_is_asked_to_bring_its_cluster_back() -> None:
+    incidents = read(returned_story().lines)[0]
+    assert kinds(incidents) == [("member_died", "n2"), ("member_died", "n1"), ("cluster_stopped", None)]
+    assert [(one.began_s, one.ended_s) for one in incidents] == [(1010, 1020), (1020, 1020), (1060.2, None)]
+    assert "Move its data away" in incidents[-1].advice
+
+
+def test_a_meeting_that_both_clusters_log_is_one_incident() -> None:
+    assert returned_story(stops=False).kinds.count("cluster_met") == 1
+
+
+def test_a_meeting_with_a_member_that_has_not_stopped_is_told_beside_the_stop() -> None:
+    assert {"cluster_met", "cluster_stopped"} <= set(returned_story(caller="n3").kinds)
 
 
 def test_a_cluster_and_its_successor_are_not_healthy_side_by_side() -> None:

@@ -94,6 +94,28 @@ def test_a_lock_may_end_unseen_only_just_before_the_last_process(at_s: float, wh
     assert next(untruths(Incident("lock_lost", None, at_s - 3, at_s, "", "", ()), truth, 60), "") == why
 
 
+@pytest.mark.parametrize(
+    ("kind", "at_s", "summary", "why"),
+    [
+        ("cluster_met", 20, "A restore made cluster c2 to replace cluster c1.", ""),
+        ("cluster_met", 10, "A restore made cluster c2 to replace cluster c1.", "no such fault"),
+        ("cluster_met", 20, "A restore made cluster c1 to replace cluster c2.", "not in that order"),
+        ("cluster_stopped", 21, "n2 stopped serving, because cluster c2 serves.", ""),
+        ("cluster_stopped", 21, "n2 stopped serving, because cluster c1 serves.", "not in that order"),
+        ("cluster_stopped", 21, "n2 and n3 stopped serving, because cluster c2 serves.", "n3 did not stop"),
+        ("slow_disk", 30, "The disks of n1 and n2 were slow.", ""),
+        ("slow_disk", 30, "The disks of n1, n2 and n3 were slow.", "the disk of n3 was fast"),
+    ],
+)
+def test_a_claim_about_several_members_must_hold_for_each(kind: str, at_s: float, summary: str, why: str) -> None:
+    state = {"is_ready": False, "applied": 1, "cluster": 0xC1, "locks": [], "is_at_quota": False, "has_alarm": False}
+    actions = [did(0, "state", "n1", state=state), did(10, "restored", "n1"), did(20, "process", "n2")]
+    actions += [did(20, "recovers", "n2", id=2, index=0, cluster=0xC1), did(21, "gives way", "n2")]
+    actions += [did(22, "ends", "n2"), did(30, "hang disk", "n1"), did(30, "hang disk", "n2"), did(60, "end")]
+    incident = Incident(kind, None, at_s, at_s + 1, summary, "", (), "c1")
+    assert next(untruths(incident, Truth(actions), 60), "") == why
+
+
 def test_a_clone_does_not_take_the_id_of_its_member() -> None:
     assert Truth([did(0, "recovers", name, id=7, index=0) for name in ("n1", "n1-copy")]).names == {7: "n1"}
 

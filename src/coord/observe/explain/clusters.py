@@ -134,13 +134,21 @@ def _find_restores(clusters: dict[str, Cluster]) -> None:
         ready = next((one for one in served if one.number("revision") >= _RESTORED_REVISION_MIN), None)
         if ready is None:
             continue
-        olds = [one for one in known[:place] if one.replaced_s == inf and one.events[-1].logged_s < ready.logged_s]
+        olds = [one for one in known[:place] if one.replaced_s == inf and _was_down(one, ready.logged_s)]
         olds = [one for one in olds if _addresses(one) & _addresses(new)]
         if len(olds) == 1:
             olds[0].replaced_s = ready.logged_s
             # The restored node runs before all others.
             first = next(one for one in new.events if one.cluster or one is ready)
             _copy_starts(new, olds[0], ready.node if first.node == ready.node else "")
+
+
+def _was_down(cluster: Cluster, at_s: float) -> bool:
+    """Return whether no member ran at this time, and none has served since. Old hosts may boot, and then stop."""
+    later = [event for event in cluster.events if event.logged_s >= at_s]
+    firsts = {event.node: event.name for event in reversed(later)}
+    has_served = any(event.name in ("node.service.ready", "node.cluster.resumed") for event in later)
+    return not has_served and set(firsts.values()) <= {"node.process.started"}
 
 
 def _copy_starts(new: Cluster, old: Cluster, restored: str) -> None:

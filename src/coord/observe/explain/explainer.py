@@ -37,6 +37,7 @@ from coord.observe.explain.rules import (
     starts,
     successors,
 )
+from coord.observe.explain.shared_disks import with_disks_joined
 from coord.observe.explain.wording import incident_of
 from coord.printable import printable
 
@@ -164,14 +165,17 @@ class Explainer:
         named = sorted(filter(None, clusters))
         self.unseen, self.changes, self.warnings, self.notes = list(self._left_out(named)), [], [], []
         incidents: list[Incident] = []
+        read: dict[str, Logs] = {}
         for name, cluster in sorted(clusters.items()):
-            label = f"Cluster {name or 'unknown'}: " if len(named) > 1 else ""
             # Lines that may be of several clusters prove nothing together.
             rules = RULES if name or not named else [starts.failed_starts]
-            logs = yield from self._apply(rules, name, cluster)
-            if rules is RULES:
+            read[name] = yield from self._apply(rules, name, cluster)
+        successors.drop_retold(list(read.values()))
+        for name, logs in read.items():
+            label = f"Cluster {name or 'unknown'}: " if len(named) > 1 else ""
+            if name or not named:
                 self.unseen += [label + text for text in logs.unseen()]
-            for finding in with_repeats_joined(logs, self._wanted(logs, label)):
+            for finding in with_repeats_joined(logs, with_disks_joined(logs, self._wanted(logs, label))):
                 incident = incident_of(logs, finding, self.present.get(name))
                 found = self.changes if finding.is_change else self.warnings if finding.is_minor else incidents
                 found.append(evolve(incident, summary=label + incident.summary))

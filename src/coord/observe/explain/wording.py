@@ -29,7 +29,7 @@ def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
     holds = now.shows(finding) if now is not None and ended_s == inf else None
     if now is not None and holds is False:
         ended_s, state = now.at_s, "It is over now."
-    elif ended_s == inf and logs.replaced_s < inf:
+    elif ended_s == inf and finding.began_s <= logs.replaced_s < inf:
         ended_s, state = logs.replaced_s, "A restored cluster has taken the place of this one."
     elif ended_s == inf and (holds or not finding.events or logs.would_show_end(finding)):
         state, advice = finding.lasting, finding.remedy or advice

@@ -12,6 +12,7 @@ from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.leaderless import known_down, leaderless_spans
 from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, VOTES, unheard_since_s
+from coord.observe.explain.rules.successors import is_stopped
 from coord.reasons import ReasonCode
 
 ELECTION: Final = (
@@ -37,8 +38,12 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
             is_told = any(one.began_s < known_s and began_s < one.ended_s for one in told)
             if is_told or not is_sure or _kept_leading(logs, began_s, known_s, causes):
                 continue
-            if began_s >= told_s and min(known_s, until_s) - max(began_s, since_s) >= 0.9 * TIMEOUT_S:
-                found = _lost_quorum(logs, max(began_s, since_s), known_s, until_s, causes)
+            # Nobody should bring back the members of a cluster that another one has replaced.
+            lost_s = max(began_s, since_s)
+            if lost_s >= logs.replaced_s or is_stopped(logs, logs.voters(lost_s), lost_s):
+                continue
+            if began_s >= told_s and min(known_s, until_s) - lost_s >= 0.9 * TIMEOUT_S:
+                found = _lost_quorum(logs, lost_s, known_s, until_s, causes)
                 told_s = found.ended_s
                 yield found
 

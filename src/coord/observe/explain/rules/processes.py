@@ -23,7 +23,7 @@ from coord.observe.explain.rules.downtimes import (
     next_sign_of_life,
 )
 from coord.observe.explain.rules.outages import LEADER_UNHEARD, PROMPT_S, is_link_up, silent_since
-from coord.observe.explain.rules.successors import has_stopped
+from coord.observe.explain.rules.successors import without_stops
 from coord.reasons import ReasonCode
 
 _MISSED_S_MIN: Final = 0.3
@@ -43,8 +43,8 @@ _HOST_CAUSES: Final = {
 
 def ended_processes(logs: Logs) -> Iterator[Finding]:
     """`member_died`, `member_restarted`, `member_upgraded`, `disk_rollback` and `disk_lost`."""
-    downs = [_ended(logs, down) for down in downtimes(logs) if not any(map(_tells_removal, down.signs))]
-    downs = [one for one in downs if not _was_removed(logs, one) and not has_stopped(logs, one)]
+    ends = (down for down in without_stops(logs, downtimes(logs)) if not any(map(_tells_removal, down.signs)))
+    downs = [one for one in (_ended(logs, down) for down in ends) if not _was_removed(logs, one)]
     for loss in (*rollbacks(logs), *lost_disks(logs)):
         # The restart was a part of it.
         for down in reversed(downs):
@@ -91,6 +91,10 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     is_back = down.start or any(logs.other(one) == name for one in again)
     near = logs.named("peer.link.lost", since_s=linked_s, until_s=first.at_s + (0.1 if is_back else 0.5))
     lost = [one for one in lost if one.at_s >= began_s] + [one for one in near if logs.other(one) == name]
+    if first.name == STARTED:
+        # A witness that has a link to the new process tells of that one.
+        linked = {one.node: one.at_s for one in reversed(again) if logs.other(one) == name}
+        lost = [one for one in lost if one.at_s <= linked.get(one.node, inf)]
     saved, alive_s = last_life(logs, down)
     kind, cause, advice = _how_it_ended(logs, down, lost, saved.text("state") if saved else "")
     if kind != "unknown" and not _has_own_log(logs, down):

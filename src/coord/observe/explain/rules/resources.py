@@ -9,7 +9,7 @@ from math import inf
 from typing import Final
 
 from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
-from coord.observe.explain.event import Event, listed, span
+from coord.observe.explain.event import STARTED, Event, listed, span
 from coord.observe.explain.logs import Finding, Interval, Logs, count_of, runs
 from coord.observe.explain.rules.downtimes import STALLS
 from coord.reasons import ReasonCode
@@ -33,6 +33,9 @@ def _was_paused(logs: Logs, event: Event) -> bool:
 def _excludes_pause(logs: Logs, event: Event) -> bool:
     """Return whether the log would show a pause. Its line can come later, or be counted with an earlier one."""
     since_s = event.at_s - event.seconds("lasted_ms") - event.seconds() - LONG_STALL_QUIET_S
+    # A process does not count its stalls with those of the one before it.
+    starts = logs.named(STARTED, since_s=since_s, until_s=event.at_s)
+    since_s = max([since_s, *(one.at_s for one in starts if one.node == event.node)])
     return event.name in STALLS or not event.seq or logs.coverage.has_no_gap(event.node, since_s, event.at_s + 0.1)
 
 

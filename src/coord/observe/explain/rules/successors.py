@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from math import inf
 from typing import Final
 
+from attrs import evolve
+
 from coord.observe.explain.event import Event, listed
 from coord.observe.explain.logs import Finding, Logs, RiskyAdvice, runs
+from coord.observe.explain.rules.downtimes import STOPS, Downtime
+from coord.reasons import ReasonCode
 
 _MET: Final = "cluster.successor.met"
 _STOPPED: Final = "node.cluster.stopped"
+_RESTORED: Final = "raft.state.restored"
 _REFUSALS: Final = ("peer.hello.refused", "peer.link.refused")
+_KINDS: Final = ("cluster_met", "cluster_stopped")
+_STOP_S: Final = 1.5
+"""The signs of one stop are so far apart."""
 _REPEAT_S: Final = 70.0
 """Each of these events is logged again within this time, while its cause lasts."""
 
@@ -48,13 +56,53 @@ def other_clusters(logs: Logs) -> Iterator[Finding]:
         if stopped:
             cause += f"{listed(stopped)} stopped serving for another cluster."
             advice += " The log of a stopped member says how it rejoins."
+        began_s = min(one.at_s - one.seconds("lasted_ms") for one in run)
         ended_s = max(logs.end_of([one]) for one in run)
-        yield Finding("cluster_met", None, run[0].at_s, ended_s, cause.strip(), advice, run)
+        yield Finding("cluster_met", None, began_s, ended_s, cause.strip(), advice, run)
 
 
-def has_stopped(logs: Logs, down: Finding) -> bool:
-    """Return whether a member was down because its cluster had stopped. Its node then ends, and starts over."""
-    return any(one.kind == "cluster_stopped" for one in logs.causes(down.members, down.began_s))
+def drop_retold(clusters: Sequence[Logs]) -> None:
+    """Both clusters log their meeting. Keep the finding that says most: who has stopped, or else the longer one."""
+    found = [(logs, one) for logs in clusters for one in logs.findings if one.kind in _KINDS]
+    found.sort(key=lambda item: (item[1].kind == "cluster_stopped", item[1].ended_s - item[1].began_s, item[0].cluster))
+    for place, (logs, one) in enumerate(found):
+        if one.kind == "cluster_met" and any(
+            _tells(other, one, logs) for by, other in found[place + 1 :] if by is not logs
+        ):
+            logs.findings.remove(one)
+
+
+def _pair(finding: Finding) -> set[str]:
+    """Return the ids of the clusters that a finding names."""
+    return {one.text(field) for one in finding.events for field in ("old", "new", "stopped", "chosen")} - {""}
+
+
+def _tells(other: Finding, met: Finding, logs: Logs) -> bool:
+    """A member that has not stopped may still serve, so a meeting with it is news."""
+    is_near = other.began_s - _REPEAT_S <= met.ended_s and met.began_s <= other.ended_s + _REPEAT_S
+    names = {logs.other(one) for one in met.events if one.name in _REFUSALS}
+    return is_near and logs.cluster in _pair(other) >= _pair(met) and (not other.members or names <= other.members)
+
+
+def is_stopped(logs: Logs, members: Collection[str], at_s: float) -> bool:
+    """Return whether one of these members had stopped for another cluster at about this time."""
+    shutdowns = logs.named(STOPS[0], since_s=at_s - _STOP_S, until_s=at_s + _STOP_S)
+    is_told = any(one.node in members and one.reason_code == ReasonCode.CLUSTER_STOPPED for one in shutdowns)
+    return is_told or any(one.kind == "cluster_stopped" for one in logs.causes(members, at_s))
+
+
+def without_stops(logs: Logs, downs: Iterable[Downtime]) -> Iterator[Downtime]:
+    """A node whose cluster stops ends, and starts over. That is no downtime, but the one before its return is."""
+    for down in downs:
+        signs, start = [one for one in down.signs if not is_stopped(logs, [down.member], one.at_s)], down.start
+        if signs or (start and (not is_stopped(logs, [down.member], start.at_s) or _meant_to_serve(logs, start))):
+            yield evolve(down, signs=signs)
+
+
+def _meant_to_serve(logs: Logs, start: Event) -> bool:
+    """A stopped member does not open its log."""
+    steps = logs.named(_RESTORED, _STOPPED, since_s=start.at_s)
+    return next((one.name for one in steps if one.node == start.node and one.seq > start.seq), "") == _RESTORED
 
 
 def _meetings(logs: Logs, since_s: float, until_s: float) -> list[Event]:

@@ -1,0 +1,48 @@
+"""Joins the slow disks of all members. No one member is to blame then, and a change of the leader does not help."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from coord.observe.explain.event import listed
+from coord.observe.explain.logs import Finding, Logs, joined
+
+_SHARE_MIN: Final = 0.25
+"""Of the time of each. A disk that hangs for a day keeps its own incident, though all were slow for a moment."""
+_ADVICE: Final = "Check what these disks share: a host, a storage system, a limit of IOPS, or a job such as a backup."
+
+
+def with_disks_joined(logs: Logs, findings: Sequence[Finding]) -> list[Finding]:
+    """Return the findings, with one for disks that were slow together. They must come in the order of their times."""
+    latest: dict[str, Finding] = {}
+    instead: dict[Finding, Finding] = {}
+    for finding in findings:
+        if finding.kind == "slow_disk":
+            latest[finding.node or ""] = finding
+            names = logs.voters(finding.began_s) & logs.nodes
+            slow = [latest[name] for name in sorted(names) if name in latest]
+            if len(slow) == len(names) > 1 and _are_together(slow):
+                instead |= dict.fromkeys(slow, _join(logs, slow))
+                latest.clear()
+    return list(dict.fromkeys(instead.get(one, one) for one in findings))
+
+
+def _are_together(slow: list[Finding]) -> bool:
+    times = [(one.began_s, min(one.ended_s, max(event.at_s for event in one.events))) for one in slow]
+    shared_s = min(ended_s for _, ended_s in times) - max(began_s for began_s, _ in times)
+    return all(shared_s >= _SHARE_MIN * (ended_s - began_s) for began_s, ended_s in times)
+
+
+def _join(logs: Logs, slow: list[Finding]) -> Finding:
+    names, began_s = frozenset(one.node or "" for one in slow), min(one.began_s for one in slow)
+    whose = listed(sorted(names))
+    whose = f"all members, {whose}," if names == logs.voters(began_s) else whose
+    cause = " ".join([f"The disks of {whose} were slow at the same time.", *(one.cause for one in slow)])
+    return Finding(
+        "slow_disk", None, began_s, max(one.ended_s for one in slow), cause, _ADVICE,
+        [event for one in slow for event in one.events], names, frozenset(name for one in slow for name in one.away),
+        [cost for one in slow for cost in one.costs], [event for one in slow for event in one.elections],
+        lasting="A write still hangs." if any(one.lasting for one in slow) else "",
+        times=joined(interval for one in slow for interval in one.intervals),
+    )  # fmt: skip
