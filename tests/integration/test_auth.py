@@ -280,8 +280,10 @@ def test_the_audit_log_names_the_user_of_each_change_and_no_secret(node: NodePro
     text = node.log_path.read_text()
     assert "hidden-value" not in text
     assert "$2a$" not in text
-    status, _ = run(node, "put app/1 x")
-    assert (status, node.events("client.write.denied")[-1]["reason"]) == (1, "etcdserver: user name is empty")
+    assert node.wait_for_event("client.write.denied", user="alice", reason=refused["outcome"])
+    with coord.connect_sync(node.endpoint) as client, pytest.raises(coord.CoordError, match="user name is empty"):
+        client.put("app/1", b"x")
+    assert node.events("client.write.denied")[-1]["reason"] == "etcdserver: user name is empty"
 
 
 def test_auth_check_lists_the_clients_that_authentication_would_refuse(tmp_path: Path) -> None:
