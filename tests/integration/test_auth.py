@@ -281,7 +281,7 @@ def test_the_audit_log_names_the_user_of_each_change_and_no_secret(node: NodePro
     assert "hidden-value" not in text
     assert "$2a$" not in text
     assert node.wait_for_event("client.write.denied", user="alice", reason=refused["outcome"])
-    with coord.connect_sync(node.endpoint) as client, pytest.raises(coord.CoordError, match="user name is empty"):
+    with coord.connect_sync(node.endpoint) as client, pytest.raises(ApiError, match="user name is empty"):
         client.put("app/1", b"x")
     assert node.events("client.write.denied")[-1]["reason"] == "etcdserver: user name is empty"
 
