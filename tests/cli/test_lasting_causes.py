@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import ExitStack
 
 import pytest
@@ -66,7 +67,7 @@ def places(tmp_path_factory):
         ("https://{plain}", "", "write http://"),
         ("https://{secure}", "", "cacert"),
         ("https://{secure}", "--cacert={dir}/ca.crt", "--cert and --key"),
-        ("{peer}", "", "client port"),
+        ("{peer}", "", "client port|clients are served at"),
         ("{plain}", "--user={user}:wrong", "coord user passwd"),
     ],
     ids=["TLS required", "no TLS", "unknown CA", "no certificate", "peer port", "wrong password"],
@@ -79,7 +80,7 @@ def test_a_command_ends_with_advice(places, command, endpoint, flags, advice):
     status, _, stderr = run_here(line.split(), clean_environ(COORD_ENDPOINTS=endpoint, COORD_COMMAND_TIMEOUT="60s"))
     assert status != 0
     assert b"waits" not in stderr
-    assert advice in stderr.decode()
+    assert re.search(advice, stderr.decode())
 
 
 def test_a_mirror_says_that_its_logins_are_throttled(places):

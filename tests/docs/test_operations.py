@@ -79,14 +79,15 @@ def test_the_runbook_makes_a_full_store_take_writes_again(shell: Shell) -> None:
             client.txn(when=[], then=[coord.op.put(key, bytes(700)) for key in keys])
 
         number = 0
-        # Writes that wait for a flush count as larger than they will be, so the first refusal can come early.
+        # Writes that wait for a flush count as larger than they will be, so an alarm can come early, and clear again.
         while True:
+            is_full = client.status().db_size_in_use >= 0.9 * 2**21
             try:
                 put(number)
                 number += 1
             except ResourceExhausted:
                 time.sleep(0.1)
-                if client.status().db_size_in_use >= 0.9 * 2**21:
+                if is_full and client.alarms().alarms:
                     break
         assert "NOSPACE" in shell.run(runbook)
         shell.run("for _ in $(seq 60); do coord alarm list | grep -q NOSPACE || break; sleep 0.5; done")

@@ -113,6 +113,8 @@ def test_all_members_die_at_once_and_remember_it(make_cluster: MakeCluster) -> N
     files = [node.data / "events" for node in nodes]
     until(lambda: all(b"cluster.version.changed" in file.read_bytes() for file in files), WAIT_S, "the saved events")
     assert {file.stat().st_mode & 0o777 for file in files} == {0o600}
+    # S44: until its first sync, a new member cannot know whether it must ask for a login.
+    until(lambda: not (nodes[0].data / "replaying").exists(), WAIT_S, "the first sync")
     for name in cluster.nodes:
         cluster.pause(name)  # so that none sees another die
     for node in nodes:
