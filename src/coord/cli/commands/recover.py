@@ -75,6 +75,7 @@ def _resume(path: Path, settings: Settings) -> None:
         f"Cluster {chosen:x} serves again when the node of {path} runs. Its other members follow by themselves.",
         f"Cluster {_joined(stopped)} stops when the two reach each other, and keeps its data. Wait out the longest TTL "
         "of your sessions before clients may lock again.",
+        f"If most voters of cluster {chosen:x} are lost, neither serves: then run this on a host of the other one.",
     ]
     show(printer.report(Report("recover", (), (), {"data_dir": str(path), "chosen": f"{chosen:x}"}, words)))
 
