@@ -293,3 +293,23 @@ def test_a_user_of_the_target_who_is_not_root_is_refused_before_any_copy(tmp_pat
         assert list(root.values()) == ["app/leased", "app/old"]
         assert run_here([*words, "--user=root:first"], clean_environ(), b"")[0] == 0
         assert list(root.values()) == ["app/new"]
+
+
+def test_only_the_queues_that_the_target_had_at_the_start_are_left_alone(tmp_path: Path) -> None:
+    def queue(name: str, number: int) -> dict[str, str]:
+        return {f"{name}~coord-queue": "", f"{name}/{number:016x}": "item"}
+
+    with sides(tmp_path, "coord", "coord") as (etcd, ours):
+        for side, pairs in ((ours, queue("own", 1) | {"stray": ""}), (etcd, queue("own", 2) | queue("copied", 1))):
+            for key, value in pairs.items():
+                side.put(key, value)
+        command = [sys.executable, "-m", "coord", *importing(etcd, ours, "--replace")]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as running:
+            try:
+                until(lambda: "copied~coord-queue" in ours.values(), TIMEOUT_S, "the first copy")
+            finally:
+                running.kill()
+        etcd.put(f"copied/{2:016x}", "item")
+        status, _, error = run_here(importing(etcd, ours, "--finish"), clean_environ(), b"")
+        assert (status, error.count(b"left alone"), b'queue "own"' in error) == (0, 1, True)
+        assert ours.values() == queue("own", 1) | queue("copied", 1) | queue("copied", 2)

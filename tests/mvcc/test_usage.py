@@ -110,3 +110,17 @@ def test_a_level_skips_the_keys_of_its_folders_and_a_long_history_is_sliced(monk
     rig.entry(*([0, PUT, None, [key, b""]] for number in range(640) for key in (b"a/%d" % number, b"hot")))
     assert len(list(KeyPage(rig.machine.index, rig.backend, ALL, b"", 9).list_level(b""))) == 0
     assert len(list(counting(rig, Usages(b"hot", 1, 9)))) >= 20
+
+
+def test_markers_are_found_without_a_look_at_other_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(key_list, "SEARCHED_KEYS_MAX", 10)
+    rig, markers = Rig(), [b"a~coord-queue", b"z/once/~coord-job"]
+    for key in (*markers, b"gone~coord-queue", b"back~coord-queue", *(b"m~%d" % number for number in range(2000))):
+        rig.put(key)
+    rig.write(DELETE, b"b", b"h")
+    rig.put(b"back~coord-queue")
+    for _ in range(2):
+        page = KeyPage(rig.machine.index, rig.backend, ALL, b"", 9)
+        run(page.search(b"", b"~coord-"))
+        assert ([name for name, *_ in page.items], page.next) == (sorted([*markers, b"back~coord-queue"]), b"")
+        rig.reload()

@@ -17,6 +17,7 @@ from coord.mvcc.backend import Backend
 from coord.mvcc.key_index import KeyIndex
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.protocol.intervals import IntervalSet, prefix_interval
+from coord.protocol.markers import MARKER
 
 PAGE_BYTES: Final = MIB
 _SEEK_WORK: Final = 4
@@ -54,10 +55,13 @@ class KeyPage:
                 cursor = key + b"\0"
 
     def search(self, start: bytes, text: bytes) -> Steps[None]:
-        """Add the keys at any depth whose names have `text`, whatever the case of ASCII letters."""
+        """Add the keys at any depth whose names have `text`, whatever the case of ASCII letters.
+
+        A search for `MARKER` is exact, and costs what it finds.
+        """
         cursor, end = max(start, self.prefix), prefix_interval(self.prefix)[1]
-        text, searched = text.lower(), 0
-        while keys := (yield from self._first_keys(cursor, end, slicing.slice_keys())):
+        text, searched, only_markers = text.lower(), 0, text == MARKER
+        while keys := (yield from self._first_keys(cursor, end, slicing.slice_keys(), only_markers)):
             del keys[bisect_left(list(accumulate(map(len, keys))), RANGE_SLICE_BYTES) + 1 :]
             if searched >= SEARCHED_KEYS_MAX:
                 self.next = keys[0]
@@ -77,12 +81,16 @@ class KeyPage:
     def _is_full(self) -> bool:
         return len(self.items) >= self.limit or self._size_bytes >= PAGE_BYTES
 
-    def _first_keys(self, start: bytes, end: bytes | None, count: int) -> Steps[list[bytes]]:
+    def _first_keys(
+        self, start: bytes, end: bytes | None, count: int, only_markers: bool = False
+    ) -> Steps[list[bytes]]:
         """Return up to `count` of the first readable keys. They live until the next step."""
         for allowed in self.readable.within(start, end):
             if self._budget.should_yield(_SEEK_WORK):
                 yield
-            if keys := self.index.keys.slice(*allowed, count):
+            among = self.index.keys.markers if only_markers else self.index.keys
+            assert among is not None
+            if keys := among.slice(*allowed, count):
                 return keys
         return []
 

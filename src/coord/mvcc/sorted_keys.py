@@ -13,8 +13,12 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from coord.protocol.markers import MARKER
+
 BLOCK_KEYS_MAX: Final = 170
 """The most that fit into a dict of 256 slots."""
+_TILDE: Final = MARKER[0]
+"""A search for one byte takes a fifth of the time of a search for several."""
 
 Block = dict[bytes, None]
 
@@ -22,9 +26,11 @@ Block = dict[bytes, None]
 class SortedKeys:
     """A sorted set of keys."""
 
-    __slots__ = ("_added_at", "_blocks", "_firsts", "_is_sorted")
+    __slots__ = ("_added_at", "_blocks", "_firsts", "_is_sorted", "markers")
 
-    def __init__(self) -> None:
+    def __init__(self, markers: SortedKeys | None = None) -> None:
+        self.markers = markers
+        """If given, it gets the keys that have `MARKER` too. So queues and jobs are found without a scan."""
         self._firsts: list[bytes] = [b""]
         """For each block, a bound that is at or below its keys, and above those of the block before."""
         self._blocks: list[Block] = [{}]
@@ -33,9 +39,11 @@ class SortedKeys:
         """For each block, a revision after which it has got no key."""
 
     @classmethod
-    def of(cls, names: Sequence[bytes], added_at: Callable[[Block], int]) -> SortedKeys:
+    def of(cls, names: Sequence[bytes], added_at: Callable[[Block], int], *, with_markers: bool = False) -> SortedKeys:
         """Return a set of these keys, which must be sorted and distinct. `added_at` returns a block's revision."""
         keys = cls()
+        if with_markers:
+            keys.markers = cls.of([key for key in names if _TILDE in key and MARKER in key], added_at)
         if names:
             # Leave free slots in each block, so that the next puts do not split all of them.
             starts = range(0, len(names), BLOCK_KEYS_MAX * 3 // 4)
@@ -58,6 +66,8 @@ class SortedKeys:
         block[key] = None
         if len(block) > BLOCK_KEYS_MAX:
             self._split(number, key)
+        if _TILDE in key and self.markers is not None and MARKER in key:
+            self.markers.add(key, revision)
 
     def remove(self, key: bytes) -> None:
         """Remove a key that it has."""
@@ -66,6 +76,8 @@ class SortedKeys:
         del block[key]
         if number and len(block) < BLOCK_KEYS_MAX // 8:
             self._join(number)
+        if _TILDE in key and self.markers is not None and MARKER in key:
+            self.markers.remove(key)
 
     def count(self, start: bytes, end: bytes | None) -> int:
         """Return how many keys `[start, end)` has, without reading each."""

@@ -13,6 +13,7 @@ from typing import Final
 
 from attrs import define, evolve, field
 
+from coord.client.recipes.catalog import Catalog
 from coord.client.recipes.outages import is_outage
 from coord.client.sync.client import BlockingClient
 from coord.errors import (
@@ -29,6 +30,7 @@ from coord.errors import (
 )
 from coord.tools.importer.batch import Batch, ImportUnfinished, batch
 from coord.tools.mirror.changes import Backlog, Change, RevisionChanges
+from coord.tools.mirror.checkpoint import Checkpoint
 from coord.tools.mirror.engine import Mirror
 from coord.tools.mirror.json_client import MirrorError
 
@@ -46,6 +48,25 @@ class AtomicMirror(Mirror):
     client: BlockingClient = field(kw_only=True)
     notify: Callable[[str], None] = field(kw_only=True)
     """Gets advice for the operator."""
+    spared_until: Callable[[int], Catalog] = field(kw_only=True)
+    """Returns the queues and jobs to leave alone, of those that the target had at a revision."""
+    spared: Catalog = field(init=False, factory=Catalog)
+
+    def begin(self, checkpoint: Checkpoint, revision: int) -> None:
+        """Take over, and find what the target had before the import."""
+        began_at = checkpoint.began_at if revision else self.target.revision(self.mapping.target)
+        with batch_errors():
+            self.spared = self.spared_until(began_at)
+        if self.spared.markers:
+            checkpoint = evolve(checkpoint, began_at=began_at)
+        elif checkpoint.began_at:
+            # Only a comparison finds the keys that were skipped so far.
+            checkpoint = evolve(checkpoint, began_at=0, revision=0, part=0)
+        super().begin(checkpoint, revision)
+
+    def skips(self, key: bytes) -> bool:
+        """Return True also for the keys of what is spared."""
+        return super().skips(key) or self.spared.owner_of(key) is not None
 
     @contextmanager
     def batch(self) -> Iterator[Batch]:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from pathlib import Path
 
+from coord.client.recipes.catalog import Catalog
 from coord.client.sync.client import BlockingClient
 from coord.etcd.files.bolt_reader import open_bolt
 from coord.etcd.files.from_etcd import EtcdView, live_keys
@@ -17,7 +18,10 @@ from coord.tools.importer.users import import_users
 
 
 def import_etcd(
-    name: str, connect: Callable[[], AbstractContextManager[BlockingClient]], is_dry_run: bool
+    name: str,
+    connect: Callable[[], AbstractContextManager[BlockingClient]],
+    is_dry_run: bool,
+    spared_in: Callable[[BlockingClient], Catalog],
 ) -> ImportResult:
     """Import the keys, leases, users and roles of a file of etcd. Nothing is written before the file is checked."""
     with Path(name).open("rb") as file:
@@ -34,7 +38,8 @@ def import_etcd(
         with connect() as client:
             with batch(client) as changes:
                 missing = LeaseGranter(changes, leases.__getitem__, set(client.leases() if leases else ()))
-                result = import_keys(client, changes, live_keys(bolt), is_dry_run, missing, existing_keys(client))
+                spared, existing = spared_in(client), existing_keys(client)
+                result = import_keys(client, changes, live_keys(bolt), is_dry_run, spared, missing, existing)
                 # Also those without keys. A session that holds no lock at the moment has such a lease.
                 for lease in () if is_dry_run else leases:
                     missing.need(lease)

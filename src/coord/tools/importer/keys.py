@@ -9,6 +9,7 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.client.op import get
+from coord.client.recipes.catalog import Catalog, Entry
 from coord.client.responses import RangeResponse
 from coord.client.sync.client import BlockingClient
 from coord.errors import DeadlineExceeded, ResourceExhausted
@@ -35,6 +36,7 @@ class ImportResult:
     changes: int = 0
     same: int = 0
     left_out: int = 0
+    left_alone: set[Entry] = field(factory=set)
     notes: list[str] = field(factory=list)
     counts: dict[str, Any] = field(factory=dict)
 
@@ -66,15 +68,19 @@ def import_keys(
     changes: Batch,
     items: Iterable[Item],
     is_dry_run: bool,
+    spared: Catalog,
     leases: LeaseGranter | None = None,
     existing: Container[bytes] | None = None,
 ) -> ImportResult:
-    """Add what differs to `changes`. `existing` has the keys of the cluster, if they are known."""
+    """Add what differs to `changes`, except for `spared`. `existing` has the keys of the cluster, if they are known."""
     result = ImportResult(is_dry_run)
     for item, found in _compared(client, items, existing):
         key, value, lease = item
         if found is not None and found.value == value and (not lease or found.lease == lease):
             result.same += 1
+            continue
+        if owner := spared.owner_of(key):
+            result.left_alone.add(owner)
             continue
         result.changes += 1
         result.note("new" if found is None else "changed", key.decode("utf-8", "backslashreplace"))

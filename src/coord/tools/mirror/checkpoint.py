@@ -31,6 +31,8 @@ class Checkpoint:
     """The last Unix time at which the target is known to have had everything."""
     batch: int = 0
     """The lease of changes that an import stores in the target. The last of them is a new checkpoint."""
+    began_at: int = 0
+    """The target's revision when an import began, if it had queues or jobs then. Later ones are the import's copies."""
 
     @property
     def since(self) -> int:
@@ -51,6 +53,7 @@ class Checkpoint:
             "time": self.synced_at_s,
             "owner": self.owner,
             "batch": self.batch,
+            "began_at": self.began_at,
         }
         return json.dumps(fields).encode()
 
@@ -61,9 +64,8 @@ class Checkpoint:
             fields = json.loads(value)
             prefix = str(fields["prefix"]).encode("utf-8", "surrogateescape")
             revision, part, at_s = (int(fields[name]) for name in ("revision", "part", "time"))
-            return cls(
-                int(fields["source"], 16), prefix, fields["owner"], revision, part, at_s, int(fields.get("batch", 0))
-            )
+            batch, began_at = (int(fields.get(name, 0)) for name in ("batch", "began_at"))
+            return cls(int(fields["source"], 16), prefix, fields["owner"], revision, part, at_s, batch, began_at)
         except (ValueError, KeyError, TypeError):
             raise ValueError(f"a key below '{CHECKPOINTS.decode()}' is not from a mirror: {value[:100]!r}") from None
 

@@ -11,7 +11,6 @@ from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Change
 from coord.tools.mirror.engine import Mirror
 from coord.tools.mirror.json_client import Cluster, MirrorError, Pair, text
-from coord.tools.mirror.key_filter import is_skipped
 
 _ROUNDS = 5
 
@@ -52,7 +51,7 @@ def leased(mirror: Mirror) -> Iterator[Pair]:
     """Yield the copies that have a lease in the source. Until the end, the source alone decides when they go."""
     # With their values, because etcd 3.7 leaves out the leases too if only keys are asked for.
     for key, value, lease in mirror.source.pairs(mirror.mapping.source, mirror.checkpoint.revision):
-        if lease and not is_skipped(key):
+        if lease and not mirror.skips(key):
             yield mirror.mapping.target_key(key), value, lease
 
 

@@ -66,6 +66,10 @@ class Mirror:
         if self.checkpoint.batch:
             self.resume()
 
+    def skips(self, key: bytes) -> bool:
+        """Return True for a key that is neither copied, nor compared or deleted in the target."""
+        return is_skipped(key)
+
     def run(self) -> None:
         """Mirror until another one takes over. Raises `CommandError` then, and if a cluster refuses something."""
         self.persist(self._sync, math.inf)
@@ -152,14 +156,14 @@ class Mirror:
 
     def _source_pairs(self, revision: int) -> Iterator[tuple[bytes, bytes]]:
         for key, value, _ in self.source.pairs(self.mapping.source, revision):
-            if not is_skipped(key):
+            if not self.skips(key):
                 self.keys += 1
                 yield self.mapping.target_key(key), value
 
     def _target_pairs(self) -> Iterator[tuple[bytes, bytes | None]]:
         # Not at one revision, which could be compacted: nobody else writes here.
         for key, value, lease in self.target.pairs(self.mapping.target):
-            if not is_skipped(key):
+            if not self.skips(key):
                 # An old lease would take the copy away when it ends. So such a key is written again.
                 yield key, None if lease else value
 
@@ -214,7 +218,7 @@ class Mirror:
     def _changes(self, events: Iterable[Any]) -> Iterator[tuple[int, Change]]:
         for event in events:
             pair = event["kv"]
-            if not is_skipped(key := b64decode(pair["key"])):
+            if not self.skips(key := b64decode(pair["key"])):
                 value = None if event.get("type") == "DELETE" else b64decode(pair.get("value", ""))
                 yield int(pair["mod_revision"]), Change(self.mapping.target_key(key), value)
 

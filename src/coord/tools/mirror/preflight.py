@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from attrs import evolve
+
 from coord.tools.errors import CommandError
 from coord.tools.mirror.checkpoint import CHECKPOINTS, Checkpoint
 from coord.tools.mirror.json_client import Cluster, MirrorError, text
@@ -34,7 +36,7 @@ def starting_checkpoint(
     if (checkpoint.cluster, checkpoint.prefix) == (new.cluster, new.prefix) and checkpoint.revision <= revision:
         return checkpoint, found[1]
     if is_replacing:
-        return new, found[1]
+        return evolve(new, began_at=checkpoint.began_at), found[1]
     if checkpoint.cluster != new.cluster:
         why = f"come from another cluster, {checkpoint.cluster:x}"
     elif checkpoint.prefix != new.prefix:

@@ -7,6 +7,7 @@ from functools import partial
 
 from attrs import evolve
 
+from coord.cli.catalog import left_alone_fields, left_alone_lines, spared
 from coord.cli.commands.mirror import cluster_of, resolve_batch_in, settings_with, started_mirror
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings
@@ -39,10 +40,14 @@ def import_running(line: Parsed, settings: Settings) -> None:
         with settings.client(exactly_once=True) as client:
             limits, resolve = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(resolve_batch_in, settings)
             make = partial(AtomicMirror, source, target, KeyMapping(b"", b""), limits, resolve, client=client)
-            with started_mirror(partial(make, notify=show_message), line, printer) as mirror:
+            make = partial(make, notify=show_message, spared_until=partial(spared, client, line))
+            with started_mirror(make, line, printer) as mirror:
+                left_alone = set(mirror.spared.markers.values())
+                for text in left_alone_lines(left_alone):
+                    show_message(text)
                 if line.on("finish"):
                     revision, result = cut_over(mirror, auth)
-                    summary = {"revision": revision, **result.counts}
+                    summary = {"revision": revision, **result.counts, **left_alone_fields(left_alone)}
                     show(printer.report(Report("import", (), (), summary, result.notes)))
                 else:
                     _follow(mirror, auth)

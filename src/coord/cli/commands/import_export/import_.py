@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 import sys
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+from coord.cli.catalog import WITH_QUEUES_AND_JOBS, left_alone_fields, left_alone_lines, spared
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings
@@ -50,13 +52,15 @@ def _import(line: Parsed, settings: Settings) -> None:
         if name != "-" and _is_snapshot(Path(name)):
             from coord.tools.importer.etcd_snapshot import import_etcd  # it loads parts of a node
 
-            result = import_etcd(name, lambda: settings.client(exactly_once=True), is_dry_run)
+            result = import_etcd(
+                name, lambda: settings.client(exactly_once=True), is_dry_run, partial(spared, line=line)
+            )
         else:
             with nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb") as file:
                 found, leased = read_pairs(file, "standard input" if name == "-" else name, report_ignored)
             with settings.client(exactly_once=True) as client, batch(client) as changes:
                 items = ((key, value, 0) for key, value in found.items())
-                result = import_keys(client, changes, items, is_dry_run)
+                result = import_keys(client, changes, items, is_dry_run, spared(client, line))
             result.left_out = leased
     except NodeError as error:
         raise CommandError(str(error)) from error
@@ -68,6 +72,7 @@ def _import(line: Parsed, settings: Settings) -> None:
         "same": result.same,
         "leased": result.left_out,
         "dry_run": is_dry_run,
+        **left_alone_fields(result.left_alone),
         **result.counts,
     }
     words = [
@@ -78,6 +83,7 @@ def _import(line: Parsed, settings: Settings) -> None:
         words.append(f"Only the first {len(result.rows)} changes are shown")
     if result.left_out:
         words.append(f"{result.left_out} keys with a lease were left out: they belong to running clients")
+    words += left_alone_lines(result.left_alone)
     show(printer.report(Report("keys", ("change", "key"), result.rows, summary, words)))
 
 
@@ -95,6 +101,7 @@ import_ = Command(
     usage="<file or URL> [flags]",
     text="""
     Put the keys and values that 'coord export' has printed, or all that is in a snapshot file of etcd. Other keys stay.
+    Queues and jobs that the cluster has already are left alone.
 
     An import that is interrupted leaves nothing or all. Up to 4096 keys are one transaction, if they have at most
     1 MiB. A larger import, of up to 1 GiB, is stored in the cluster first. Then the cluster writes it part by part,
@@ -114,5 +121,9 @@ import_ = Command(
     coord import etcd.snapshot
     coord import http://127.0.0.1:2379 --finish
     """,
-    flags=(Flag("dry-run", "Write nothing, and show what a file would change."), *_RUNNING_ETCD_FLAGS),
+    flags=(
+        Flag("dry-run", "Write nothing, and show what a file would change."),
+        WITH_QUEUES_AND_JOBS,
+        *_RUNNING_ETCD_FLAGS,
+    ),
 )

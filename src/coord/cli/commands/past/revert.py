@@ -6,6 +6,7 @@ import sys
 from collections import Counter
 from typing import Final
 
+from coord.cli.catalog import HOW_TO_INCLUDE, WITH_QUEUES_AND_JOBS, spared
 from coord.cli.command import Command
 from coord.cli.commands.past.output import Output, change_line, change_object, counts_text, kind_of
 from coord.cli.commands.past.revert_plan import Plan, make_plan
@@ -15,6 +16,7 @@ from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.stdin import LINE_BYTES_MAX
 from coord.cli.stdio import show_message
+from coord.client.sync.client import BlockingClient
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.quoting import quote
 
@@ -32,6 +34,16 @@ def _confirm(plan: Plan, *, is_shown: bool) -> None:
         raise CommandError("nothing was changed")
 
 
+def _plan(client: BlockingClient, line: Parsed, prefix: bytes) -> Plan:
+    target, known = revision_of(client, line, "to"), spared(client, line)
+    while True:
+        plan = make_plan(client, prefix, target, known, is_one_key=line.on("one-key"))
+        # A queue or a job may have begun between the two reads.
+        known = spared(client, line)
+        if not any(map(known.owner_of, plan.changes)):
+            return plan
+
+
 def _revert(line: Parsed, settings: Settings) -> None:
     if "to" not in line.given:
         raise bad_arguments("revert needs --to, with a revision or a time", _USAGE)
@@ -39,11 +51,15 @@ def _revert(line: Parsed, settings: Settings) -> None:
     if line.on("one-key") and not prefix:
         raise bad_arguments("--one-key needs a key", "coord revert --to 1200 --one-key cfg/port")
     with settings.client() as client:
-        plan = make_plan(client, prefix, revision_of(client, line, "to"), is_one_key=line.on("one-key"))
+        plan = _plan(client, line, prefix)
     for change in plan.changes.values():
         output.row(change_line(change), change_object(change))
     for key in plan.leased:
         output.row(f"leased   {quote(key)}  is left alone", {"change": "leased", "key": key})
+    for entry in sorted(plan.left_alone):
+        output.row(f"{entry.kind:<7}  {quote(entry.name)}  is left alone", {"change": entry.kind, "key": entry.name})
+    if plan.left_alone:
+        show_message(HOW_TO_INCLUDE)
     if prefix in plan.leased:
         show_message("With --one-key, a key is put back in spite of a lease.")
     counts, revision = counts_text(Counter(map(kind_of, plan.changes.values()))), None
@@ -68,7 +84,7 @@ revert = Command(
     Put keys back as they were at a revision or a time. Without a prefix, it takes all keys.
 
     It shows the plan and asks. Then it makes all changes in one transaction, or none. It makes none if somebody's
-    write has altered the plan meanwhile. Keys with a lease, then or now, are left alone.
+    write has altered the plan meanwhile. Keys with a lease, then or now, are left alone. So are queues and jobs.
     """,
     examples="""
     coord revert --to 10m cfg/ --dry-run     # the same as "10m ago"
@@ -77,6 +93,7 @@ revert = Command(
     flags=(
         Flag("to", "The state to go back to.", None, moment_value, "REVISION|TIME"),
         Flag("one-key", "Take only the key of this name, also if it has or had a lease."),
+        WITH_QUEUES_AND_JOBS,
         Flag("dry-run", "Only show the plan."),
         Flag("yes", "Do not ask."),
     ),

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.cli.commands.past.revisions import diff_pages, revision_errors
 from coord.cli.stdio import show_message
 from coord.client.history import KeyChange
+from coord.client.recipes.catalog import Catalog, Entry
 from coord.client.sync.client import BlockingClient
 from coord.errors import Compacted
 from coord.limits import MAX_REQUEST_BYTES_MAX, REVERT_KEYS_MAX
@@ -21,19 +22,25 @@ _NEWER_KEYS_READ: Final = 1000
 
 @define
 class Plan:
-    """The changes from the revision `seen` back to `target`, and those that are left out because of a lease."""
+    """The changes from the revision `seen` back to `target`, without leased keys and those of `spared`."""
 
     prefix: bytes
     target: int
+    spared: Catalog
     is_one_key: bool = False
     seen: int = 0
     changes: dict[bytes, KeyChange] = field(factory=dict)
     leased: dict[bytes, KeyChange] = field(factory=dict)
+    left_alone: set[Entry] = field(factory=set)
 
     def add(self, change: KeyChange, *, with_leases: bool = False) -> None:
         """Take in how a key would go back."""
         self.leased.pop(change.key, None)
-        if _content(change.before) != _content(change.after):
+        if _content(change.before) == _content(change.after):
+            return
+        if owner := self.spared.owner_of(change.key):
+            self.left_alone.add(owner)
+        else:
             is_leased = any(pair and pair.lease for pair in (change.before, change.after))
             (self.leased if is_leased and not with_leases else self.changes)[change.key] = change
 
@@ -53,14 +60,15 @@ class Plan:
         return None
 
 
-def make_plan(client: BlockingClient, prefix: bytes, target: int, *, is_one_key: bool) -> Plan:
+def make_plan(client: BlockingClient, prefix: bytes, target: int, spared: Catalog, *, is_one_key: bool) -> Plan:
     """Return the plan for a prefix, or for one key whatever its leases are. Raises `CommandError`."""
+    plan = Plan(prefix, target, spared, is_one_key)
     with revision_errors(target):
         try:
             then = _pair_at(client, prefix or b"\0", target)
         except Compacted as error:
-            return _before_compaction(client, prefix, target, error.compact_revision, is_one_key=is_one_key)
-    return _of_key(client, prefix, target, then, with_leases=True) if is_one_key else _of_prefix(client, prefix, target)
+            return _before_compaction(client, plan, error.compact_revision)
+    return _of_key(client, plan, then) if is_one_key else _of_prefix(client, plan)
 
 
 def too_large() -> CommandError:
@@ -71,9 +79,9 @@ def too_large() -> CommandError:
     )
 
 
-def _of_prefix(client: BlockingClient, prefix: bytes, target: int) -> Plan:
-    plan, size_bytes = Plan(prefix, target), 0
-    for page in diff_pages(client, prefix, target):
+def _of_prefix(client: BlockingClient, plan: Plan) -> Plan:
+    size_bytes = 0
+    for page in diff_pages(client, plan.prefix, plan.target):
         plan.seen = page.to_revision
         for change in page.changes:
             plan.add(KeyChange(change.key, change.after, change.before))
@@ -84,28 +92,30 @@ def _of_prefix(client: BlockingClient, prefix: bytes, target: int) -> Plan:
     return plan
 
 
-def _of_key(client: BlockingClient, key: bytes, target: int, then: KeyValue | None, *, with_leases: bool) -> Plan:
+def _of_key(client: BlockingClient, plan: Plan, then: KeyValue | None) -> Plan:
+    key, with_leases = plan.prefix, plan.is_one_key
     if with_leases and then and then.lease and client.lease_time_to_live(then.lease).ttl_s < 0:
         show_message("Warning: the lease of that version has ended. The key gets none, and stays until it is deleted")
         then = then._replace(lease=LeaseId(0))
-    plan = Plan(key, target, is_one_key=True)
+    plan.is_one_key = True
     plan.add(KeyChange(key, client.get(key), then), with_leases=with_leases)
     return plan
 
 
-def _before_compaction(client: BlockingClient, prefix: bytes, target: int, oldest: int, *, is_one_key: bool) -> Plan:
+def _before_compaction(client: BlockingClient, plan: Plan, oldest: int) -> Plan:
     """A compaction keeps the last version of each key, however old. It keeps no trace of a deleted key."""
+    prefix, target, is_one_key = plan.prefix, plan.target, plan.is_one_key
     compacted = f"the history at revision {target} is compacted"
     if prefix and (then := _pair_at(client, prefix, oldest)) and then.mod_revision <= target:
         if not is_one_key:
             show_message(f"This takes only the key {quote(prefix)}, because the rest of {compacted}.")
-        return _of_key(client, prefix, target, then, with_leases=is_one_key)
+        return _of_key(client, plan, then)
     if not is_one_key:
         kept = client.range_response(
             prefix, prefix=True, revision=oldest, min_mod_revision=target, limit=_NEWER_KEYS_READ
         )
         is_last_put = not kept.more and {pair.mod_revision for pair in kept.kvs if not pair.lease} == {target}
-        if is_last_put and (plan := _of_prefix(client, prefix, oldest)).changes:
+        if is_last_put and (plan := _of_prefix(client, evolve(plan, target=oldest))).changes:
             show_message(
                 f"Warning: {compacted}. Revision {oldest} has the same values, but lacks any key that was deleted "
                 "between the two"

@@ -1,0 +1,35 @@
+"""The queues and jobs that `coord revert` and `coord import` leave alone."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, Final
+
+from coord.cli.flags import Flag, Parsed
+from coord.client.recipes import catalog
+from coord.client.recipes.catalog import Catalog, Entry
+from coord.client.recipes.runner.sync import Runner
+from coord.client.sync.client import BlockingClient
+from coord.tools.quoting import quote
+
+WITH_QUEUES_AND_JOBS: Final = Flag(
+    "with-queues-and-jobs", "Change the keys of queues and jobs too. Work may be repeated or lost then."
+)
+HOW_TO_INCLUDE: Final = "--with-queues-and-jobs changes queues and jobs too. Work may be repeated or lost then."
+
+
+def spared(client: BlockingClient, line: Parsed, declared_until: int | None = None) -> Catalog:
+    """Return what a command must leave alone."""
+    return Catalog() if line.on(WITH_QUEUES_AND_JOBS.name) else Runner(client._driver).run(catalog.read(declared_until))
+
+
+def left_alone_lines(entries: Collection[Entry]) -> list[str]:
+    """Return the sentences that list what an import leaves alone."""
+    lines = [f"The {one.kind} {quote(one.name)} is left alone" for one in sorted(entries)]
+    return [*lines, HOW_TO_INCLUDE] if lines else []
+
+
+def left_alone_fields(entries: Collection[Entry]) -> dict[str, Any]:
+    """Return the same list for programs."""
+    listed = [{"kind": one.kind, "name": one.name.decode("utf-8", "backslashreplace")} for one in sorted(entries)]
+    return {"left_alone": listed} if listed else {}

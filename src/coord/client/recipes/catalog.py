@@ -1,0 +1,143 @@
+"""Which queues and jobs a cluster has. Pure. `ui/page/catalog.js` reads the same keys.
+
+Each is declared by an empty key, its marker, and nothing is inferred from how other keys look. A marker lies
+among the keys of its user. So permissions decide who sees it, and it keeps its meaning under another prefix.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Final
+
+from attrs import Factory, field, frozen
+
+from coord.client import listings, op, requests
+from coord.client.recipes.runner.steps import Steps, call
+from coord.client.requests import RangeOptions
+from coord.client.txn import create_revision
+from coord.errors import ApiError, Kind, PermissionDenied, Unimplemented
+from coord.protocol.markers import JOB_INDEX, MARKER
+from coord.types import prefix_end
+
+QUEUE: Final = "queue"
+JOB: Final = "job"
+_QUEUE_MARKER: Final = MARKER + b"queue"
+_JOB_MARKER: Final = MARKER + b"job"
+_JOB_FOLDER: Final = b"/once/"
+_QUEUE_KEY: Final = re.compile(rb"(records/)?[0-9a-f]{16}\Z|held/|waiting/|set-aside/")
+"""What follows the prefix of a queue in its own keys. A program may keep others there."""
+_PAGE: Final = 200
+
+
+@frozen(order=True)
+class Entry:
+    """A queue or a job."""
+
+    name: bytes
+    kind: str
+
+    @property
+    def prefix(self) -> bytes:
+        """The prefix of its keys."""
+        return self.name + (_JOB_FOLDER if self.kind == JOB else b"/")
+
+    def has(self, key: bytes) -> bool:
+        """Return True if a key with its prefix is its own."""
+        return self.kind == JOB or _QUEUE_KEY.match(key, len(self.name) + 1) is not None
+
+
+@frozen
+class Catalog:
+    """The queues and jobs that a user may see. `markers` has the keys that declare them."""
+
+    markers: dict[bytes, Entry] = field(factory=dict)
+    _by_prefix: dict[bytes, Entry] = field(
+        init=False, default=Factory(lambda self: {one.prefix: one for one in self.markers.values()}, takes_self=True)
+    )
+
+    def names(self, kind: str) -> list[bytes]:
+        """Return the names of all queues or all jobs, in order."""
+        return sorted({one.name for one in self.markers.values() if one.kind == kind})
+
+    def owner_of(self, key: bytes) -> Entry | None:
+        """Return the queue or job that a key belongs to. Of nested ones, that is the outermost."""
+        end = 0
+        while self._by_prefix and (end := key.find(b"/", end) + 1):
+            if (entry := self._by_prefix.get(key[:end])) and entry.has(key):
+                return entry
+        return self.markers.get(key)
+
+
+def declare_queue(prefix: bytes) -> Steps[None]:
+    """Make a queue known.
+
+    Its marker lies beside the prefix, because etcd's lock of the same name would wait for a key below it for ever.
+    """
+    beside = [] if prefix.endswith(b"//") else [prefix[:-1] + _QUEUE_MARKER]
+    return _declare([*beside, prefix + _QUEUE_MARKER])
+
+
+def declare_job(prefix: bytes) -> Steps[None]:
+    """Make a job known."""
+    return _declare([prefix + _JOB_MARKER])
+
+
+def read(declared_until: int | None = None) -> Steps[Catalog]:
+    """Return the catalog. With `declared_until`, it lacks what was declared after that revision."""
+    found = [*(yield from _markers()), *(yield from _indexed_jobs())]
+    return Catalog({key: entry for key, entry, at in found if declared_until is None or at <= declared_until})
+
+
+def _declare(markers: Iterable[bytes]) -> Steps[None]:
+    """Write the first marker that the user may write, unless it exists. Work goes on without one."""
+    for key in markers:
+        try:
+            if not (yield from _exists(key)):
+                yield from call(requests.txn([create_revision(key) == 0], [op.put(key)], []))
+        except PermissionDenied:
+            continue
+        except ApiError as error:
+            if error.kind is not Kind.NO_SPACE:
+                raise
+        return
+
+
+def _markers() -> Steps[list[tuple[bytes, Entry, int]]]:
+    found, start = [], b""
+    # A node that cannot search is older than all jobs, and than `revert`.
+    with suppress(Unimplemented):
+        while True:
+            page = (yield from call(listings.key_list(b"", start, _PAGE, MARKER, False))).answer
+            found += [(one.name, entry, one.mod_revision) for one in page.items for entry in _declared_by(one.name)]
+            if not (start := page.next):
+                break
+    return found
+
+
+def _declared_by(key: bytes) -> Iterator[Entry]:
+    if key.endswith(_JOB_FOLDER + _JOB_MARKER):
+        yield Entry(key.removesuffix(_JOB_FOLDER + _JOB_MARKER), JOB)
+    elif key.endswith(_QUEUE_MARKER):
+        yield Entry(key.removesuffix(_QUEUE_MARKER).removesuffix(b"/"), QUEUE)
+
+
+def _indexed_jobs() -> Steps[list[tuple[bytes, Entry, int]]]:
+    """Return the jobs in the index of 0.4. Anybody may have keys below that prefix, so a job must have its runs too."""
+    found: list[tuple[bytes, Entry, int]] = []
+    start = JOB_INDEX
+    options: RangeOptions = {"range_end": prefix_end(JOB_INDEX), "limit": _PAGE}
+    with suppress(PermissionDenied):
+        while page := (yield from call(requests.range_(start, options, 0))).answer.kvs:
+            for kv in page:
+                entry = Entry(kv.key.removeprefix(JOB_INDEX), JOB)
+                with suppress(PermissionDenied):
+                    if not kv.value and (yield from _exists(entry.prefix + b"runs")):
+                        found.append((kv.key, entry, kv.create_revision))
+            start = page[-1].key + b"\0"
+    return found
+
+
+def _exists(key: bytes) -> Steps[bool]:
+    return bool((yield from call(requests.range_(key, {"count_only": True}, 0))).answer.count)
