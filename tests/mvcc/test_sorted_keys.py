@@ -25,7 +25,7 @@ def test_slice_is_full_wherever_it_starts(start: int, count: int) -> None:
 @given(st.integers(0, 1_000), st.lists(st.binary(min_size=1, max_size=2), max_size=100))
 def test_bulk_loaded_keys_behave_like_inserted_ones(count: int, more: list[bytes]) -> None:
     names = sorted({(number * 7919 % 65536).to_bytes(2, "big") for number in range(count)})
-    keys = SortedKeys.of(names, lambda _: 1)
+    keys = SortedKeys.of(names, lambda _: (1, 1))
     assert len(keys) == len(names)
     assert keys.slice(b"", None, 2**40) == names
     for place, name in enumerate(names):

@@ -17,6 +17,7 @@ from coord.mvcc.counts import count_keys
 from coord.mvcc.key_index import Found, KeyIndex, KeyStates, pack_state
 from coord.mvcc.records import VALUE, decode_record, encode_record
 from coord.mvcc.slicing import Steps
+from coord.mvcc.sorted_keys import Search
 from coord.mvcc.sorting import Runs
 from coord.protocol.ranges import RangeRequest
 from coord.types import SortOrder, SortTarget
@@ -27,6 +28,9 @@ RangeResult = tuple[list[bytes], bool, int]
 """`(records, more, count)`. As in etcd, `count` ignores the limit and the filters."""
 _READ_RECORDS: Final = 32
 """The most records that are read at once. Their size is not known in advance, so they are few."""
+SEARCH_LIMIT_MAX: Final = 100
+SEARCH_BLOCKS_MIN: Final = 3
+"""A smaller interval is scanned faster than searched, because a search reads whole blocks."""
 RangeSteps = Steps[RangeResult]
 Batch = list[bytes] | KeyStates
 RangeSlices = Generator[Batch, None, tuple[bool, int]]
@@ -154,13 +158,16 @@ class RangeReader:
     def _count(self, request: RangeRequest, revision: int, pause: _Pause) -> Generator[_Pause, None, int]:
         if not request.range_end:
             return len(self._living(request, [request.key], revision))
-        steps = count_keys(self._index, *request.interval, revision)
+        return (yield from self._paused(count_keys(self._index, *request.interval, revision), revision, pause))
+
+    def _paused(self, steps: Steps[_Result], revision: int, pause: _Pause) -> Generator[_Pause, None, _Result]:
         while True:
             self._check_compacted(revision)
             try:
                 next(steps)
             except StopIteration as stop:
-                return int(stop.value)
+                result: _Result = stop.value
+                return result
             yield pause
 
     def _only_count(self, request: RangeRequest, revision: int) -> RangeSlices:
@@ -196,7 +203,8 @@ class RangeReader:
         runs = Runs(request.sort_order == SortOrder.DESCEND, limit, lambda position: self._value(position, revision))
         # A run has no room for a key. So if only keys are wanted, it gets their places in this list as its positions.
         names: list[bytes] | None = [] if request.keys_only and request.sort_target != SortTarget.VALUE else None
-        for number, keys in enumerate(self._keys(request, revision)):
+        candidates = None if cut_first else (yield from self._candidates(request, revision))
+        for number, keys in enumerate(candidates or self._keys(request, revision)):
             if number:
                 yield []
             found = self._found(keys, revision)
@@ -211,6 +219,8 @@ class RangeReader:
                 names += [key for key, _, _, _ in found]
             yield from self._add_runs(runs, request.sort_target, found, positions, passed, revision)
             passed += len(found)
+        if candidates is not None:
+            passed = count = yield from self._count(request, revision, list[bytes]())
         for positions in runs.merged():
             if not positions:
                 yield []
@@ -224,6 +234,33 @@ class RangeReader:
                         else batch
                     )
         return limit is not None and passed > limit, count
+
+    def _candidates(self, request: RangeRequest, revision: int) -> _Pauses[Iterator[list[bytes]] | None]:
+        """Return slices of a few keys that include the answer to a sorted range, or None if all must be read.
+
+        A queue asks for its oldest keys again and again. A scan would make it slower the more it is behind.
+        """
+        if request.sort_target != SortTarget.CREATE or not 0 < request.limit <= SEARCH_LIMIT_MAX or request.has_filter:
+            return None
+        index = self._index
+        if index.keys.count_blocks(*request.interval) < SEARCH_BLOCKS_MIN:
+            return None
+        search = Search(*request.interval, request.limit, revision, request.sort_order == SortOrder.DESCEND)
+        found = yield from self._paused(index.keys.search(search, index.create_revision), revision, list[bytes]())
+        return None if found is None else self._with_deleted(sorted(found), search)
+
+    def _with_deleted(self, found: list[bytes], search: Search) -> Iterator[list[bytes]]:
+        """Yield slices with `found`, and with the keys that the search missed because they were deleted since."""
+        start = search.start
+        while not self._index.has_same_keys(search.revision):
+            _, near, stop = self._index.near_changes(start, search.end, search.revision, RANGE_SLICE_KEYS)
+            if stop is None or stop == search.end:
+                found = sorted({*found, *near})
+                break
+            cut = bisect_left(found, stop)
+            yield sorted({*found[:cut], *near})
+            start, found = stop, found[cut:]
+        yield found
 
     def _add_runs(
         self, runs: Runs, target: int, found: list[Found], positions: list[Position], first: int, revision: int

@@ -4,29 +4,60 @@ A put adds a key to its block, and a range sorts the blocks that it reads. So ne
 is a dict used as a list, because the garbage collector skips a dict of bytes. With lists or tuples, a million keys
 would stop the event loop for 50 ms.
 
-Each block knows when its last key was added. So a read of the past skips the blocks that have not changed since.
+Each block has bounds for the revisions at which its keys were added. So a read of the past skips the blocks that have
+not changed since, and a search for the oldest keys skips those with newer ones. A search sorts a block by age, which
+puts and deletes keep. Groups of blocks have a summary, so that no read visits every block. Writes only drop summaries
+and leave bounds loose: the read that needs them pays.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from heapq import heapify, heappop, heappush
+from itertools import islice
+from typing import Any, Final, NamedTuple
 
+from coord.mvcc.slicing import Steps
 from coord.protocol.markers import MARKER
 
 BLOCK_KEYS_MAX: Final = 170
 """The most that fit into a dict of 256 slots."""
+GROUP_BLOCKS: Final = 128
+SPARE_BLOCKS: Final = 64
+"""How many blocks one step of a search may read in vain. They take about 3 ms."""
+_BLOCK_WORK: Final = 8
+"""What it costs to read a block, if it costs 1 to look at its first key."""
 _TILDE: Final = MARKER[0]
 """A search for one byte takes a fifth of the time of a search for several."""
 
 Block = dict[bytes, None]
 
 
+class Summary(NamedTuple):
+    """What the blocks from `begin` to before `stop` hold."""
+
+    begin: int
+    stop: int
+    size: int
+    added_from: int
+    added_at: int
+
+
+class Search(NamedTuple):
+    """Asks for the `limit` oldest or newest keys of `[start, end)` that were added up to `revision`."""
+
+    start: bytes
+    end: bytes | None
+    limit: int
+    revision: int
+    is_descending: bool
+
+
 class SortedKeys:
     """A sorted set of keys."""
 
-    __slots__ = ("_added_at", "_blocks", "_firsts", "_is_sorted", "markers")
+    __slots__ = ("_added_at", "_added_from", "_blocks", "_firsts", "_is_by_age", "_is_sorted", "_summaries", "markers")
 
     def __init__(self, markers: SortedKeys | None = None) -> None:
         self.markers = markers
@@ -35,22 +66,30 @@ class SortedKeys:
         """For each block, a bound that is at or below its keys, and above those of the block before."""
         self._blocks: list[Block] = [{}]
         self._is_sorted: list[bool] = [True]
+        self._is_by_age: list[bool] = [True]
+        """For each block, whether its keys are in the order in which they were added."""
         self._added_at: list[int] = [0]
-        """For each block, a revision after which it has got no key."""
+        """For each block, a revision after which none of its keys was added."""
+        self._added_from: list[int] = [0]
+        """For each block, a revision before which none of its keys was added."""
+        self._summaries: dict[int, Summary | None] = {}
+        """By the number of a group."""
 
     @classmethod
-    def of(cls, names: Sequence[bytes], added_at: Callable[[Block], int], *, with_markers: bool = False) -> SortedKeys:
-        """Return a set of these keys, which must be sorted and distinct. `added_at` returns a block's revision."""
+    def of(
+        cls, names: Sequence[bytes], bounds_of: Callable[[Block], tuple[int, int]], *, with_markers: bool = False
+    ) -> SortedKeys:
+        """Return a set of these keys, which must be sorted and distinct. `bounds_of` returns a block's revisions."""
         keys = cls()
         if with_markers:
-            keys.markers = cls.of([key for key in names if _TILDE in key and MARKER in key], added_at)
+            keys.markers = cls.of([key for key in names if _TILDE in key and MARKER in key], bounds_of)
         if names:
             # Leave free slots in each block, so that the next puts do not split all of them.
             starts = range(0, len(names), BLOCK_KEYS_MAX * 3 // 4)
             keys._firsts = [b"", *[names[start] for start in starts[1:]]]
             keys._blocks = [dict.fromkeys(names[start : start + starts.step]) for start in starts]
-            keys._is_sorted = [True] * len(starts)
-            keys._added_at = list(map(added_at, keys._blocks))
+            keys._is_sorted, keys._is_by_age = [True] * len(starts), [False] * len(starts)
+            keys._added_from, keys._added_at = map(list, zip(*map(bounds_of, keys._blocks), strict=True))
         return keys
 
     def __len__(self) -> int:
@@ -60,6 +99,7 @@ class SortedKeys:
         """Add a key. No earlier call had a higher revision."""
         number = bisect_right(self._firsts, key) - 1
         self._added_at[number] = revision
+        self._summaries[number // GROUP_BLOCKS] = None
         block = self._blocks[number]
         if block and next(reversed(block)) > key:
             self._is_sorted[number] = False
@@ -69,11 +109,18 @@ class SortedKeys:
         if _TILDE in key and self.markers is not None and MARKER in key:
             self.markers.add(key, revision)
 
+    def backdate(self, key: bytes, revision: int) -> None:
+        """Let a key that was just added count as added at an earlier revision."""
+        number = bisect_right(self._firsts, key) - 1
+        self._added_from[number] = min(self._added_from[number], revision)
+        self._is_by_age[number] = False
+
     def remove(self, key: bytes) -> None:
         """Remove a key that it has."""
         number = bisect_right(self._firsts, key) - 1
         block = self._blocks[number]
         del block[key]
+        self._summaries[number // GROUP_BLOCKS] = None
         if number and len(block) < BLOCK_KEYS_MAX // 8:
             self._join(number)
         if _TILDE in key and self.markers is not None and MARKER in key:
@@ -87,7 +134,13 @@ class SortedKeys:
         first, last, above = below[0], len(self._blocks), 0
         if end is not None:
             last, above = self._place(end)
-        return sum(map(len, self._blocks[first:last])) - below[1] + above
+        if last - first < GROUP_BLOCKS:
+            return sum(map(len, self._blocks[first:last])) - below[1] + above
+        return sum([group.size for group in self._groups(first, last)]) - below[1] + above
+
+    def count_blocks(self, start: bytes, end: bytes | None) -> int:
+        """Return about how many blocks `[start, end)` has. This is much cheaper than `count`."""
+        return (len(self._blocks) if end is None else bisect_left(self._firsts, end)) - bisect_left(self._firsts, start)
 
     def _place(self, key: bytes) -> tuple[int, int]:
         """Return the block of `key`, and how many of its keys are lower."""
@@ -101,7 +154,12 @@ class SortedKeys:
         """
         found: list[bytes] = []
         first = bisect_right(self._firsts, start) - 1
-        for number in range(first, len(self._blocks) if end is None else bisect_left(self._firsts, end)):
+        last = len(self._blocks) if end is None else bisect_left(self._firsts, end)
+        numbers: Iterable[int] = range(first, last)
+        if added_after >= 0 and last - first >= GROUP_BLOCKS:
+            changed = (group for group in self._groups(first, last) if group.added_at > added_after)
+            numbers = (number for group in changed for number in range(group.begin, group.stop))
+        for number in numbers:
             if self._added_at[number] <= added_after:
                 continue
             if len(found) >= count:
@@ -109,7 +167,7 @@ class SortedKeys:
             block = self._blocks[number]
             if not self._is_sorted[number]:
                 block = self._blocks[number] = dict.fromkeys(sorted(block))
-                self._is_sorted[number] = True
+                self._is_sorted[number], self._is_by_age[number] = True, False
             if number == first and block and next(reversed(block)) < start:
                 # Skip the block without reading its keys, which would cost cache misses.
                 continue
@@ -124,14 +182,89 @@ class SortedKeys:
         del found[count:]
         return found
 
+    def search(self, search: Search, revision_of: Callable[[bytes], int]) -> Steps[list[bytes] | None]:
+        """Return the keys that `search` asks for, as they are at the last step, or None if the bounds are of no help.
+
+        `revision_of` tells when a key was added. Among equals, the lower key comes first.
+        """
+        # Each step begins anew, because the blocks may have changed. It gains from the bounds that the last one left.
+        for _ in range(len(self._blocks)):
+            found, has_tightened = self._search(search, revision_of)
+            if found is not None or not has_tightened:
+                return found
+            yield
+        return None
+
+    def _search(self, search: Search, revision_of: Callable[[bytes], int]) -> tuple[list[bytes] | None, bool]:
+        """Read blocks, the best bound first, until no other one can have a better key."""
+        firsts, is_descending = self._firsts, search.is_descending
+        sign, best, bounds = (-1, max, self._added_at) if is_descending else (1, min, self._added_from)
+        last = len(firsts) if search.end is None else bisect_left(firsts, search.end)
+        # An item is a run of blocks that were not read, or with an empty run, a key.
+        heap = [
+            (-added_at if is_descending else added_from, firsts[begin], begin, stop)
+            for begin, stop, _, added_from, added_at in self._groups(bisect_right(firsts, search.start) - 1, last)
+        ]
+        heapify(heap)
+        found: list[bytes] = []
+        has_tightened, work_left = False, (2 * search.limit + SPARE_BLOCKS) * _BLOCK_WORK
+        while heap and len(found) < search.limit:
+            rank, key, begin, stop = heappop(heap)
+            if begin == stop:
+                found.append(key)
+                continue
+            if work_left <= 0:
+                return None, has_tightened
+            number = bounds.index(sign * rank, begin, stop)
+            work_left -= 1 if self._is_by_age[number] else _BLOCK_WORK
+            block = self._by_age(number, revision_of)
+            if block and (exact := revision_of(next(reversed(block) if is_descending else iter(block)))) != sign * rank:
+                bounds[number], has_tightened = exact, True
+                self._summaries[number // GROUP_BLOCKS] = None
+                runs = [(begin, stop)]
+            else:
+                work_left -= _BLOCK_WORK
+                for item in _best_of(block, search, search.limit - len(found), revision_of):
+                    heappush(heap, (*item, 0, 0))
+                runs = [(begin, number), (number + 1, stop)]
+            for low, high in runs:
+                if low < high:
+                    heappush(heap, (sign * best(bounds[low:high]), firsts[low], low, high))
+        return found, has_tightened
+
+    def _by_age(self, number: int, revision_of: Callable[[bytes], int]) -> Block:
+        if not self._is_by_age[number]:
+            self._blocks[number] = dict.fromkeys(sorted(self._blocks[number], key=revision_of))
+            self._is_by_age[number], self._is_sorted[number] = True, False
+        return self._blocks[number]
+
+    def _groups(self, first: int, last: int) -> Iterator[Summary]:
+        """Yield the summaries of the blocks from `first` to before `last`."""
+        while first < last:
+            group = first // GROUP_BLOCKS
+            stop = min((group + 1) * GROUP_BLOCKS, last)
+            summary = self._summaries.get(group)
+            if summary is None or summary.begin != first or summary.stop != stop:
+                size = sum(map(len, self._blocks[first:stop]))
+                bounds = min(self._added_from[first:stop]), max(self._added_at[first:stop])
+                summary = self._summaries[group] = Summary(first, stop, size, *bounds)
+            yield summary
+            first = stop
+
     def _split(self, number: int, added: bytes) -> None:
-        keys = sorted(self._blocks[number])
+        block = self._blocks[number]
         # If keys come in order, leave a full block behind. Otherwise, leave free slots in both halves.
-        cut = len(keys) - 1 if added == keys[-1] else len(keys) // 2
-        self._blocks[number : number + 1] = [dict.fromkeys(keys[:cut]), dict.fromkeys(keys[cut:])]
-        self._is_sorted[number : number + 1] = [True, True]
-        self._firsts.insert(number + 1, keys[cut])
-        self._added_at.insert(number, self._added_at[number])
+        sample = sorted(islice(block, 0, None, 4))
+        cut = added if added >= sample[-1] and added == max(block) else sample[len(sample) // 2]
+        # Both halves keep the order of the keys, so that a search finds the oldest one at once.
+        self._blocks[number : number + 1] = [
+            {key: None for key in block if key < cut},
+            {key: None for key in block if key >= cut},
+        ]
+        self._firsts.insert(number + 1, cut)
+        for column in self._columns():
+            column[number:number] = column[number : number + 1]
+        self._summaries = {}
 
     def _join(self, number: int) -> None:
         """Merge a small block into the one before it, if both fit."""
@@ -139,5 +272,26 @@ class SortedKeys:
         if not block or len(before) + len(block) <= BLOCK_KEYS_MAX // 2:
             before.update(block)
             self._is_sorted[number - 1] &= self._is_sorted[number]
+            self._is_by_age[number - 1] &= not block
             self._added_at[number - 1] = max(self._added_at[number - 1 : number + 1])
-            del self._blocks[number], self._is_sorted[number], self._firsts[number], self._added_at[number]
+            self._added_from[number - 1] = min(self._added_from[number - 1 : number + 1])
+            del self._blocks[number], self._firsts[number]
+            for column in self._columns():
+                del column[number]
+            self._summaries = {}
+
+    def _columns(self) -> tuple[list[Any], ...]:
+        return self._is_sorted, self._is_by_age, self._added_from, self._added_at
+
+
+def _best_of(block: Block, search: Search, count: int, revision_of: Callable[[bytes], int]) -> list[tuple[int, bytes]]:
+    """Return `(rank, key)` of the best `count` keys in a block that is in the order of age, and of their equals."""
+    start, end, _, revision, is_descending = search
+    found: list[tuple[int, bytes]] = []
+    for key in reversed(block) if is_descending else block:
+        if start <= key and (end is None or key < end) and (added := revision_of(key)) <= revision:
+            rank = -added if is_descending else added
+            if len(found) >= count and rank != found[-1][0]:
+                break
+            found.append((rank, key))
+    return found
