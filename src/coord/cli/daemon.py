@@ -61,12 +61,13 @@ def connected(settings: Settings, *, waits: bool) -> AbstractAsyncContextManager
     return connect()
 
 
-def run_until_signal(work: Callable[[], Awaitable[None]]) -> bool:
-    """Run `work`. Return True if it has finished, and False after Ctrl-C or SIGTERM."""
+def run_until_signal(work: Callable[[], Awaitable[None]], on_hangup: Callable[[], None] | None = None) -> bool:
+    """Run `work`. Return True if it has finished, and False after Ctrl-C or SIGTERM. SIGHUP calls `on_hangup`."""
 
     async def cancel_at_signal(scope: trio.CancelScope) -> None:
-        with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
-            await anext(signals)
+        with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *[signal.SIGHUP] * bool(on_hangup)) as signals:
+            while await anext(signals) == signal.SIGHUP and on_hangup:
+                on_hangup()
             scope.cancel()
 
     async def main() -> bool:

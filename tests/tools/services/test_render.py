@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
+import struct
 import sys
 from pathlib import Path
 
@@ -54,6 +56,10 @@ def test_the_file_is_replaced_and_the_command_runs_only_after_a_change(render):
     [
         ("\n{% for %}", [], "template:2: "),
         ("\n{{ key('x') }}", [], "template:2: the key 'x' does not exist"),
+        ("{{ [key('x')] }}", [], "the key 'x' does not exist"),
+        ("{{ {'a': key('x')} | tojson }}", [], "the key 'x' does not exist"),
+        ("\n{{ keys('app/').items }}", [], "template:2: 'dict object' has no attribute 'items'"),
+        ("new", ["--min-interval=-1s"], "--min-interval takes 0s or more"),
         ("{{ typo }}", [], "'typo' is undefined"),
         ("{{ key.__globals__ }}", [], "unsafe"),
         ("{% include 'file' %}", [], "no loader"),
@@ -64,9 +70,111 @@ def test_the_file_is_replaced_and_the_command_runs_only_after_a_change(render):
 )
 def test_a_failure_gets_one_sentence_and_changes_nothing(render, template, flags, why):
     status, said, content = render(template, *flags, "--", "touch", "ran")
-    assert (status, said.count("\n"), content) == (1, 1, "old")
+    assert (status, said.count("\n"), content) == (128 if "takes" in why else 1, 1, "old")
     assert why in said
     assert {path.name for path in Path().iterdir()} == {"file", "template"}
+
+
+@pytest.mark.parametrize(
+    ("expression", "text"),
+    [
+        ("key('x') | default('80')", "80"),
+        ("key('app/a') | default('80')", "1"),
+        ("key('x') is defined", "False"),
+        ("keys('app/').items", "7"),
+        ("keys('app/').values | default('none')", "none"),
+        ("keys('app/').items() | list | last | join('=')", "items=7"),
+        ("keys('app/').items.zfill(2)", "07"),
+        ("service('web') | sort(reverse=true) | unique | join(' ')", "h:2 h:1"),
+        ("service('web') | sort(attribute='metadata.keys') | join(' ')", "h:2 h:1"),
+        ("service('web') | map(attribute='port') | tojson", "[1, 2]"),
+        ("service('web')[:1] | tojson", '[{"address": "h:1", "host": "h", "metadata": {"keys": -1}, "port": 1}]'),
+    ],
+)
+def test_filters_work_on_keys_and_instances(client, render, expression, text):
+    client.put("app/items", b"7")
+    for lease in (1, 2):
+        client.lease_grant(600, lease=lease)
+        document = {"address": f"h:{lease}", "metadata": {"keys": -lease}}
+        client.put(f"web/instance/{lease}", json.dumps(document).encode(), lease=lease)
+    assert render("{{ " + expression + " }}")[::2] == (0, text)
+
+
+@pytest.mark.parametrize("ending", ["\n", "\r\n"])
+def test_line_endings_stay_and_a_byte_order_mark_is_dropped(tmp_path, ending):
+    (tmp_path / "template").write_bytes(f"\ufeffa{ending}{{{{ 1 }}}}{ending}".encode())
+    assert Template(tmp_path / "template", print).render(None) == f"a{ending}1{ending}".encode()
+
+
+def test_a_command_that_is_due_runs_at_the_next_start_and_then_no_more(render):
+    command = "--", "sh", "-c", "test -e mended && cat file >>runs"
+    assert render("new", *command)[::2] == (1, "new")
+    Path("mended").touch()
+    assert [render("new", *command)[0] for _ in range(2)] == [0, 0]
+    assert Path("runs").read_text() == "new"
+    assert {path.name for path in Path().iterdir()} == {"file", "template", "mended", "runs"}
+
+
+if sys.platform == "linux":
+    # The owner may write, user 33 may read, and the group may not.
+    ENTRIES = (1, 6, -1), (2, 4, 33), (4, 0, -1), (16, 4, -1), (32, 0, -1)
+    ACL = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in ENTRIES)
+
+    def test_a_file_keeps_its_acl_and_gains_none_from_its_directory(render):
+        os.setxattr(".", "system.posix_acl_default", ACL)
+        assert render("first")[0] == 0
+        assert "system.posix_acl_access" not in os.listxattr("file")
+        os.removexattr(".", "system.posix_acl_default")
+        attributes = {"system.posix_acl_access": ACL, "user.note": b"kept"}
+        for name, value in attributes.items():
+            os.setxattr("file", name, value)
+        assert render("second")[::2] == (0, "second")
+        assert {name: os.getxattr("file", name) for name in attributes} == attributes
+
+
+@pytest.mark.coord_cluster(size=1)
+async def test_reloads_keep_their_least_interval_and_the_last_change_is_not_lost(coord_cluster, tmp_path, monkeypatch):
+    runs = []
+
+    # A thread or a process would let virtual time run ahead.
+    async def render(reads, template):
+        return (await reads._read(b"a", False))[0].value
+
+    async def run(target, words, path, subject):
+        runs.append((trio.current_time(), path.read_text()))
+
+    monkeypatch.setattr(renderer.Reads, "render", render)
+    monkeypatch.setattr(Target, "_run", run)
+    (tmp_path / "template").touch()
+    template, target = Template(tmp_path / "template", print), Target(tmp_path / "file", "", ["reload"], 60, print)
+    async with coord_cluster.client() as client, trio.open_nursery() as nursery:
+        await client.put("a", b"first")
+        nursery.start_soon(renderer.keep_rendering, client, template, target, 10, print)
+        for value in (*range(15), "last"):
+            await trio.sleep(1)
+            await client.put("a", str(value).encode())
+        await trio.sleep(60)
+        await client.put("a", b"after a rest")
+        await trio.sleep(1)
+        nursery.cancel_scope.cancel()
+    times, contents = zip(*runs, strict=True)
+    assert (contents[0], *contents[2:]) == ("first", "last", "after a rest")
+    assert all(10 <= times[place + 1] - times[place] < 11 for place in (0, 1))
+
+
+def test_a_template_is_read_again_and_a_broken_one_leaves_the_last(tmp_path):
+    path, said = tmp_path / "template", []
+    path.write_text("first")
+    template = Template(path, said.append)
+    reloaded = template.reloaded
+    for damage in (lambda: path.write_text("{% for %}"), path.unlink):
+        damage()
+        template.reload()
+        assert said.pop().startswith(f"Warning: the last template stays: {path}")
+        assert (template.render(None), reloaded.is_set()) == (b"first", False)
+    path.write_text("second")
+    template.reload()
+    assert (template.render(None), reloaded.is_set(), template.reloaded.is_set()) == (b"second", True, False)
 
 
 def test_a_dial_timeout_ends_a_single_rendering(tmp_path):
@@ -111,7 +219,7 @@ def test_a_failed_template_and_a_failed_command_are_tried_again(client, coord_en
 
     async def main():
         async with coord.connect(coord_endpoints, timeout=60) as other, trio.open_nursery() as nursery:
-            nursery.start_soon(renderer.keep_rendering, other, template, target, said.send_nowait)
+            nursery.start_soon(renderer.keep_rendering, other, template, target, 0, said.send_nowait)
             assert "does not exist" in await lines.receive()
             client.put("late", b"new")
             assert "the command has failed" in await lines.receive()

@@ -26,6 +26,8 @@ def _render(line: Parsed, settings: Settings) -> None:
     check, timeout_s = line.text("check"), line.seconds("exec-timeout")
     if timeout_s <= 0:
         raise bad_arguments("--exec-timeout takes more than 0s")
+    if (interval_s := line.seconds("min-interval")) < 0:
+        raise bad_arguments("--min-interval takes 0s or more")
     require("jinja2", "jinja2")
     from coord.tools.services.renderer import keep_rendering, render_once
     from coord.tools.services.template import Template
@@ -47,9 +49,9 @@ def _render(line: Parsed, settings: Settings) -> None:
             if line.on("once"):
                 await render_once(client, template, target)
             else:
-                await keep_rendering(client, template, target, report)
+                await keep_rendering(client, template, target, interval_s, report)
 
-    if not run_until_signal(work) and line.on("once"):
+    if not run_until_signal(work, None if line.on("once") else template.reload) and line.on("once"):
         raise interrupted_waiting()
 
 
@@ -67,7 +69,8 @@ render = Command(
       service("api")                           the instances, each with address, host, port and metadata
 
     The file is replaced atomically. It stays as it is if the template or the check fails, and during an outage of the
-    cluster. This needs the library Jinja2.
+    cluster. A command that is still due runs at the next start. SIGHUP reads the template again.
+    This needs the library Jinja2.
     """,
     examples="""
     coord render nginx.conf.j2 /etc/nginx/nginx.conf --check 'nginx -t -c {}' -- nginx -s reload
@@ -77,5 +80,6 @@ render = Command(
         Flag("once", "Render one time, and exit."),
         Flag("check", "A shell command that must accept the new file. {} is its path.", "", text_value, "COMMAND"),
         Flag("exec-timeout", "Kill the check or the command after this time.", 30.0, duration_value, "DURATION"),
+        Flag("min-interval", "The least time between two reloads.", 0.0, duration_value, "DURATION"),
     ),
 )

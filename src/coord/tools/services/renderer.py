@@ -41,8 +41,8 @@ class Reads:
 
         return await trio.to_thread.run_sync(template.render, read, abandon_on_cancel=True)
 
-    async def changed(self, cluster: Status) -> None:
-        """Return once anything that was read may have changed."""
+    async def changed(self, reloaded: trio.Event, cluster: Status) -> None:
+        """Return once anything that was read may have changed, or the template is `reloaded`."""
 
         async def follow(key: bytes, is_prefix: bool) -> None:
             try:
@@ -57,7 +57,8 @@ class Reads:
         async with trio.open_nursery() as nursery:
             for key, is_prefix in self.found:
                 nursery.start_soon(follow, key, is_prefix)
-            await trio.sleep_forever()
+            await reloaded.wait()
+            nursery.cancel_scope.cancel()
 
     async def _read(self, key: bytes, is_prefix: bool) -> Sequence[KeyValue]:
         if (key, is_prefix) not in self.found:
@@ -74,12 +75,17 @@ async def render_once(client: Client, template: Template, target: Target) -> Non
     await target.update(await Reads(client).render(template))
 
 
-async def keep_rendering(client: Client, template: Template, target: Target, report: Callable[[str], None]) -> None:
-    """Keep the file up to date until cancelled. Raises only at the start, for what no change of a key can mend."""
+async def keep_rendering(
+    client: Client, template: Template, target: Target, interval_s: float, report: Callable[[str], None]
+) -> None:
+    """Keep the file up to date until cancelled. Raises only at the start, for what no change of a key can mend.
+
+    After the file has changed or the command has run, neither happens again for `interval_s`.
+    """
     cluster, file = Status(report, REACHABLE), Status(report, "the file is up to date again")
     has_begun = False
     while True:
-        reads, retry_s = Reads(client), math.inf
+        reads, reloaded, retry_s = Reads(client), template.reloaded, math.inf
         try:
             await target.update(await reads.render(template))
             file.set("")
@@ -96,5 +102,5 @@ async def keep_rendering(client: Client, template: Template, target: Target, rep
             retry_s = RETRY_S
         has_begun = True
         with trio.move_on_after(retry_s):
-            await reads.changed(cluster)
-        await trio.sleep(SETTLE_S)
+            await reads.changed(reloaded, cluster)
+        await trio.sleep_until(max(trio.current_time() + SETTLE_S, target.changed_at + interval_s))

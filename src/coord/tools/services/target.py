@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
+import errno
+import math
 import os
 import secrets
 import shlex
 import signal
 import stat
+import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import trio
 from attrs import define, field
 
+from coord.atomic_file import write_atomically
 from coord.tools.errors import CommandError
 from coord.tools.guardian.launcher import CommandExit
 from coord.tools.guardian.process import kill
 
 FILE_VARIABLE: Final = "COORD_RENDER_FILE"
+_ACL: Final = "system.posix_acl_access"
+_OF_CONTENT: Final = ("security.ima", "security.evm")
+"""These extended attributes are checksums."""
 
 
 @define
@@ -30,31 +38,45 @@ class Target:
     _command: Sequence[str]
     _timeout_s: float
     _report: Callable[[str], None]
-    _is_command_due: bool = field(default=False, init=False)
+    changed_at: float = field(default=-math.inf, init=False)
+    """When the file was last replaced, or the command last ended."""
+
+    @property
+    def _due(self) -> Path:
+        """This file exists while the command is due. Without it, a new start would find nothing to do."""
+        return self._path.with_name(f".{self._path.name}.due")
 
     async def update(self, content: bytes) -> None:
         """Replace the file if it differs, and run the command until it has succeeded once. Raises `CommandError`."""
         try:
             if not self._path.exists() or self._path.read_bytes() != content:
                 await self._replace(content)
-                self._is_command_due = bool(self._command)
+                self.changed_at = trio.current_time()
                 self._report(f"wrote {self._path}")
+            if self._command and self._due.exists():
+                await self._run_command()
+                self._due.unlink(missing_ok=True)
         except OSError as error:
             raise CommandError(f"cannot write {self._path}: {error.strerror}") from error
-        if self._is_command_due:
-            # The next start would find the file current, and never run the command.
+
+    async def _run_command(self) -> None:
+        try:
+            # A restart that is killed halfway would leave the server down.
             with trio.CancelScope(shield=True):
                 await self._run(self._command, self._path, f"{self._path} is written, but the command")
-            self._is_command_due = False
+        finally:
+            self.changed_at = trio.current_time()
 
     async def _replace(self, content: bytes) -> None:
         # A pattern such as conf.d/* matches no hidden file. Some checks go by the extension.
         part = self._path.with_name(f".{secrets.token_hex(4)}.{self._path.name}")
         try:
-            _write(part, content, self._path.stat() if self._path.exists() else None)
+            _write(part, content, self._path if self._path.exists() else None)
             if self._check:
                 words = ["/bin/sh", "-c", self._check.replace("{}", shlex.quote(str(part)))]
                 await self._run(words, part, f"{self._path} is not changed, because the check")
+            if self._command and not self._due.exists():
+                write_atomically(self._due, "", 0o644)
             part.replace(self._path)
         finally:
             part.unlink(missing_ok=True)
@@ -78,12 +100,34 @@ async def _kill_group(process: trio.Process) -> None:
     kill(-process.pid, signal.SIGKILL)
 
 
-def _write(path: Path, content: bytes, old: os.stat_result | None) -> None:
-    """Create a file with the owner and the mode of the old one, or else by the umask."""
+def _write(path: Path, content: bytes, old: Path | None) -> None:
+    """Create a file with the owner, the mode and the ACL of the old one, or else by the umask."""
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666 if old is None else 0o600), "wb") as file:
         if old is not None:
-            os.fchown(file.fileno(), old.st_uid, old.st_gid)
-            os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
+            status = old.stat()
+            os.fchown(file.fileno(), status.st_uid, status.st_gid)
+            # The ACL comes first. Without it, the mode would give its mask to the file's group.
+            _copy_attributes(old, file.fileno())
+            os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
         file.write(content)
         file.flush()
         os.fsync(file.fileno())
+
+
+def _copy_attributes(old: Path, new: int) -> None:
+    """Copy the extended attributes, such as the ACL and SELinux's label. Only the loss of an ACL is an error."""
+    if sys.platform == "linux":
+        try:
+            names = os.listxattr(old)
+        except OSError as error:
+            if error.errno == errno.ENOTSUP:
+                return
+            raise
+        if _ACL in os.listxattr(new):
+            os.removexattr(new, _ACL)  # the directory's default would let more users read
+        for name in names:
+            if name.startswith("system."):
+                os.setxattr(new, name, os.getxattr(old, name))
+            elif name not in _OF_CONTENT:
+                with suppress(OSError):
+                    os.setxattr(new, name, os.getxattr(old, name))

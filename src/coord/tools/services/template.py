@@ -11,14 +11,17 @@ from random import Random
 from traceback import walk_tb
 from typing import Any, Final
 
-from attrs import frozen
-from jinja2 import StrictUndefined, TemplateSyntaxError
+import jinja2
+import trio
+from attrs import asdict, field, frozen
+from jinja2 import StrictUndefined, TemplateSyntaxError, nodes
 from jinja2.sandbox import SandboxedEnvironment
+from jinja2.visitor import NodeTransformer
 
 from coord.client.recipes.discovery.state import ServiceView
 from coord.errors import CoordError
 from coord.limits import MIB
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, file_errors
 from coord.tools.services.addresses import split_address
 from coord.tools.services.status import Status
 from coord.types import KeyValue
@@ -33,17 +36,52 @@ _PLAIN_ADDRESS: Final = re.compile(r"[\w.:/\[\]@%+=?~-]+")
 _REQUIRED: Final = object()
 
 
-@frozen
+@frozen(order=True)
 class Upstream:
-    """An instance, as a template sees it."""
+    """An instance, as a template sees it. Instances are ordered by their addresses."""
 
     address: str
     host: str
     port: int
-    metadata: dict[str, Any]
+    metadata: dict[str, Any] = field(hash=False, order=False)
 
     def __str__(self) -> str:
         return self.address
+
+
+class _Undefined(StrictUndefined):
+    """Also fails inside a list or a dictionary that is printed."""
+
+    __repr__ = StrictUndefined._fail_with_undefined_error
+
+
+class _Sandbox(SandboxedEnvironment):
+    """Takes `a.items` and `a["items"]` as a dictionary's key, and only `a.items()` as its method."""
+
+    def getitem(self, obj: Any, argument: Any) -> Any:
+        if isinstance(obj, dict) and isinstance(argument, str) and argument not in obj:
+            return self.undefined(obj=obj, name=argument)
+        return super().getitem(obj, argument)
+
+
+class _AttributesAsItems(NodeTransformer):
+    """Turns `a.b` into `a["b"]`, unless it is called."""
+
+    def get_visitor(self, node: nodes.Node) -> Any:
+        return self._call if isinstance(node, nodes.Call) else self._other
+
+    def _call(self, node: nodes.Call) -> nodes.Node:
+        called = node.node
+        self.generic_visit(node)
+        if isinstance(called, nodes.Getattr):
+            node.node = called
+        return node
+
+    def _other(self, node: nodes.Node) -> nodes.Node:
+        self.generic_visit(node)
+        if isinstance(node, nodes.Getattr):
+            return nodes.Getitem(node.node, nodes.Const(node.attr), node.ctx, lineno=node.lineno)
+        return node
 
 
 class Template:
@@ -51,18 +89,23 @@ class Template:
 
     def __init__(self, path: Path, report: Callable[[str], None]) -> None:
         self._path = path
+        self._report = report
         self._addresses = Status(report, "no instance is left out any more")
-        with path.open("rb") as file:
-            source = file.read(TEMPLATE_BYTES_MAX + 1)
-        if len(source) > TEMPLATE_BYTES_MAX:
-            raise CommandError(f"{path}: a template has at most {TEMPLATE_BYTES_MAX // MIB} MiB")
-        sandbox = SandboxedEnvironment(undefined=StrictUndefined, keep_trailing_newline=True)
+        self._template = _load(path)
+        self.reloaded = trio.Event()
+        """Is set, and replaced, when the file has been read again."""
+
+    def reload(self) -> None:
+        """Read the file again. If that fails, the last template stays."""
         try:
-            self._template = sandbox.from_string(source.decode())
-        except TemplateSyntaxError as error:
-            raise CommandError(f"{path}:{error.lineno}: {error.message}") from error
-        except (ValueError, RecursionError, SyntaxError) as error:
-            raise CommandError(f"{path} is no valid template: {error}") from error
+            with file_errors():
+                self._template = _load(self._path)
+        except CommandError as error:
+            self._report(f"Warning: the last template stays: {error.text}")
+        else:
+            self._report(f"read {self._path} again")
+            self.reloaded.set()
+            self.reloaded = trio.Event()
 
     def render(self, read: Read) -> bytes:
         """Return the content of the file. Raises `CommandError`, and the errors of the cluster."""
@@ -88,13 +131,36 @@ class Template:
         return bytes(output)
 
 
+def _load(path: Path) -> jinja2.Template:
+    with path.open("rb") as file:
+        source = file.read(TEMPLATE_BYTES_MAX + 1)
+    if len(source) > TEMPLATE_BYTES_MAX:
+        raise CommandError(f"{path}: a template has at most {TEMPLATE_BYTES_MAX // MIB} MiB")
+    # Jinja2 gives all lines the same ending.
+    is_crlf = 2 * source.count(b"\r\n") > source.count(b"\n")
+    sandbox = _Sandbox(undefined=_Undefined, keep_trailing_newline=True, newline_sequence="\r\n" if is_crlf else "\n")
+    sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
+    try:
+        tree = _AttributesAsItems().visit(sandbox.parse(source.decode("utf-8-sig")))
+        return sandbox.from_string(tree.set_environment(sandbox))
+    except TemplateSyntaxError as error:
+        raise CommandError(f"{path}:{error.lineno}: {error.message}") from error
+    except (ValueError, RecursionError, SyntaxError) as error:
+        raise CommandError(f"{path} is no valid template: {error}") from error
+
+
+def _for_json(value: Any) -> object:
+    """Convert an instance, or what filters such as `map` return. An undefined value raises its own error."""
+    return asdict(value) if isinstance(value, Upstream) else list(value)
+
+
 def _key(read: Read, name: str, default: object) -> object:
     if not name:
         raise ValueError("key() needs the name of a key")
     if found := read(_encode(name), False):
         return _decode(found[0].value)
     if default is _REQUIRED:
-        raise LookupError(f"the key {name!r} does not exist: put it, or give key() a default")
+        return _Undefined(f"the key {name!r} does not exist: put it, or give key() a default")
     return default
 
 
