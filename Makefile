@@ -152,6 +152,10 @@ conformance: $(VENV)/.dev ## compare with etcd 3.7 and with the installed etcd a
 	cd bench && $(abspath $(BIN))/python -c 'import sides; sides.build_etcd()'
 	$(BIN)/python -m pytest -q --stage=$@
 
+.PHONY: dns
+dns: $(VENV)/.dev ## test `coord dns` behind dnsmasq, unbound and HAProxy, with the manual's configurations (a minute)
+	$(BIN)/python -m pytest -q --stage=$@ </dev/null
+
 clients: $(VENV)/.dev ## run other clients of etcd, unchanged, through failovers; ARGS="node java"
 	@$(BIN)/python -m tests.clients.run $(ARGS)
 

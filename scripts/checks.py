@@ -29,6 +29,7 @@ STAGES: Final = {
         *("ip", "mount", "nsenter", "pgrep", "unshare"),
     ),
     "conformance": ("ps", "etcd", "etcdctl", "go", "systemd-analyze"),
+    "dns": ("ps", "dnsmasq", "haproxy", "unbound"),
     "torture": ("ps", "strace"),
     "model": (),
     "mutants": (),

@@ -24,7 +24,7 @@ collect_ignore = ["ui"]
 LIMIT_S = 600.0
 """Ten times the longest test on an idle machine, because the machine may be busy."""
 LONG_LIMIT_S = 7200.0
-LONG_RUNS = ("sim", "torture", "conformance")
+LONG_RUNS = ("sim", "torture", "conformance", "dns")
 COLLECTING_LIMIT_S = 600.0
 ENDING_LIMIT_S = 60.0
 

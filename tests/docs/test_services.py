@@ -43,7 +43,7 @@ def test_nginx_and_dig_follow_a_service_through_an_outage(tmp_path):
     assert all(which(name, path=PATH) for name in ("nginx", "dig")), "apt-get install nginx bind9-dnsutils"
     ports = {port: free_port() for port in ("8001", "8080", "8600")}
     page = re.sub("|".join(ports), lambda found: str(ports[found[0]]), (ROOT / "docs/services.md").read_text())
-    register, template, steps, serve_dns, dig, _ = re.findall(r"```\w+\n(.*?)\n```", page, re.DOTALL)
+    register, template, steps, serve_dns, dig, *_ = re.findall(r"```\w+\n(.*?)\n```", page, re.DOTALL)
     once, nginx, follow = steps.splitlines()
     # Only root may write where Debian's nginx keeps these.
     own = "".join(f"{kind}_temp_path temp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
@@ -86,6 +86,12 @@ def test_nginx_and_dig_follow_a_service_through_an_outage(tmp_path):
         wait(lambda: run(dig) == record)
         listed = json.loads(runners.run_here(["services", "-w", "json"], options["env"])[1])
         assert [(one["name"], one["count"]) for one in listed["services"]] == [("web", 1)]
+
+        with (tmp_path / "nginx.conf.j2").open("a") as file:
+            file.write("\n# edited\n")
+        for daemon in (daemons[0], daemons[2]):
+            daemon.send_signal(signal.SIGHUP)
+        wait(lambda: "# edited" in (tmp_path / "nginx.conf").read_text())
 
         log.write_text("")
         node.kill()

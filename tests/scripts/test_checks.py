@@ -20,7 +20,7 @@ import pytest
 
 @pytest.mark.parametrize("markers", [
     pytest.param(0, id=names or "none", marks=[getattr(pytest.mark, name) for name in names.split("+") if name])
-    for names in ("", "slow", "slow+nightly", "slow+nightly+sim", "slow+conformance", "torture")
+    for names in ("", "slow", "slow+nightly", "slow+nightly+sim", "slow+conformance", "torture", "dns")
 ])
 def test(markers):
     pass
@@ -173,6 +173,7 @@ def test_each_test_is_in_exactly_one_stage(pytester):
         "test-nightly": [("parts", "slow+nightly"), ("processes", "slow+nightly")],
         "sim": [("parts", "slow+nightly+sim"), ("processes", "slow+nightly+sim")],
         "conformance": [("parts", "slow+conformance"), ("processes", "slow+conformance")],
+        "dns": [("parts", "dns"), ("processes", "dns")],
         "torture": [("parts", "torture"), ("processes", "torture")],
     }
 

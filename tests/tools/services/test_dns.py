@@ -2,32 +2,56 @@
 
 from __future__ import annotations
 
+import json
 import random
+import socket
+import sys
+from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 import trio
-from dns import flags, message, rcode
+from dns import asyncquery, flags, message, rcode
 
-from coord.client.recipes.discovery.instances import Instance
-from coord.tools.services import catalog
-from coord.tools.services.dns_zone import respond
+from bench.launcher import free_port
+from coord.tools.services import catalog, dns_server, hosts, parents
+from coord.tools.services.dns_records import place_of, service_records
+from coord.tools.services.dns_zone import Zone
+from tests.cli.runners import clean_environ, run_here
 
+BIG = [f"10.0.{number // 250}.{number % 250}:80" for number in range(600)]
 SERVICES = {
     b"api": ["10.0.0.1:80", "10.0.0.1:81", "[fe80::1%eth0]:82", "10.0.0.2", "a;b:1", "a:99999"],
     b"db": ["https://db.example/path"],
-    b"Big": [f"10.0.0.{number}:80" for number in range(100)],
+    b"slow": ["slow.example:1"],
+    b"mixed": ["slow.example:1", "10.0.0.1"],
+    b"big": BIG,
+    b"more": ["10.9.9.9:80", *reversed(BIG)],
+    b"forty": BIG[:40],
 }
 V6 = "fe800000000000000000000000000001.addr.coord."
+OWN_IP = bytes([127, 0, 0, 5])
 
 
-async def lookup(name):
-    if name == b"secret":
-        raise PermissionError
-    return None if name == b"unread" else list(map(Instance, SERVICES.get(name, ())))
+def zone_of(ttl_s=0, udp_bytes_max=8192):
+    async def lookup(name):
+        if name.lower() not in SERVICES:
+            return rcode.NXDOMAIN
+        places = list(filter(None, map(place_of, SERVICES[name.lower()])))
+        return service_records(places, {"db.example": [bytes([10, 0, 0, 9])]}, ttl_s)
+
+    return Zone(lookup, ttl_s, udp_bytes_max)
 
 
-async def ask(name, kind="A", source=lookup, is_tcp=False):
-    return message.from_wire(await respond(message.make_query(name, kind).to_wire(), source, is_tcp=is_tcp))
+ZONE = zone_of()
+
+
+def respond(wire, zone=ZONE, is_tcp=False):
+    return trio.run(partial(zone.respond, wire, OWN_IP, is_tcp=is_tcp))
+
+
+def ask(name, kind="A", zone=ZONE, payload=None, is_tcp=False):
+    return message.from_wire(respond(message.make_query(name, kind, payload=payload).to_wire(), zone, is_tcp))
 
 
 def summary(response):
@@ -39,80 +63,269 @@ def summary(response):
     [
         ("aPi.Service.COORD A", ["10.0.0.1", "10.0.0.2"]),
         ("api.service.coord AAAA", ["fe80::1"]),
+        ("api.service.coord ANY", ["10.0.0.1", "10.0.0.2", "fe80::1"]),
         ("api.service.coord SRV", ["1 1 80 0a000001.addr.coord.", "1 1 81 0a000001.addr.coord.", f"1 1 82 {V6}"]),
         (f"{V6} AAAA", ["fe80::1"]),
-        ("db.service.coord A", ["db.example."]),
+        ("db.service.coord A", ["10.0.0.9"]),
+        ("db.service.coord CNAME", "NOERROR"),
         ("_db._tcp.service.coord SRV", ["1 1 443 db.example."]),
         ("_http._tcp.db.service.coord SRV", ["1 1 443 db.example."]),
+        ("slow.service.coord A", "SERVFAIL"),
+        ("slow.service.coord MX", "NOERROR"),
+        ("slow.service.coord SRV", ["1 1 1 slow.example."]),
+        ("mixed.service.coord AAAA", "NOERROR"),
         ("api.service.coord MX", "NOERROR"),
         ("service.coord A", "NOERROR"),
+        ("coord NS", ["ns.coord."]),
+        ("coord SOA", ["ns.coord. hostmaster.coord. 1 3600 600 86400 0"]),
+        ("ns.coord A", ["127.0.0.5"]),
         ("none.service.coord A", "NXDOMAIN"),
         ("xyz.addr.coord A", "NXDOMAIN"),
-        ("unread.service.coord A", "SERVFAIL"),
-        ("secret.service.coord A", "REFUSED"),
         ("db.example A", "REFUSED"),
         ("coord AXFR", "REFUSED"),
     ],
 )
-def test_answers(query, answer):
-    assert summary(trio.run(ask, *query.split())) == answer
+@pytest.mark.parametrize("payload", [None, 1232])
+def test_answers(query, answer, payload):
+    response = ask(*query.split(), payload=payload)
+    assert summary(response) == answer
+    assert response.flags & (flags.AA | flags.TC) == (0 if answer in ("SERVFAIL", "REFUSED") else flags.AA)
+    assert bool(response.authority) == (answer in ("NOERROR", "NXDOMAIN"))
+    assert response.edns == (0 if payload else -1)
+
+
+def test_srv_records_come_with_each_address_once_and_all_have_the_ttl():
+    zone = zone_of(ttl_s=7)
+    for name, additional in [
+        ("api", ["0a000001.addr.coord. 7 IN A 10.0.0.1", f"{V6} 7 IN AAAA fe80::1"]),
+        ("db", ["db.example. 7 IN A 10.0.0.9"]),
+    ]:
+        response = ask(f"{name}.service.coord", "SRV", zone)
+        assert sorted(map(str, response.additional)) == additional
+        assert int.from_bytes(response.wire[10:12]) == len(additional)
+        assert response.answer[0].ttl == 7
+    (soa,) = (ask("none.service.coord", "A", zone)).authority
+    assert (str(soa.name), soa.ttl, soa[0].minimum) == ("coord.", 7, 7)
 
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
-def test_a_large_answer_is_truncated_by_udp_and_whole_by_tcp(kind):
-    part = trio.run(ask, "Big.service.coord", kind)
-    assert part.flags & flags.TC
-    assert part.answer
-    assert len(summary(trio.run(ask, "Big.service.coord", kind, lookup, True))) == 100
+@pytest.mark.parametrize(
+    ("payload", "setting", "size"), [(None, 8192, 512), (100, 8192, 512), (4096, 8192, 4096), (4096, 1232, 1232)]
+)
+def test_a_cut_answer_fills_the_size_of_the_client_within_the_setting(kind, payload, setting, size):
+    response = ask("big.service.coord", kind, zone_of(udp_bytes_max=setting), payload)
+    assert response.flags & flags.TC
+    assert size - (16 if kind == "A" else 39) < len(response.wire) <= size
+
+
+@pytest.mark.parametrize("kind", ["A", "SRV"])
+def test_a_cut_answer_has_a_stable_set_in_random_order_and_tcp_has_all(kind):
+    first, second, grown = [ask(f"{name}.service.coord", kind) for name in ("big", "big", "more")]
+    assert summary(first) == summary(second)
+    assert list(first.answer[0]) != list(second.answer[0])
+    assert len(set(summary(first)) - set(summary(grown))) <= 1
+    assert len(summary(ask("big.service.coord", kind, is_tcp=True))) == len(BIG)
+
+
+def test_addresses_that_do_not_fit_cut_no_answer():
+    response = ask("forty.service.coord", "SRV", payload=2000)
+    assert (len(summary(response)), response.flags & flags.TC) == (40, 0)
+    assert 0 < len(response.additional) < 40
+    assert len(response.wire) <= 2000
 
 
 def test_a_damaged_query_raises_nothing_and_a_response_gets_no_response():
+    chance, query = random.Random(0), message.make_query("db.service.coord", "SRV", use_edns=0, id=1).to_wire()
+
     async def main():
-        chance, query = random.Random(0), message.make_query("db.service.coord", "SRV", use_edns=0, id=1).to_wire()
         for place in list(range(len(query))) * 8:
             for damaged in (query[:place], query[:place] + chance.randbytes(1) + query[place + 1 :]):
-                assert await respond(await respond(damaged, lookup, is_tcp=False), lookup, is_tcp=False) == b""
+                response = await ZONE.respond(damaged, OWN_IP, is_tcp=False)
+                assert await ZONE.respond(response, OWN_IP, is_tcp=False) == b""
 
     trio.run(main)
 
 
-async def register(client):
-    await client.lease_grant(600, lease=7)
-    await client.put("api/instance/7", b'{"address": "10.0.0.1:80"}', lease=7)
+@pytest.mark.parametrize("flag", ["--ttl=-1", "--ttl=2d", "--max-udp-size=511", "--max-udp-size=65508"])
+def test_a_flag_out_of_range_is_refused(flag):
+    status, _, said = run_here(["dns", flag], clean_environ())
+    assert status == 128
+    assert f"{flag.partition('=')[0]} takes " in said.decode()
+
+
+if sys.platform == "linux":  # elsewhere, loopback has one address
+
+    def test_a_response_comes_from_the_address_that_was_asked():
+        async def main():
+            with trio.socket.socket(type=socket.SOCK_DGRAM) as udp:
+                udp.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
+                dns_server._receive_destinations(udp)
+                await udp.bind(("0.0.0.0", port := free_port()))
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(dns_server._serve_udp, udp, ZONE)
+                    query = message.make_query("ns.coord", "A")
+                    response = await asyncquery.udp(query, "127.0.0.5", 60, port, source="127.0.0.1")
+                    nursery.cancel_scope.cancel()
+            return summary(response)
+
+        assert trio.run(main) == ["127.0.0.5"]
+
+
+class Resolver(dict):
+    """Maps a host to an address, to an error code, or to None for silence."""
+
+    asked = 0
+
+    async def getaddrinfo(self, host, *_):
+        self.asked += 1
+        if (found := self[host.decode()]) is None:
+            await trio.sleep_forever()
+        if isinstance(found, int):
+            raise socket.gaierror(found, "no luck")
+        return [(0, 0, 0, "", (found, 0))]
+
+
+async def register(client, name="api", address="10.0.0.1:80", lease=7):
+    await client.lease_grant(6000, lease=lease)
+    await client.put(f"{name}/instance/{lease:x}", json.dumps({"address": address}).encode(), lease=lease)
+
+
+@asynccontextmanager
+async def serving(client, report=print, prefix=b""):
+    """Yield a function that returns the summary of an answer."""
+    async with trio.open_nursery() as nursery:
+        known = catalog.Catalog(client, nursery, prefix, 0, report)
+
+        async def answer(name, kind="A"):
+            query = message.make_query(f"{name}.service.coord", kind).to_wire()
+            return summary(message.from_wire(await Zone(known.lookup, 0, 512).respond(query, OWN_IP, is_tcp=False)))
+
+        answer.catalog = known
+        yield answer
+        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.coord_cluster(size=1)
 async def test_an_answer_follows_changes_and_outlasts_an_outage_and_other_names(coord_cluster, monkeypatch):
     monkeypatch.setattr(catalog, "SERVICES_MAX", 3)
     said = []
-    async with coord_cluster.client() as client, trio.open_nursery() as nursery:
-        known = catalog.Catalog(client, nursery, b"", said.append)
-        assert await known.instances(b"api") == ()
+    async with coord_cluster.client() as client, serving(client, said.append) as answer:
+        assert await answer("api") == "NXDOMAIN"
         await register(client)
         await trio.sleep(1)
-        for name in (b"a", b"b", b"c", b"d", b"/"):
-            assert await known.instances(name) == ()
-        assert len(known._entries) == 3
+        for name in "abcd/":
+            assert await answer(name) == "NXDOMAIN"
+        assert len(answer.catalog._entries) == 3
         await coord_cluster.kill("n1")
         await trio.sleep(30)
-        assert await known.instances(b"api") == (Instance("10.0.0.1:80"),)
-        assert await known.instances(b"new") is None
+        assert await answer("aPI") == ["10.0.0.1"]
+        assert await answer("new") == "SERVFAIL"
+        began = trio.current_time()
+        assert [await answer("d") for _ in range(5)] == ["NXDOMAIN"] * 5
+        assert trio.current_time() - began < 2 * catalog.SLOW_S
         assert said == [f"Warning: {catalog.UNREACHABLE}"]
         await coord_cluster.start("n1")
         await client.lease_revoke(7)
         await trio.sleep(1)
-        assert await known.instances(b"api") == ()
-        nursery.cancel_scope.cancel()
+        assert await answer("api") == "NXDOMAIN"
+
+
+@pytest.mark.coord_cluster(size=1)
+async def test_records_are_built_once_for_each_change(coord_cluster, monkeypatch):
+    builds = []
+    monkeypatch.setattr(catalog, "service_records", lambda *given: builds.append(1) or service_records(*given))
+    async with coord_cluster.client() as client, serving(client) as answer:
+        for count in (1, 2):
+            await register(client, "Api", f"10.0.0.{count}:80", count)
+            await trio.sleep(1)
+            assert [len(await answer("Api", kind)) for kind in ("A", "SRV", "A")] == [count] * 3
+            assert len(builds) == count
+
+
+@pytest.mark.coord_cluster(size=3)
+async def test_without_a_quorum_one_member_answers_but_proves_no_service_empty(coord_cluster):
+    async with coord_cluster.client() as client:
+        await register(client)
+    await trio.sleep(1)
+    for name in ("n1", "n2"):
+        await coord_cluster.kill(name)
+    await trio.sleep(10)
+    async with coord_cluster.client() as client, serving(client) as answer:
+        for _ in range(2):
+            assert (await answer("api"), await answer("none")) == (["10.0.0.1"], "SERVFAIL")
+            await trio.sleep(20)
+        await coord_cluster.start("n1")
+        await register(client, address="10.0.0.2:80", lease=8)
+        await trio.sleep(10)
+        assert (await answer("api"), await answer("none")) == (["10.0.0.1", "10.0.0.2"], "NXDOMAIN")
+
+
+@pytest.mark.coord_cluster(size=1)
+async def test_host_names_are_resolved_in_the_background(coord_cluster):
+    resolver, said = Resolver(db="10.0.0.1", silent=None), []
+    trio.socket.set_custom_hostname_resolver(resolver)
+    async with coord_cluster.client() as client, serving(client, said.append) as answer:
+        await register(client, "db", "db:5432")
+        began = trio.current_time()
+        assert [await answer("db") for _ in range(3)] == [["10.0.0.1"]] * 3
+        assert trio.current_time() - began < catalog.SLOW_S
+        assert resolver.asked == 1
+        for found, expected, wait_s in [
+            ("10.0.0.2", ["10.0.0.2"], hosts.REFRESH_S),
+            (socket.EAI_AGAIN, ["10.0.0.2"], hosts.REFRESH_S),
+            (socket.EAI_NONAME, "NOERROR", hosts.RETRY_S),
+            ("10.0.0.3", ["10.0.0.3"], hosts.RETRY_S),
+        ]:
+            resolver["db"] = found
+            await trio.sleep(wait_s + 0.1)
+            assert await answer("db") == expected
+        assert said == ["Warning: the host db cannot be resolved: no luck", "the host db is resolved again"]
+        await client.lease_revoke(7)
+        await trio.sleep(1)
+        asked = resolver.asked
+        await trio.sleep(100)
+        assert resolver.asked == asked
+
+        await register(client, "web", "silent:80", 8)
+        began = trio.current_time()
+        assert (await answer("web"), await answer("web", "SRV")) == ("SERVFAIL", ["1 1 80 silent."])
+        assert trio.current_time() - began < 2 * catalog.SLOW_S
+        await register(client, "web", "db:80", 9)
+        await trio.sleep(1)
+        assert await answer("web") == ["10.0.0.3"]
+
+
+@pytest.mark.coord_cluster(size=1)
+async def test_a_name_exists_while_a_service_lies_below_it(coord_cluster):
+    async with coord_cluster.client() as client, serving(client, prefix=b"a.b/") as answer:
+        await register(client, "a.b/api.v2.eu")
+        for name, code in {"v2.eu": "NOERROR", "EU": "NOERROR", "v2": "NXDOMAIN", "u": "NXDOMAIN"}.items():
+            assert await answer(name) == code
+        await register(client, "a.b/api.v2", lease=8)
+        assert (await answer("api.v2"), await answer("v2")) == (["10.0.0.1"], "NOERROR")
+        for lease in (7, 8):
+            await client.lease_revoke(lease)
+        await trio.sleep(parents.LIST_AGE_S)
+        assert (await answer("eu"), await answer("v2")) == ("NXDOMAIN", "NXDOMAIN")
+
+
+@pytest.mark.coord_cluster(size=1)
+async def test_no_name_is_denied_by_a_list_that_is_cut(coord_cluster, monkeypatch):
+    monkeypatch.setattr("coord.node.inspect.locks.LOCK_LIST_BYTES_MAX", 1)
+    async with coord_cluster.client() as client, serving(client) as answer:
+        await register(client, "a")
+        await register(client, "b.v2", lease=8)
+        assert await answer("v2") == "NOERROR"
 
 
 @pytest.mark.slow
 @pytest.mark.coord_cluster(size=1)
 async def test_a_revoked_permission_ends_the_answers(coord_cluster):
     async with coord_cluster.client() as client:
-        await register(client)
+        await register(client, "api.v2")
         await client.set_cluster_version()
         await client.role_add("dns")
-        await client.role_grant("dns", "read", "api/instance/", prefix=True)
+        await client.role_grant("dns", "read", "api.v2/instance/", prefix=True)
         for user in ("root", "dns"):
             await client.user_add(user, "secret")
             await client.user_grant(user, user)
@@ -120,22 +333,17 @@ async def test_a_revoked_permission_ends_the_answers(coord_cluster):
     async with (
         coord_cluster.client(user="root", password="secret") as root,
         coord_cluster.client(user="dns", password="secret") as client,
-        trio.open_nursery() as nursery,
+        serving(client) as answer,
     ):
-        known = catalog.Catalog(client, nursery, b"", print)
-        assert await known.instances(b"api")
-        await root.role_revoke("dns", "api/instance/", prefix=True)
+        assert [await answer(name) for name in ("v2", "v3", "api.v2")] == ["NOERROR", "REFUSED", ["10.0.0.1"]]
+        await root.role_revoke("dns", "api.v2/instance/", prefix=True)
         await trio.sleep(1)
-        with pytest.raises(PermissionError):
-            await known.instances(b"api")
-        nursery.cancel_scope.cancel()
+        assert await answer("api.v2") == "REFUSED"
 
 
 @pytest.mark.coord_cluster(size=1)
 async def test_a_first_query_waits_for_its_answer_however_many_came_before(coord_cluster, monkeypatch):
     monkeypatch.setattr(catalog, "WAITERS_MAX", 2)
-    async with coord_cluster.client() as client, trio.open_nursery() as nursery:
-        known = catalog.Catalog(client, nursery, b"", print)
-        for name in (b"a", b"b", b"c", b"d"):
-            assert await known.instances(name) == ()
-        nursery.cancel_scope.cancel()
+    async with coord_cluster.client() as client, serving(client) as answer:
+        for name in "abcd":
+            assert await answer(name) == "NXDOMAIN"

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import os
+from functools import partial
+from typing import Final
 
 from coord.cli.command import Command
 from coord.cli.daemon import connected, report, require, run_until_signal
-from coord.cli.flags import Flag, Parsed, refuse_extra_arguments, text_value
+from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments, seconds_value, text_value
 from coord.cli.global_flags import Settings
 from coord.tools.errors import bad_arguments
 from coord.tools.quoting import quote
 from coord.tools.services.addresses import ip_of, split_address
+
+_TTL_S_MAX: Final = 86_400
+_UDP_BYTES: Final = range(512, 65_507 + 1)
 
 
 def _dns(line: Parsed, settings: Settings) -> None:
@@ -21,11 +26,17 @@ def _dns(line: Parsed, settings: Settings) -> None:
     prefix = os.fsencode(line.text("prefix"))
     if prefix.startswith(b"/"):
         raise bad_arguments("--prefix cannot begin with /, because no service does")
+    ttl_s, udp_bytes_max = line.number("ttl"), line.number("max-udp-size")
+    if not 0 <= ttl_s <= _TTL_S_MAX:
+        raise bad_arguments(f"--ttl takes 0 to {_TTL_S_MAX} seconds, not {ttl_s}")
+    if udp_bytes_max not in _UDP_BYTES:
+        raise bad_arguments(f"--max-udp-size takes {_UDP_BYTES[0]} to {_UDP_BYTES[-1]} bytes, not {udp_bytes_max}")
     require("dns", "dnspython")
     from coord.tools.services.dns_server import serve
 
     connection = connected(settings, waits=True)
-    run_until_signal(lambda: serve(connection, host, port, prefix, report))
+    work = partial(serve, connection, host, port, report, prefix=prefix, ttl_s=ttl_s, udp_bytes_max=udp_bytes_max)
+    run_until_signal(work, on_hangup=lambda: report("SIGHUP is ignored, because there is nothing to read again"))
 
 
 dns = Command(
@@ -35,9 +46,9 @@ dns = Command(
     text="""
     Answer A, AAAA and SRV queries for NAME.service.coord, by UDP and TCP.
 
-    Whoever can reach the port sees the services that this command's user may read. Other names are refused. During an
-    outage of the cluster the last answers stay, and a service that was not read before gets SERVFAIL.
-    This needs the library dnspython.
+    Whoever can reach the port sees the services that this command's user may read. Other names are refused. Host
+    names of instances are resolved by this host. During an outage of the cluster the last answers stay, and other
+    services are read from any member that is left. This needs the library dnspython.
     """,
     examples="""
     coord dns --listen 127.0.0.1:8600
@@ -46,5 +57,7 @@ dns = Command(
     flags=(
         Flag("listen", "Where to answer.", "127.0.0.1:8600", text_value, "IP:PORT"),
         Flag("prefix", "With prod/, api.service.coord is the service prod/api.", "", text_value, "PREFIX"),
+        Flag("ttl", "How long resolvers may cache an answer: 0, 5s or 1m.", 0, seconds_value, "SECONDS"),
+        Flag("max-udp-size", "The largest answer by UDP, if the client accepts as much.", 8192, int_value, "BYTES"),
     ),
 )

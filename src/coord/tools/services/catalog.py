@@ -5,87 +5,158 @@ Services have no common prefix. One watch for all would need the permission to r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from random import Random
 from typing import Final
 
 import trio
-from attrs import define, field
+from dns.rcode import Rcode
 
 from coord.client.client import Client
 from coord.client.recipes.cache.state import RELIST_PAUSE_S, CacheState
-from coord.client.recipes.discovery.instances import Instance
+from coord.client.recipes.discovery.instances import decode_instance
 from coord.client.recipes.discovery.state import ServiceView
 from coord.client.recipes.outages import is_outage
 from coord.errors import CoordError, PermissionDenied
+from coord.tools.services.dns_records import Place, Records, place_of, service_records
+from coord.tools.services.hosts import Hosts
+from coord.tools.services.parents import Parents
 from coord.tools.services.status import REACHABLE, UNREACHABLE, Status
+from coord.types import KeyValue
 
 SERVICES_MAX: Final = 1000
 WAITERS_MAX: Final = 256
 FIRST_READ_S: Final = 1.5
 """A query waits so long for a service that is new. Resolvers give up after 2 to 5 s."""
+SLOW_S: Final = 0.4
+"""After this time, a query does without the quorum, the addresses of hosts, or a new list of services."""
 
 
-@define(eq=False)
 class _Entry:
-    view: ServiceView
-    instances: Sequence[Instance] | None = None
-    is_denied: bool = False
-    settled: trio.Event = field(factory=trio.Event)
-    scope: trio.CancelScope = field(factory=trio.CancelScope)
+    """What is known of one service."""
+
+    def __init__(self, view: ServiceView, nursery: trio.Nursery, ttl_s: int, report: Callable[[str], None]) -> None:
+        self.view = view
+        self.failure: Rcode | None = Rcode.SERVFAIL
+        """Why it has no records."""
+        self.settled = trio.Event()
+        self.scope = trio.CancelScope()
+        self.hosts = Hosts(nursery, self._on_change, report)
+        self._nursery = nursery
+        self._ttl_s = ttl_s
+        self._places: list[Place] = []
+        self._records: Records | None = None
+
+    def records(self) -> Records | Rcode:
+        """Return the records. They are built on demand, so a burst of changes costs one build."""
+        if self.failure is not None:
+            return self.failure
+        if self._records is None:
+            self._records = service_records(self._places, self.hosts.addresses, self._ttl_s)
+        return self._records
+
+    def update(self, kvs: Mapping[bytes, KeyValue]) -> None:
+        """Adopt the instances in `kvs`, which are all keys of the service."""
+        if self.view._update(kvs):
+            self._places = [place for one in self.view if (place := place_of(one.address))]
+            self.hosts.follow({place.host_name for place in self._places if place.host_name})
+        self.failure = None if len(self.view) else Rcode.NXDOMAIN
+        self._on_change()
+        if not self.settled.is_set():
+            self._nursery.start_soon(self._settle_without_hosts)
+
+    def _on_change(self) -> None:
+        self._records = None
+        if self.hosts.are_resolved:
+            self.settled.set()
+
+    async def _settle_without_hosts(self) -> None:
+        await trio.sleep(SLOW_S)
+        self.settled.set()
 
 
 class Catalog:
-    """The last known instances of at most `SERVICES_MAX` services below `prefix`."""
+    """The last known records of at most `SERVICES_MAX` services below `prefix`."""
 
-    def __init__(self, client: Client, nursery: trio.Nursery, prefix: bytes, report: Callable[[str], None]) -> None:
+    def __init__(
+        self, client: Client, nursery: trio.Nursery, prefix: bytes, ttl_s: int, report: Callable[[str], None]
+    ) -> None:
         self._client = client
         self._nursery = nursery
         self._prefix = prefix
+        self._ttl_s = ttl_s
+        self._report = report
         self._status = Status(report, REACHABLE)
         self._entries: dict[bytes, _Entry] = {}
         """The least recently used comes first."""
         self._waiters = 0
+        self._parents = Parents(client, nursery, prefix)
 
-    async def instances(self, name: bytes) -> Sequence[Instance] | None:
-        """Return a service's instances, or None if they are not known. Raises `PermissionError`."""
+    async def lookup(self, name: bytes) -> Records | Rcode:
+        """Return a service's records, or why there are none."""
+        found = await self._records(name.lower())
+        if found is Rcode.NXDOMAIN and name != name.lower():
+            found = await self._records(name)
+        if found is Rcode.NXDOMAIN or found is Rcode.REFUSED:
+            self._parents.refresh()
+            await self._wait(self._parents.listed, self._parents.asked_at + SLOW_S)
+            # A resolver asks for v2 before api.v2, and may take a denial for all names below (RFC 8020, RFC 9156).
+            if self._is_parent(name) or (found is Rcode.NXDOMAIN and not self._parents.is_complete):
+                return Records()
+        return found
+
+    def _is_parent(self, name: bytes) -> bool:
+        # A watched service may be newer than the list.
+        ending = b"." + name.lower()
+        return name in self._parents or any(
+            key.endswith(ending) and entry.failure is None for key, entry in self._entries.items()
+        )
+
+    async def _records(self, name: bytes) -> Records | Rcode:
         try:
             entry = self._entries[name] = self._entries.pop(name) if name in self._entries else self._add(name)
         except ValueError:
-            return ()  # no service can have this name
-        if not entry.settled.is_set() and self._waiters < WAITERS_MAX:
+            return Rcode.NXDOMAIN  # no service can have this name
+        await self._wait(entry.settled, trio.current_time() + FIRST_READ_S)
+        return entry.records()
+
+    async def _wait(self, event: trio.Event, deadline: float) -> None:
+        if not event.is_set() and self._waiters < WAITERS_MAX:
             self._waiters += 1
             try:
-                with trio.move_on_after(FIRST_READ_S):
-                    await entry.settled.wait()
+                with trio.move_on_at(deadline):
+                    await event.wait()
             finally:
                 self._waiters -= 1
-        if entry.is_denied:
-            raise PermissionError
-        return entry.instances
 
     def _add(self, name: bytes) -> _Entry:
-        entry = _Entry(ServiceView(self._prefix + name, Random(), trio.current_time))
+        view = ServiceView(self._prefix + name, Random(), trio.current_time)
+        entry = _Entry(view, self._nursery, self._ttl_s, self._report)
         if len(self._entries) >= SERVICES_MAX:
             # Queries for made-up names must not evict the answers that an outage needs.
-            empty = (key for key, one in self._entries.items() if not one.instances)
+            empty = (key for key, one in self._entries.items() if one.failure is not None)
             self._entries.pop(next(empty, next(iter(self._entries)))).scope.cancel()
         self._nursery.start_soon(self._keep, name, entry)
         return entry
 
     async def _keep(self, name: bytes, entry: _Entry) -> None:
         with entry.scope:
-            while True:
-                try:
-                    await self._follow(entry)
-                except PermissionDenied:
-                    entry.instances, entry.is_denied = None, True
-                except CoordError as error:
-                    self._status.set(UNREACHABLE if is_outage(error) else str(error))
-                entry.settled.set()
-                await trio.sleep(RELIST_PAUSE_S)
-                if entry.instances is None:
-                    break  # there is nothing to keep, and the next query tries again
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._read_without_quorum, entry)
+                while True:
+                    try:
+                        await self._follow(entry)
+                    except PermissionDenied:
+                        entry.failure = Rcode.REFUSED
+                    except CoordError as error:
+                        self._status.set(UNREACHABLE if is_outage(error) else str(error))
+                    entry.settled.set()
+                    await trio.sleep(RELIST_PAUSE_S)
+                    if entry.failure in (Rcode.SERVFAIL, Rcode.REFUSED):
+                        break  # there is nothing to keep, and the next query tries again
+                nursery.cancel_scope.cancel()
+        entry.hosts.follow(set())
         if self._entries.get(name) is entry:
             del self._entries[name]
 
@@ -95,8 +166,16 @@ class Catalog:
         state.replace(await self._client.range_response(prefix, prefix=True))
         async with self._client.watch(prefix, prefix=True, since=state.revision + 1) as watch:
             while True:
-                entry.view._update(state.kvs)
-                entry.instances = entry.view.instances
-                entry.settled.set()
+                entry.update(state.kvs)
                 self._status.set("" if watch.is_live else UNREACHABLE)
                 state.apply(await watch.news())
+
+    async def _read_without_quorum(self, entry: _Entry) -> None:
+        """If the first read is slow, begin with what one member has. That may be old, so it proves no service empty."""
+        await trio.sleep(SLOW_S)
+        if entry.failure is Rcode.SERVFAIL:
+            with suppress(CoordError):
+                prefix = entry.view._prefix
+                kvs = (await self._client.range_response(prefix, prefix=True, serializable=True)).kvs
+                if any(decode_instance(prefix, kv) for kv in kvs) and entry.failure is Rcode.SERVFAIL:
+                    entry.update({kv.key: kv for kv in kvs})

@@ -3,41 +3,58 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Sequence
+import sys
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
+from ipaddress import ip_address
 from typing import Any, Final
 
 import trio
+from dns.rcode import Rcode
 
 from coord.client.client import Client
-from coord.client.recipes.discovery.instances import Instance
 from coord.tools.errors import CommandError
 from coord.tools.services.catalog import FIRST_READ_S, WAITERS_MAX, Catalog
-from coord.tools.services.dns_zone import Lookup, respond
+from coord.tools.services.dns_records import Records
+from coord.tools.services.dns_zone import Zone
 
 CONNECTIONS_MAX: Final = 128
 IDLE_S: Final = 10.0
 QUERY_BYTES_MAX: Final = 4096
+# Python 3.11 has these names only on some systems, or on none.
+_IP_PKTINFO: Final = 26 if sys.platform == "darwin" else 8
+_IPV6_RECVPKTINFO: Final = 61 if sys.platform == "darwin" else 49
+_ANCILLARY_BYTES: Final = 64
 
 
 async def serve(
-    connection: AbstractAsyncContextManager[Client], host: str, port: int, prefix: bytes, report: Callable[[str], None]
+    connection: AbstractAsyncContextManager[Client],
+    host: str,
+    port: int,
+    report: Callable[[str], None],
+    *,
+    prefix: bytes,
+    ttl_s: int,
+    udp_bytes_max: int,
 ) -> None:
     """Answer queries until cancelled. Raises `CommandError` if it cannot listen."""
     catalog: Catalog | None = None
     # The first queries should not fail only because they came before the connection.
     is_connected, ready_by = trio.Event(), trio.current_time() + FIRST_READ_S
 
-    async def lookup(name: bytes) -> Sequence[Instance] | None:
-        with trio.move_on_at(ready_by):
-            await is_connected.wait()
-        return None if catalog is None else await catalog.instances(name)
+    async def lookup(name: bytes) -> Records | Rcode:
+        if not is_connected.is_set():
+            with trio.move_on_at(ready_by):
+                await is_connected.wait()
+        return Rcode.SERVFAIL if catalog is None else await catalog.lookup(name)
 
+    zone = Zone(lookup, ttl_s, udp_bytes_max)
     family, place = (socket.AF_INET6, f"[{host}]:{port}") if ":" in host else (socket.AF_INET, f"{host}:{port}")
     with trio.socket.socket(family, socket.SOCK_DGRAM) as udp, trio.socket.socket(family) as tcp:
         try:
             tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            _receive_destinations(udp)
             await udp.bind((host, port))
             await tcp.bind((host, port))
             tcp.listen(CONNECTIONS_MAX)
@@ -45,34 +62,51 @@ async def serve(
             raise CommandError(f"cannot listen on {place}: {error.strerror}", hint="change --listen") from error
         report(f"answering for NAME.service.coord on {place}")
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_serve_udp, udp, lookup)
-            nursery.start_soon(trio.serve_listeners, partial(_serve_tcp, [], lookup), [trio.SocketListener(tcp)])
+            nursery.start_soon(_serve_udp, udp, zone)
+            nursery.start_soon(trio.serve_listeners, partial(_serve_tcp, [], zone), [trio.SocketListener(tcp)])
             async with connection as client:
-                catalog = Catalog(client, nursery, prefix, report)
+                catalog = Catalog(client, nursery, prefix, ttl_s, report)
                 is_connected.set()
                 await trio.sleep_forever()
 
 
-async def _serve_udp(udp: trio.socket.SocketType, lookup: Lookup) -> None:
+def _receive_destinations(udp: trio.socket.SocketType) -> None:
+    if udp.family == socket.AF_INET:
+        udp.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+    else:
+        udp.setsockopt(socket.IPPROTO_IPV6, _IPV6_RECVPKTINFO, 1)
+
+
+async def _serve_udp(udp: trio.socket.SocketType, zone: Zone) -> None:
     # Queries that wait for the cluster take at most half, so known services are always answered.
     room, sending = trio.Semaphore(2 * WAITERS_MAX), trio.Lock()
 
-    async def answer(query: bytes, sender: Any) -> None:
-        if response := await respond(query, lookup, is_tcp=False):
+    async def answer(query: bytes, ancillary: list[tuple[int, int, bytes]], _: int, sender: Any) -> None:
+        # A client drops a response from another address than it has asked. On 0.0.0.0, the route would choose one.
+        # The interface is left to the route, unless the address needs it.
+        ((level, kind, info),) = ancillary
+        if level == socket.IPPROTO_IP:
+            own_ip = info[8:12]
+            info = bytes(4) + own_ip + bytes(4)
+        else:
+            own_ip = info[:16]
+            info = info if ip_address(own_ip).is_link_local else own_ip + bytes(4)
+        if response := await zone.respond(query, own_ip, is_tcp=False):
             async with sending:
                 with suppress(OSError):
-                    await udp.sendto(response, sender)
+                    await udp.sendmsg([response], [(level, kind, info)], 0, sender)
         room.release()
 
     async with trio.open_nursery() as nursery:
         while True:
             await room.acquire()
-            nursery.start_soon(answer, *await udp.recvfrom(QUERY_BYTES_MAX))
+            nursery.start_soon(answer, *await udp.recvmsg(QUERY_BYTES_MAX, _ANCILLARY_BYTES))
 
 
-async def _serve_tcp(connections: list[trio.CancelScope], lookup: Lookup, stream: trio.SocketStream) -> None:
+async def _serve_tcp(connections: list[trio.CancelScope], zone: Zone, stream: trio.SocketStream) -> None:
     if len(connections) >= CONNECTIONS_MAX:
         connections.pop(0).cancel()  # idle connections must not shut out new ones
+    own_ip = ip_address(stream.socket.getsockname()[0]).packed
     with trio.CancelScope() as scope, suppress(trio.BrokenResourceError, EOFError):
         connections.append(scope)
         while True:
@@ -80,7 +114,7 @@ async def _serve_tcp(connections: list[trio.CancelScope], lookup: Lookup, stream
             size = int.from_bytes(await _read(stream, 2))
             if size > QUERY_BYTES_MAX:
                 break
-            if response := await respond(await _read(stream, size), lookup, is_tcp=True):
+            if response := await zone.respond(await _read(stream, size), own_ip, is_tcp=True):
                 await stream.send_all(len(response).to_bytes(2) + response)
     if scope in connections:
         connections.remove(scope)

@@ -1,93 +1,97 @@
-"""The zone `coord.`: makes the response to a DNS query. Every TTL is 0, so that no cache hides a change."""
+"""The zone `coord.`: makes the response to a DNS query."""
 
 from __future__ import annotations
 
 import random
 import re
-from collections.abc import Awaitable, Callable, Sequence
+import struct
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
-from dns import exception, flags, message, name, opcode, rcode, rdataclass, rdatatype, rrset
+from attrs import frozen
+from dns import exception, flags, message, name, opcode, rdata, rdataclass
+from dns.rcode import Rcode
+from dns.rdatatype import RdataType
 
-from coord.client.recipes.discovery.instances import Instance
-from coord.tools.services.addresses import ip_of, split_address
+from coord.tools.services.dns_records import Records, address_records, record
 
-Lookup = Callable[[bytes], Awaitable[Sequence[Instance] | None]]
-"""Returns a service's instances, or None if they are not known. Raises `PermissionError`."""
+Lookup = Callable[[bytes], Awaitable[Records | Rcode]]
+"""Returns the records of a service, or why there are none."""
 
 _ZONE: Final = name.from_text("coord.")
-_SOA: Final = rrset.from_text(_ZONE, 0, "IN", "SOA", "ns.coord. hostmaster.coord. 1 3600 600 86400 0")
+_NS: Final = name.from_text("ns.coord.").to_digestable()
+_SOA: Final = rdata.from_text("IN", "SOA", "ns.coord. hostmaster.coord. 1 3600 600 86400 0").to_digestable()[:-4]
+"""Without its last field, which says how long a negative answer may be cached."""
 _HEADER_BYTES: Final = 12
-_RECORD_BYTES_MIN: Final = 16
-_UDP_BYTES: Final = 512
-_EDNS_BYTES: Final = 1232
-"""No usual network fragments a datagram of this size."""
+_UDP_BYTES_MIN: Final = 512
 _TCP_BYTES: Final = 65535
+_MAPPED_IPV4: Final = bytes(10) + b"\xff\xff"
 _PROTOCOLS: Final = (b"_tcp", b"_udp")
-_HOST_NAME: Final = re.compile(r"(?=.{1,253}$)[\w-]{1,63}(\.[\w-]{1,63})*", re.ASCII)
+_ADDRESS_TYPES: Final = (RdataType.A, RdataType.AAAA, RdataType.ANY)
 
 
-async def respond(wire: bytes, lookup: Lookup, *, is_tcp: bool) -> bytes:
-    """Return the response to a query; empty if there must be none."""
-    # Two servers that answer responses would never stop.
-    if len(wire) < _HEADER_BYTES or int.from_bytes(wire[2:4]) & flags.QR:
-        return b""
-    try:
-        query = message.from_wire(wire)
-        response = message.make_response(query, our_payload=_EDNS_BYTES, pad=0)
-    except (exception.DNSException, ValueError):
-        return wire[:2] + (int(flags.QR) | int(rcode.FORMERR)).to_bytes(2) + bytes(8)
-    size = _TCP_BYTES if is_tcp else min(max(query.payload, _UDP_BYTES), _EDNS_BYTES)
-    try:
-        code = _refusal(query) or await _answer(response, lookup, size // _RECORD_BYTES_MIN)
-    except PermissionError:
-        code = rcode.REFUSED
-    response.set_rcode(code)
-    if code in (rcode.NOERROR, rcode.NXDOMAIN):
+@frozen
+class Zone:
+    """Answers with what `lookup` finds. An answer by UDP has at most `udp_bytes_max`."""
+
+    _lookup: Lookup
+    _ttl_s: int
+    _udp_bytes_max: int
+
+    async def respond(self, wire: bytes, own_ip: bytes, *, is_tcp: bool) -> bytes:
+        """Return the response to a query that was sent to `own_ip`; empty if there must be none."""
+        # Two servers that answer responses would never stop.
+        if len(wire) < _HEADER_BYTES or int.from_bytes(wire[2:4]) & flags.QR:
+            return b""
+        try:
+            query = message.from_wire(wire)
+            response = message.make_response(query, our_payload=self._udp_bytes_max, pad=0)
+        except (exception.DNSException, ValueError):
+            return wire[:2] + (int(flags.QR) | int(Rcode.FORMERR)).to_bytes(2) + bytes(8)
+        size = _TCP_BYTES if is_tcp else min(max(query.payload, _UDP_BYTES_MIN), self._udp_bytes_max)
+        found = _refusal(query) or await self._find(query.question[0].name, own_ip)
+        if isinstance(found, Records):
+            kind = query.question[0].rdtype
+            if records := found.by_type.get(kind):
+                response.flags |= flags.AA
+                return _answer(response, size, found, records)
+            found = Rcode.SERVFAIL if found.is_unresolved and kind in _ADDRESS_TYPES else Rcode.NOERROR
+        response.set_rcode(found)
+        if found not in (Rcode.NOERROR, Rcode.NXDOMAIN):
+            return response.to_wire(max_size=size, prefer_truncation=True)
         response.flags |= flags.AA
-        if not response.answer:
-            response.authority.append(_SOA)
-    return response.to_wire(max_size=size, prefer_truncation=True)
+        return _with_records(response.to_wire(), [], [self._soa()], [])
+
+    async def _find(self, asked: name.Name, own_ip: bytes) -> Records | Rcode:
+        labels = asked.relativize(_ZONE).labels
+        match [label.lower() for label in labels]:
+            case []:
+                server = record(RdataType.NS, _NS, self._ttl_s)
+                return Records({RdataType.SOA: [self._soa()], RdataType.NS: [server]})
+            case [b"ns"]:
+                return Records(address_records([own_ip.removeprefix(_MAPPED_IPV4)], self._ttl_s))
+            case [b"service" | b"addr"] | [b"_tcp" | b"_udp", b"service"]:
+                return Records()  # NXDOMAIN would tell a resolver that no name below exists
+            case [packed, b"addr"] if re.fullmatch(rb"[0-9a-f]{8}|[0-9a-f]{32}", packed):
+                return Records(address_records([bytes.fromhex(packed.decode())], self._ttl_s))
+            case [*_, b"service"]:
+                return await self._lookup(_service_of(labels[:-1]))
+        return Rcode.NXDOMAIN
+
+    def _soa(self) -> bytes:
+        return record(RdataType.SOA, _SOA + self._ttl_s.to_bytes(4), self._ttl_s, _ZONE.to_digestable())
 
 
-def _refusal(query: message.Message) -> rcode.Rcode | None:
+def _refusal(query: message.Message) -> Rcode | None:
     if query.opcode() != opcode.QUERY:
-        return rcode.NOTIMP
+        return Rcode.NOTIMP
     if query.edns > 0:
-        return rcode.BADVERS
+        return Rcode.BADVERS
     if len(query.question) != 1:
-        return rcode.FORMERR
+        return Rcode.FORMERR
     (question,) = query.question
     is_ours = question.rdclass == rdataclass.IN and question.name.is_subdomain(_ZONE)
-    return None if is_ours and question.rdtype not in (rdatatype.AXFR, rdatatype.IXFR) else rcode.REFUSED
-
-
-async def _answer(response: message.Message, lookup: Lookup, records_max: int) -> rcode.Rcode:
-    (question,) = response.question
-    labels = question.name.relativize(_ZONE).labels
-    match [label.lower() for label in labels]:
-        case [] if question.rdtype == rdatatype.SOA:
-            response.answer.append(_SOA)
-        case [] | [b"service" | b"addr"] | [b"_tcp" | b"_udp", b"service"]:
-            pass  # NXDOMAIN would tell a resolver that no name below exists
-        case [packed, b"addr"] if re.fullmatch(rb"[0-9a-f]{8}|[0-9a-f]{32}", packed):
-            _add_hosts(response, [str(ip_of(bytes.fromhex(packed.decode())))], records_max)
-        case [*_, b"service"]:
-            service = _service_of(labels[:-1])
-            instances = await lookup(service.lower())
-            if instances is not None and not instances and service != service.lower():
-                instances = await lookup(service)
-            if not instances:
-                return rcode.SERVFAIL if instances is None else rcode.NXDOMAIN
-            places = list({split_address(one.address) for one in instances})
-            random.shuffle(places)  # most programs take the first
-            if question.rdtype == rdatatype.SRV:
-                _add_servers(response, [place for place in places if place[1]][:records_max])
-            else:
-                _add_hosts(response, [host for host, _ in places], records_max)
-        case _:
-            return rcode.NXDOMAIN
-    return rcode.NOERROR
+    return None if is_ours and question.rdtype not in (RdataType.AXFR, RdataType.IXFR) else Rcode.REFUSED
 
 
 def _service_of(labels: Sequence[bytes]) -> bytes:
@@ -98,33 +102,30 @@ def _service_of(labels: Sequence[bytes]) -> bytes:
     return b".".join(labels)
 
 
-def _add_hosts(response: message.Message, hosts: Sequence[str], records_max: int) -> None:
-    (question,) = response.question
-    ips = dict.fromkeys(filter(None, map(ip_of, hosts)))
-    records = [(_type_of(ip.version), str(ip)) for ip in ips]
-    records = [record for record in records if question.rdtype in (record[0], rdatatype.ANY)]
-    if not ips:
-        # A name has at most one CNAME, and no address beside it.
-        records = [(rdatatype.CNAME, target) for target in map(_target_of, hosts) if target][:1]
-    # Each record is a set of its own, because truncation drops whole sets.
-    response.answer.extend(rrset.from_text(question.name, 0, "IN", *record) for record in records[:records_max])
+def _answer(response: message.Message, size: int, found: Records, records: Sequence[bytes]) -> bytes:
+    wire = bytearray(response.to_wire())
+    answer, room = _fitting(([one] for one in records), size - len(wire))
+    additional, _ = _fitting(dict.fromkeys(tuple(found.additional.get(one, ())) for one in answer), room)
+    if len(answer) < len(records):
+        wire[2] |= flags.TC >> 8
+    # Most programs take the first record. The cut comes before, because HAProxy drops a server that an answer lacks.
+    random.shuffle(answer)
+    return _with_records(bytes(wire), answer, [], additional)
 
 
-def _add_servers(response: message.Message, places: Sequence[tuple[str, int]]) -> None:
-    for host, port in places:
-        if target := _target_of(host):
-            response.answer.append(rrset.from_text(response.question[0].name, 0, "IN", "SRV", f"1 1 {port} {target}"))
-    for ip in dict.fromkeys(filter(None, (ip_of(host) for host, _ in places))):
-        response.additional.append(rrset.from_text(_target_of(str(ip)), 0, "IN", _type_of(ip.version), str(ip)))
+def _fitting(groups: Iterable[Sequence[bytes]], room: int) -> tuple[list[bytes], int]:
+    """Return the records of the first groups that fit whole, and the bytes that are left."""
+    fitting: list[bytes] = []
+    for group in groups:
+        if (size := sum(map(len, group))) > room:
+            break
+        fitting += group
+        room -= size
+    return fitting, room
 
 
-def _type_of(ip_version: int) -> rdatatype.RdataType:
-    return rdatatype.A if ip_version == 4 else rdatatype.AAAA
-
-
-def _target_of(host: str) -> str:
-    """Return the DNS name of a host; empty if it can have none."""
-    if (ip := ip_of(host)) is not None:
-        return f"{ip.packed.hex()}.addr.{_ZONE}"
-    host = host.removesuffix(".")
-    return f"{host}." if _HOST_NAME.fullmatch(host) else ""
+def _with_records(wire: bytes, answer: list[bytes], authority: list[bytes], additional: list[bytes]) -> bytes:
+    """Insert records into a response that has one question, and perhaps EDNS's record at its end."""
+    end = _HEADER_BYTES + name.from_wire(wire, _HEADER_BYTES)[1] + 4
+    counts = struct.pack("!HHH", len(answer), len(authority), len(additional) + (end < len(wire)))
+    return b"".join([wire[:6], counts, wire[_HEADER_BYTES:end], *answer, *authority, *additional, wire[end:]])

@@ -1,0 +1,91 @@
+"""The DNS records of a service, in wire format. They are built once for each change, and queries copy them. Pure."""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Collection, Mapping, Sequence
+from functools import lru_cache
+from typing import Final
+from zlib import crc32
+
+from attrs import field, frozen
+from dns import name, rdataclass
+from dns.rdatatype import RdataType
+
+from coord.tools.services.addresses import ip_of, split_address
+
+_ASKED_NAME: Final = b"\xc0\x0c"
+"""A pointer to the name in the question, which follows the header."""
+_HOST_NAME: Final = re.compile(r"(?=.{1,253}$)[\w-]{1,63}(\.[\w-]{1,63})*", re.ASCII)
+_ADDRESSES_CACHED: Final = 1 << 15
+
+
+@frozen
+class Place:
+    """Where an instance is. It has a packed `ip` or a `host_name`, and `target` is its DNS name in wire format."""
+
+    ip: bytes
+    host_name: str
+    port: int
+    target: bytes
+
+
+@frozen
+class Records:
+    """The records of one name by type, and for each SRV record the addresses of its target.
+
+    Their order depends only on their content. So all answers that are cut have the same set, also those of other
+    servers, and a new instance displaces about one other.
+    """
+
+    by_type: Mapping[int, Sequence[bytes]] = field(factory=dict)
+    additional: Mapping[bytes, Sequence[bytes]] = field(factory=dict)
+    is_unresolved: bool = False
+    """True if it has no address, but may get one when the resolver answers."""
+
+
+@lru_cache(_ADDRESSES_CACHED)  # parsing would cost more than all the rest of a change
+def place_of(address: str) -> Place | None:
+    """Return the place in an instance's address; None if DNS cannot name it."""
+    host, port = split_address(address)
+    if (ip := ip_of(host)) is not None:
+        return Place(ip.packed, "", port, name.from_text(f"{ip.packed.hex()}.addr.coord.").to_digestable())
+    if _HOST_NAME.fullmatch(host.removesuffix(".")):
+        return Place(b"", host, port, name.from_text(host).to_digestable())
+    return None
+
+
+def record(kind: int, data: bytes, ttl_s: int, owner: bytes = _ASKED_NAME) -> bytes:
+    """Return one record."""
+    return owner + struct.pack("!HHIH", kind, rdataclass.IN, ttl_s, len(data)) + data
+
+
+def address_records(ips: Collection[bytes], ttl_s: int) -> dict[int, list[bytes]]:
+    """Return the A and AAAA records of packed addresses, by the types of query that they answer."""
+    found: dict[int, list[bytes]] = {RdataType.A: [], RdataType.AAAA: []}
+    for ip in sorted(ips, key=_rank):
+        found[_type_of(ip)].append(record(_type_of(ip), ip, ttl_s))
+    return {**found, RdataType.ANY: found[RdataType.A] + found[RdataType.AAAA]}
+
+
+def service_records(places: Collection[Place], hosts: Mapping[str, Sequence[bytes]], ttl_s: int) -> Records:
+    """Return the records of a service. `hosts` has the addresses of the host names that are resolved."""
+    ips, additional = set[bytes](), {}
+    for place in places:
+        own = [place.ip] if place.ip else hosts.get(place.host_name, ())
+        ips.update(own)
+        if place.port:
+            server = record(RdataType.SRV, struct.pack("!HHH", 1, 1, place.port) + place.target, ttl_s)
+            additional[server] = [record(_type_of(ip), ip, ttl_s, place.target) for ip in own]
+    by_type = {**address_records(ips, ttl_s), RdataType.SRV: sorted(additional, key=_rank)}
+    return Records(by_type, additional, not ips and any(place.host_name not in hosts for place in places))
+
+
+def _rank(data: bytes) -> tuple[int, bytes]:
+    """In the order of addresses, a cut answer would have only the instances of one host or subnet."""
+    return crc32(data), data
+
+
+def _type_of(ip: bytes) -> RdataType:
+    return RdataType.A if len(ip) == 4 else RdataType.AAAA

@@ -1,0 +1,66 @@
+"""Resolves the host names of a service's instances in the background, so that no query waits for a name server."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Set
+from typing import Final
+
+import trio
+from attrs import define, field
+
+from coord.tools.services.addresses import ip_of
+from coord.tools.services.status import Status
+
+REFRESH_S: Final = 30.0
+"""The system's resolver does not tell the TTL."""
+RETRY_S: Final = 5.0
+LOOKUPS_MAX: Final = 16
+"""Each takes a thread. The limit is for one service, so that its silent name server leaves threads for others."""
+_NO_SUCH_HOST: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
+
+
+@define(eq=False)
+class Hosts:
+    """The last known addresses of some host names. `on_change` is called when they have changed."""
+
+    _nursery: trio.Nursery
+    _on_change: Callable[[], None]
+    _report: Callable[[str], None]
+    addresses: dict[str, list[bytes]] = field(factory=dict, init=False)
+    """Packed. A name is missing until the resolver has answered."""
+    _scopes: dict[str, trio.CancelScope] = field(factory=dict, init=False)
+    _limiter: trio.CapacityLimiter = field(factory=lambda: trio.CapacityLimiter(LOOKUPS_MAX), init=False)
+
+    @property
+    def are_resolved(self) -> bool:
+        """True if the resolver has answered for each name."""
+        return len(self.addresses) == len(self._scopes)
+
+    def follow(self, names: Set[str]) -> None:
+        """Keep these names resolved, and forget all others."""
+        for name in self._scopes.keys() - names:
+            self._scopes.pop(name).cancel()
+            self.addresses.pop(name, None)
+        for name in names - self._scopes.keys():
+            self._scopes[name] = trio.CancelScope()
+            self._nursery.start_soon(self._keep, name, self._scopes[name])
+
+    async def _keep(self, name: str, scope: trio.CancelScope) -> None:
+        status = Status(self._report, f"the host {name} is resolved again")
+        with scope:
+            while True:
+                ips: list[bytes] | None
+                try:
+                    async with self._limiter:
+                        found = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+                    ips = sorted({ip.packed for *_, place in found if (ip := ip_of(str(place[0])))})
+                    status.set("")
+                except OSError as error:
+                    # An outage of the name server must not empty the service.
+                    ips = [] if error.errno in _NO_SUCH_HOST else None
+                    status.set(f"the host {name} cannot be resolved: {error.strerror}")
+                if ips is not None and ips != self.addresses.get(name) and not scope.cancel_called:
+                    self.addresses[name] = ips
+                    self._on_change()
+                await trio.sleep(REFRESH_S if ips else RETRY_S)
