@@ -14,7 +14,7 @@ from attrs import define, field, frozen
 from coord.codec import decode
 from coord.mvcc.auth.store import SYSTEM
 from coord.protocol.entries import decode_entry, read_writes
-from coord.protocol.features import LEASE_HOLDERS, OLDEST, REVERTS, USERS
+from coord.protocol.features import LEASE_HOLDERS, REVERTS, USERS
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_VERSION, EntryKind, Op, Resolved
 from coord.protocol.write_batches import writes_of
 from coord.testing.checks.ledger import Ledger, LogDivergence
@@ -57,7 +57,6 @@ class ReplayModel(Model):
         """For each present lease, the index of the entry that granted it."""
         self.holders: dict[int, tuple[str, str, str]] = {}
         """For the last lease with each id, the name, user and address of the client that asked for it."""
-        self.version = OLDEST
         self.users = Users()
         self.user = ""
         """Who makes the current write."""

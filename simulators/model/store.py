@@ -16,6 +16,7 @@ State = dict[bytes, Pair]
 
 WINDOW = 1024
 MAX_OPS = 128
+ALLOWED_BYTES = 4096
 MAX_TTL_S = 9_000_000_000
 
 
@@ -80,6 +81,8 @@ class Model:
         self.uses = 0
         self.max_clients = 10_000
         self.no_space = False
+        self.version = 1
+        self._is_numbered = False
         self._draft: State = {}
         self._changes: list[list[Any]] = []
 
@@ -128,7 +131,9 @@ class Model:
         if number >= low + WINDOW:
             text = f"coord: number {number} is {WINDOW} or more above low, {low}"
             return Answer(self.revision, False, ("ResourceExhausted", text))
+        self._is_numbered = True
         answer = self.write(op, guard, arguments)
+        self._is_numbered = False
         record["answers"][number] = (sent, answer)
         return answer
 
@@ -171,7 +176,8 @@ class Model:
             pair = self.now.get(guard[0])
             if pair is None or pair[1] != guard[1]:
                 raise Refused("Aborted", f"coord: fence lost: the key no longer has create revision {guard[1]}")
-        if self.no_space and (op in (1, 5) or (op == 3 and _puts(arguments))):
+        needs_allowance = self.no_space and (op in (1, 5) or (op == 3 and _puts(arguments)))
+        if needs_allowance and not self._has_allowance(op, guard, arguments):
             raise _etcd("ResourceExhausted", "mvcc: database space exceeded")
         do: dict[int, Callable[..., Any]] = {
             1: self._put,
@@ -182,7 +188,15 @@ class Model:
             6: self._revoke,
             27: self._revert,
         }
-        return do[op](*arguments)
+        result = do[op](*arguments)
+        if needs_allowance and _size(self._draft) - _size(self.now) > ALLOWED_BYTES:
+            raise _etcd("ResourceExhausted", "mvcc: database space exceeded")
+        return result
+
+    def _has_allowance(self, op: int, guard: Any, arguments: list[Any]) -> bool:
+        if self.version < 4 or not self._is_numbered or (op == 1 and len(arguments[0] + arguments[1]) > ALLOWED_BYTES):
+            return False
+        return op == 5 or guard is not None or _leases_or_deletes(op, arguments)
 
     def _change(self, kind: int, pair: Pair) -> None:
         before = self.now.get(pair[0])
@@ -417,6 +431,16 @@ class Model:
         if limit > 0:
             pairs = pairs[:limit]
         return [[[*pair[:5], b""] if keys_only else pair for pair in pairs], more, count]
+
+
+def _size(state: State) -> int:
+    return sum(len(pair[0]) + len(pair[5]) for pair in state.values())
+
+
+def _leases_or_deletes(op: int, arguments: list[Any]) -> bool:
+    if op == 3:
+        return any(_leases_or_deletes(*one) for branch in arguments[1:] for one in branch)
+    return op == 2 or (op == 1 and any(arguments[2:3]))
 
 
 def _puts(txn: list[Any]) -> bool:

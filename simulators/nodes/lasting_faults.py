@@ -165,11 +165,13 @@ async def _dropped_flows(run: Degradation) -> None:
 
 
 async def _at_quota(run: Degradation) -> None:
-    """The space comes back early enough to show whether those who wait go on."""
+    """The space comes back early enough to show whether those who wait go on. Mostly, no allowance is left."""
     monitors = [run.cluster.node(name).quota for name in run.cluster.names]
     usual_bytes = monitors[0].quota_bytes
+    has_allowance = run.randomness.random() < 0.25
     for monitor in monitors:
         monitor.quota_bytes = max(monitor.in_use_bytes // 2, 1)
+        monitor.allowance_bytes_min *= has_allowance
     await run.goes_on_after(TTL, 1.3 * TTL)
     for monitor in monitors:
         monitor.quota_bytes = usual_bytes

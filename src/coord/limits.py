@@ -452,6 +452,11 @@ QUOTA_BACKEND_BYTES_DEFAULT: Final = 2 * GIB
 QUOTA_CLEAR_RATIO: Final = 0.9
 QUOTA_NEAR_RATIO: Final = 0.75
 """From this share of the quota on, a node hurries to free space."""
+ALLOWANCE_RATIO: Final = 0.25
+ALLOWANCE_BYTES_MIN: Final = 8 * MIB
+"""Workers may take the store beyond its quota by that share of it, or at least by so much."""
+ALLOWANCE_WRITE_BYTES: Final = 4 * KIB
+"""What one such write may add to the current keys and values. Apply uses it, so a change needs a cluster version."""
 SPACE_REPORT_INTERVAL_S: Final = 5.0
 """How often a member reports its disk space to the leader. It also reports at once when a limit is crossed."""
 SPACE_RESERVE_BYTES: Final = 64 * MIB

@@ -13,7 +13,7 @@ import pytest
 
 import coord
 from bench.launcher import free_port, until
-from coord.errors import PermissionDenied
+from coord.errors import PermissionDenied, ResourceExhausted
 from coord.limits import MIB
 from coord.protocol.features import NEWEST, RELEASES
 from coord.protocol.release import known_by
@@ -129,6 +129,26 @@ def test_the_version_is_not_lowered_while_a_value_is_too_large_for_the_older_rel
         client.put("large", bytes(6 * MIB))
         assert is_refused("upgrade check --to 0.2")
         assert is_refused("upgrade lower --to 0.2")
+
+
+def test_writes_that_used_the_allowance_survive_the_way_back(node: NodeProcess, tmp_path: Path) -> None:
+    """Release 0.4 would refuse them, if it replayed their entries (S36)."""
+    earlier, tiny = unpack(EARLIER["0.4"], tmp_path / "earlier"), "--quota-backend-bytes=1"
+    node.start(tiny)
+    node.wait_for_event("cluster.version.changed")
+    with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
+        until(lambda: client.alarms().alarms, TIMEOUT_S, "the alarm")
+        revision = client.put("owner", b"", lease=client.lease_grant(3_000).id)
+        before = content(client, revision)
+        environ = clean_environ(COORD_ENDPOINTS=node.endpoint, COORD_COMMAND_TIMEOUT="60s")
+        status, _, stderr = run_here(["upgrade", "lower", "--to", "0.4"], environ)
+        assert status == 0, stderr
+        node.kill()
+        earlier.put_on(node)
+        node.start(tiny)
+        assert content(client, revision) == before
+        with pytest.raises(ResourceExhausted):
+            client.lease_grant(60)
 
 
 def replace(cluster: ProcessCluster, name: str, release: Release, *, is_killed: bool = False) -> None:

@@ -1,12 +1,18 @@
-"""What a write needs of the cluster: a feature (S15), or space (S16). Its proposer checks that, and apply again."""
+"""What a write needs of the cluster: a feature (S15), or space (S16). Its proposer checks that, and apply again.
+
+A store that a queue has filled gets space only if workers can claim and finish items. So their writes have an allowance
+beyond the quota. The node knows them by their shape, which serves the workers of earlier releases too.
+"""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
 from coord import errors
+from coord.limits import ALLOWANCE_WRITE_BYTES
 from coord.mvcc.cluster import ClusterState
-from coord.protocol.features import IMPORTS, REVERTS, USERS, Feature
+from coord.protocol.features import ALLOWANCE, IMPORTS, REVERTS, USERS, Feature
+from coord.protocol.intervals import each_operation
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op
 
 REQUIRED_FEATURE: Final[dict[int, tuple[Feature, str]]] = {
@@ -30,10 +36,34 @@ def grows(op: int, arguments: list[Any]) -> bool:
     return op in _GROWING
 
 
-def admit(cluster: ClusterState, op: int, arguments: list[Any]) -> None:
+def has_allowance(version: int, write: list[Any]) -> bool:
+    """Return True for a checked write of a worker: a lease, a small key with a lease, a move, or a write with a fence.
+
+    Of a transaction, apply also checks how much it adds. etcd's clients number no writes, and keep etcd's rules.
+    """
+    number, op, guard, arguments = write
+    if not number or not ALLOWANCE.is_on(version):
+        return False
+    if op == _PUT:
+        is_small = len(arguments[0]) + len(arguments[1]) <= ALLOWANCE_WRITE_BYTES
+        return is_small and (guard is not None or _has_lease(arguments))
+    if op == _TXN:
+        return guard is not None or any(
+            one == Op.DELETE_RANGE or (one == _PUT and _has_lease(inner))
+            for one, inner in each_operation(*arguments[1:])
+        )
+    return bool(op == Op.LEASE_GRANT)
+
+
+def _has_lease(put: list[Any]) -> bool:
+    return len(put) > 2 and put[2] != 0
+
+
+def admit(cluster: ClusterState, write: list[Any]) -> None:
     """Raise `ApiError` if the cluster version or the NOSPACE alarm forbids a checked write."""
+    _, op, _, arguments = write
     if op in REQUIRED_FEATURE and not REQUIRED_FEATURE[op][0].is_on(cluster.version):
         # S15: this is the answer of a release that does not know the feature.
         raise errors.Unimplemented(f"coord: this release knows no write with op {int(op)}")
-    if cluster.no_space and (op in IMPORTING or grows(op, arguments)):
+    if cluster.no_space and (op in IMPORTING or grows(op, arguments)) and not has_allowance(cluster.version, write):
         raise errors.no_space()

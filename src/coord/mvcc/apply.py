@@ -17,7 +17,13 @@ from attrs import define, field
 from coord import errors
 from coord.codec import NULL, encode
 from coord.errors import ApiError, Code, FenceLost, NodeError
-from coord.limits import ANSWER_BYTES_KEPT, ANSWER_BYTES_MAX, ENTRY_ANSWER_BYTES_MAX, LARGE_DELETE_KEYS
+from coord.limits import (
+    ALLOWANCE_WRITE_BYTES,
+    ANSWER_BYTES_KEPT,
+    ANSWER_BYTES_MAX,
+    ENTRY_ANSWER_BYTES_MAX,
+    LARGE_DELETE_KEYS,
+)
 from coord.mvcc.admission import REQUIRED_FEATURE, admit
 from coord.mvcc.apply_result import Answer, ApplyResult, Note
 from coord.mvcc.auth.store import SYSTEM, AuthStore
@@ -305,7 +311,7 @@ class WriteApplier:
             if guard is not None:
                 self._check_guard(guard)
             if self.cluster.no_space or op in REQUIRED_FEATURE:
-                admit(self.cluster, op, arguments)
+                admit(self.cluster, write)
             made = self._handlers[op](context, arguments)
             result = made if isinstance(made, bytes) else (yield from made)
         except (NodeError, MemoryError):
@@ -370,7 +376,15 @@ class WriteApplier:
         transaction = Transaction(
             self.writer, self.ranges, self.cluster.compacted, self.writer.revision, self.applied_by_op
         )
-        return transaction.apply(arguments, context.result_bytes_max)
+        steps = transaction.apply(arguments, context.result_bytes_max)
+        return self._within_allowance(steps) if self.cluster.no_space else steps
+
+    def _within_allowance(self, steps: Steps[bytes | TooLarge]) -> Steps[bytes | TooLarge]:
+        """Run a transaction in a full store. Only afterwards is it known which branches ran, and what they replaced."""
+        result = yield from steps
+        if (yield from self.writer.adds_more(ALLOWANCE_WRITE_BYTES)):
+            raise errors.no_space()
+        return result
 
     def _compact(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes]:
         revision = arguments[0]

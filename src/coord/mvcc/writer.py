@@ -9,7 +9,7 @@ from typing import Any
 from coord.errors import NodeError
 from coord.mvcc.apply_result import Changes, PutRun
 from coord.mvcc.backend import Backend, Position
-from coord.mvcc.key_index import LEASE, MOD, KeyIndex, unpack_state
+from coord.mvcc.key_index import LEASE, MOD, SUB, VERSION, KeyIndex, unpack_state
 from coord.mvcc.leases import LeaseTable
 from coord.mvcc.records import VALUE, decode_record, encode_record, encode_tombstone
 from coord.mvcc.slicing import SliceBudget, Steps
@@ -110,6 +110,29 @@ class Writer:
         while keys := self.index.keys.slice(start, end, DELETE_SLICE_KEYS):
             yield from keys
             start = keys[-1] + b"\0"
+
+    def adds_more(self, bytes_max: int) -> Steps[bool]:
+        """Return True if the open draft makes the live keys and values larger by more than `bytes_max`."""
+        draft, added = self.draft, 0
+        # The puts come first, so that a delete of many keys needs to read none of them.
+        for sub, kind in enumerate(draft[1::4]):
+            if kind == _PUT:
+                added += self._live_bytes(self.revision + 1, sub)
+                if self.budget.should_yield():
+                    yield
+        for packed in draft[3::4]:
+            if added <= bytes_max:
+                break
+            if packed is not None and (old := unpack_state(packed))[VERSION]:
+                added -= self._live_bytes(old[MOD], old[SUB])
+                if self.budget.should_yield():
+                    yield
+        return added > bytes_max
+
+    def _live_bytes(self, revision: int, sub: int) -> int:
+        key, *_, value = decode_record(self.read(revision, sub))
+        self.budget.work += 1 + (len(value) >> 10)
+        return len(key) + len(value)
 
     def put_each(self, keys: Sequence[bytes], values: Sequence[bytes]) -> PutRun:
         """Put keys without a lease, with one revision each. For many, this is faster than `put` and `commit`.

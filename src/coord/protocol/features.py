@@ -13,9 +13,9 @@ from typing import Final
 from attrs import frozen
 
 OLDEST: Final = 1
-NEWEST: Final = 3
+NEWEST: Final = 4
 
-RELEASES: Final[Mapping[int, str]] = {1: "0.1", 2: "0.2", 3: "0.3"}
+RELEASES: Final[Mapping[int, str]] = {1: "0.1", 2: "0.2", 3: "0.3", 4: "0.5"}
 """For each cluster version, the first release that knows it. A release without new formats, such as 0.4, has no row."""
 
 
@@ -234,6 +234,7 @@ SUCCESSORS: Final = Feature(
 )
 SHARED_TOKENS: Final = Feature("shared-tokens", 1, ("coord.cddl tokens-used",))
 FLUSH_TIMES: Final = Feature("flush-times", 1, ("coord.cddl member-report-result",))
+ALLOWANCE: Final = Feature("allowance-of-a-full-store", 4)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -277,6 +278,7 @@ FEATURES: Final = (
     SUCCESSORS,
     FLUSH_TIMES,
     SHARED_TOKENS,
+    ALLOWANCE,
 )
 
 

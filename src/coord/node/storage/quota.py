@@ -14,7 +14,13 @@ from collections.abc import Callable, Sequence, Set
 from attrs import define, evolve, field
 
 from coord.codec import encode
-from coord.limits import QUOTA_CLEAR_RATIO, QUOTA_NEAR_RATIO, SPACE_REPORT_INTERVAL_S
+from coord.limits import (
+    ALLOWANCE_BYTES_MIN,
+    ALLOWANCE_RATIO,
+    QUOTA_CLEAR_RATIO,
+    QUOTA_NEAR_RATIO,
+    SPACE_REPORT_INTERVAL_S,
+)
 from coord.node.context import Part
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import AlarmAction, EntryKind
@@ -43,6 +49,7 @@ class QuotaMonitor(Part):
     is_disk_full: Callable[[], bool]
     hand_over: Callable[[], bool]
     """Starts a leadership transfer. Returns False if that is not possible now."""
+    allowance_bytes_min: int = ALLOWANCE_BYTES_MIN
     size_bytes: int = 0
     in_use_bytes: int = 0
     _pending: set[tuple[AlarmAction, int]] = field(factory=set)
@@ -71,7 +78,7 @@ class QuotaMonitor(Part):
     def has_space(self, growth_bytes: int) -> bool:
         """Return whether a write may grow the store by `growth_bytes`: disk and quota allow it, and no alarm is on."""
         # S16: refuse at once, so that what is applied until the alarm is on fits into the reserve.
-        if self._lacks_quorum or (self.is_disk_full() and not self._is_dispensable()):
+        if self._lacks_disks():
             return False
         # What apply would refuse must not take space in the log. On a full disk, deletes will need it.
         if self.machine.alarms and self.is_raised():
@@ -82,6 +89,18 @@ class QuotaMonitor(Part):
         if used_bytes >= self.quota_bytes * QUOTA_NEAR_RATIO and self.options.compacts_before_quota:
             self.wake()
         return used_bytes <= self.quota_bytes
+
+    def has_allowance(self, growth_bytes: int) -> bool:
+        """Return whether a worker's write may grow the store although `has_space` does not allow it."""
+        if self._lacks_disks() or (self.is_raised() and self._full()):
+            return False
+        used_bytes = self.in_use_bytes + self.store.overlay_bytes + growth_bytes
+        allowance_bytes = max(self.quota_bytes * ALLOWANCE_RATIO, self.allowance_bytes_min)
+        # Without a quota, the map is full, and nothing is beyond it.
+        return self.quota_bytes > 0 and used_bytes <= self.quota_bytes + allowance_bytes
+
+    def _lacks_disks(self) -> bool:
+        return self._lacks_quorum or (self.is_disk_full() and not self._is_dispensable())
 
     def is_nearly_full(self) -> bool:
         """Return whether this member's store is near its quota."""

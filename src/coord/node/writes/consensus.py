@@ -17,6 +17,7 @@ from coord import errors
 from coord.codec import encode
 from coord.errors import ApiError
 from coord.limits import (
+    ALLOWANCE_WRITE_BYTES,
     INTERNAL_RESERVE,
     MAX_REQUEST_BYTES_MAX_OF_0_2,
     MIB,
@@ -26,7 +27,7 @@ from coord.limits import (
     TURN_BUDGET_S,
     WRITE_BYTES_SAFE_FOR_0_2,
 )
-from coord.mvcc.admission import REQUIRED_FEATURE, grows
+from coord.mvcc.admission import REQUIRED_FEATURE, grows, has_allowance
 from coord.node.clients.replies import reply_error
 from coord.node.clients.sink import ClientSink
 from coord.node.context import Part
@@ -69,6 +70,8 @@ class Consensus(Part):
     """Returns the id of a new ReadIndex round if reads wait for one, else 0."""
     has_space: Callable[[int], bool]
     """Returns whether the store may grow by so many bytes. Called only for frames that do that."""
+    has_allowance: Callable[[int], bool]
+    """Returns the same for a worker's write, if there is no space."""
     waiters: Waiters
     forwarder: Forwarder
     resolve_auth_change: Callable[[int, list[Any]], tuple[Any, ...] | None]
@@ -94,7 +97,7 @@ class Consensus(Part):
     def __attrs_post_init__(self) -> None:
         self._last_number = self.options.first_number
         self._copies = CopyLimiter(
-            self.machine.value_bytes, self.has_space, self.forwarder.pending, self.options.max_request_bytes
+            self.machine.value_bytes, self._fits, self.forwarder.pending, self.options.max_request_bytes
         )
         self.schedule.tick.add(self.tick)
         self.schedule.heartbeat.add(lambda: self.expire(self.clock()))
@@ -364,7 +367,7 @@ class Consensus(Part):
             if error is None and grows(write[1], write[3]):
                 if has_space is None:
                     has_space = self.has_space(size + 256 * count)
-                error = None if has_space else errors.no_space()
+                error = None if has_space or self._fits_allowance(write, size + 256 * count) else errors.no_space()
             if error is not None:
                 resolved[position] = (Resolved.REFUSED, error.to_wire())
             elif write[1] == Op.LEASE_GRANT:
@@ -374,4 +377,13 @@ class Consensus(Part):
                 resolved[position] = (Resolved.LEASE, lease or self._new_lease_id(), ttl_s, *self._asker(sink))
             elif write[1] in AUTH_CHANGES and (resolution := self.resolve_auth_change(write[1], write[3])) is not None:
                 resolved[position] = resolution
-        return resolved, self._copies.check(decoded, resolved) if has_space and not is_run(decoded) else None
+        return resolved, None if has_space is None or is_run(decoded) else self._copies.check(decoded, resolved)
+
+    def _fits(self, write: list[Any], growth_bytes: int) -> bool:
+        return self.has_space(growth_bytes) or self._fits_allowance(write, growth_bytes)
+
+    def _fits_allowance(self, write: list[Any], growth_bytes: int) -> bool:
+        if not has_allowance(self.machine.version, write) or not self.has_allowance(growth_bytes):
+            return False
+        # Apply checks what a large write adds only while the alarm is on.
+        return self.machine.no_space or len(encode(write)) <= ALLOWANCE_WRITE_BYTES

@@ -40,7 +40,8 @@ class CopyLimiter:
     """Checks the frames of one turn. Call `begin` before each turn."""
 
     value_bytes: Callable[[bytes], int]
-    has_space: Callable[[int], bool]
+    fits: Callable[[list[Any], int], bool]
+    """Returns whether a write may grow the store by so many bytes."""
     pending: Callable[[], Iterable[Waiter]]
     """Returns the frames of this member that are not applied yet."""
     max_request_bytes: int
@@ -56,15 +57,15 @@ class CopyLimiter:
     def check(self, writes: Sequence[list[Any]], resolved: dict[int, Any]) -> dict[int, Copied]:
         """Return what checked writes copy, by position. Refuse in `resolved` those that copy too much."""
         copied: dict[int, Copied] = {}
-        for position, (_, op, _, arguments) in enumerate(writes):
-            if position in resolved or not (keys := _copied_keys(op, arguments)):
+        for position, write in enumerate(writes):
+            if position in resolved or not (keys := _copied_keys(write[1], write[3])):
                 continue
             if self._pending_bytes is None:
                 self._pending_bytes = sum(waiter.copied_bytes for waiter in self.pending())
             size_bytes = sum(map(self._size, keys))
             if size_bytes > ENTRY_COPIED_BYTES_MAX:
                 resolved[position] = (Resolved.REFUSED, _TOO_MUCH.to_wire())
-            elif not self.has_space(self._pending_bytes + size_bytes):
+            elif not self.fits(write, self._pending_bytes + size_bytes):
                 resolved[position] = (Resolved.REFUSED, errors.no_space().to_wire())
             else:
                 self._pending_bytes += size_bytes
