@@ -36,9 +36,9 @@ test: lint ## check every part: ruff, mypy and the quick tests, a real cluster a
 test-slow: $(VENV)/.dev ## run the slow tests: seeds of each simulator, the manual's examples and more (seven minutes)
 	@$(PYTEST) --dist worksteal --stage=$@ </dev/null
 
-# The tests of a file may share a cluster, so one worker runs them.
+# The tests of a file may share a cluster, so one worker runs them. They mostly wait, so three workers fit.
 test-processes: $(VENV)/.dev ## test each feature, and an upgrade, on clusters of real processes (seven minutes)
-	@$(PYTEST) --dist loadfile --stage=$@ </dev/null
+	@$(PYTEST) -n 3 --dist loadfile --stage=$@ </dev/null
 
 test-nightly: $(VENV)/.dev ## run the slow tests that CI leaves out (a quarter of an hour)
 	@$(PYTEST) --dist loadfile --stage=$@ </dev/null

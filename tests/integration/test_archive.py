@@ -37,6 +37,7 @@ def restore(cluster: ProcessCluster, backup: Path, archive: Path, *flags: str) -
     )
 
 
+@pytest.mark.nightly
 def test_a_restore_goes_back_to_the_moment_before_a_mistake(make_cluster: MakeCluster, tmp_path: Path) -> None:
     """The members share an archive. Their leader dies in between, and the whole cluster dies at the end."""
     archive = tmp_path / "archive"

@@ -72,6 +72,7 @@ def test_a_terminal_shows_the_progress(filled: ProcessCluster, tmp_path: Path) -
     assert shown.endswith(b"\r\x1b[K"), "the line is cleared"
 
 
+@pytest.mark.nightly
 def test_a_backup_goes_through_pipes_and_back(filled: ProcessCluster, tmp_path: Path) -> None:
     saved = run("snapshot", "save", "-", f"--endpoints={filled.endpoints}")
     assert saved.stderr.startswith(b"Snapshot written: revision ")

@@ -150,6 +150,7 @@ def test_an_interrupted_conversion_is_done_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_three_restored_members_serve_and_one_is_forced_to_go_on_alone_once(tmp_path: Path) -> None:
     nodes = one, two, three = [Server(tmp_path / name, name, program=ETCD) for name in ("n1", "n2", "n3")]
     urls = [node.peer_url for node in nodes]

@@ -216,6 +216,7 @@ def check_refused(copy: NodeProcess, member: NodeProcess) -> None:
     assert copy.endpoint in address
 
 
+@pytest.mark.nightly
 def test_copies_of_running_members_at_other_addresses_are_refused(cluster: ProcessCluster, copy_of: CopyOf) -> None:
     """This happens when virtual machines are cloned. All three members live on and keep their quorum."""
     cluster.put("kept")

@@ -254,6 +254,7 @@ def test_without_waiting_the_error_names_the_holder(node: NodeProcess, client: B
             assert "has it, b'host 7'; its holder is " in said
 
 
+@pytest.mark.nightly
 def test_a_signal_that_comes_before_the_command_is_passed_on_too(
     node: NodeProcess, client: BlockingClient, tmp_path: Path
 ) -> None:

@@ -53,6 +53,7 @@ def remove(cluster: ProcessCluster, *names: str) -> None:
         del cluster.nodes[name]
 
 
+@pytest.mark.nightly
 def test_a_cluster_grows_from_one_to_five_and_shrinks_without_a_failed_write(make_cluster: MakeCluster) -> None:
     """Clients have all endpoints from the start. Future members refuse connections, and removed members close them."""
     cluster = make_cluster(1)

@@ -159,6 +159,7 @@ def test_keys_of_others_are_not_touched(two: Two) -> None:
     assert run(source, target, "--dest-prefix=copy/", "--finish").returncode == 0
 
 
+@pytest.mark.nightly
 def test_mirrors_that_would_form_a_loop_are_refused(two: Two) -> None:
     source, target = two
     source.put("a/1")

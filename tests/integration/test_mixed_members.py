@@ -29,6 +29,7 @@ def join(cluster: ProcessCluster, name: str, release: Release, leader: str) -> N
     until(lambda: votes(cluster, name), CHANGE_TIMEOUT_S, f"{name} votes")
 
 
+@pytest.mark.nightly
 def test_members_of_either_release_join_while_the_other_one_leads(make_cluster: MakeCluster, earlier: Release) -> None:
     cluster = make_cluster()
     for name in ("n1", "n3"):

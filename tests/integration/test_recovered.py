@@ -31,6 +31,7 @@ def refused(*words: str) -> str:
     return done.stderr
 
 
+@pytest.mark.nightly
 def test_the_last_node_is_recovered_after_the_loss_of_the_quorum(cluster: ProcessCluster, tmp_path: Path) -> None:
     n3 = cluster["n3"]
     with coord.connect_sync(cluster.endpoints, timeout=120) as client:

@@ -72,6 +72,7 @@ async def shown(api: coord.Discovery, addresses: set[str], within_s: float) -> f
     return time.monotonic() - began
 
 
+@pytest.mark.nightly
 def test_services_register_and_deregister_and_survive_an_outage_of_the_cluster(shared: ProcessCluster) -> None:
     with a_service(shared) as (one, first), a_service(shared) as (two, second):
 

@@ -93,6 +93,7 @@ def test_a_paused_leader_is_replaced_and_no_lease_ends_early(cluster: ProcessClu
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_rolling_restart_fails_no_write(cluster: ProcessCluster) -> None:
     """S12: a stopping leader hands over. Every node finishes the writes it has, and sends its clients to others."""
     with loaded(cluster) as load:

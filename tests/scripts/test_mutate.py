@@ -102,6 +102,7 @@ def test_a_test_that_fails_without_a_mutant_kills_none(project, tests, complaint
     assert (status, complaint in output) == (2, True), output
 
 
+@pytest.mark.nightly
 def test_a_mutant_that_hangs_is_in_no_file_and_ends_also_after_a_kill(project):
     source = "def wait(done):\n    done.set()\n"
     tests = """
@@ -129,6 +130,7 @@ def test_a_mutant_that_hangs_is_in_no_file_and_ends_also_after_a_kill(project):
     assert (status, "1 mutants, 0 harmless: 1 killed" in output) == (0, True), output
 
 
+@pytest.mark.nightly
 def test_a_file_with_many_slow_mutants_leaves_time_for_the_others(project):
     tests = """
         import time
