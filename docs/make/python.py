@@ -21,6 +21,7 @@ SECTIONS: Final = {
     "Sessions, locks and elections": ("Session", "Lock", "Leadership", "elected", "Observation", "Owner"),
     "Barriers and queues": ("Barrier", "DoubleBarrier", "Queue", "Item"),
     "Jobs and partitions": ("Run", "RunRecord", "Partition"),
+    "Workers": ("Supervisor",),
     "Settings and JSON": ("Settings", "to_json"),
     "Service discovery": ("Registration", "Discovery", "Instance"),
 }

@@ -48,6 +48,8 @@ if TYPE_CHECKING:
     from coord.client.recipes.session.sync import BlockingSession as BlockingSession
     from coord.client.recipes.settings.aio import Settings as Settings
     from coord.client.recipes.settings.sync import BlockingSettings as BlockingSettings
+    from coord.client.recipes.supervisor.aio import Supervisor as Supervisor
+    from coord.client.recipes.supervisor.sync import BlockingSupervisor as BlockingSupervisor
     from coord.client.responses import RangeResponse as RangeResponse
     from coord.client.sync.client import BlockingClient as BlockingClient
     from coord.client.sync.client import connect_sync as connect_sync
@@ -97,6 +99,8 @@ _NAMES = {
     "coord.client.recipes.session.sync": "BlockingSession",
     "coord.client.recipes.settings.aio": "Settings",
     "coord.client.recipes.settings.sync": "BlockingSettings",
+    "coord.client.recipes.supervisor.aio": "Supervisor",
+    "coord.client.recipes.supervisor.sync": "BlockingSupervisor",
     "coord.client.responses": "RangeResponse",
     "coord.client.sync.client": "BlockingClient connect_sync",
     "coord.client.txn": "create_revision lease_of mod_revision value version",

@@ -6,18 +6,24 @@ import os
 from pathlib import Path
 
 
-def write_atomically(path: Path, text: str, mode: int, owner: tuple[int, int] = (-1, -1)) -> None:
-    """Create or replace a file. It has its mode and its owner before it has its name. Raises `OSError`."""
-    part = path.with_name(f".{path.name}.part")
+def write_atomically(path: Path, text: str, mode: int, owner: tuple[int, int] = (-1, -1), writer: str = "") -> None:
+    """Create or replace a file. It has its mode and its owner before it has its name. Raises `OSError`.
+
+    Processes that may write it at the same time must each give another `writer`.
+    """
+    part = path.with_name(f".{path.name}.part{writer}")
     part.unlink(missing_ok=True)
-    with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
-        if owner != (-1, -1):  # the unit forbids this system call
-            os.fchown(file.fileno(), *owner)
-        os.fchmod(file.fileno(), mode)
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    part.replace(path)
+    try:
+        with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
+            if owner != (-1, -1):  # the unit forbids this system call
+                os.fchown(file.fileno(), *owner)
+            os.fchmod(file.fileno(), mode)
+            file.write(text)
+            file.flush()
+            os.fsync(file.fileno())
+        part.replace(path)
+    finally:
+        part.unlink(missing_ok=True)
     directory = os.open(path.parent, os.O_RDONLY)
     try:
         os.fsync(directory)

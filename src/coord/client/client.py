@@ -33,6 +33,8 @@ from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.settings.aio import Settings
 from coord.client.recipes.settings.state import Model
+from coord.client.recipes.supervisor.aio import Supervisor
+from coord.client.recipes.supervisor.slots import GRACE_S
 from coord.client.reconnect import Dial, Reconnector, dial_websocket
 from coord.client.requests import RangeOptions
 from coord.client.txn import Key, interval
@@ -60,6 +62,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
     - `user` and `password`: who this client is, if [authentication](../users.md) is enabled.
     - `profile`: the path of a [profile](../users.md#profiles), a file with endpoints, CA and credentials. By default it
       is the one in `COORD_PROFILE`; `""` means none. The other arguments and `COORD_ENDPOINTS` win over it.
+    - `lazy`: if True, entering the block does not wait for a connection. So a program can start during an outage.
     - `random`, `dial` and `clock`: for tests.
 
     Raises `ValueError` if an endpoint or the profile is malformed. Entering the block raises `ConnectionFailed` if no
@@ -82,6 +85,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         user: str = "",
         password: str = "",
         profile: str | PathLike[str] | None = None,
+        lazy: bool = False,
     ) -> None:
         parsed, tls, credentials = with_profile(profile, endpoints, tls, Credentials(user, password))
         self._core = ClientCore(Rotation(parsed, random or Random()), exactly_once, credentials=credentials)
@@ -89,6 +93,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         self._name = name
         self._dial = dial if tls is None else partial(dial_websocket, tls=tls)
         self._clock = clock
+        self._is_lazy = lazy
 
     async def __aenter__(self) -> Client:
         loop = current_loop()
@@ -100,11 +105,8 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         connected = self._driver.loop.event()
         try:
             nursery.start_soon(self._serve, connected)
-            await self._driver.wait_until(connected.is_set, connected.wait, self._connect_timeout)
-            if not connected.is_set():
-                raise unreachable(self._connect_timeout, self._core.rotation)
-            if self._core.refusal is not None:
-                raise self._core.refusal
+            if not self._is_lazy:
+                await self._await_connection(connected)
         except BaseException:
             await self._stop()
             raise
@@ -114,6 +116,13 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self._stop()
+
+    async def _await_connection(self, connected: Event) -> None:
+        await self._driver.wait_until(connected.is_set, connected.wait, self._connect_timeout)
+        if not connected.is_set():
+            raise unreachable(self._connect_timeout, self._core.rotation)
+        if self._core.refusal is not None:
+            raise self._core.refusal
 
     async def _serve(self, connected: Event) -> None:
         """Run the tasks that serve all calls, until `_stop`.
@@ -246,15 +255,25 @@ class Client(Methods):
             self._driver, self._nursery, service, random or self._core.rotation.random, self.clock, timeout
         )
 
-    def settings(self, name: Key, kind: type[Model], *, timeout: float | None = None) -> Settings[Model]:
+    def settings(
+        self,
+        name: Key,
+        kind: type[Model],
+        *,
+        timeout: float | None = None,
+        cache_file: str | PathLike[str] | None = None,
+    ) -> Settings[Model]:
         """Follow the settings below `name/`, as an object of the class `kind`. Use it with `async with`.
 
         `kind` is a dataclass, an attrs class or a model of pydantic. The key `name/rate` is its argument `rate`. A
         value is JSON; text needs no quotes.
 
         `timeout` is for entering the block. Raises `ValueError` there if the settings are wrong.
+
+        `cache_file` keeps the last valid settings. Entering then starts from that file if the settings are wrong, or
+        if the cluster does not answer within `timeout`, by default 2 s. They follow the cluster as soon as they can.
         """
-        return Settings(self._driver, self._nursery, name, kind, timeout)
+        return Settings(self._driver, self._nursery, name, kind, timeout, cache_file)
 
     def barrier(self, name: Key) -> Barrier:
         """Return the barrier `name`; it is up while the key of that name exists."""
@@ -263,6 +282,13 @@ class Client(Methods):
     def queue(self, name: Key) -> Queue:
         """Return the queue `name`; its items are the keys below `name/`."""
         return Queue(self._driver, name, self._core.rotation.random)
+
+    def supervisor(self, *, ttl: int = TTL_S_DEFAULT, grace: float = GRACE_S) -> Supervisor:
+        """Return a supervisor, which [runs workers](../workers.md) through lost sessions, outages and deploys.
+
+        `ttl` is that of its sessions. When it is stopped, work may finish for `grace` seconds.
+        """
+        return Supervisor(self.session(ttl), grace)
 
     async def runs(self, name: Key, *, timeout: float | None = None) -> list[RunRecord]:
         """Return the last 20 runs of the job `name`, the newest first; see `Session.once`."""

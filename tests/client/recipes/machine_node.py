@@ -9,7 +9,7 @@ from coord.client.fence import guard_of
 from coord.client.recipes.runner.steps import AwaitChange, CallCluster, Reply
 from coord.client.responses import Header
 from coord.codec import decode, encode
-from coord.errors import ApiError
+from coord.errors import ApiError, Unimplemented
 from coord.mvcc.slicing import run
 from coord.protocol.entries import Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Method, Op
@@ -65,6 +65,8 @@ class MachineNode(FakeNode):
         if method == Method.LEASE_KEEP_ALIVE:
             self.renewals.append(arguments[0])
             return [[lease, machine.lease_ttl(lease)] for lease in arguments[0]]
+        if method == Method.LOCKS:
+            raise Unimplemented(f"unknown method {method}")
         return super().ask(method, arguments)
 
     @property

@@ -26,3 +26,21 @@ def report_wait(name: str, error: BaseException, before: BaseException | None) -
     """Log what `name` waits for, unless the try `before` has failed in the same way."""
     if type(error) is not type(before):
         WAIT_LOG.warning("%s waits for the cluster: %s", name, error)
+
+
+def _is_transient(error: BaseException) -> bool:
+    return isinstance(error, errors.SessionLost | errors.OwnershipLost) or is_outage(error)
+
+
+def raise_unless_transient(name: str, error: BaseException, before: BaseException | None) -> BaseException:
+    """Log and return a loss or an outage, after which `name` begins again. Raise any other error."""
+    while isinstance(error, BaseExceptionGroup):
+        if (rest := error.split(_is_transient)[1]) is not None:
+            raise rest from rest.__cause__
+        error = error.exceptions[0]
+    if not _is_transient(error):
+        raise error
+    LOG.info("%s begins again: %s", name, error)
+    if is_outage(error):
+        report_wait(name, error, before)
+    return error

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.session.sync import BlockingSession
     from coord.client.recipes.settings.state import Model
     from coord.client.recipes.settings.sync import BlockingSettings
+    from coord.client.recipes.supervisor.sync import BlockingSupervisor
     from coord.transport.tls.context import Tls
 
 
@@ -241,17 +242,27 @@ class BlockingClient(BlockingMethods):
 
         return BlockingDiscovery(self._driver, service, random or Random(), timeout)
 
-    def settings(self, name: Key, kind: type[Model], *, timeout: float | None = None) -> BlockingSettings[Model]:
+    def settings(
+        self,
+        name: Key,
+        kind: type[Model],
+        *,
+        timeout: float | None = None,
+        cache_file: str | PathLike[str] | None = None,
+    ) -> BlockingSettings[Model]:
         """Follow the settings below `name/`, as an object of the class `kind`. Use it with `with`.
 
         `kind` is a dataclass, an attrs class or a model of pydantic. The key `name/rate` is its argument `rate`. A
         value is JSON; text needs no quotes.
 
         `timeout` is for entering the block. Raises `ValueError` there if the settings are wrong.
+
+        `cache_file` keeps the last valid settings. Entering then starts from that file if the settings are wrong, or
+        if the cluster does not answer within `timeout`, by default 2 s. They follow the cluster as soon as they can.
         """
         from coord.client.recipes.settings.sync import BlockingSettings
 
-        return BlockingSettings(self._driver, name, kind, timeout)
+        return BlockingSettings(self._driver, name, kind, timeout, cache_file)
 
     def barrier(self, name: Key) -> BlockingBarrier:
         """Return the barrier `name`; it is up while the key of that name exists."""
@@ -264,6 +275,15 @@ class BlockingClient(BlockingMethods):
         from coord.client.recipes.queue.sync import BlockingQueue
 
         return BlockingQueue(self._driver, name)
+
+    def supervisor(self, *, ttl: int = 10, grace: float = 20.0) -> BlockingSupervisor:
+        """Return a supervisor, which [runs workers](../workers.md) through lost sessions, outages and deploys.
+
+        `ttl` is that of its sessions. When it is stopped, work may finish for `grace` seconds.
+        """
+        from coord.client.recipes.supervisor.sync import BlockingSupervisor
+
+        return BlockingSupervisor(self.session(ttl), grace)
 
     def runs(self, name: Key, *, timeout: float | None = None) -> list[RunRecord]:
         """Return the last 20 runs of the job `name`, the newest first; see `Session.once`."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from coord.errors import ClientClosed
+from coord.protocol.ops import Op
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
 
 
@@ -65,3 +66,21 @@ def test_a_forked_process_follows_the_keys_by_itself() -> None:
         os.close(read)
         os.close(write)
         assert settings.changed(Limits(), timeout=5) == Limits(7)
+
+
+@pytest.mark.slow
+def test_a_process_that_starts_in_an_outage_has_the_last_known_settings(tmp_path) -> None:
+    with served() as (node, listener):
+        with a_client(listener) as client:
+            client.put("api/rate", b"5")
+            assert client.settings("api", Limits, cache_file=tmp_path / "file").open().current == Limits(5)
+        listener.stop()
+        with a_client(listener, seed=2, timeout=0.5) as client:
+            try:
+                settings = client.settings("api", Limits, cache_file=tmp_path / "file", timeout=0.05).open()
+                with pytest.raises(TimeoutError):
+                    settings.changed(Limits(5), timeout=1)
+                node.guarded(None, Op.PUT, [b"api/rate", b"7"])
+            finally:
+                listener.start()
+            assert settings.changed(Limits(5), timeout=30) == Limits(7)

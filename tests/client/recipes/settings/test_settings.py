@@ -134,3 +134,76 @@ def test_settings_that_were_not_entered_say_how_to_enter_them() -> None:
                 await client.settings("api", Limits, timeout=1).__aenter__()
 
     run(test)
+
+
+def test_settings_start_from_their_last_known_values_in_an_outage(tmp_path, caplog) -> None:
+    file = tmp_path / "cache" / "limits.json"
+
+    async def test(nursery: trio.Nursery) -> None:
+        network = a_network(nursery, ONE)
+        node = network.nodes[ONE]
+        async with a_client(network) as client, client.settings("api", Limits, cache_file=file) as settings:
+            assert file.stat().st_mode & 0o777 == 0o600
+            for name, value in ((b"colour", b"r\xff"), (b"rate", b"5"), (b"rate", b"many")):
+                node.put(b"api/" + name, value)
+                await run_until_idle()
+            last = settings.current
+        network.cut(ONE)
+        node.put(b"api/rate", b"7")
+        began_at = trio.current_time()
+        async with a_client(network, lazy=True) as client, client.settings("api", Limits, cache_file=file) as settings:
+            assert trio.current_time() - began_at < 2.1
+            await trio.sleep(60)
+            assert settings.current == last == Limits(5, "r\\xff")
+            network.down.clear()
+            assert (await settings.changed()).rate == 7
+        assert '"rate": "7"' in file.read_text()
+
+    run(test)
+    assert f"the settings below api/ start from {file}: " in caplog.text
+    assert [one.name for one in file.parent.iterdir()] == [file.name]
+
+
+def test_a_wrong_value_does_not_keep_a_program_with_a_file_from_starting(tmp_path) -> None:
+    async def test(nursery: trio.Nursery) -> None:
+        network = a_network(nursery, ONE)
+        async with a_client(network) as client:
+            for value in (b"5", b"many"):
+                await client.put("api/rate", value)
+                async with client.settings("api", Limits, cache_file=tmp_path / "file") as settings:
+                    assert settings.current == Limits(5)
+
+    run(test)
+
+
+@pytest.mark.parametrize(
+    "text", [None, "", "[]", '{"prefix": "other/", "values": {}}', '{"prefix": "api/", "values": {"rate": 1}}']
+)
+def test_a_file_that_is_missing_or_wrong_gives_no_defaults_and_is_replaced(text, tmp_path) -> None:
+    file = tmp_path / "file"
+    if text is not None:
+        file.write_text(text)
+
+    async def test(nursery: trio.Nursery) -> None:
+        network = a_network(nursery, ONE)
+        network.cut(ONE)
+        async with a_client(network, lazy=True) as client:
+            with pytest.raises(ConnectionFailed, match=f"cannot start from {file} either"):
+                await client.settings("api", Limits, cache_file=file).__aenter__()
+            network.down.clear()
+            async with client.settings("api", Limits, cache_file=file, timeout=30):
+                assert '"values": {}' in file.read_text()
+
+    run(test)
+
+
+def test_settings_work_if_their_file_cannot_be_written(tmp_path, caplog) -> None:
+    async def test(nursery: trio.Nursery) -> None:
+        network = a_network(nursery, ONE)
+        async with a_client(network) as client, client.settings("api", Limits, cache_file=tmp_path) as settings:
+            await client.put("api/other", b"5")
+            await run_until_idle()
+            assert settings.current == Limits()
+
+    run(test)
+    assert caplog.text.count(f"the settings below api/ are not saved in {tmp_path}") == 1

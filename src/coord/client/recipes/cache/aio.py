@@ -51,6 +51,11 @@ class RangeCache:
         return self._state.kvs
 
     @property
+    def was_read(self) -> bool:
+        """False until a read has succeeded. Empty `kvs` mean nothing before."""
+        return self._state.cluster_id != 0
+
+    @property
     def is_live(self) -> bool:
         """True while a node reports changes as they happen."""
         return self._watch is not None and self._watch.is_live

@@ -12,6 +12,8 @@ from coord.types import FIRST_REVISION, EventType, KeyValue, Revision
 
 RELIST_PAUSE_S: Final = 0.5
 """The pause before a read that failed is repeated. All views read whole ranges after an outage, so it is not short."""
+CATCH_UP_S: Final = 2.0
+"""In an outage, a new process gets the last known view after this time: its parent's, or that of a file."""
 
 
 @define(eq=False)

@@ -7,12 +7,12 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Self
+from typing import Self
 
 from coord.client import forks, requests
 from coord.client.clock import ends_at
 from coord.client.core.watch_state import WatchState
-from coord.client.recipes.cache.state import RELIST_PAUSE_S, CacheState
+from coord.client.recipes.cache.state import CATCH_UP_S, RELIST_PAUSE_S, CacheState
 from coord.client.recipes.runner.sync import POLL_S
 from coord.client.requests import RangeOptions
 from coord.client.responses import Header
@@ -22,9 +22,6 @@ from coord.client.sync.portal import Failed
 from coord.client.sync.watch import BlockingWatch
 from coord.errors import ClientClosed
 from coord.types import KeyValue, prefix_end
-
-CATCH_UP_S: Final = 2.0
-"""In an outage, a forked process gets the parent's last view after this time."""
 
 
 class BlockingRangeCache:
@@ -59,6 +56,11 @@ class BlockingRangeCache:
     def kvs(self) -> dict[bytes, KeyValue]:
         """The pairs by key."""
         return self._state.kvs
+
+    @property
+    def was_read(self) -> bool:
+        """False until a read has succeeded. Empty `kvs` mean nothing before."""
+        return self._state.cluster_id != 0
 
     @property
     def is_live(self) -> bool:

@@ -6,20 +6,16 @@ import time
 from collections.abc import Callable
 from functools import wraps
 from inspect import iscoroutinefunction
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from coord.client.log import LOG
 from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT
-from coord.client.recipes.outages import PAUSE_S, is_outage, report_wait
+from coord.client.recipes.outages import PAUSE_S, raise_unless_transient
 from coord.client.txn import Key
-from coord.errors import OwnershipLost, SessionLost
 
 Client = TypeVar("Client")
 Leadership = TypeVar("Leadership")
 Rest = ParamSpec("Rest")
 Result = TypeVar("Result")
-
-_RESTART_TEXT: Final = "%s begins again once this process is elected: %s"
 
 
 def elected(
@@ -54,24 +50,6 @@ def elected(
     return decorate
 
 
-def _is_transient(error: BaseException) -> bool:
-    return isinstance(error, SessionLost | OwnershipLost) or is_outage(error)
-
-
-def _raise_unless_transient(name: str, error: BaseException, before: BaseException | None) -> BaseException:
-    """Log and return a loss or an outage, after which the process is a candidate again. Raise any other error."""
-    while isinstance(error, BaseExceptionGroup):
-        if (rest := error.split(_is_transient)[1]) is not None:
-            raise rest from rest.__cause__
-        error = error.exceptions[0]
-    if not _is_transient(error):
-        raise error
-    LOG.info(_RESTART_TEXT, name, error)
-    if is_outage(error):
-        report_wait(name, error, before)
-    return error
-
-
 def _wrap_async(function: Callable[..., Any], name: Key, value: bytes, ttl: int) -> Callable[..., Any]:
     @wraps(function)
     async def run(client: Any, /, *rest: Any, **options: Any) -> Any:
@@ -82,7 +60,7 @@ def _wrap_async(function: Callable[..., Any], name: Key, value: bytes, ttl: int)
                     outage = None
                     return await function(client, leadership, *rest, **options)
             except (Exception, BaseExceptionGroup) as error:
-                outage = _raise_unless_transient(run.__qualname__, error, outage)
+                outage = raise_unless_transient(run.__qualname__, error, outage)
             await client._driver.loop.sleep(PAUSE_S)
 
     return run
@@ -98,7 +76,7 @@ def _wrap_blocking(function: Callable[..., Any], name: Key, value: bytes, ttl: i
                     outage = None
                     return function(client, leadership, *rest, **options)
             except (Exception, BaseExceptionGroup) as error:
-                outage = _raise_unless_transient(run.__qualname__, error, outage)
+                outage = raise_unless_transient(run.__qualname__, error, outage)
             time.sleep(PAUSE_S)
 
     return run

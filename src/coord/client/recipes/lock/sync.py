@@ -75,9 +75,12 @@ class BlockingOwnership(Held):
 
     def mark_held(self) -> None:
         """Mark it as held, and start to watch its key."""
+        self._mark_owned()
+        self._stop_watching = self._session.driver.start(_watch_key, self)
+
+    def _mark_owned(self) -> None:
         self._loss = LossEvent()
         self._why_lost = ""
-        self._stop_watching = self._session.driver.start(_watch_key, self)
 
     def leave(self, why: str, in_background: bool = False) -> bool:
         """Release it, and remove its key; return whether the key is gone."""

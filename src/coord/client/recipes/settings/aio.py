@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
+from os import PathLike
 from typing import Self
 
 from coord.client.driver import Driver
@@ -31,19 +32,28 @@ class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]
     Any number of tasks may use them, but they can be entered only once.
     """
 
-    def __init__(self, driver: Driver, nursery: Nursery, name: Key, kind: type[Model], timeout: float | None) -> None:
-        super().__init__(name, kind, "async with client.settings(…) as settings:")
+    def __init__(
+        self,
+        driver: Driver,
+        nursery: Nursery,
+        name: Key,
+        kind: type[Model],
+        timeout: float | None,
+        cache_file: str | PathLike[str] | None = None,
+    ) -> None:
+        super().__init__(name, kind, cache_file, "async with client.settings(…) as settings:")
         self._driver = driver
-        self._informer = Informer(driver, nursery, self._prefix, timeout, self._refresh)
+        self._informer = Informer(driver, nursery, self._prefix, self._first_timeout(timeout), self._refresh)
 
     async def __aenter__(self) -> Self:
         self._require_new()
-        cache = await self._informer.cache.__aenter__()
+        cache = self._informer.cache
         try:
-            self._load_first(cache.kvs)
-        except BaseException:
-            await cache.__aexit__()
-            raise
+            self._load_first((await cache.__aenter__()).kvs)
+        except BaseException as error:
+            if not self._load_last_known(error):
+                await cache.__aexit__()
+                raise
         self._informer.start()
         return self
 
@@ -70,4 +80,4 @@ class Settings(SettingsView[Model], AbstractAsyncContextManager["Settings[Model]
         return self._current
 
     def _refresh(self) -> bool:
-        return self._update(self._informer.cache.kvs)
+        return self._informer.cache.was_read and self._update(self._informer.cache.kvs)

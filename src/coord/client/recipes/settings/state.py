@@ -1,4 +1,4 @@
-"""Builds a program's settings from the keys below a prefix, as an object of its own class. Pure.
+"""Builds a program's settings from the keys below a prefix, as an object of its own class.
 
 attrs classes and dataclasses do not check the types that they declare, so `convert` does. Models of pydantic validate
 themselves.
@@ -11,12 +11,17 @@ from collections.abc import Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import is_dataclass
 from inspect import Parameter, formatannotation, signature
+from os import PathLike
+from pathlib import Path
 from types import UnionType
 from typing import Any, Final, Generic, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from attrs import has
 
 from coord.client.log import LOG
+from coord.client.recipes.cache.state import CATCH_UP_S
+from coord.client.recipes.outages import is_outage
+from coord.client.recipes.settings.cache_file import CacheFile
 from coord.client.txn import Key, key_bytes
 from coord.types import KeyValue
 
@@ -123,8 +128,10 @@ class SettingsView(Generic[Model]):
 
     _current: Model
 
-    def __init__(self, name: Key, kind: type[Model], how_to_enter: str) -> None:
+    def __init__(self, name: Key, kind: type[Model], cache_file: str | PathLike[str] | None, how_to_enter: str) -> None:
         self._prefix = key_bytes(name).rstrip(b"/") + b"/"
+        self._file = None if cache_file is None else CacheFile(Path(cache_file).absolute(), self._prefix)
+        self._saved: dict[str, KeyValue] | None = None
         self._schema = Schema(kind)
         self._how_to_enter = how_to_enter
         """How to enter the view, if nobody has: it knows no settings then. Empty afterwards."""
@@ -146,18 +153,42 @@ class SettingsView(Generic[Model]):
         if not self._how_to_enter:
             raise ValueError("settings are entered only once: make others with client.settings()")
 
+    def _first_timeout(self, timeout: float | None) -> float | None:
+        """Return how long entering waits. With a file, a server's worker must start before its master gives up."""
+        return CATCH_UP_S if timeout is None and self._file is not None and self._file.exists() else timeout
+
     def _load_first(self, kvs: Mapping[bytes, KeyValue]) -> None:
-        """Load the first settings. Raises `ValueError` if they are invalid, because there are none to fall back on."""
+        """Load the first settings. Raises `ValueError` if they are invalid."""
         try:
             self._current = self._read(kvs)
         except ValueError as error:
             raise ValueError(f"there are no valid settings below {self._prefix_text}: {error}") from error.__cause__
         self._how_to_enter = ""
+        self._save(kvs)
+
+    def _load_last_known(self, error: BaseException) -> bool:
+        """Start from the file if `error` is an outage or a wrong value. Return whether that has worked."""
+        if self._file is None or not (isinstance(error, ValueError) or is_outage(error)):
+            return False
+        try:
+            self._current = self._read(self._file.read())
+        except (OSError, ValueError) as unusable:
+            error.add_note(f"the settings cannot start from {self._file.path} either: {unusable}")
+            return False
+        LOG.warning("the settings below %s start from %s: %s", self._prefix_text, self._file.path, error)
+        self._how_to_enter = ""
+        return True
+
+    def _save(self, kvs: Mapping[bytes, KeyValue]) -> None:
+        if self._file is not None and (pairs := self._pairs_in(kvs)) != self._saved:
+            self._saved = pairs
+            self._file.write(pairs)
 
     def _update(self, kvs: Mapping[bytes, KeyValue]) -> bool:
         """Adopt the settings if they are valid, and return whether they have changed."""
         try:
             found, why_invalid = self._read(kvs), ""
+            self._save(kvs)
         except ValueError as error:
             found, why_invalid = self._current, str(error)
             if why_invalid != self._why_invalid:
@@ -172,11 +203,12 @@ class SettingsView(Generic[Model]):
     def _prefix_text(self) -> str:
         return self._prefix.decode(errors="backslashreplace")
 
+    def _pairs_in(self, kvs: Mapping[bytes, KeyValue]) -> dict[str, KeyValue]:
+        return {name: pair for name in self._schema.hints if (pair := kvs.get(self._prefix + name.encode()))}
+
     def _read(self, kvs: Mapping[bytes, KeyValue]) -> Model:
-        pairs = {name: kvs.get(self._prefix + name.encode()) for name in self._schema.hints}
-        return self._schema.build(
-            {name: _value(pair, self._schema.hints[name]) for name, pair in pairs.items() if pair}
-        )
+        hints = self._schema.hints
+        return self._schema.build({name: _value(pair, hints[name]) for name, pair in self._pairs_in(kvs).items()})
 
 
 def _value(pair: KeyValue, hint: Any) -> Any:

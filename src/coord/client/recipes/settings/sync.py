@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
+from os import PathLike
 from typing import Self
 
 from coord.client.recipes.cache.sync import BlockingInformer
@@ -30,20 +31,32 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
     Any number of threads may use them, but they can be entered only once.
     """
 
-    def __init__(self, driver: BlockingDriver, name: Key, kind: type[Model], timeout: float | None) -> None:
-        super().__init__(name, kind, "with client.settings(…) as settings:")
+    def __init__(
+        self,
+        driver: BlockingDriver,
+        name: Key,
+        kind: type[Model],
+        timeout: float | None,
+        cache_file: str | PathLike[str] | None = None,
+    ) -> None:
+        super().__init__(name, kind, cache_file, "with client.settings(…) as settings:")
         self._informer = BlockingInformer(
-            driver, self._prefix, timeout, f"coord settings {self._prefix_text}", self._refresh
+            driver, self._prefix, self._first_timeout(timeout), f"coord settings {self._prefix_text}", self._refresh
         )
 
     def __enter__(self) -> Self:
+        return self.open()
+
+    def open(self) -> Self:
+        """Enter the settings without a block, as at the top of a module. They are followed until the client closes."""
         self._require_new()
-        cache = self._informer.cache.__enter__()
+        cache = self._informer.cache
         try:
-            self._load_first(cache.kvs)
-        except BaseException:
-            cache.__exit__()
-            raise
+            self._load_first(cache.__enter__().kvs)
+        except BaseException as error:
+            if not self._load_last_known(error):
+                cache.__exit__()
+                raise
         self._informer.start()
         return self
 
@@ -76,4 +89,4 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
         self._informer.resume()
 
     def _refresh(self) -> bool:
-        return self._update(self._informer.cache.kvs)
+        return self._informer.cache.was_read and self._update(self._informer.cache.kvs)

@@ -1,0 +1,3 @@
+-- schema.sql
+CREATE TABLE orders (id text PRIMARY KEY, warehouse text, quantity int, shipped bool DEFAULT false);
+CREATE TABLE reports (period text, sold bigint);

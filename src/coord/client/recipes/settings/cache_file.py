@@ -1,0 +1,56 @@
+"""The file with the last valid settings, from which a program starts during an outage."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from attrs import frozen
+
+from coord.atomic_file import write_atomically
+from coord.client.log import LOG
+from coord.types import KeyValue, LeaseId, Revision
+
+
+@frozen
+class CacheFile:
+    """The values of the settings below `prefix`, as JSON. Any number of processes may share it."""
+
+    path: Path
+    prefix: bytes
+
+    def exists(self) -> bool:
+        """Return whether there is a file. Unlike `Path.exists`, it never raises."""
+        return os.access(self.path, os.R_OK)
+
+    def read(self) -> dict[bytes, KeyValue]:
+        """Return the pairs by key. Raises `OSError` or `ValueError`."""
+        match json.loads(self.path.read_bytes()):
+            case {"prefix": str(prefix), "values": dict(values)} if _bytes(prefix) == self.prefix:
+                pairs = ((self.prefix + _bytes(name), _bytes(value)) for name, value in values.items())
+                return {key: KeyValue(key, Revision(0), Revision(0), 0, LeaseId(0), value) for key, value in pairs}
+        raise ValueError(f"it has no settings below {_text(self.prefix)}")
+
+    def write(self, pairs: Mapping[str, KeyValue]) -> None:
+        """Replace the file if it differs. A failure is logged, because the settings work without the file."""
+        values = {name: _text(pair.value) for name, pair in pairs.items()}
+        text = json.dumps({"prefix": _text(self.prefix), "values": values}, indent=2) + "\n"
+        try:
+            if not self.exists() or self.path.read_bytes() != text.encode():
+                self.path.parent.mkdir(parents=True, exist_ok=True)
+                # Settings may be secrets.
+                write_atomically(self.path, text, 0o600, writer=os.urandom(8).hex())
+        except OSError as error:
+            LOG.warning("the settings below %s are not saved in %s: %s", _text(self.prefix), self.path, error)
+
+
+def _text(data: bytes) -> str:
+    return data.decode(errors="surrogateescape")
+
+
+def _bytes(text: object) -> bytes:
+    if not isinstance(text, str):
+        raise ValueError("a value in it is no text")
+    return text.encode(errors="surrogateescape")

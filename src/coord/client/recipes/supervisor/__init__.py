@@ -1,0 +1,1 @@
+"""Runs queue handlers, partitions and periodic jobs through lost sessions, outages and deploys."""

@@ -1,0 +1,120 @@
+"""The supervisor of the async client."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Awaitable, Callable, Iterable
+from datetime import timedelta
+
+from coord.client.recipes.lock.state import Held
+from coord.client.recipes.once.aio import Run
+from coord.client.recipes.partitions.aio import Partition
+from coord.client.recipes.queue.aio import Item
+from coord.client.recipes.queue.claim import ATTEMPTS
+from coord.client.recipes.session.aio import Session
+from coord.client.recipes.supervisor import routines
+from coord.client.recipes.supervisor.program import as_main_program
+from coord.client.recipes.supervisor.slots import Handler, Slots, logging_failure
+from coord.client.txn import Key
+
+
+class Supervisor:
+    """Runs queue handlers, partitions and periodic jobs until it is stopped; made by `Client.supervisor`.
+
+        supervisor = client.supervisor()
+        supervisor.queue("images", resize, concurrency=4)
+        supervisor.job("report", report, every="1h")
+        await supervisor.main()
+
+    It opens a new session after a loss, and outlasts any outage. An error of the work is logged to `coord.client`, and
+    ends nothing else.
+
+    Work that is lost or handed over is cancelled.
+    """
+
+    def __init__(self, session: Session, grace: float) -> None:
+        self._session = session
+        self._slots = Slots(grace)
+
+    def queue(
+        self, name: Key, work: Callable[[Item], Awaitable[object]], *, concurrency: int = 1, attempts: int = ATTEMPTS
+    ) -> None:
+        """Run `work(item)` for the items of a queue, `concurrency` at a time. The rest is as for `Queue.claim`."""
+        self._slots.add(*routines.consumers(name, _logged(work), concurrency, attempts))
+
+    def partitions(self, group: Key, names: Iterable[str], work: Callable[[Partition], Awaitable[object]]) -> None:
+        """Run `work(partition)` for this process's share of `names`, as `Session.partitions` does.
+
+        Work that raises keeps its name, and begins again after a pause that grows from 1 s to 30 s.
+        """
+        self._slots.add(routines.member(group, names, _logged(work)))
+
+    def job(
+        self,
+        name: Key,
+        work: Callable[[Run], Awaitable[object]],
+        *,
+        every: float | str | timedelta | None = None,
+        at_most_once: bool = False,
+    ) -> None:
+        """Run `work(run)` in one process of many, once for each period, as `Session.once` does.
+
+        The current period counts too. Work that raises is tried again while its period lasts, after a pause that grows
+        from 1 s to 10 minutes.
+        """
+        self._slots.add(routines.caller(name, _logged(work), every, at_most_once))
+
+    async def run(self) -> None:
+        """Run the work, and return after `stop`. It leaves signals alone.
+
+        An error that waiting cannot mend, such as `PermissionDenied`, stops it too, and is then raised.
+
+        A cancellation hands all work over at once.
+        """
+        self._session.driver.require_own_run()
+        await self._slots.run(self._session)
+
+    def stop(self, grace: float | None = None) -> None:
+        """Take nothing new, and let items and runs finish for `grace` seconds; None means the supervisor's.
+
+        Then the rest is handed over, which uses no attempt. The work on partitions has no end of its own, so it is told
+        to end at once. The call does not wait.
+        """
+        self._slots.stop(self._slots.grace_of(grace))
+
+    async def main(self) -> None:
+        """Run as the main program: like `run`, but SIGTERM and Ctrl-C call `stop`. A second Ctrl-C ends the grace.
+
+        It sends warnings and errors to standard error, unless the program has set up `logging`.
+        """
+        loop = self._session.driver.loop
+        # A signal handler may interrupt the event loop anywhere, so it only wakes a task.
+        reader, writer = socket.socketpair()
+
+        async def stop_at_signals() -> None:
+            while True:
+                await loop.wait_readable(reader.fileno())
+                self.stop(0 if reader.recv(1)[0] else None)
+
+        failure = None
+        with reader, writer, as_main_program(lambda at_once: writer.send(bytes([at_once]))):
+            async with loop.nursery() as nursery:
+                nursery.start_soon(stop_at_signals)
+                try:
+                    await self.run()
+                except Exception as error:
+                    failure = error  # the nursery would wrap it in a group
+                nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+
+
+def _logged(work: Handler) -> Handler:
+    if not callable(work):
+        raise TypeError(f"the async client takes an async function as its work, not {work!r:.60}")
+
+    async def logged(held: Held) -> None:
+        with logging_failure(held):
+            await work(held)
+
+    return logged

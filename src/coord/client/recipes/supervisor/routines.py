@@ -1,0 +1,108 @@
+"""What a slot does for a queue, for partitions and for a job. Bad arguments are refused before anything runs."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Iterable
+from datetime import timedelta
+from functools import partial
+from typing import Final
+
+from coord.client.log import LOG
+from coord.client.recipes.lease.deadline import LeaseDeadline
+from coord.client.recipes.once.steps import job_of
+from coord.client.recipes.partitions.aio import Partition
+from coord.client.recipes.partitions.steps import worker_of
+from coord.client.recipes.queue.aio import Queue
+from coord.client.recipes.session.aio import Session
+from coord.client.recipes.supervisor.slots import Handler, Routine, Slot
+from coord.client.txn import Key, integer, key_bytes
+from coord.errors import RunFailed
+from coord.types import LeaseId
+
+CONCURRENCY_MAX: Final = 1000
+_FIRST_PAUSE_S: Final = 1.0
+_PARTITION_PAUSE_S_MAX: Final = 30.0
+_JOB_PAUSE_S_MAX: Final = 600.0
+_PAST_THE_SECOND_S: Final = 0.01
+
+
+def consumers(name: Key, work: Handler, concurrency: int, attempts: int) -> list[Routine]:
+    """Return the routines that each claim one item after another."""
+    key_bytes(name)
+    if not 1 <= integer(concurrency) <= CONCURRENCY_MAX:
+        raise ValueError(f"concurrency is 1 to {CONCURRENCY_MAX}, not {concurrency}")
+
+    async def consume(slot: Slot) -> None:
+        queue = Queue(slot.driver, name, slot.driver.core.rotation.random)
+
+        async def handle_item(session: Session) -> None:
+            async with queue.claim(session, attempts=attempts) as item:
+                await slot.perform(work, item)
+
+        while True:
+            await slot.attempt(handle_item)
+
+    return [consume] * concurrency
+
+
+def member(group: Key, names: Iterable[str], work: Handler) -> Routine:
+    """Return the routine that works on this process's share of the names."""
+    listed = list(worker_of(LeaseDeadline(time.time, LeaseId(0)), group, names).names.values())
+
+    async def share(slot: Slot) -> None:
+        await slot.attempt(lambda session: session.partitions(group, listed, partial(_own, slot, work)))
+
+    return share
+
+
+async def _own(slot: Slot, work: Handler, partition: Partition) -> None:
+    """Begin work again after a failure. To leave the group instead would stop the work on all other names."""
+    loop, pause_s = slot.driver.loop, 0.0
+    while True:
+        began_at = loop.now()
+        try:
+            await work(partition)
+        except Exception as error:
+            if partition._is_loss(error):
+                raise
+        else:
+            return
+        had_recovered = loop.now() - began_at > _PARTITION_PAUSE_S_MAX
+        pause_s = _longer(0.0 if had_recovered else pause_s, _PARTITION_PAUSE_S_MAX)
+        await loop.sleep(pause_s)
+
+
+def caller(name: Key, work: Handler, every: float | str | timedelta | None, at_most_once: bool) -> Routine:
+    """Return the routine that calls a job in each period, until it has succeeded there."""
+
+    def period() -> str:
+        return job_of(name, every, None, at_most_once, time.time).id
+
+    async def call(slot: Slot, session: Session) -> None:
+        try:
+            await session.once(name, partial(slot.perform, work), every=every, at_most_once=at_most_once)
+        except RunFailed as error:
+            if slot.has_failed:
+                raise
+            LOG.error("%s", error)
+
+    async def schedule(slot: Slot) -> None:
+        loop = slot.driver.loop
+        while True:
+            current, due_at, pause_s = period(), -math.inf, 0.0
+            while period() == current:
+                if loop.now() < due_at:
+                    # One long sleep would miss a period if the clock is set, or the host is suspended.
+                    await loop.sleep(1 + _PAST_THE_SECOND_S - time.time() % 1)
+                else:
+                    is_done, pause_s = await slot.attempt(partial(call, slot)), _longer(pause_s, _JOB_PAUSE_S_MAX)
+                    due_at = math.inf if is_done else loop.now() + pause_s
+
+    period()
+    return schedule
+
+
+def _longer(pause_s: float, limit_s: float) -> float:
+    return min(max(2 * pause_s, _FIRST_PAUSE_S), limit_s)

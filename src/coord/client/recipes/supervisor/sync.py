@@ -1,0 +1,214 @@
+"""The supervisor of the blocking client.
+
+It waits for work on the client's thread, where a stop can cancel a wait at once. Only the work has threads of its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future, wait
+from datetime import timedelta
+from functools import partial
+from queue import SimpleQueue
+from typing import Any
+
+from coord.client.driver import Driver
+from coord.client.recipes.lease.sync import BlockingLeaseHolder, keepalive_of
+from coord.client.recipes.lock.aio import KeyWatchers
+from coord.client.recipes.lock.state import Held
+from coord.client.recipes.lock.steps import Contender
+from coord.client.recipes.lock.sync import BlockingLock
+from coord.client.recipes.once.sync import BlockingRun
+from coord.client.recipes.partitions.sync import BlockingPartition
+from coord.client.recipes.queue.claim import ATTEMPTS
+from coord.client.recipes.queue.sync import BlockingItem
+from coord.client.recipes.runner.sync import POLL_S
+from coord.client.recipes.session.aio import Session
+from coord.client.recipes.supervisor import routines
+from coord.client.recipes.supervisor.program import as_main_program
+from coord.client.recipes.supervisor.slots import Handler, Slots, logging_failure
+from coord.client.recipes.work.sync import require_done, require_plain
+from coord.client.sync import threads
+from coord.client.sync.driver import BlockingDriver
+from coord.client.sync.portal import Failed
+from coord.client.txn import Key
+
+
+class BlockingSupervisor:
+    """Runs queue handlers, partitions and periodic jobs until it is stopped; made by `BlockingClient.supervisor`.
+
+        supervisor = client.supervisor()
+        supervisor.queue("images", resize, concurrency=4)
+        supervisor.job("report", report, every="1h")
+        supervisor.main()
+
+    It opens a new session after a loss, and outlasts any outage. An error of the work is logged to `coord.client`, and
+    ends nothing else.
+
+    Work runs in threads, which cannot be cancelled. If it is lost or handed over, its `lost` is set, and writes with
+    its fence fail. A thread that outlasts the grace period does not keep the program from ending.
+    """
+
+    def __init__(self, session: BlockingLeaseHolder, grace: float) -> None:
+        self._session = session
+        self._driver: BlockingDriver = session.driver
+        self._slots = Slots(grace)
+        self._pool = _Pool()
+
+    def queue(
+        self, name: Key, work: Callable[[BlockingItem], object], *, concurrency: int = 1, attempts: int = ATTEMPTS
+    ) -> None:
+        """Run `work(item)` for the items of a queue, `concurrency` at a time. The rest is as for `Queue.claim`."""
+        handler = self._in_thread(work, partial(self._held_lock, BlockingItem))
+        self._slots.add(*routines.consumers(name, handler, concurrency, attempts))
+
+    def partitions(self, group: Key, names: Iterable[str], work: Callable[[BlockingPartition], object]) -> None:
+        """Run `work(partition)` for this process's share of `names`, as `Session.partitions` does.
+
+        Work that raises keeps its name, and begins again after a pause that grows from 1 s to 30 s.
+        """
+        self._slots.add(routines.member(group, names, self._in_thread(work, BlockingPartition)))
+
+    def job(
+        self,
+        name: Key,
+        work: Callable[[BlockingRun], object],
+        *,
+        every: float | str | timedelta | None = None,
+        at_most_once: bool = False,
+    ) -> None:
+        """Run `work(run)` in one process of many, once for each period, as `Session.once` does.
+
+        The current period counts too. Work that raises is tried again while its period lasts, after a pause that grows
+        from 1 s to 10 minutes.
+        """
+        handler = self._in_thread(work, partial(self._held_lock, BlockingRun))
+        self._slots.add(routines.caller(name, handler, every, at_most_once))
+
+    def run(self) -> None:
+        """Run the work, and return after `stop`. It leaves signals alone.
+
+        An error that waiting cannot mend, such as `PermissionDenied`, stops it too, and is then raised.
+
+        An exception from a signal handler, such as Ctrl-C, hands all work over at once.
+        """
+        # If this thread made the call itself, Ctrl-C would end the program before the work is handed over.
+        ended: Future[None] = Future()
+        threads.start(_settle, ended, self._run, name="coord supervisor")
+        try:
+            while not wait([ended], POLL_S).done:
+                pass
+        except BaseException:
+            self.stop(0)
+            wait([ended])
+            raise
+        ended.result()
+
+    def stop(self, grace: float | None = None) -> None:
+        """Take nothing new, and let items and runs finish for `grace` seconds; None means the supervisor's.
+
+        Then the rest is handed over, which uses no attempt. The work on partitions has no end of its own, so it is told
+        to end at once. The call does not wait.
+
+        Any thread may call it, and so may a signal handler.
+        """
+        self._driver.portal.post(partial(self._slots.stop, self._slots.grace_of(grace)))
+
+    def main(self) -> None:
+        """Run as the main program: like `run`, but SIGTERM and Ctrl-C call `stop`. A second Ctrl-C ends the grace.
+
+        It sends warnings and errors to standard error, unless the program has set up `logging`.
+        """
+        with as_main_program(lambda at_once: self.stop(0 if at_once else None)):
+            self.run()
+
+    def _run(self) -> None:
+        try:
+            self._driver.run(self._serve)
+        except Failed as failed:
+            raise failed.error from failed.error.__cause__
+        finally:
+            self._pool.close()
+
+    async def _serve(self, driver: Driver) -> None:
+        nursery, keepalive = self._driver.portal.nursery, keepalive_of(self._driver)
+        watchers, ttl_s = KeyWatchers(driver.loop, nursery), self._session._requested_ttl_s
+        await self._slots.run(Session(driver, nursery, keepalive, watchers, self._driver.clock, ttl_s))
+
+    def _held_lock(self, kind: type[BlockingLock], contender: Contender) -> BlockingLock:
+        lock = kind(self._session, contender)
+        lock._mark_owned()
+        return lock
+
+    def _in_thread(self, work: Callable[[Any], object], twin_of: Callable[[Contender], Held]) -> Handler:
+        """Return a handler that runs `work` in a thread, with the blocking twin of what the handler holds."""
+        require_plain(work)
+
+        async def handle(held: Held) -> None:
+            loop, twin = self._slots.loop, twin_of(held._contender)
+            outcome, ended = self._pool.submit(partial(_perform, work, twin)), loop.event()
+            outcome.add_done_callback(lambda _: self._driver.post(ended.set))
+            try:
+                await ended.wait()
+            except BaseException:
+                twin.end(held._why_lost or "its supervisor stops")
+                # Until its thread has ended, a name must not move, and a slot must not take another item.
+                with self._slots.until_grace_ends(loop.scope(shield=True)):
+                    await ended.wait()
+                raise
+            twin.end("its work has ended")
+            outcome.result()
+
+        return handle
+
+
+def _perform(work: Callable[[Any], object], held: Held) -> None:
+    # A handler of the log may be slow, and must not keep the client's thread from renewing leases.
+    with logging_failure(held):
+        try:
+            require_done(work(held))
+        except Exception:
+            raise
+        except BaseException as error:
+            raise RuntimeError(f"the work has raised {error!r}: to end the program, call stop()") from error
+
+
+def _settle(outcome: Future[None], call: Callable[[], None]) -> None:
+    try:
+        call()
+    except BaseException as error:
+        outcome.set_exception(error)
+    else:
+        outcome.set_result(None)
+
+
+class _Pool:
+    """Threads that are used again, so that work keeps its thread's connections.
+
+    Python would wait for those of a `ThreadPoolExecutor` before it exits.
+    """
+
+    def __init__(self) -> None:
+        self._calls: SimpleQueue[tuple[Future[None], Callable[[], None]] | None] = SimpleQueue()
+        self._threads = 0
+        self._running: set[Future[None]] = set()
+
+    def submit(self, call: Callable[[], None]) -> Future[None]:
+        """Run `call` in a thread at once. Only the client's thread may call this."""
+        if len(self._running) >= self._threads:
+            threads.start(self._serve, name="coord work")
+            self._threads += 1
+        outcome: Future[None] = Future()
+        self._running.add(outcome)
+        outcome.add_done_callback(self._running.remove)
+        self._calls.put((outcome, call))
+        return outcome
+
+    def close(self) -> None:
+        """End each thread after its call."""
+        for _ in range(self._threads):
+            self._calls.put(None)
+
+    def _serve(self) -> None:
+        while (task := self._calls.get()) is not None:
+            _settle(*task)

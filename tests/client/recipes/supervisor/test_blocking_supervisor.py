@@ -1,0 +1,174 @@
+"""What the supervisor does with threads and with signals. `test_supervisor.py` also runs on the client's thread."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+import threading
+from queue import SimpleQueue
+
+import pytest
+import trio
+
+import coord
+from coord.errors import ClientClosed, LockLost
+from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
+from tests.docs.test_examples import on_asyncio, on_threads
+
+PROGRAM = """
+import coord
+import trio
+
+
+async def main():
+    async with coord.connect() as client:
+
+        async def work(item):
+            print(item.value.decode(), flush=True)
+            if (item.value, item.attempt) == (b"short", 1):
+                raise OSError("the disk is busy")
+            while item.value == b"long" or await client.get("go") is None:
+                await trio.sleep(0.02)
+
+        supervisor = client.supervisor(grace=60)
+        supervisor.queue("q", work, concurrency=2)
+        supervisor.partitions("g", ["a"], lambda _: client.get("go"))
+        await supervisor.main()
+
+
+trio.run(main)
+"""
+
+
+def test_work_gets_blocking_objects_with_a_fence_and_keeps_its_thread(caplog):
+    with served() as (node, listener), a_client(listener) as client:
+        seen = SimpleQueue()
+
+        def work(held):
+            client.put("k", b"v", fence=held)
+            seen.put((held, held.lost.is_set(), threading.current_thread()))
+            if isinstance(held, coord.BlockingItem) and held.attempt == 1:
+                sys.exit(1)
+
+        for add, kind, count in (
+            (lambda one: one.queue("q", work), coord.BlockingItem, 2),
+            (lambda one: one.job("j", work, every="300d"), coord.BlockingRun, 1),
+            (lambda one: one.partitions("g", ["a"], work), coord.BlockingPartition, 1),
+        ):
+            client.queue("q").put(b"a")
+            add(supervisor := client.supervisor())
+            thread, raised = in_thread(supervisor.run)
+            ((was_lost, its_thread),) = {(calls := seen.get(timeout=5))[1:] for _ in range(count)}
+            supervisor.stop()
+            ended(thread)
+            ended(its_thread)
+            assert (type(calls[0]), was_lost, calls[0].lost.is_set(), raised) == (kind, False, True, [])
+        assert node.leases_left == []
+        assert "the work has raised SystemExit(1)" in caplog.text
+        with pytest.raises(TypeError, match="plain function"):
+            supervisor.queue("q", trio.sleep)
+
+
+def test_a_stop_waits_for_threads_until_the_grace_period_ends():
+    with served() as (node, listener), a_client(listener) as client:
+        held, may_end = SimpleQueue(), threading.Event()
+
+        def work(one):
+            held.put(one)
+            may_end.wait()
+
+        client.queue("q").put(b"a")
+        supervisor = client.supervisor()
+        supervisor.queue("q", work)
+        supervisor.partitions("g", ["a"], work)
+        thread, raised = in_thread(supervisor.run)
+        item, partition = sorted((held.get(timeout=5) for _ in range(2)), key=lambda one: type(one).__name__)
+        supervisor.stop()
+        assert partition.lost.wait(5)
+        client.put("k", b"v", fence=item)
+        assert client.get(partition.key) is not None
+        supervisor.stop(0)
+        ended(thread)
+        assert (raised, node.leases_left, item.lost.is_set()) == ([], [], True)
+        with pytest.raises(LockLost, match="its supervisor stops"):
+            client.put("k", b"v", fence=item)
+        may_end.set()
+        assert client.queue("q").get(timeout=5) == b"a"
+
+
+def test_work_that_returns_because_it_is_lost_is_no_success():
+    with served() as (_, listener), a_client(listener) as client:
+        runs = SimpleQueue()
+        supervisor = client.supervisor()
+        supervisor.job("j", lambda run: (runs.put(run), run.lost.wait()), every="300d")
+        thread, _ = in_thread(supervisor.run)
+        runs.get(timeout=5)
+        supervisor.stop(0)
+        ended(thread)
+        assert [run.status for run in client.runs("j")] == ["failed"]
+
+
+def test_closing_the_client_ends_it_and_main_needs_the_main_thread():
+    with served() as (_, listener), a_client(listener) as client:
+        owned = SimpleQueue()
+        supervisor = client.supervisor()
+        supervisor.partitions("g", ["a"], lambda partition: (owned.put(partition), partition.lost.wait()))
+        thread, raised = in_thread(supervisor.main)
+        ended(thread)
+        assert "only the main thread gets signals" in str(raised[0])
+        thread, raised = in_thread(supervisor.run)
+        partition = owned.get(timeout=5)
+        client.close()
+        ended(thread)
+        assert [type(error) for error in raised] == [ClientClosed]
+        assert partition.lost.wait(5)
+
+
+def test_an_exception_from_a_signal_handler_comes_after_the_handover():
+    with served() as (node, listener), a_client(listener) as client:
+
+        def interrupt(item):
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+            item.lost.wait()
+
+        client.queue("q").put(b"a")
+        supervisor = client.supervisor()
+        supervisor.queue("q", interrupt)
+        before = signal.signal(signal.SIGUSR1, signal.default_int_handler)
+        try:
+            with pytest.raises(KeyboardInterrupt):
+                supervisor.run()
+        finally:
+            signal.signal(signal.SIGUSR1, before)
+        assert node.leases_left == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("translate", [str, on_asyncio, on_threads])
+def test_the_main_program_finishes_after_sigterm_and_hands_over_at_ctrl_c(translate, monkeypatch):
+    with served() as (node, listener), a_client(listener) as client:
+        monkeypatch.setenv("COORD_ENDPOINTS", listener.endpoint)
+        queue, command = client.queue("q"), [sys.executable, "-W", "error", "-c", translate(PROGRAM)]
+        for value in (b"short", b"long", b"new"):
+            queue.put(value)
+
+        def has(prefix):
+            return len(list(client.range(prefix, prefix=True)))
+
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as program:
+            try:
+                assert sorted(program.stdout.readline() for _ in range(3)) == ["long\n", "short\n", "short\n"]
+                wait_until(lambda: has("g/partitions/owner/"), timeout_s=60)
+                program.terminate()
+                wait_until(lambda: not has("g/partitions/owner/"), timeout_s=60)
+                program.terminate()
+                client.put("go", b"")
+                wait_until(lambda: has("q/held/item-") == 1, timeout_s=60)
+                program.send_signal(signal.SIGINT)
+                printed, logged = program.communicate(timeout=30)
+            finally:
+                program.kill()
+        assert (program.returncode, printed, node.leases_left) == (0, "", [])
+        assert "OSError: the disk is busy" in logged
+        assert [queue.get(timeout=5) for _ in range(2)] == [b"long", b"new"]

@@ -1,0 +1,340 @@
+"""The supervisor, in virtual time, on a node with a real state machine."""
+
+from __future__ import annotations
+
+import signal
+import time
+from contextlib import asynccontextmanager, suppress
+from itertools import pairwise
+
+import pytest
+import trio
+
+from coord.errors import OutOfRange, Unavailable
+from tests.client.recipes.async_rig import ONE, run_scenario
+from tests.client.recipes.machine_node import MachineNode
+from tests.client.trio_fakes import Network, a_client, run, run_until_idle
+
+MIDNIGHT = 1_800_057_600
+
+
+@asynccontextmanager
+async def running(*supervisors):
+    async with trio.open_nursery() as nursery:
+        for supervisor in supervisors:
+            nursery.start_soon(supervisor.run)
+            await trio.sleep(0.5)
+        yield
+        for supervisor in supervisors:
+            supervisor.stop(0)
+
+
+@pytest.fixture
+def set_date(monkeypatch):
+    """Let the date follow virtual time from a given second on."""
+
+    def set_to(unix_s):
+        ahead_s = unix_s - trio.current_time()
+
+        def now():
+            with suppress(RuntimeError):
+                return trio.current_time() + ahead_s
+            return unix_s
+
+        monkeypatch.setattr(time, "time", now)
+
+    yield set_to
+    monkeypatch.undo()
+
+
+async def idle(_):
+    await trio.sleep_forever()
+
+
+def test_items_run_side_by_side_and_a_failure_ends_nothing(caplog):
+    async def scenario(node, network, opened):
+        busy, most, done = set(), [], []
+
+        async def work(item):
+            if (item.value, item.attempt) == (b"0", 1):
+                raise OSError("the disk is busy")
+            busy.add(item.value)
+            most.append(len(busy))
+            await trio.sleep(1)
+            busy.remove(item.value)
+            done.append(item.value)
+
+        for number in range(9):
+            await opened[0].queue("q").put(b"%d" % number)
+        supervisor = opened[0].supervisor()
+        supervisor.queue("q", work, concurrency=3)
+        handler = signal.getsignal(signal.SIGTERM)
+        async with running(supervisor):
+            await trio.sleep(5)
+            assert len(node.leases_left) == 1
+            assert signal.getsignal(signal.SIGTERM) == handler
+        assert (sorted(done), max(most)) == ([b"%d" % number for number in range(9)], 3)
+        assert node.keys_below(b"q/") == node.leases_left == []
+
+    run_scenario(scenario)
+    assert caplog.messages == ["the work on an item of queue 'q' has failed"]
+    assert "OSError: the disk is busy" in caplog.text
+
+
+def test_a_stop_takes_nothing_new_lets_work_finish_and_hands_the_rest_over(caplog):
+    async def scenario(node, network, opened):
+        begun, done = [], []
+
+        async def work(item):
+            begun.append(item.value)
+            await trio.sleep(int(item.value))
+            done.append(item.value)
+
+        queue, supervisor = opened[0].queue("q"), opened[0].supervisor(grace=10)
+        supervisor.queue("q", work, concurrency=3)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(supervisor.run)
+            for seconds in (b"5", b"100"):
+                await queue.put(seconds)
+            await trio.sleep(1)
+            supervisor.stop()
+            stopped_at = trio.current_time()
+            await queue.put(b"0")
+            await trio.sleep(1)
+            supervisor.stop()  # gives no more time
+        assert trio.current_time() - stopped_at == pytest.approx(10, abs=0.1)
+        assert (begun, done) == ([b"5", b"100"], [b"5"])
+        async with opened[0].session() as session:
+            for value in (b"100", b"0"):
+                async with queue.claim(session, wait=0) as item:
+                    assert item.value == value
+
+    run_scenario(scenario)
+    assert caplog.messages == [
+        "the work on an item of queue 'q' did not finish within the grace period, and is handed over"
+    ]
+
+
+def test_a_stop_moves_partitions_at_once_while_an_item_finishes():
+    async def scenario(node, network, opened):
+        owners = {}
+        old, new = (client.supervisor() for client in opened)
+        for supervisor in (old, new):
+
+            async def own(partition, supervisor=supervisor):
+                owners[partition.name] = supervisor
+
+            supervisor.partitions("g", iter("abcd"), own)
+        old.queue("q", idle)
+        await opened[0].queue("q").put(b"a")
+        async with running(old, new):
+            assert set(owners.values()) == {old, new}
+            old.stop()
+            await trio.sleep(0.5)
+            assert owners == dict.fromkeys("abcd", new)
+
+    run_scenario(scenario, 2)
+
+
+def test_all_work_goes_on_after_an_outage_that_costs_the_session(set_date, caplog):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT)
+        begun = []
+
+        async def work(held):
+            begun.append(type(held).__name__)
+            await idle(held)
+
+        await opened[0].queue("q").put(b"a")
+        supervisor = opened[0].supervisor()
+        supervisor.queue("q", work, concurrency=2)
+        supervisor.partitions("g", ["a"], work)
+        supervisor.job("j", work, every="1h")
+        async with running(supervisor):
+            assert sorted(begun) == ["Item", "Partition", "Run"]
+            network.cut(ONE)
+            await trio.sleep(60)
+            node.expire(node.leases_left[0])
+            network.down.clear()
+            await trio.sleep(30)
+            assert sorted(begun[3:]) == ["Item", "Partition", "Run"]
+            assert len(node.leases_left) == 1
+
+    run_scenario(scenario)
+    assert "has failed" not in caplog.text
+    assert 1 <= caplog.text.count("the supervisor waits for the cluster") <= 2
+
+
+@pytest.mark.parametrize("comes_back", [True, False])
+def test_it_starts_and_stops_during_an_outage(comes_back):
+    async def test(nursery):
+        network, owned = Network(nursery, {ONE: MachineNode()}), trio.Event()
+        network.cut(ONE)
+
+        async def own(_):
+            owned.set()
+
+        async with a_client(network, lazy=True, clock=trio.current_time) as client:
+            supervisor = client.supervisor()
+            supervisor.partitions("g", ["a"], own)
+            async with running(supervisor):
+                await trio.sleep(100)
+                if comes_back:
+                    network.down.clear()
+                    await owned.wait()
+                stopped_at = trio.current_time()
+            assert trio.current_time() - stopped_at < 2
+
+    run(test)
+
+
+def test_a_job_runs_once_in_each_period_at_its_start(set_date):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT + 30.3)
+        began = []
+
+        async def work(_):
+            began.append(time.time() - MIDNIGHT)
+
+        supervisors = [client.supervisor() for client in opened]
+        for supervisor in supervisors:
+            supervisor.job("j", work, every="1m")
+        async with running(*supervisors):
+            await trio.sleep(100)
+            revision = node.revision
+            await trio.sleep(30)
+            assert node.revision == revision
+        assert began == pytest.approx([30.3, 60, 120], abs=0.1)
+
+    run_scenario(scenario, 2)
+
+
+def test_a_failed_job_is_tried_again_later_and_later_and_anew_in_the_next_period(set_date):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT)
+        began = []
+
+        async def work(_):
+            began.append(int(time.time() - MIDNIGHT))
+            if len(began) < 7:
+                raise Unavailable("of the work itself")
+
+        supervisor = opened[0].supervisor()
+        supervisor.job("j", work, every=30)
+        async with running(supervisor):
+            await trio.sleep(58)
+        assert began == pytest.approx([0, 1, 3, 7, 15, 30, 31], abs=3)
+
+    run_scenario(scenario)
+
+
+def test_a_job_that_runs_at_most_once_waits_for_the_next_period_after_a_failure(set_date, caplog):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT)
+        began = []
+
+        async def work(_):
+            began.append(int(time.time() - MIDNIGHT))
+            raise OSError
+
+        supervisor = opened[0].supervisor()
+        supervisor.job("j", work, every=60, at_most_once=True)
+        async with running(supervisor):
+            await trio.sleep(100)
+        assert began == [0, 60]
+
+    run_scenario(scenario)
+    assert caplog.text.count("it runs at most once") == 2
+
+
+@pytest.mark.parametrize(("takes_s", "status"), [(5, "succeeded"), (50, "failed")])
+def test_only_a_run_that_ends_within_the_grace_period_succeeds(takes_s, status, set_date):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT)
+
+        async def work(_):
+            await trio.sleep(takes_s)
+
+        supervisor = opened[0].supervisor()
+        supervisor.job("j", work, every="1h")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(supervisor.run)
+            await trio.sleep(1)
+            supervisor.stop()
+        assert time.time() - MIDNIGHT == pytest.approx(min(takes_s, 21), abs=0.1)
+        assert [run.status for run in await opened[0].runs("j")] == [status]
+
+    run_scenario(scenario)
+
+
+def test_work_on_a_partition_begins_again_after_a_failure_and_disturbs_no_other(caplog):
+    async def scenario(node, network, opened):
+        began = {"a": [], "b": []}
+
+        async def work(partition):
+            began[partition.name].append(trio.current_time())
+            if partition.name == "b" or len(began["a"]) == 10:
+                await trio.sleep_forever()
+            await trio.sleep(100 if len(began["a"]) == 8 else 0)
+            raise OSError
+
+        supervisor = opened[0].supervisor()
+        supervisor.partitions("g", ["a", "b"], work)
+        async with running(supervisor):
+            await trio.sleep(300)
+        assert [round(later - at) for at, later in pairwise(began["a"])] == [1, 2, 4, 8, 16, 30, 30, 100 + 1, 2]
+        assert len(began["b"]) == 1
+
+    run_scenario(scenario)
+    assert caplog.messages == ["the work on a has failed"] * 9
+
+
+def test_an_error_that_waiting_cannot_mend_stops_it_and_is_raised():
+    async def scenario(node, network, opened):
+        supervisor = opened[0].supervisor(ttl=10**11)
+        supervisor.queue("q", idle, concurrency=2)
+        with pytest.raises(OutOfRange, match="TTL"):
+            await supervisor.run()
+
+    run_scenario(scenario)
+
+
+def test_a_cancellation_hands_over_at_once():
+    async def scenario(node, network, opened):
+        await opened[0].queue("q").put(b"a")
+        supervisor = opened[0].supervisor()
+        supervisor.queue("q", idle)
+        with trio.move_on_after(5):
+            await supervisor.run()
+        await run_until_idle()
+        assert node.leases_left == []
+        assert await opened[0].queue("q").get() == b"a"
+
+    run_scenario(scenario)
+
+
+def test_misuse_gets_a_sentence_before_anything_runs():
+    async def scenario(node, network, opened):
+        supervisor = opened[0].supervisor()
+        for misuse, text in (
+            (lambda: opened[0].supervisor(grace=-1), "grace is 0 or more seconds"),
+            (lambda: supervisor.stop("1s"), "grace is 0 or more seconds"),
+            (lambda: supervisor.queue("q", idle, concurrency=0), "concurrency is 1 to 1000"),
+            (lambda: supervisor.queue("q", None), "an async function"),
+            (lambda: supervisor.partitions("g", "ab", idle), "as a list"),
+            (lambda: supervisor.job("j", idle, every="daily"), "a period is"),
+        ):
+            with pytest.raises((TypeError, ValueError), match=text):
+                misuse()
+        with pytest.raises(ValueError, match="has no work"):
+            await supervisor.run()
+        supervisor.queue("q", idle)
+        supervisor.stop()
+        await supervisor.run()
+        assert node.rig.machine.revision == 1
+        with pytest.raises(ValueError, match="runs only once"):
+            await supervisor.run()
+        with pytest.raises(ValueError, match="no more work"):
+            supervisor.queue("q", idle)
+
+    run_scenario(scenario)
