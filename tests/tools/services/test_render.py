@@ -56,6 +56,7 @@ def test_the_file_is_replaced_and_the_command_runs_only_after_a_change(render):
     [
         ("\n{% for %}", [], "template:2: "),
         ("\n{{ key('x') }}", [], "template:2: the key 'x' does not exist"),
+        ("{% set required = key('x') %}", [], "the key 'x' does not exist"),
         ("{{ [key('x')] }}", [], "the key 'x' does not exist"),
         ("{{ {'a': key('x')} | tojson }}", [], "the key 'x' does not exist"),
         ("\n{{ keys('app/').items }}", [], "template:2: 'dict object' has no attribute 'items'"),
@@ -81,6 +82,8 @@ def test_a_failure_gets_one_sentence_and_changes_nothing(render, template, flags
         ("key('x') | default('80')", "80"),
         ("key('app/a') | default('80')", "1"),
         ("key('x') is defined", "False"),
+        ("key('x') is undefined", "True"),
+        ("[key('x')] | first | d(default_value=1)", "1"),
         ("keys('app/').items", "7"),
         ("keys('app/').values | default('none')", "none"),
         ("keys('app/').items() | list | last | join('=')", "items=7"),

@@ -49,10 +49,11 @@ class Upstream:
         return self.address
 
 
-class _Undefined(StrictUndefined):
-    """Also fails inside a list or a dictionary that is printed."""
+class _MissingKey(StrictUndefined):
+    """Is an error even if it is not printed, because a template may read a key only to require it."""
 
-    __repr__ = StrictUndefined._fail_with_undefined_error
+    _is_expected = False
+    """True once `default` or `is defined` has seen it."""
 
 
 class _Sandbox(SandboxedEnvironment):
@@ -109,8 +110,8 @@ class Template:
 
     def render(self, read: Read) -> bytes:
         """Return the content of the file. Raises `CommandError`, and the errors of the cluster."""
-        output, left_out = bytearray(), list[str]()
-        key, keys, service = partial(_key, read), partial(_keys, read), partial(_service, read, left_out)
+        output, left_out, missing = bytearray(), list[str](), dict[str, _MissingKey]()
+        key, keys, service = partial(_key, read, missing), partial(_keys, read), partial(_service, read, left_out)
         try:
             # The sandbox would let a template reach the public attributes of a `partial`.
             for text in self._template.generate(
@@ -121,6 +122,9 @@ class Template:
                 output += _encode(text)
                 if len(output) > OUTPUT_BYTES_MAX:
                     raise ValueError(f"the output exceeds {OUTPUT_BYTES_MAX // MIB} MiB")
+            for one in missing.values():
+                if not one._is_expected:
+                    one._fail_with_undefined_error()
         except CoordError:
             raise
         except Exception as error:
@@ -138,8 +142,12 @@ def _load(path: Path) -> jinja2.Template:
         raise CommandError(f"{path}: a template has at most {TEMPLATE_BYTES_MAX // MIB} MiB")
     # Jinja2 gives all lines the same ending.
     is_crlf = 2 * source.count(b"\r\n") > source.count(b"\n")
-    sandbox = _Sandbox(undefined=_Undefined, keep_trailing_newline=True, newline_sequence="\r\n" if is_crlf else "\n")
+    sandbox = _Sandbox(
+        undefined=StrictUndefined, keep_trailing_newline=True, newline_sequence="\r\n" if is_crlf else "\n"
+    )
     sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
+    sandbox.filters.update({name: _expecting(sandbox.filters[name]) for name in ("default", "d")})
+    sandbox.tests.update({name: _expecting(sandbox.tests[name]) for name in ("defined", "undefined")})
     try:
         tree = _AttributesAsItems().visit(sandbox.parse(source.decode("utf-8-sig")))
         return sandbox.from_string(tree.set_environment(sandbox))
@@ -149,18 +157,28 @@ def _load(path: Path) -> jinja2.Template:
         raise CommandError(f"{path} is no valid template: {error}") from error
 
 
+def _expecting(function: Any) -> Any:
+    def expect(value: object, *arguments: object, **named: object) -> object:
+        if isinstance(value, _MissingKey):
+            value._is_expected = True
+        return function(value, *arguments, **named)
+
+    return expect
+
+
 def _for_json(value: Any) -> object:
     """Convert an instance, or what filters such as `map` return. An undefined value raises its own error."""
     return asdict(value) if isinstance(value, Upstream) else list(value)
 
 
-def _key(read: Read, name: str, default: object) -> object:
+def _key(read: Read, missing: dict[str, _MissingKey], name: str, default: object) -> object:
     if not name:
         raise ValueError("key() needs the name of a key")
     if found := read(_encode(name), False):
         return _decode(found[0].value)
     if default is _REQUIRED:
-        return _Undefined(f"the key {name!r} does not exist: put it, or give key() a default")
+        hint = f"the key {name!r} does not exist: put it, or give key() a default"
+        return missing.setdefault(name, _MissingKey(hint))
     return default
 
 
