@@ -101,6 +101,7 @@ HOMES = {
     "bcrypt": {"protocol"},
     "cbor2": {"codec"},
     "click": {"cli"},
+    "cronsim": {"client"},
     "cryptography": {"tools"},
     "dns": {"tools"},
     "h11": {"transport", "etcd"},

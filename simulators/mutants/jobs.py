@@ -38,7 +38,13 @@ MUTANTS: Final = (
         "owned.pop(one).end(MOVED)",
         "owned[one].end(MOVED); await run(driver, worker.give_up(owned.pop(one)))",
     ),
-    _mutant("keep more partitions than the share", "the shares are", "partitions.steps", "[:share]", ""),
+    _mutant(
+        "keep more partitions than the share",
+        "the shares are",
+        "partitions.steps",
+        "[: share.counts[self.lease_deadline.lease]]",
+        "",
+    ),
 )
 
 

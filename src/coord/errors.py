@@ -600,7 +600,7 @@ class LockTimeout(ClientError, TimeoutError):
 
 
 class RunFailed(ClientError):
-    """A run of a job has not succeeded or came too early, and `at_most_once` forbids another."""
+    """A job refuses a run: it may have forgotten the period or id, or `at_most_once` forbids another."""
 
 
 class NoInstance(ClientError):

@@ -42,6 +42,16 @@ def test_the_commands_refuse_a_repeat_and_a_bad_period_and_put_with_a_ttl(shell,
     assert re.search(r'"lease":[1-9]', shell.run("coord put k v --ttl 30m; coord get k -w json"))
 
 
+def test_a_command_that_was_told_to_stop_is_no_success(shell, endpoint):
+    shell.run(f"export COORD_ENDPOINTS={endpoint}")
+    script = 'trap "exit 0" TERM; touch began; while :; do sleep 0.1; done 2>/dev/null'
+    stop = "until [ -e began ]; do sleep 0.1; done; kill $!; wait $!; echo $?"
+    warning, error, status = shell.run(f"coord once stop --every 2d -- sh -c '{script}' & {stop}").splitlines()
+    assert re.fullmatch(r"Warning: .*--every 2d.*--cron\.", warning)
+    assert (error, status) == ("Error: the command got SIGTERM, so its run is no success", "143")
+    assert "failed, SIGTERM" in shell.run("coord runs stop")
+
+
 def test_the_migration_runs_once(endpoint):
     assert [printed_by(ONCE, endpoint) for _ in range(2)] == ["migrating to v42\n", ""]
 

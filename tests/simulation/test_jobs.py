@@ -110,7 +110,9 @@ async def test_records_are_bounded_and_failures_push_out_no_success(client, sess
         with suppress(KeyError):
             await session.once("j", work, id=one)
     assert len(await client.runs("j")) == 2
-    assert await keys(client) == [b"j/once/id/w", b"j/once/id/x", b"j/once/id/y", b"j/once/runs", b"once/j"]
+    assert await keys(client, "j/once/id/") == [b"j/once/id/w", b"j/once/id/x", b"j/once/id/y"]
+    with pytest.raises(RunFailed, match="has run for z long ago"):
+        await session.once("j", succeed, id="z")
 
 
 @on_a_node
@@ -188,7 +190,7 @@ def test_a_member_that_comes_back_settles_whether_a_run_was_early(monkeypatch, w
     play(scenario)
 
 
-def test_a_clock_that_is_behind_repeats_no_forgotten_period_in_silence(monkeypatch, caplog):
+def test_a_clock_that_is_behind_repeats_no_forgotten_period(monkeypatch):
     async def scenario(cluster):
         dates = Dates(monkeypatch, cluster, await cluster.leader(), -180)
         async with cluster.client() as client, client.session() as session:
@@ -196,12 +198,10 @@ def test_a_clock_that_is_behind_repeats_no_forgotten_period_in_silence(monkeypat
                 assert await dates.once(session, 0, at_most_once=True)
                 dates.passed_s += 60
             with pytest.raises(RunFailed, match="180 s behind"):
-                await dates.once(session, -180, at_most_once=True)
-            assert await dates.once(session, -180)
+                await dates.once(session, -180)
 
     monkeypatch.setattr(steps, "PERIODS_KEPT", 2)
     play(scenario)
-    assert caplog.text.count("180 s behind") == 1
 
 
 @on_a_node

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from contextlib import ExitStack
 from shutil import which
 
 from coord.cli.flags import Parsed
@@ -13,7 +14,7 @@ from coord.client.recipes.lock.sync import BlockingOwnership
 from coord.client.recipes.session.sync import BlockingSession
 from coord.errors import LockLost
 from coord.tools.errors import CommandError
-from coord.tools.guardian.launcher import GuardedCommand, check_executable
+from coord.tools.guardian.launcher import CommandExit, GuardedCommand, check_executable
 from coord.tools.quoting import quote
 
 
@@ -29,18 +30,29 @@ def split_command(line: Parsed, count: int) -> tuple[Sequence[str], Sequence[str
 
 
 def run_guarded(
-    command: Sequence[str], session: BlockingSession, lock: BlockingOwnership | None, *, has_stdin: bool = True
-) -> None:
-    """Run a command until it ends or `lock` is lost. Raises `CommandError` with its status, unless it succeeds."""
+    command: Sequence[str],
+    session: BlockingSession,
+    lock: BlockingOwnership | None,
+    *,
+    has_stdin: bool = True,
+    signals: ExitStack | None = None,
+) -> CommandExit:
+    """Run a command until it ends or `lock` is lost. Raises `CommandError` with its status, unless it exits with 0.
+
+    With `signals`, a signal after the command's end has no effect until that stack is closed.
+    """
     environ = dict(os.environ)
     if lock is not None:
         environ |= {"COORD_LOCK_KEY": os.fsdecode(lock.key), "COORD_LOCK_REV": str(lock.fence)}
     guarded = GuardedCommand(command, environ, lock, session.lease_deadline, has_stdin)
-    with guarded.forwarding_signals(), guarded:
-        ended = guarded.wait()
+    with ExitStack() as own:
+        (signals or own).enter_context(guarded.forwarding_signals())
+        with guarded:
+            ended = guarded.wait()
     if ended.was_terminated and lock is not None:
         with cluster_errors(ended.status or 1):
             lock.check()
             raise LockLost(f"{lock.name} was lost")
     if ended.status:
         raise CommandError("", status=ended.status)
+    return ended

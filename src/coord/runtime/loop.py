@@ -149,6 +149,8 @@ class Loop:
     """Raised in a second task where only one may wait."""
     nests_scopes: bool = True
     """True if a task must leave its scopes in reverse order."""
+    finish: Callable[[Awaitable[object]], Awaitable[object]] = lambda work: work
+    """Awaits a program's work. If that swallows a cancellation of its caller, this raises it again."""
 
     def within(self, seconds: float, *, shield: bool = False) -> Scope:
         """Return a scope that is cancelled after `seconds`."""

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
+from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import trio
 from trio.lowlevel import Abort
 
 from coord.runtime.loop import Loop
 from coord.runtime.poller import current_poller
+from coord.runtime.resumes import reporting_resumes
 from coord.runtime.shared_tasks import spawn
 
 
@@ -27,6 +30,31 @@ _NOTHING: Final = _Nothing()
 
 def _has_ended(task: trio.lowlevel.Task) -> bool:
     return task.parent_nursery is not None and task not in task.parent_nursery.child_tasks
+
+
+def _cancel_status() -> Any:
+    return getattr(trio.lowlevel.current_task(), "_cancel_status", None)
+
+
+async def _finish(work: Awaitable[object]) -> None:
+    """Each `trio.sleep` ends by a `Cancelled` too, and Trio has no public way to tell whose one is.
+
+    A release without these private names costs only the check, because Trio forbids swallowing a cancellation anyway.
+    """
+    callers, was_reached = _cancel_status(), False
+
+    def note(outcome: object) -> None:
+        nonlocal was_reached
+        if isinstance(getattr(outcome, "error", None), trio.Cancelled):
+            status = _cancel_status()
+            with suppress(AttributeError):
+                while status is not callers and status.parent_cancellation_is_visible_to_us:
+                    status = status.parent
+                was_reached |= status is callers and status.effectively_cancelled
+
+    await reporting_resumes(work, note)
+    if was_reached:
+        await trio.lowlevel.checkpoint_if_cancelled()
 
 
 TRIO: Final = Loop(
@@ -60,4 +88,5 @@ TRIO: Final = Loop(
     cancelled=trio.Cancelled,
     closed=trio.ClosedResourceError,
     busy=trio.BusyResourceError,
+    finish=_finish,
 )

@@ -36,3 +36,10 @@ def test_a_break_does_not_guess(tmp_path: Path) -> None:
             assert "Nobody has job" in say(client, "locks break job --yes")[1]
             assert say(client, f"locks break job --yes --lease={lease:x}")[0] == 1
             assert lease in client.leases()
+            assert "coord once" not in say(client, "locks")[1]
+
+        with client.session() as session:
+            session.once("report", repr, every="1h")
+        with closing(HTTPConnection(server.endpoint.removeprefix("http://"))) as caller:
+            caller.request("POST", "/v3/lock/lock", json.dumps({"name": b64encode(b"report").decode(), "lease": lease}))
+            until(lambda: "belongs to the job report of 'coord once'" in say(client, "locks")[1], 60, "the cause")

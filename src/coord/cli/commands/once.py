@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import signal
 import time
+from contextlib import ExitStack
 from typing import Final
 
 from attrs import asdict
@@ -17,6 +19,7 @@ from coord.cli.output.rows import go_duration
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import show, show_message
 from coord.cli.waiting import holding
+from coord.client.recipes.once.periods import Every
 from coord.client.recipes.once.records import FAILED, INDEX, SUCCEEDED, RunRecord
 from coord.client.recipes.once.steps import AlreadyDone, caller_of, class_name, job_of
 from coord.client.recipes.once.sync import BlockingRun
@@ -29,29 +32,45 @@ from coord.printable import printable
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.guardian.launcher import check_executable
 
-_USAGE: Final = "<name> (--every PERIOD | --id ID) -- command [arguments]"
+_USAGE: Final = "<name> (--cron EXPRESSION | --every PERIOD | --id ID) -- command [arguments]"
 _HEADER: Final = ("name", "for", "status", "client", "began", ">took", ">fence")
+
+
+class _Stopped(CommandError):
+    """Many programs exit with 0 when they are told to stop, and leave their work half done."""
+
+    def __init__(self, number: int) -> None:
+        self.signal_name = signal.Signals(number).name
+        super().__init__(f"the command got {self.signal_name}, so its run is no success", status=128 + number)
 
 
 def _once(line: Parsed, settings: Settings) -> None:
     if len(line.words) < 2 or line.after_dashes not in (None, len(line.words) - 1):
         raise bad_arguments("once takes one name and a command", f"coord once {_USAGE}")
-    if ("every" in line.given) == ("id" in line.given):
-        raise bad_arguments("once takes either --every or --id", f"coord once {_USAGE}")
+    if sum(flag in line.given for flag in ("cron", "every", "id")) != 1:
+        raise bad_arguments("once takes either --every or --id, or --cron alone", f"coord once {_USAGE}")
     name, *command = line.words
+    every, cron = line.given.get("every"), line.given.get("cron")
     with cluster_errors():
-        job = job_of(name, line.given.get("every"), line.given.get("id"), line.on("at-most-once"), time.time)
-    ttl_s, wait_s = ttl_of(line), line.seconds("wait") if "wait" in line.given else None
+        job = job_of(name, every, line.given.get("id"), line.on("at-most-once"), time.time, cron)
+    if isinstance(job.schedule, Every) and not job.schedule.can_match_cron:
+        show_message(
+            f"Warning: no line of a crontab fires evenly with --every {every}. If two firings fall into one period, "
+            "the second is skipped: give the line's own schedule with --cron."
+        )
+    ttl_s, wait_s = ttl_of(line), line.seconds("wait") if "wait" in line.given else job.default_wait_s
     check_executable(command)
 
     def begin(session: BlockingSession, left_s: float | None) -> BlockingWorkContext[BlockingRun]:
         return BlockingWorkContext(session, BlockingRun, caller_of(session.lease_deadline, job, _describe), left_s)
 
-    with interruptible(), settings.client(exactly_once=True) as client:
+    # A signal that comes after the command's end must not undo its success.
+    with interruptible(), ExitStack() as signals, settings.client(exactly_once=True) as client:
         try:
             with holding(client, ttl_s, begin, wait_s) as (session, run):
                 os.environ["COORD_ONCE_ID"] = run.id
-                run_guarded(command, session, run)
+                if number := run_guarded(command, session, run, signals=signals).stop_signal:
+                    raise _Stopped(number)
         except AlreadyDone:
             pass  # in silence, because cron mails all output
         except Interrupted:
@@ -59,6 +78,8 @@ def _once(line: Parsed, settings: Settings) -> None:
 
 
 def _describe(error: BaseException) -> str:
+    if isinstance(error, _Stopped):
+        return error.signal_name
     return f"exit status {error.status}" if isinstance(error, CommandError) else class_name(error)
 
 
@@ -99,23 +120,26 @@ once = Command(
 
     The other callers wait for its success, and then exit with 0. So do those that come later. If the command fails, its
     caller exits with its status. Then the next caller runs it, and also if the host dies. A crash between the
-    command and its record repeats the command.
+    command and its record repeats the command. A command that coord has passed a signal to stop has failed, whatever
+    its status. A period or id that the job may have forgotten is refused with status 1.
 
     Runs of one name never overlap. The command runs as under 'coord lock', with the fencing token in COORD_LOCK_REV.
     COORD_ONCE_ID has the id or the start of the period. 'coord runs' shows the last runs.
     """,
     examples="""
     coord once report --every 1h -- ./report.sh     # in the crontab of every host
+    coord once backup --cron '0 3 */2 * *' -- ./backup.sh
     coord once migrate --id v42 -- ./migrate.sh     # in the start script of every replica
     """,
     flags=(
+        Flag("cron", "Once for each firing of this schedule, in local time.", "", text_value, "EXPRESSION"),
         Flag("every", "Once in each such period of this host's clock: 15m, 1h, 1d.", "", text_value, "PERIOD"),
         Flag("id", "Once for this id.", "", text_value, "ID"),
         Flag("at-most-once", "Never repeat a run that began. Exit with 1 if it has not succeeded."),
         TTL,
         Flag(
             "wait",
-            "How long to wait for the cluster and other runs; by default for ever.",
+            "How long to wait for the cluster and other runs; by default ten periods, or a day with --id.",
             "",
             duration_value,
             "DURATION",

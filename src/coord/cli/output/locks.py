@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator
 from typing import Any, Final
@@ -15,6 +16,7 @@ from coord.types import Holder
 
 _HEADER: Final = ("name", "state", "client", "since", "fence", "ttl left", "lease", "value")
 _VALUE_CHARACTERS_SHOWN: Final = 40
+_KEY_OF_JOB: Final = re.compile(rb"(.+?)/once/(runs$|schedule$|~|(id|period|lock|forgotten)/)", re.DOTALL)
 
 
 def as_text(data: bytes) -> str:
@@ -79,9 +81,13 @@ def why_no_holder(lock: LockStatus) -> str:
     """Return why a lock has only waiters."""
     first, name = lock.waiters[0], as_text(lock.name)
     older = f"the older key {as_text(first.behind)}" if first.behind else f"an older key below {name}/"
+    cause = ""
+    if job := _KEY_OF_JOB.match(first.behind):
+        cause = f" That key belongs to the job {as_text(job[1])} of 'coord once', whose keys stay: rename the lock."
     if first.may_hold:
-        return f"It is not known who has {name}: a client of etcd waits for {older}, and a client of coord does not."
-    return f"Nobody has {name}: a client of etcd waits for {older}."
+        text = f"It is not known who has {name}: a client of etcd waits for {older}, and a client of coord does not."
+        return text + cause
+    return f"Nobody has {name}: a client of etcd waits for {older}.{cause}"
 
 
 def layout(response: LocksResponse, prefix: bytes, *, as_table: bool, with_time: bool) -> bytes:

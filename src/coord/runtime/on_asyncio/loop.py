@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from asyncio import CancelledError, Task
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
 from coord.runtime.loop import Loop
@@ -21,6 +21,7 @@ from coord.runtime.primitives import (
     ParkingLot,
     abort_at_once,
 )
+from coord.runtime.resumes import reporting_resumes
 
 _spawned: Final[set[Task[Any]]] = set()
 """asyncio itself keeps only weak references to tasks."""
@@ -62,6 +63,23 @@ async def checkpoint_if_cancelled() -> None:
     """Wait only if a cancellation is pending. A task that has received one may go on and clean up."""
     if is_cancel_pending():
         await checkpoint()
+
+
+async def finish(work: Awaitable[object]) -> None:
+    """See `Loop.finish`. Only the task's count shows a cancellation that a child of the work has swallowed."""
+    task, error = current_task(), CancelledError()
+    before = reached = task.cancelling()
+
+    def note(given: object) -> None:
+        nonlocal reached, error
+        reached = task.cancelling()
+        if isinstance(given, CancelledError):
+            error = given  # anyio knows its own by the text
+
+    await reporting_resumes(work, note)
+    # A timeout of the work's own takes its cancellation off the count.
+    if min(reached, task.cancelling()) > before:
+        raise error
 
 
 def now() -> float:
@@ -109,6 +127,7 @@ ASYNCIO: Final[Loop] = Loop(
     closed=ClosedError,
     busy=BusyError,
     nests_scopes=False,
+    finish=finish,
 )
 
 

@@ -32,7 +32,8 @@ _POLLS_PER_TTL: Final = 12
 _POLL_S: Final = 0.05
 _SI_KERNEL: Final = 0x80
 _TYPED: Final = (signal.SIGINT, signal.SIGQUIT)
-_FORWARDED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+_ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+_FORWARDED: Final = (*_ENDING, signal.SIGUSR1, signal.SIGUSR2)
 
 
 @frozen
@@ -41,6 +42,8 @@ class CommandExit:
 
     exit_code: int
     was_terminated: bool
+    stop_signal: int = 0
+    """A forwarded signal that asked it to end, or 0."""
 
     @property
     def status(self) -> int:
@@ -90,6 +93,7 @@ class GuardedCommand:
         self._sent_deadline = math.inf if lock is None else lease_deadline.expires_at
         self._guardians_end, self._control = os.pipe()
         self._group = 0
+        self._stop_signal = 0
         self._ended: CommandExit | None = None
         self._is_over = False
         self._send_lock = threading.RLock()  # a signal handler may interrupt a send of its own thread
@@ -143,7 +147,7 @@ class GuardedCommand:
                     self._group = int(numbers[0])
                     self._forward_typed_signals()
                 else:
-                    self._ended = CommandExit(int(numbers[0]), numbers[1] == b"1")
+                    self._ended = CommandExit(int(numbers[0]), numbers[1] == b"1", self._stop_signal)
                     return self._ended
         # Somebody has killed the guardian: the command must not run without one.
         self._kill_orphans()
@@ -158,7 +162,7 @@ class GuardedCommand:
         before = {number: signal.getsignal(number) for number in _FORWARDED}
         passed = [number for number, handler in before.items() if handler is not signal.SIG_IGN]
         for number in passed:
-            signal.signal(number, lambda received, _: self._send(f"signal {received}"))
+            signal.signal(number, lambda received, _: self._forward("signal", received))
         try:
             yield
         finally:
@@ -176,7 +180,12 @@ class GuardedCommand:
                 found = signal.sigtimedwait(_TYPED, _POLL_S)
                 # If Ctrl-Z has outlasted the timeout, Python may return an arbitrary result instead of None.
                 if found is not None and found.si_signo in _TYPED:
-                    self._send(f"{'typed' if found.si_code == _SI_KERNEL else 'signal'} {found.si_signo}")
+                    self._forward("typed" if found.si_code == _SI_KERNEL else "signal", found.si_signo)
+
+    def _forward(self, word: str, number: int) -> None:
+        if number in _ENDING:
+            self._stop_signal = number
+        self._send(f"{word} {number}")
 
     def _kill_orphans(self) -> None:
         self._guardian.wait()

@@ -38,7 +38,7 @@ async function runsOf(name) {
   const runs = pairs.flatMap(({ value }) => parse(value)).map((run, place) => ({ ...run, name, place }));
   if (runs[0]?.status === "running") {
     const lock = await session.client.range(`${name}/once/lock/`, { prefix: true, keysOnly: true, revision });
-    if (!lock.pairs.some((kv) => kv.createRevision === runs[0].fence)) runs[0].status = "lost";
+    if (!lock.pairs.some((kv) => kv.lease > 0 && kv.createRevision === runs[0].fence)) runs[0].status = "lost";
   }
   return runs;
 }

@@ -30,7 +30,7 @@ class Skew:
         return not (self.is_ahead_of_any or self.behind_s)
 
 
-def skew_of(ahead_of_leader_s: float, took_s: float, overview: OverviewResponse, every_s: int) -> Skew:
+def skew_of(ahead_of_leader_s: float, took_s: float, overview: OverviewResponse, period_s: float) -> Skew:
     """A clock is wrong if it differs from the median by half a period, and at least by `_SKEW_S_MIN`.
 
     The leader has read its clock up to `took_s` after the caller. So a slow answer makes no clock look wrong.
@@ -41,7 +41,7 @@ def skew_of(ahead_of_leader_s: float, took_s: float, overview: OverviewResponse,
             offsets_s[name] = -int(match[1]) if match[2] == "behind" else int(match[1])
     leader = next((one.name for one in overview.members if one.role == "leader"), overview.node)
     ahead_s = [ahead_of_leader_s + offsets_s.get(leader, 0) - offset_s for offset_s in offsets_s.values()]
-    limit_s, median_s = max(every_s / 2, _SKEW_S_MIN), sorted(ahead_s)[len(ahead_s) // 2]
+    limit_s, median_s = max(period_s / 2, _SKEW_S_MIN), sorted(ahead_s)[len(ahead_s) // 2]
     if median_s > limit_s:
         return Skew(median_s, is_certain=sum(one > limit_s for one in ahead_s) > 1, is_ahead_of_any=True)
     if median_s + took_s < -limit_s:

@@ -10,6 +10,7 @@ from typing import Final
 from attrs import asdict, evolve, fields, frozen
 
 from coord.client import op, requests
+from coord.client.recipes.lock.steps import is_contender
 from coord.client.recipes.runner.steps import Steps, call
 from coord.client.recipes.work.steps import checked_name, ranges_of
 from coord.client.txn import Key
@@ -18,6 +19,7 @@ from coord.types import KeyValue
 INDEX: Final = b"once/"
 """An empty key below this prefix names each job, so that jobs can be listed."""
 RUNS: Final = b"runs"
+SCHEDULE: Final = b"schedule"
 LOCK: Final = b"lock/"
 RUNNING: Final = "running"
 SUCCEEDED: Final = "succeeded"
@@ -44,6 +46,32 @@ class RunRecord:
     """The exit status, or the class of the exception."""
     is_early: bool
     """True if the client's clock was far ahead, and the period had not begun."""
+
+
+@frozen
+class Due:
+    """When a periodic job has to run again, in Unix time by the cluster's clock. Each run writes it as it begins."""
+
+    schedule: str
+    """Such as `every 3600s` or `cron 0 3 * * *`."""
+    next_ms: int
+    """The start of the next period."""
+    overdue_ms: int
+    """The job is overdue if no run has begun by then."""
+    written_ms: int
+    """`began_ms` of the run that wrote it. A newer run is one of 0.4, which leaves this key alone."""
+
+    def encode(self) -> bytes:
+        """Return the value of the key `SCHEDULE`."""
+        return json.dumps(asdict(self), separators=(",", ":")).encode()
+
+
+def decode_due(found: Sequence[KeyValue]) -> Due | None:
+    """Return what the key `SCHEDULE` holds, or None if it is missing or holds something else."""
+    with suppress(IndexError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        row = json.loads(found[0].value)
+        return Due(str(row["schedule"]), int(row["next_ms"]), int(row["overdue_ms"]), int(row["written_ms"]))
+    return None
 
 
 def prefix_of(name: Key) -> bytes:
@@ -77,5 +105,5 @@ def last_runs(name: Key, timeout: float | None) -> Steps[list[RunRecord]]:
     prefix = prefix_of(name)
     gets = [op.get(prefix + RUNS), op.get(prefix + LOCK, prefix=True, keys_only=True)]
     runs, contenders = ranges_of((yield from call(requests.txn([], gets, []), timeout)).answer)
-    fences = {kv.create_revision for kv in contenders.kvs}
+    fences = {kv.create_revision for kv in contenders.kvs if is_contender(prefix + LOCK, kv)}
     return [run if run.fence in fences else ended(run) for run in decode(runs.kvs)]

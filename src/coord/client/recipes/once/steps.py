@@ -1,7 +1,8 @@
 """The steps of a job that runs once for each period or id. Pure: the clock is an argument.
 
 A caller takes the job's lock, and reads the mark of its period or id. The mark is the record of the last run for it.
-Marks are compared only for equality, and the first written is dropped first. So a wrong date hides no other period.
+Marks are compared only for equality, so a wrong date hides no other period. Old marks are dropped, and `forgotten.py`
+keeps enough of them to refuse a caller that comes so late.
 """
 
 from __future__ import annotations
@@ -17,13 +18,14 @@ from coord.client import locks, op, overview, requests
 from coord.client.clock import Clock
 from coord.client.name import client_name
 from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.recipes.once import records
+from coord.client.recipes.once import forgotten, records
 from coord.client.recipes.once.clock_skew import Skew, skew_of
-from coord.client.recipes.once.periods import period_at, period_s
-from coord.client.recipes.once.records import FAILED, RUNNING, SUCCEEDED, RunRecord
+from coord.client.recipes.once.periods import Schedule, schedule_of, start_of
+from coord.client.recipes.once.records import FAILED, RUNNING, SUCCEEDED, Due, RunRecord
 from coord.client.recipes.outages import WAIT_LOG, is_outage
 from coord.client.recipes.runner.steps import Pause, Steps
 from coord.client.recipes.work.steps import Work, checked_name, ranges_of
+from coord.client.responses import RangeResponse
 from coord.client.txn import Key, Operation, mod_revision
 from coord.errors import CoordError, FenceLost, PermissionDenied, ResourceExhausted, RunFailed, Unimplemented
 from coord.protocol.locks import LockKind
@@ -32,6 +34,16 @@ from coord.types import SortOrder, SortTarget
 RUNS_KEPT: Final = 20
 PERIODS_KEPT: Final = 100
 IDS_KEPT: Final = 10_000
+EARLY_PERIODS_KEPT: Final = 500
+"""Marks of periods that have not begun are counted apart, so that a wrong date pushes out no other mark."""
+_DROPS_MAX: Final = 16
+"""In one transaction."""
+_WAIT_PERIODS: Final = 10
+"""cron starts a caller in each period. So many wait on a host while a run hangs, or the cluster is away."""
+_WAIT_S_MIN: Final = 20
+"""This outlasts a failover, and the default TTL of a dead runner."""
+_WAIT_S_FOR_ID: Final = 24 * 3600
+_SKEW_AGE_S_MAX: Final = 5
 _BUSY_PAUSE_S: Final = 0.2
 
 
@@ -41,13 +53,15 @@ class AlreadyDone(Exception):
 
 @frozen
 class Job:
-    """What a caller asks for. `every_s` is 0 if the caller gave the id."""
+    """What a caller asks for. `schedule` is None if the caller gave the id."""
 
     name: str
     id: str
-    every_s: int
+    schedule: Schedule | None
     at_most_once: bool
     unix_time: Clock
+    default_wait_s: int
+    """How long it waits if it has set no limit."""
 
     @property
     def prefix(self) -> bytes:
@@ -57,7 +71,7 @@ class Job:
     @property
     def marks(self) -> bytes:
         """The prefix of its marks."""
-        return self.prefix + (b"period/" if self.every_s else b"id/")
+        return self.prefix + (b"period/" if self.schedule else b"id/")
 
     @property
     def mark(self) -> bytes:
@@ -66,20 +80,31 @@ class Job:
 
     def is_early(self, ahead_s: float) -> bool:
         """Return whether its period has not begun, if the caller's clock is so far ahead."""
-        return ahead_s > 0 and period_at(self.unix_time() - ahead_s, self.every_s) < self.id
+        if self.schedule is None or ahead_s <= 0:
+            return False
+        return self.schedule.period_at(self.unix_time() - ahead_s) < self.id
 
 
 def job_of(
-    name: Key, every: float | str | timedelta | None, run_id: str | None, at_most_once: bool, unix_time: Clock
+    name: Key,
+    every: float | str | timedelta | None,
+    run_id: str | None,
+    at_most_once: bool,
+    unix_time: Clock,
+    cron: str | None = None,
 ) -> Job:
     """Check a caller's arguments, and fix the period before any wait. Raises `ValueError`."""
     name = checked_name(name, "the name of a job")
-    if every is None and run_id is not None:
-        return Job(name, checked_name(run_id, "an id"), 0, at_most_once, unix_time)
-    if every is None or run_id is not None:
-        raise ValueError("give either every= or id=")
-    every_s = period_s(every)
-    return Job(name, period_at(unix_time(), every_s), every_s, at_most_once, unix_time)
+    if [every, run_id, cron].count(None) != 2:
+        raise ValueError("give either every= or id=, or cron= alone")
+    if run_id is not None:
+        return Job(name, checked_name(run_id, "an id"), None, at_most_once, unix_time, _WAIT_S_FOR_ID)
+    schedule = schedule_of(every, cron)
+    until_s = now_s = unix_time()
+    for _ in range(_WAIT_PERIODS):
+        until_s = schedule.next_start(until_s)
+    wait_s = max(round(until_s - now_s), _WAIT_S_MIN)
+    return Job(name, schedule.period_at(now_s), schedule, at_most_once, unix_time, wait_s)
 
 
 @define(eq=False, kw_only=True)
@@ -95,15 +120,15 @@ class Caller(Work):
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
         """Return True once its run has begun. Raises `AlreadyDone` or `RunFailed` if there is nothing to run."""
         skew = yield from self._skew(tries_once)
+        compared_s = self.job.unix_time()
         if self.job.at_most_once and skew.is_certain and self.job.is_early(skew.ahead_s):
-            raise RunFailed(
-                f"{self.name} would use up {self.job.id} before its time: "
-                f"this clock is {skew.ahead_s:.0f} s ahead of the cluster's, so correct it"
-            )
+            raise self._too_early(skew)
         # A late caller need not wait for the run of another period or id.
         yield from self._read_mark(skew, tries_once)
         if not (yield from super().enter(tries_once=tries_once, on_node=on_node)):
             return False
+        if abs(self.job.unix_time() - compared_s) > _SKEW_AGE_S_MAX:  # the clock may have been set during the wait
+            skew = yield from self._skew(tries_once)
         last, revision = yield from self._read_mark(skew, tries_once)
         if last is not None and self.job.at_most_once:
             raise RunFailed(
@@ -124,12 +149,12 @@ class Caller(Work):
         self.unrecorded = requests.txn([], self._puts(), [], fence=self.guard)
 
     def _skew(self, tries_once: bool) -> Steps[Skew]:
-        if self.job.every_s:
+        if schedule := self.job.schedule:
             now_s = self.job.unix_time()
             with suppress(Unimplemented, PermissionDenied):
                 of_leader = yield from self._call(locks.locks(self.job.prefix), tries_once)
                 ahead_s, took_s = now_s - of_leader.answer.now_ms / 1000, self.job.unix_time() - now_s
-                return skew_of(ahead_s, took_s, (yield from self._overview(tries_once)), self.job.every_s)
+                return skew_of(ahead_s, took_s, (yield from self._overview(tries_once)), schedule.length_s(now_s))
         return Skew()
 
     def _overview(self, tries_once: bool) -> Steps[overview.OverviewResponse]:
@@ -161,11 +186,11 @@ class Caller(Work):
 
     def _begin(self, mark_revision: int, skew: Skew, tries_once: bool) -> Steps[None]:
         job = self.job
-        oldest = op.get(
-            job.marks, prefix=True, keys_only=True, limit=1, sort_target=SortTarget.MOD, sort_order=SortOrder.ASCEND
-        )
-        read = requests.txn([], [op.get(job.prefix + records.RUNS), oldest], [])
-        runs, marks = ranges_of((yield from self._call(read, tries_once)).answer)
+        if job.schedule is None:
+            writes = [] if mark_revision else (yield from self._forget_id(tries_once))
+        else:
+            writes = yield from self._forget_periods(bool(mark_revision), skew, tries_once)
+        (runs,) = yield from self._read([op.get(job.prefix + records.RUNS)], tries_once)
         earlier = [records.ended(run) for run in records.decode(runs.kvs)]
         if not earlier:
             # A user who may write only below the job's name can still run it.
@@ -178,23 +203,71 @@ class Caller(Work):
             WAIT_LOG.warning("%s runs early: this clock is %d s ahead of the cluster's", self.name, skew.ahead_s)
         own = RunRecord(job.id, who, self.create_revision, int(now_s * 1000), 0, RUNNING, "", is_early)
         self._runs = [own, *earlier][:RUNS_KEPT]
-        writes = self._puts()
-        if not mark_revision and marks.count >= (PERIODS_KEPT if job.every_s else IDS_KEPT):
-            self._check_not_forgotten(skew)
-            writes.append(op.delete(marks.kvs[0].key))
+        writes += self._puts()
+        if job.schedule is not None:
+            cluster_s = now_s - skew.ahead_s + skew.behind_s
+            next_s, overdue_s = job.schedule.next_start(cluster_s), job.schedule.overdue_at(cluster_s)
+            due = Due(str(job.schedule), int(next_s * 1000), int(overdue_s * 1000), own.began_ms)
+            writes.append(op.put(job.prefix + records.SCHEDULE, due.encode()))
         # Without the compare, a late copy of this write could replace the record of the success.
         is_first = mod_revision(job.mark) < mark_revision + 1
         yield from self._call(requests.txn([is_first], writes, [], fence=self.guard), tries_once)
         self._began_at = self.lease_deadline.clock()
 
-    def _check_not_forgotten(self, skew: Skew) -> None:
-        """Once marks are dropped, a past period may have had a run although it has no mark."""
-        if skew.behind_s:
-            text = f"{self.name} may have run for {self.job.id} already"
-            text += f": this clock is {skew.behind_s:.0f} s behind the cluster's, so correct it"
-            if self.job.at_most_once and skew.is_certain:
-                raise RunFailed(text)
-            WAIT_LOG.warning("%s", text)
+    def _forget_periods(self, has_mark: bool, skew: Skew, tries_once: bool) -> Steps[list[Operation]]:
+        """Return the writes that drop old marks. Raises `RunFailed` if its own period is as old."""
+        job, key = self.job, self.job.prefix + forgotten.PERIODS
+        all_marks = op.get(job.marks, prefix=True, keys_only=True, limit=2 * (PERIODS_KEPT + EARLY_PERIODS_KEPT))
+        marks, stored = yield from self._read([all_marks, op.get(key)], tries_once)
+        starts = {job.mark: start_of(job.id)}
+        for kv in marks.kvs:
+            with suppress(ValueError, OverflowError):
+                starts[kv.key] = start_of(kv.key.removeprefix(job.marks).decode())
+        # If one member alone disagrees with this clock, the earlier time counts: it forgets less.
+        now_s = job.unix_time() - skew.ahead_s + skew.behind_s * skew.is_certain
+        past = sorted((mark for mark in starts if starts[mark] <= now_s), key=starts.__getitem__)
+        old = past[:-PERIODS_KEPT]
+        spans = forgotten.with_periods(forgotten.spans_in(stored.kvs), (starts[mark] for mark in old[:_DROPS_MAX]))
+        if not has_mark and (job.mark in old or forgotten.has_period(spans, starts[job.mark], now_s)):
+            why = f"this clock is {skew.behind_s:.0f} s behind the cluster's, so correct it"
+            if not skew.behind_s:
+                why = f"it has forgotten such old periods. If a wrong date caused that, delete {key.decode()}"
+            raise RunFailed(f"{self.name} may have run for {job.id} already: {why}")
+        writes = [op.put(key, forgotten.encode(spans))] if old else []
+        early = sorted(starts.keys() - {*past, job.mark})
+        if starts[job.mark] > now_s and len(early) >= EARLY_PERIODS_KEPT:
+            if job.at_most_once:
+                raise self._too_early(skew)
+            old.append(early[0])
+        return writes + [op.delete(mark) for mark in old[:_DROPS_MAX] if mark != job.mark]
+
+    def _forget_id(self, tries_once: bool) -> Steps[list[Operation]]:
+        """Return the writes that make room for a new mark. Raises `RunFailed` if its own id had one."""
+        job, own = self.job, self.job.id.encode()
+        oldest = op.get(
+            job.marks, prefix=True, keys_only=True, limit=1, sort_target=SortTarget.MOD, sort_order=SortOrder.ASCEND
+        )
+        marks, digests = yield from self._read([oldest, op.get(job.prefix + forgotten.key_of_id(own))], tries_once)
+        if forgotten.has_id(digests.kvs, own):
+            raise RunFailed(
+                f"{self.name} has run for {job.id} long ago, and has forgotten how that ended: "
+                "to run it again, give another id"
+            )
+        if marks.count < IDS_KEPT:
+            return []
+        dropped = marks.kvs[0].key.removeprefix(job.marks)
+        key = job.prefix + forgotten.key_of_id(dropped)
+        (digests,) = yield from self._read([op.get(key)], tries_once)
+        return [op.delete(job.marks + dropped), op.put(key, forgotten.with_id(digests.kvs, dropped))]
+
+    def _too_early(self, skew: Skew) -> RunFailed:
+        return RunFailed(
+            f"{self.name} would use up {self.job.id} before its time: "
+            f"this clock is {skew.ahead_s:.0f} s ahead of the cluster's, so correct it"
+        )
+
+    def _read(self, gets: list[Operation], tries_once: bool) -> Steps[list[RangeResponse]]:
+        return ranges_of((yield from self._call(requests.txn([], gets, []), tries_once)).answer)
 
     def _puts(self) -> list[Operation]:
         job, runs = self.job, self._runs

@@ -7,8 +7,7 @@ keeps two workers from one name. The shares decide only who takes a free name, a
 from __future__ import annotations
 
 import zlib
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Final
@@ -22,9 +21,10 @@ from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost
 from coord.client.recipes.lock.state import Held
 from coord.client.recipes.lock.steps import Contender
+from coord.client.recipes.partitions.shares import Share, digest_of, names_to_take, shares_of
 from coord.client.recipes.runner.steps import AwaitChange, Pause, Steps, call
-from coord.client.recipes.work.steps import checked_name
-from coord.client.txn import Key, create_revision
+from coord.client.recipes.work.steps import checked_name, ranges_of
+from coord.client.txn import Key, create_revision, lease_of
 from coord.errors import CoordError, FenceLost
 from coord.protocol.locks import LockKind
 from coord.types import KeyValue, prefix_end
@@ -34,23 +34,11 @@ MOVED: Final = "it goes to another worker"
 LEFT: Final = "its worker has left"
 _WORKER: Final = b"worker-"
 _OWNER: Final = b"owner/"
+_LIST: Final = b"list/"
 _BATCH: Final = 64
 """The names in one transaction."""
 _GATHER_S: Final = 0.05
 """After a join, all workers write at once. With this pause, one read sees many of those writes."""
-
-
-def shares_of(names: int, workers: Sequence[int]) -> dict[int, int]:
-    """Return how many names each worker gets. The oldest come first, so a join raises no share."""
-    return {worker: len(range(rank, names, len(workers))) for rank, worker in enumerate(workers)}
-
-
-def names_to_take(
-    worker: int, shares: Mapping[int, int], names: Iterable[bytes], owners: Mapping[bytes, int]
-) -> list[bytes]:
-    """Return a worker's part of the free names. All workers divide them alike, so they rarely compete."""
-    free, counts = (name for name in names if name not in owners), Counter(owners.values())
-    return {one: list(islice(free, max(share - counts[one], 0))) for one, share in shares.items()}[worker]
 
 
 @define(eq=False, kw_only=True)
@@ -63,6 +51,12 @@ class Worker(Contender):
     """The names that it works on, by key and fence."""
     _known: set[tuple[bytes, int]] = field(factory=set, init=False)
     """Its keys at the last read. Those that it is giving up must not be started again."""
+    _lists: dict[int, bytes] = field(factory=dict, init=False)
+    """Each worker's list as of `_lists_revision`; empty for a worker of 0.4. They are long, so each is read once."""
+    _lists_revision: int = field(default=0, init=False)
+    _shared_by: list[KeyValue] = field(factory=list, init=False)
+    """The workers for which `_shares` was computed."""
+    _shares: list[Share] = field(factory=list, init=False)
     _has_warned: bool = field(default=False, init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -74,9 +68,9 @@ class Worker(Contender):
 
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
         """Join the group."""
-        yield from self._put(
-            requests.txn([], [op.put(self.key, self.value, lease=self.lease_deadline.lease)], []), False
-        )
+        lease = self.lease_deadline.lease
+        puts = [op.put(self.key, self.value, lease=lease), op.put(self._list_key, self._own_list, lease=lease)]
+        yield from self._put(requests.txn([], puts, []), False)
         if not (own := (yield from call_until_lost(self, requests.range_(self.key, {}, 0))).answer.kvs):
             raise self._key_deleted()
         self.create_revision = own[0].create_revision
@@ -86,18 +80,18 @@ class Worker(Contender):
         """Wait until there is work to stop or to start, and return the names of both kinds."""
         lease = self.lease_deadline.lease
         while True:
-            found = (yield from call_until_lost(self, requests.range_(self.prefix, {"prefix": True}, 0))).answer
-            shares = shares_of(len(self.names), self._workers_in(found.kvs))
-            owners = [kv for kv in found.kvs if kv.key in self.names]
+            revision, owners = yield from self._read()
             # S20: only a read says what it owns. The answer to a take may be lost, or old.
-            to_stop, to_start = self._update([kv for kv in owners if kv.lease == lease], shares[lease])
+            to_stop, to_start = self._update([kv for kv in owners if kv.lease == lease])
             if to_stop or to_start:
                 return to_stop, to_start
-            wanted = names_to_take(lease, shares, self.names, {kv.key: kv.lease for kv in owners})
+            leases = {kv.key: kv.lease for kv in owners if kv.lease}
+            wanted = [key for share in self._shares for key in names_to_take(lease, share, leases)]
+            copies = {kv.key for kv in owners if not kv.lease}
             for at in range(0, len(wanted), _BATCH):
-                yield from self._take(wanted[at : at + _BATCH])
+                yield from self._take(wanted[at : at + _BATCH], copies)
             if not wanted:
-                yield AwaitChange(self.prefix, found.header.revision + 1, prefix_end(self.prefix))
+                yield AwaitChange(self.prefix, revision + 1, prefix_end(self.prefix))
                 yield Pause(_GATHER_S)
 
     def give_up(self, partition: Held) -> Steps[None]:
@@ -111,6 +105,8 @@ class Worker(Contender):
         """Remove its keys. S26: its own goes first, so that a take that is still in flight fails."""
         lease = self.lease_deadline.lease
         has_keys = yield from remove_key(self.key, lease)
+        if has_keys:
+            yield from remove_key(self._list_key, lease)
         while has_keys:
             found = yield from call(requests.range_(self.prefix + _OWNER, {"prefix": True}, 0))
             own = [kv for kv in found.answer.kvs if kv.lease == lease and kv.key in self.names]
@@ -121,27 +117,61 @@ class Worker(Contender):
                 has_keys |= not reply.answer.succeeded
         return None
 
-    def _take(self, keys: Sequence[bytes]) -> Steps[None]:
+    @property
+    def _list_key(self) -> bytes:
+        return b"%s%s%x" % (self.prefix, _LIST, self.lease_deadline.lease)
+
+    @property
+    def _own_list(self) -> bytes:
+        return b"".join(map(digest_of, self.names))
+
+    def _read(self) -> Steps[tuple[int, list[KeyValue]]]:
+        """Bring the shares up to date. Return the revision of the read, and the owners of its names."""
+        gets = [op.get(self.prefix + one, prefix=True) for one in (_WORKER, _OWNER)]
+        gets.append(op.get(self.prefix + _LIST, prefix=True, min_mod_revision=self._lists_revision + 1))
+        answer = (yield from call_until_lost(self, requests.txn([], gets, []))).answer
+        members, owners, new_lists = ranges_of(answer)
+        workers = self._workers_in(members.kvs)
+        known = self._lists | {kv.lease: kv.value for kv in new_lists.kvs}
+        self._lists = {kv.lease: known.get(kv.lease, b"") for kv in workers}
+        self._lists_revision = answer.header.revision
+        if workers != self._shared_by:
+            self._shared_by, self._shares = workers, shares_of(list(self.names), self._lists_of(workers))
+        return answer.header.revision, [kv for kv in owners.kvs if kv.key in self.names]
+
+    def _lists_of(self, workers: Sequence[KeyValue]) -> dict[int, bytes]:
+        """Return each worker's list. Beside a worker of 0.4, all divide as that does: by their own list alone."""
+        is_mixed = not all(self._lists.values())
+        may_orphan = is_mixed and any(kv.value != self.value for kv in workers)
+        if may_orphan and not self._has_warned:
+            LOG.warning("%s: the workers have different lists, so some names may have no owner", self.name)
+        self._has_warned = may_orphan
+        return dict.fromkeys(self._lists, self._own_list) if is_mixed else self._lists
+
+    def _take(self, keys: Sequence[bytes], copies: Container[bytes]) -> Steps[None]:
+        # S51: a key without a lease is a copy, and owns nothing. A put alone would keep its old fence.
+        if stale := [key for key in keys if key in copies]:
+            are_copies = [lease_of(key) == 0 for key in stale]
+            yield from call_until_lost(self, requests.txn(are_copies, [op.delete(key) for key in stale], []))
         are_free = [create_revision(key) == 0 for key in keys]
         puts = [op.put(key, lease=self.lease_deadline.lease) for key in keys]
         yield from call_until_lost(
             self, requests.txn(are_free, puts, [], fence=KeyFence(self.key, self.create_revision))
         )
 
-    def _workers_in(self, kvs: Sequence[KeyValue]) -> list[int]:
-        start = self.prefix + _WORKER
-        workers = [kv for kv in kvs if kv.key.startswith(start) and kv.key == b"%s%x" % (start, kv.lease)]
+    def _workers_in(self, kvs: Sequence[KeyValue]) -> list[KeyValue]:
+        """Return the keys of the workers, the oldest first."""
+        workers = [kv for kv in kvs if kv.lease and kv.key == b"%s%s%x" % (self.prefix, _WORKER, kv.lease)]
         if all(kv.key != self.key for kv in workers):
             raise self.lost(f"{self.name} is lost: its key was deleted")
-        differs = any(kv.value != self.value for kv in workers)
-        if differs and not self._has_warned:
-            LOG.warning("%s: the workers have different lists, so some names may have no owner", self.name)
-        self._has_warned = differs
-        return [kv.lease for kv in sorted(workers, key=lambda kv: kv.create_revision)]
+        return sorted(workers, key=lambda kv: kv.create_revision)
 
-    def _update(self, kvs: Sequence[KeyValue], share: int) -> tuple[list[Contender], list[Contender]]:
+    def _update(self, kvs: Sequence[KeyValue]) -> tuple[list[Contender], list[Contender]]:
         own: set[tuple[bytes, int]] = {(kv.key, kv.create_revision) for kv in kvs}
-        kept = set([one for one in self._running if one in own][:share])
+        running, kept = [one for one in self._running if one in own], set[tuple[bytes, int]]()
+        for share in self._shares:
+            keys = set(share.keys)
+            kept.update([one for one in running if one[0] in keys][: share.counts[self.lease_deadline.lease]])
         to_stop = [self._running.pop(one) for one in tuple(self._running) if one not in kept]
         gained = {one: self._owner_of(*one) for one in sorted(own - self._known)}
         self._running |= gained

@@ -146,6 +146,7 @@ class BlockingSession(BlockingLeaseHolder):
         work: Callable[[BlockingRun], object],
         *,
         every: float | str | timedelta | None = None,
+        cron: str | None = None,
         id: str | None = None,  # noqa: A002
         at_most_once: bool = False,
         wait: float | None = None,
@@ -153,17 +154,20 @@ class BlockingSession(BlockingLeaseHolder):
         """Run `work(run)` in one caller of many, once for each period or id. Return whether this caller has run it.
 
         - `every`: the period, in seconds or as text such as `"1h"`. This host's clock says which period it is.
+        - `cron`: a schedule in local time, such as `"0 3 * * 1-5"`. A period lasts from one firing to the next.
         - `id`: a text in place of a period, such as the version of a migration.
         - `at_most_once`: never repeat a run that began. If that has not succeeded, raise `RunFailed`.
-        - `wait`: as for `lock`.
+        - `wait`: as for `lock`, but by default ten periods, or a day for an id.
 
         The other callers wait for the success. If the work raises, its caller gets the error, and the next one runs it.
         Runs of one name never overlap, because each holds a lock. Its loss raises `LockLost`.
 
-        A crash between the work and its record repeats the work.
+        A crash between the work and its record repeats the work. A period or id that the job may have forgotten raises
+        `RunFailed`.
         """
         require_plain(work)
-        caller = caller_of(self.lease_deadline, job_of(name, every, id, at_most_once, time.time), class_name)
+        job = job_of(name, every, id, at_most_once, time.time, cron)
+        caller, wait = caller_of(self.lease_deadline, job, class_name), job.default_wait_s if wait is None else wait
         try:
             with BlockingWorkContext(self, BlockingRun, caller, wait) as run:
                 require_done(work(run))
@@ -176,8 +180,8 @@ class BlockingSession(BlockingLeaseHolder):
 
         Each name gets a thread. It has to return when `partition.lost` is set, and only then does the name move.
 
-        All workers must give the same names. One that joins or leaves moves only its share. Work that returns keeps its
-        name. If work raises, this worker leaves the group, and the call raises that error.
+        A worker that joins or leaves moves only its share. While lists differ, a name goes to a worker that lists it.
+        Work that returns keeps its name. If work raises, this worker leaves the group, and the call raises that error.
 
         The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the session is lost.
         """

@@ -1,0 +1,29 @@
+"""Shows what an event loop hands to a coroutine, also if the coroutine keeps it to itself."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Generator
+from types import coroutine
+from typing import Any
+
+
+@coroutine
+def reporting_resumes(work: Awaitable[object], report: Callable[[object], None]) -> Generator[Any, Any, None]:
+    """Await `work`. Each time that it goes on, call `report` with what the loop sends or throws."""
+    steps = _awaited(work)
+    resume: Callable[[Any], Any] = steps.send
+    given: object = None
+    while True:
+        try:
+            request = resume(given)
+        except StopIteration:
+            return
+        try:
+            resume, given = steps.send, (yield request)
+        except BaseException as error:
+            resume, given = steps.throw, error
+        report(given)
+
+
+async def _awaited(work: Awaitable[object]) -> None:
+    await work

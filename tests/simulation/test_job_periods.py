@@ -1,0 +1,171 @@
+"""What a job forgets, how long its callers wait, and when it is due (S50)."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from coord.client.recipes.once import forgotten, records, steps
+from coord.errors import LockTimeout, RunFailed
+from simulators.nodes.scenarios import play
+from tests.simulation.test_jobs import Dates, fail, keys, on_a_node, succeed
+
+YEAR_S = 365 * 86400
+
+
+def with_dates(scenario):
+    """Make a test of a scenario on one node, whose job remembers three periods."""
+
+    def test(monkeypatch):
+        async def main(cluster):
+            async with cluster.client() as client, client.session() as session:
+                await scenario(client, session, Dates(monkeypatch, cluster, None, 0))
+
+        monkeypatch.setattr(steps, "PERIODS_KEPT", 3)
+        monkeypatch.setattr(steps, "EARLY_PERIODS_KEPT", 4)
+        play(main, size=1)
+
+    return test
+
+
+async def run_periods(dates, session, count, ahead_s=0):
+    for _ in range(count):
+        dates.passed_s += 60
+        assert await dates.once(session, ahead_s)
+
+
+async def come_late(dates, session, late_s):
+    """Call for an earlier period with a right clock, as a caller does that has waited so long."""
+    offsets = iter([-late_s])
+    clock = SimpleNamespace(time=lambda: dates.clock(next(offsets, 0))())
+    dates.monkeypatch.setattr("coord.client.recipes.session.aio.time", clock)
+    return await session.once("job", fail, every=60)
+
+
+@with_dates
+async def test_a_late_caller_is_refused_once_its_period_is_forgotten(client, session, dates):
+    await run_periods(dates, session, 14)
+    assert len(await keys(client, "job/once/period/")) == 3
+    assert not await come_late(dates, session, 2 * 60)
+    for late in range(3, 16):
+        with pytest.raises(RunFailed, match="has forgotten such old periods"):
+            await come_late(dates, session, late * 60)
+    # The bound is stored, and does not follow from the number of marks.
+    await client.delete("job/once/period/", prefix=True)
+    with pytest.raises(RunFailed):
+        await come_late(dates, session, 3 * 60)
+    assert await dates.once(session, 0)
+
+
+@with_dates
+async def test_a_period_that_an_older_release_has_forgotten_is_refused(client, session, dates):
+    await run_periods(dates, session, 5)
+    await client.delete("job/once/forgotten/periods")
+    with pytest.raises(RunFailed):
+        await come_late(dates, session, 4 * 60)
+
+
+@with_dates
+async def test_a_host_that_is_ahead_does_not_move_the_bound(client, session, dates):
+    await run_periods(dates, session, 4)
+    bound = await client.get("job/once/forgotten/periods")
+    for periods in range(1, 9):
+        assert await dates.once(session, periods * 6000)
+    with pytest.raises(RunFailed, match="s ahead"):
+        await dates.once(session, YEAR_S, at_most_once=True)
+    assert await client.get("job/once/forgotten/periods") == bound
+    assert len(await keys(client, "job/once/period/")) == 3 + 4
+    assert not await dates.once(session, 0)
+    await run_periods(dates, session, 5)
+
+
+@with_dates
+async def test_marks_stay_few_while_a_host_is_one_period_ahead(client, session, dates):
+    for _ in range(8):
+        assert await dates.once(session, 60)
+        await run_periods(dates, session, 1)
+    assert len(await keys(client, "job/once/period/")) == 3
+
+
+@with_dates
+async def test_a_wrong_date_of_the_only_node_and_its_callers_stops_no_job(client, session, dates):
+    await run_periods(dates, session, 2)
+    dates.passed_s += YEAR_S
+    await run_periods(dates, session, 14)
+    dates.passed_s -= YEAR_S
+    await run_periods(dates, session, 14)
+    dates.passed_s -= 10 * 60
+    with pytest.raises(RunFailed):
+        await dates.once(session, 0)
+
+
+@with_dates
+async def test_a_run_stores_when_the_next_is_due_by_the_clusters_clock(client, session, dates):
+    async def due():
+        found = records.decode_due((await client.range_response("job/once/schedule")).kvs)
+        assert found.written_ms == (await client.runs("job"))[0].began_ms
+        return found.schedule, found.next_ms, found.overdue_ms
+
+    assert await dates.once(session, YEAR_S)
+    assert await due() == ("every 60s", 6_060_000, 6_120_000)
+    await run_periods(dates, session, 1)
+    assert [await session.once("job", succeed, cron="*/5 * * * *") for _ in range(2)] == [True, False]
+    assert await due() == ("cron */5 * * * *", 6_300_000, 6_600_000)
+
+
+@pytest.mark.parametrize(
+    ("options", "wait_s"), [({"every": 60}, 590), ({"every": 1}, 20), ({"cron": "*/2 * * * *"}, 1190), ({}, 86400)]
+)
+def test_the_default_wait_is_ten_periods(options, wait_s):
+    job = steps.job_of("j", options.get("every"), None if options else "a", False, lambda: 6010, options.get("cron"))
+    assert job.default_wait_s == wait_s
+
+
+@on_a_node
+async def test_a_caller_gives_up_behind_a_run_that_hangs(client, session, nursery):
+    async def hang(_):
+        await trio.sleep_forever()
+
+    nursery.start_soon(lambda: session.once("job", hang, id="hangs"))
+    await trio.sleep(1)
+    async with client.session() as other:
+        with trio.fail_after(30), pytest.raises(LockTimeout, match=r"within 20 s.*hangs"):
+            await other.once("job", fail, every=1)
+
+
+@on_a_node
+async def test_a_copy_of_a_runners_key_keeps_no_run_running(client, session):
+    async def lose_the_lease(run):
+        await client.put(run.key, b"a")
+        assert (await client.runs("job"))[0].status == "lost"
+
+    assert await session.once("job", lose_the_lease, id="a")
+
+
+def test_what_is_kept_of_forgotten_marks_is_bounded():
+    assert len(forgotten.with_periods([], range(0, 6000, 60))) == 8
+    found = []
+    for number in range(257):
+        found = [SimpleNamespace(value=forgotten.with_id(found, b"%d" % number))]
+    assert [forgotten.has_id(found, one) for one in (b"0", b"1", b"256")] == [False, True, True]
+
+
+def test_a_damaged_bound_is_not_guessed():
+    with pytest.raises(ValueError, match="holds no periods"):
+        forgotten.spans_in([SimpleNamespace(key=b"k", value=b"[1]")])
+
+
+@on_a_node
+async def test_only_work_that_a_cancellation_has_not_reached_is_a_success(client, session):
+    async def work(run):
+        scope.cancel()
+        with suppress(trio.Cancelled), trio.CancelScope(shield=run.id == "undisturbed"):
+            await trio.sleep(1)
+
+    for one in ("undisturbed", "swallowed"):
+        with trio.CancelScope() as scope:
+            await session.once("job", work, id=one)
+    assert [(one.status, one.error) for one in await client.runs("job")] == [("failed", "Cancelled"), ("succeeded", "")]
