@@ -169,3 +169,20 @@ async def test_only_work_that_a_cancellation_has_not_reached_is_a_success(client
         with trio.CancelScope() as scope:
             await session.once("job", work, id=one)
     assert [(one.status, one.error) for one in await client.runs("job")] == [("failed", "Cancelled"), ("succeeded", "")]
+
+
+def test_work_that_outlasts_the_cancellation_of_its_client_keeps_its_session():
+    async def work(_):
+        with trio.CancelScope(shield=True):  # as a thread is
+            shutdown.cancel()
+            await trio.sleep(30)
+
+    async def scenario(cluster):
+        with shutdown:
+            async with cluster.client() as client, client.session(ttl=10) as session:
+                await session.once("job", work, id="a")
+        async with cluster.client() as client:
+            assert (await client.runs("job"))[0].status == "succeeded"
+
+    shutdown = trio.CancelScope()
+    play(scenario, size=1)

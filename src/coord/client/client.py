@@ -102,15 +102,17 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         self._nursery_manager = loop.nursery()
         nursery = await self._nursery_manager.__aenter__()
         self._nursery = nursery
-        connected = self._driver.loop.event()
+        started, connected = loop.event(), loop.event()
         try:
-            nursery.start_soon(self._serve, connected)
-            if not self._is_lazy:
+            nursery.start_soon(self._serve, started, connected)
+            if self._is_lazy:
+                await started.wait()
+            else:
                 await self._await_connection(connected)
         except BaseException:
             await self._stop()
             raise
-        return Client(self._driver, nursery, self._name, self._dial, self._clock)
+        return Client(self._driver, nursery, self._keepalive, self._name, self._dial, self._clock)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -124,15 +126,18 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         if self._core.refusal is not None:
             raise self._core.refusal
 
-    async def _serve(self, connected: Event) -> None:
+    async def _serve(self, started: Event, connected: Event) -> None:
         """Run the tasks that serve all calls, until `_stop`.
 
         Shielded cleanup in the body still makes calls after a scope around the client is cancelled. If these tasks
-        ended first, closing a session or taking from a queue would wait forever.
+        ended first, closing a session or taking from a queue would wait forever. And work that finishes during
+        a shutdown would lose its session, so that another host repeats it.
         """
         with self._serving:
             async with self._driver.loop.nursery() as nursery:
                 Reconnector(self._driver, nursery, self._name, self._dial, connected).start()
+                self._keepalive = KeepAlive(self._driver, nursery, self._clock)
+                started.set()
 
     async def _stop(self) -> None:
         self._driver.close()
@@ -158,11 +163,13 @@ class Client(Methods):
     After `fork`, the client raises `ClientClosed` in the child.
     """
 
-    def __init__(self, driver: Driver, nursery: Nursery, name: str, dial: Dial, clock: Clock) -> None:
+    def __init__(
+        self, driver: Driver, nursery: Nursery, keepalive: KeepAlive, name: str, dial: Dial, clock: Clock
+    ) -> None:
         super().__init__(driver)
         self._core = driver.core
         self._nursery = nursery
-        self._keepalive = KeepAlive(driver, nursery, clock)
+        self._keepalive = keepalive
         self._key_watchers = KeyWatchers(driver.loop, nursery)
         self._name = name
         self._dial = dial

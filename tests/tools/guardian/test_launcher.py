@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import threading
+from contextlib import ExitStack
 from types import SimpleNamespace
 from typing import Any
 
@@ -43,3 +44,14 @@ def test_a_command_that_starts_during_a_signal_does_not_outlive_the_lock(
     # The signal was passed on to the command, and the lock is released once the command has ended.
     assert failure.value.status == 128 + signal.SIGTERM
     assert started[0].returncode == 0
+
+
+@pytest.mark.parametrize(("name", "stop_signal"), [("TERM", signal.SIGTERM), ("USR1", 0)])
+def test_only_a_signal_to_stop_that_reaches_the_command_counts(name: str, stop_signal: int) -> None:
+    session: Any = SimpleNamespace(lease_deadline=LeaseDeadline(boot_time, LeaseId(7)))
+    session.lease_deadline.acknowledged(boot_time(), TTL_S)
+    script = f"trap 'exit 0' {name}; kill -{name} {os.getpid()}; while :; do sleep 0.05; done"
+    with interruptible(), ExitStack() as signals:
+        ended = run_guarded(["sh", "-c", script], session, None, signals=signals)
+        signal.raise_signal(signal.SIGINT)  # it comes too late to interrupt the record of the run
+    assert ended.stop_signal == stop_signal
