@@ -54,7 +54,8 @@ async def test_a_deploy_that_adds_names_stops_none(client, nursery):
     assert await pool.start("B", range(12)) == ({"b": 3, "c": 3, "A": 3, "B": 3}, 4)
     await pool.stop("b")
     assert (await pool.stop("c"))[0] == {"A": 6, "B": 6}
-    assert len(await keys(client, "g/partitions/list/")) == 2
+    assert len(await keys(client, "g/partitions/list-")) == 2
+    assert (await client.locks()).locks == []
 
 
 @on_a_node
@@ -77,7 +78,7 @@ async def test_beside_a_worker_without_a_stored_list_the_shares_are_those_of_its
 @on_a_node
 async def test_keys_without_a_lease_own_nothing_and_pass_on_no_fence(client, nursery):
     pool = Pool(client, nursery)
-    for key in ("worker-0", "worker-7", "list/7", "owner/0", "owner/2"):
+    for key in ("worker-0", "worker-7", "list-7", "owner/0", "owner/2"):
         copied = await client.put(f"g/partitions/{key}", b"copy")
     assert await pool.start("a", range(3)) == ({"a": 3}, 3)
     assert min(pool.fences) > copied

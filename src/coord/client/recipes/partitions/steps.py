@@ -34,7 +34,8 @@ MOVED: Final = "it goes to another worker"
 LEFT: Final = "its worker has left"
 _WORKER: Final = b"worker-"
 _OWNER: Final = b"owner/"
-_LIST: Final = b"list/"
+_LIST: Final = b"list-"
+"""With a slash before the lease, the node would take these keys for the contenders of a lock."""
 _BATCH: Final = 64
 """The names in one transaction."""
 _GATHER_S: Final = 0.05
