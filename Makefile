@@ -20,7 +20,7 @@ OF_LIBRARIES := tests/tools/services tests/test_libraries.py tests/runtime tests
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster test test-slow test-processes test-nightly test-all release-check ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture systemd soak sim explain model mutants conformance clients docs clean
+.PHONY: help cluster test test-slow test-processes test-nightly test-all release-check ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture lifecycle systemd soak sim explain model mutants conformance clients docs clean
 
 help: ## show this
 	@sed -n 's/^\([a-z-]*\):[^#]*## \(.*\)/  make \1|\2/p' Makefile | column -t -s '|'
@@ -113,6 +113,9 @@ bench-worst: $(VENV)/.dev ## send a node the worst requests that the limits allo
 torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes under load; needs strace
 	@command -v strace >/dev/null || { echo 'needs strace, to make syncs fail: apt-get install strace'; exit 1; }
 	SEED=$(SEED) ROUNDS=$(ROUNDS) $(BIN)/python -m pytest -q --stage=$@
+
+lifecycle: $(VENV)/.dev ## take the manual's example through deploys and outages; STEPS="deploy revert" runs some (five minutes)
+	@$(BIN)/python -m tests.lifecycle.run $(STEPS)
 
 systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (a quarter of an hour)
 	@command -v debootstrap >/dev/null && command -v qemu-system-x86_64 >/dev/null && [ "$$(id -u)" = 0 ] || \

@@ -31,6 +31,7 @@ STAGES: Final = {
     "conformance": ("ps", "etcd", "etcdctl", "go", "systemd-analyze"),
     "dns": ("ps", "dnsmasq", "haproxy", "unbound"),
     "torture": ("ps", "strace"),
+    "lifecycle": ("ps", "nginx", "postgres"),
     "model": (),
     "mutants": (),
     "sim": ("ps",),

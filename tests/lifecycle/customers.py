@@ -1,0 +1,52 @@
+"""Customers who order through nginx all the time, and remember each answer."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
+
+PAUSE_S = 0.2
+CUSTOMERS = 2
+
+
+class Customers:
+    def __init__(self, port: int, warehouses: list[str]) -> None:
+        self.warehouses = warehouses
+        self.acknowledged: list[str] = []
+        """The ids of the orders."""
+        self.failures: list[tuple[int, str]] = []
+        """The status and text of every other answer. The status is 0 if there was none."""
+        self._port = port
+        self._turns = itertools.count()
+        self._has_ended = threading.Event()
+
+    def request(self, method: str, path: str) -> tuple[int, str]:
+        try:
+            with closing(HTTPConnection("127.0.0.1", self._port, timeout=60)) as connection:
+                connection.request(method, path)
+                answer = connection.getresponse()
+                return answer.status, answer.read().decode()
+        except (OSError, HTTPException) as error:
+            return 0, repr(error)
+
+    def order(self) -> None:
+        warehouses = self.warehouses
+        warehouse = warehouses[next(self._turns) % len(warehouses)]
+        status, text = self.request("POST", f"/?warehouse={warehouse}&quantity=1")
+        if status == 202:
+            self.acknowledged.append(text)
+        else:
+            self.failures.append((status, text))
+
+    def start(self) -> None:
+        for _ in range(CUSTOMERS):
+            threading.Thread(target=self._go_on, daemon=True).start()
+
+    def stop(self) -> None:
+        self._has_ended.set()
+
+    def _go_on(self) -> None:
+        while not self._has_ended.wait(PAUSE_S):
+            self.order()

@@ -1,0 +1,87 @@
+"""The processes of a run: each has a log, and none may end unless a step ends it."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from attrs import define, field
+
+from bench.launcher import STOP_TIMEOUT_S
+from scripts.needs import search_path
+
+ENVIRON = {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{search_path()}", "LANG": "C.UTF-8"}
+
+
+@define(eq=False)
+class Process:
+    """A line for the shell, which can be started many times."""
+
+    name: str
+    command: str
+    directory: Path
+    environ: dict[str, str] = field(factory=dict)
+    user: str | None = None
+    _running: subprocess.Popen | None = None
+
+    @property
+    def log(self) -> str:
+        """The output of all its starts."""
+        return self._log_path.read_text(errors="replace")
+
+    @property
+    def _log_path(self) -> Path:
+        return self.directory / f"{self.name}.log"
+
+    def start(self) -> None:
+        assert self._running is None
+        with self._log_path.open("ab") as log:
+            self._running = subprocess.Popen(
+                ["sh", "-c", f"exec {self.command}"], cwd=self.directory, env=ENVIRON | self.environ, user=self.user,
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
+            )  # fmt: skip
+
+    def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
+        """Send a signal, at which it must end well."""
+        self.check()
+        self._running.send_signal(number)
+        status = self._running.wait(STOP_TIMEOUT_S)
+        self._running = None
+        assert status == 0, f"{self._log_path} ends with status {status}:\n{self.log[-2000:]}"
+
+    def kill(self) -> None:
+        """End it and its children, as a power cut does."""
+        if self._running is not None:
+            for pid in family_of(self._running.pid):
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+            self._running.wait()
+            self._running = None
+
+    def check(self) -> None:
+        """Fail if it has ended by itself."""
+        status = None if self._running is None else self._running.poll()
+        assert status is None, f"{self._log_path} has ended by itself, with status {status}:\n{self.log[-2000:]}"
+
+
+def family_of(pid: int) -> set[int]:
+    """Return a process and its descendants. `coord register` gives its command a process group of its own."""
+    rows = [tuple(map(int, row.split())) for row in subprocess.getoutput("ps -e -o pid= -o ppid=").splitlines()]
+    family = {pid}
+    while children := {child for child, parent in rows if parent in family} - family:
+        family |= children
+    return family
+
+
+def output_of(command: str, directory: Path, environ: dict[str, str], user: str | None = None) -> str:
+    """Run a line for the shell, which must succeed."""
+    ended = subprocess.run(
+        command, shell=True, cwd=directory, env=ENVIRON | environ, user=user, stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=STOP_TIMEOUT_S, check=False,
+    )  # fmt: skip
+    assert ended.returncode == 0, f"{command}\n{ended.stdout}"
+    return ended.stdout

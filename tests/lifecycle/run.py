@@ -1,0 +1,49 @@
+"""`make lifecycle`: takes the manual's example through deploys and outages, while orders come in."""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from scripts.needs import find
+from tests.lifecycle.shop import Shop
+from tests.lifecycle.steps import STEPS
+
+
+def play(shop: Shop, names: list[str]) -> None:
+    for name, step in [("start", Shop.start), *((name, STEPS[name]) for name in names)]:
+        print(f"== {name}: {step.__doc__}", flush=True)
+        began_at = time.monotonic()
+        step(shop)
+        shop.settle()
+        took_s, orders = time.monotonic() - began_at, len(shop.customers.acknowledged)
+        print(f"   passed in {took_s:.0f} s, with {orders} orders so far", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="make lifecycle")
+    parser.add_argument("steps", nargs="*", metavar="step", help=f"one of {', '.join(STEPS)}; all without it")
+    names = parser.parse_args().steps or list(STEPS)
+    if unknown := set(names) - STEPS.keys():
+        parser.error(f"no such step: {', '.join(sorted(unknown))}; there are {', '.join(STEPS)}")
+    if not (find("nginx") and find("postgres")):
+        sys.exit("needs nginx and PostgreSQL: apt-get install nginx postgresql")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the processes end too
+    directory = Path(tempfile.mkdtemp(prefix="coord-lifecycle-"))
+    directory.chmod(0o711)  # for the database's user
+    try:
+        with Shop(directory) as shop:
+            play(shop, names)
+    except BaseException as error:
+        error.add_note(f"The logs are in {directory}")
+        raise
+    shutil.rmtree(directory)
+
+
+if __name__ == "__main__":
+    main()
