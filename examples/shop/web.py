@@ -1,4 +1,5 @@
 # web.py
+import logging
 import uuid
 from dataclasses import dataclass
 from urllib.parse import parse_qsl
@@ -12,6 +13,7 @@ class Settings:
     quantity_max: int = 10  # the key shop/settings/quantity_max
 
 
+logging.basicConfig()
 client = coord.connect_sync()
 settings = client.settings("shop/settings", Settings, cache_file="settings.json").open()
 orders = client.queue("shop/orders")

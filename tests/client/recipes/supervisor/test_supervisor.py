@@ -188,7 +188,8 @@ def test_it_starts_and_stops_during_an_outage(comes_back):
     run(test)
 
 
-def test_a_job_runs_once_in_each_period_at_its_start(set_date):
+@pytest.mark.parametrize("schedule", [{"every": "1m"}, {"cron": "* * * * *"}])
+def test_a_job_runs_once_in_each_period_at_its_start(schedule, set_date):
     async def scenario(node, network, opened):
         set_date(MIDNIGHT + 30.3)
         began = []
@@ -198,7 +199,7 @@ def test_a_job_runs_once_in_each_period_at_its_start(set_date):
 
         supervisors = [client.supervisor() for client in opened]
         for supervisor in supervisors:
-            supervisor.job("j", work, every="1m")
+            supervisor.job("j", work, **schedule)
         async with running(*supervisors):
             await trio.sleep(100)
             revision = node.revision
@@ -207,6 +208,47 @@ def test_a_job_runs_once_in_each_period_at_its_start(set_date):
         assert began == pytest.approx([30.3, 60, 120], abs=0.1)
 
     run_scenario(scenario, 2)
+
+
+@pytest.mark.parametrize("days", [2, -2])
+def test_a_job_follows_a_clock_that_is_set(days, set_date):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT)
+        began = []
+
+        async def work(run):
+            began.append(run.id)
+
+        supervisor = opened[0].supervisor()
+        supervisor.job("j", work, every="1d")
+        async with running(supervisor):
+            set_date(MIDNIGHT + days * 86400)
+            await trio.sleep(11)
+        assert len(set(began)) == 2
+
+    run_scenario(scenario)
+
+
+def test_a_run_that_hangs_elsewhere_is_logged_and_ends_nothing(set_date, caplog):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT)
+        began = []
+
+        async def work(run):
+            began.append(run.id)
+
+        stuck, supervisor = (client.supervisor() for client in opened)
+        stuck.job("j", idle, every=3)
+        supervisor.job("j", work, every=3)
+        async with running(stuck, supervisor):
+            await trio.sleep(40)
+            assert not began
+            stuck.stop(0)
+            await trio.sleep(1)
+            assert began
+
+    run_scenario(scenario, 2)
+    assert "a period is skipped: job 'j' was not acquired" in caplog.text
 
 
 def test_a_failed_job_is_tried_again_later_and_later_and_anew_in_the_next_period(set_date):

@@ -55,6 +55,7 @@ class Supervisor:
         work: Callable[[Run], Awaitable[object]],
         *,
         every: float | str | timedelta | None = None,
+        cron: str | None = None,
         at_most_once: bool = False,
     ) -> None:
         """Run `work(run)` in one process of many, once for each period, as `Session.once` does.
@@ -62,7 +63,7 @@ class Supervisor:
         The current period counts too. Work that raises is tried again while its period lasts, after a pause that grows
         from 1 s to 10 minutes.
         """
-        self._slots.add(routines.caller(name, _logged(work), every, at_most_once))
+        self._slots.add(routines.caller(name, _logged(work), every, cron, at_most_once))
 
     async def run(self) -> None:
         """Run the work, and return after `stop`. It leaves signals alone.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Iterable
 from datetime import timedelta
@@ -11,21 +10,25 @@ from typing import Final
 
 from coord.client.log import LOG
 from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.recipes.once.steps import job_of
+from coord.client.recipes.once.periods import schedule_of
 from coord.client.recipes.partitions.aio import Partition
 from coord.client.recipes.partitions.steps import worker_of
 from coord.client.recipes.queue.aio import Queue
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.supervisor.slots import Handler, Routine, Slot
+from coord.client.recipes.work.steps import checked_name
 from coord.client.txn import Key, integer, key_bytes
-from coord.errors import RunFailed
+from coord.errors import LockTimeout, RunFailed
 from coord.types import LeaseId
 
 CONCURRENCY_MAX: Final = 1000
 _FIRST_PAUSE_S: Final = 1.0
 _PARTITION_PAUSE_S_MAX: Final = 30.0
 _JOB_PAUSE_S_MAX: Final = 600.0
-_PAST_THE_SECOND_S: Final = 0.01
+_SLEEP_S_MAX: Final = 10.0
+"""One long sleep would miss a period if the clock is set, or the host is suspended."""
+_LATE_S: Final = 0.01
+"""The clock of the event loop may run faster than the date."""
 
 
 def consumers(name: Key, work: Handler, concurrency: int, attempts: int) -> list[Routine]:
@@ -74,34 +77,33 @@ async def _own(slot: Slot, work: Handler, partition: Partition) -> None:
         await loop.sleep(pause_s)
 
 
-def caller(name: Key, work: Handler, every: float | str | timedelta | None, at_most_once: bool) -> Routine:
+def caller(
+    name: Key, work: Handler, every: float | str | timedelta | None, cron: str | None, at_most_once: bool
+) -> Routine:
     """Return the routine that calls a job in each period, until it has succeeded there."""
-
-    def period() -> str:
-        return job_of(name, every, None, at_most_once, time.time).id
+    checked_name(name, "the name of a job")
+    schedule = schedule_of(every, cron)
 
     async def call(slot: Slot, session: Session) -> None:
         try:
-            await session.once(name, partial(slot.perform, work), every=every, at_most_once=at_most_once)
-        except RunFailed as error:
+            await session.once(name, partial(slot.perform, work), every=every, cron=cron, at_most_once=at_most_once)
+        except (RunFailed, LockTimeout) as error:
             if slot.has_failed:
                 raise
-            LOG.error("%s", error)
+            LOG.error("a period is skipped: %s", error)
 
-    async def schedule(slot: Slot) -> None:
-        loop = slot.driver.loop
+    async def call_in_each_period(slot: Slot) -> None:
         while True:
-            current, due_at, pause_s = period(), -math.inf, 0.0
-            while period() == current:
-                if loop.now() < due_at:
-                    # One long sleep would miss a period if the clock is set, or the host is suspended.
-                    await loop.sleep(1 + _PAST_THE_SECOND_S - time.time() % 1)
+            began_at = due_at = time.time()
+            ends_at, pause_s = schedule.next_start(began_at), 0.0
+            while began_at <= (now := time.time()) < ends_at:
+                if now < due_at:
+                    await slot.driver.loop.sleep(min(min(due_at, ends_at) - now + _LATE_S, _SLEEP_S_MAX))
                 else:
                     is_done, pause_s = await slot.attempt(partial(call, slot)), _longer(pause_s, _JOB_PAUSE_S_MAX)
-                    due_at = math.inf if is_done else loop.now() + pause_s
+                    due_at = ends_at if is_done else time.time() + pause_s
 
-    period()
-    return schedule
+    return call_in_each_period
 
 
 def _longer(pause_s: float, limit_s: float) -> float:

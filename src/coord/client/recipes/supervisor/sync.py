@@ -75,6 +75,7 @@ class BlockingSupervisor:
         work: Callable[[BlockingRun], object],
         *,
         every: float | str | timedelta | None = None,
+        cron: str | None = None,
         at_most_once: bool = False,
     ) -> None:
         """Run `work(run)` in one process of many, once for each period, as `Session.once` does.
@@ -83,7 +84,7 @@ class BlockingSupervisor:
         from 1 s to 10 minutes.
         """
         handler = self._in_thread(work, partial(self._held_lock, BlockingRun))
-        self._slots.add(routines.caller(name, handler, every, at_most_once))
+        self._slots.add(routines.caller(name, handler, every, cron, at_most_once))
 
     def run(self) -> None:
         """Run the work, and return after `stop`. It leaves signals alone.
