@@ -24,6 +24,8 @@ OF_TRIO = {
     "test_a_scope_of_the_program_that_is_still_open_is_reported_after_the_release",
 }
 """These tests look at Trio itself, so they run on Trio alone."""
+OF_PROGRAMS = {"test_work_that_hides_its_cancellation_still_ends_and_is_no_success"}
+"""These tests have code that only a program would write. None of that runs on the blocking client's thread."""
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -31,6 +33,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize("_event_loop", ["asyncio"], indirect=True)
     if metafunc.module.__name__.rpartition(".")[2] in ON_ALL:
         loops = ["trio"] if metafunc.function.__name__ in OF_TRIO else ["trio", "asyncio", "threads"]
+        if metafunc.function.__name__ in OF_PROGRAMS:
+            loops.remove("threads")
         metafunc.parametrize("_event_loop", loops, indirect=True)
 
 

@@ -355,6 +355,33 @@ def test_a_cancellation_hands_over_at_once():
     run_scenario(scenario)
 
 
+@pytest.mark.parametrize("ends_by", ["stop", "cancellation"])
+@pytest.mark.parametrize("error", [None, OSError])
+def test_work_that_hides_its_cancellation_still_ends_and_is_no_success(error, ends_by):
+    async def scenario(node, network, opened):
+        begun = []
+
+        async def work(held):
+            begun.append(held)
+            with suppress(trio.Cancelled):
+                await trio.sleep_forever()
+            if error:
+                raise error
+
+        await opened[0].queue("q").put(b"a")
+        supervisor = opened[0].supervisor()
+        supervisor.queue("q", work)
+        supervisor.partitions("g", ["a"], work)
+        with trio.move_on_after(5):
+            async with running(supervisor):
+                await trio.sleep(1 if ends_by == "stop" else 10)
+        assert (len(begun), node.leases_left) == (2, [])
+        with trio.fail_after(5):
+            assert await opened[0].queue("q").get() == b"a"
+
+    run_scenario(scenario)
+
+
 def test_misuse_gets_a_sentence_before_anything_runs():
     async def scenario(node, network, opened):
         supervisor = opened[0].supervisor()

@@ -61,11 +61,14 @@ async def work_on_share(driver: Driver, worker: Worker, work: Callable[[Partitio
 async def _work_until_lost(
     driver: Driver, partition: Partition, work: Callable[[Partition], Awaitable[object]]
 ) -> None:
-    with partition._scope:
+    async def work_until_end() -> None:
         try:
             partition.check()
             await work(partition)
         except Exception as error:
             if not partition._is_loss(error):
                 raise
+
+    with partition._scope:
+        await driver.loop.finish(work_until_end())
         await driver.loop.sleep_forever()

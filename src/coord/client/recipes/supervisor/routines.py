@@ -72,6 +72,8 @@ async def _own(slot: Slot, work: Handler, partition: Partition) -> None:
                 raise
         else:
             return
+        if partition.is_lost:
+            return
         had_recovered = loop.now() - began_at > _PARTITION_PAUSE_S_MAX
         pause_s = _longer(0.0 if had_recovered else pause_s, _PARTITION_PAUSE_S_MAX)
         await loop.sleep(pause_s)

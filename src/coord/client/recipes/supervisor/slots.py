@@ -22,7 +22,7 @@ Routine = Callable[["Slot"], Awaitable[None]]
 
 
 class _Stopped(Exception):
-    """Ends a slot. A cancellation cannot: under asyncio it comes only once, and the work may have caught it."""
+    """Ends a slot. Under asyncio a cancellation comes only once, and the work may raise an error in its place."""
 
 
 def _checked_grace(grace: object) -> float:
@@ -70,12 +70,17 @@ class Slots:
         if not self._routines:
             raise ValueError("the supervisor has no work: first call its queue(), partitions() or job()")
         self.session, self.loop = session, session.driver.loop
-        self._opening = self.loop.lock()
+        self._opening, self._stopping = self.loop.lock(), self.loop.event()
         self._slots = [Slot(self) for _ in self._routines]
         try:
             async with self.loop.nursery() as nursery:
                 for slot, routine in zip(self._slots, self._routines, strict=True):
                     nursery.start_soon(self._serve, slot, routine)
+                try:
+                    if not self.is_stopping:
+                        await self._stopping.wait()
+                finally:
+                    self.is_stopping = True  # also after a cancellation
         finally:
             await self.session.close()
         if self._errors:
@@ -89,6 +94,7 @@ class Slots:
         """End all waits now, and all work after `grace_s` at the latest."""
         self.is_stopping = True
         if self._slots:
+            self._stopping.set()
             self._grace_ends_at = min(self._grace_ends_at, self.loop.now() + grace_s)
         for scope in self._graceful:
             scope.deadline = self._grace_ends_at
@@ -143,7 +149,7 @@ class Slot:
         self.held: Held | None = None
         """What it works on, until the outcome is recorded."""
         self.has_failed = False
-        """True if the program's work has raised in the last attempt."""
+        """True if the program's work has raised in this attempt."""
 
     def check(self) -> None:
         """End the slot if the supervisor stops."""
@@ -153,17 +159,17 @@ class Slot:
     async def attempt(self, recipe: Callable[[Session], Awaitable[object]]) -> bool:
         """Run a recipe through losses and outages. Return False if the work that it has begun has failed."""
         while True:
-            self.has_failed = is_over = False
+            is_over = False
             try:
                 await recipe(await self._slots.live_session())
                 is_over = True
             except Exception as error:
                 if not (is_over := self.has_failed):
                     self._slots.outlast(error)
-            self.held = None
+            has_failed, self.has_failed, self.held = self.has_failed, False, None
             self.check()
             if is_over:
-                return not self.has_failed
+                return not has_failed
             await self.driver.loop.sleep(PAUSE_S)
 
     async def perform(self, work: Handler, held: Held) -> None:
@@ -172,7 +178,7 @@ class Slot:
         await self.driver.loop.checkpoint_if_cancelled()
         self.held = held
         try:
-            await work(held)
+            await self.driver.loop.finish(work(held))
         except BaseException:
             self.has_failed = True
             raise
