@@ -57,7 +57,7 @@ COMMANDS: Final = {
     "render": ("coord.cli.commands.render:render", "Keep a file current with keys and services."),
     "revert": ("coord.cli.commands.past.revert:revert", "Put keys back as they were at a revision or a time."),
     "role": ("coord.cli.commands.role:role", "Manage roles and their permissions."),
-    "runs": ("coord.cli.commands.once:runs", "Show the last runs of 'coord once'."),
+    "runs": ("coord.cli.commands.runs:runs", "Show the last runs of 'coord once'."),
     "serve": ("coord.cli.commands.serve:serve", "Run a node."),
     "services": ("coord.cli.commands.services:services", "List the services that have instances."),
     "snapshot": ("coord.cli.commands.snapshot.command:snapshot", "Save, verify and restore backups."),

@@ -11,6 +11,7 @@ import pytest
 
 import coord
 from coord.client.recipes import catalog
+from coord.client.recipes.runner.steps import call
 from coord.client.recipes.runner.sync import Runner
 from tests.cli.runners import clean_environ, node, run_here
 
@@ -53,13 +54,16 @@ def say(root):
     return run
 
 
+def ask(request):
+    return (yield from call(request)).answer
+
+
 def put(client: coord.BlockingClient, name: str, value: bytes = b"") -> None:
-    Runner(client._driver).run(catalog.declare_queue(name.encode() + b"/"))
+    Runner(client._driver).run(catalog.declare_queue(name.encode() + b"/", ask))
     client.queue(name).put(value)
 
 
 def run_job(client: coord.BlockingClient, name: str, run_id: str = "v1") -> None:
-    Runner(client._driver).run(catalog.declare_job(name.encode() + b"/once/"))
     with client.session() as session:
         session.once(name, lambda _: None, id=run_id)
 

@@ -1,4 +1,4 @@
-"""`coord once` runs a command on one host of many, and `coord runs` shows its last runs."""
+"""`coord once` runs a command on one host of many."""
 
 from __future__ import annotations
 
@@ -8,32 +8,22 @@ import time
 from contextlib import ExitStack
 from typing import Final
 
-from attrs import asdict
-
 from coord.cli.command import Command
-from coord.cli.flags import Flag, Parsed, duration_value, refuse_extra_arguments, text_value
+from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.guarded_command import run_guarded
-from coord.cli.output.printer import Report
-from coord.cli.output.rows import go_duration
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
-from coord.cli.stdio import show, show_message
+from coord.cli.stdio import show_message
 from coord.cli.waiting import holding
 from coord.client.recipes.once.periods import Every
-from coord.client.recipes.once.records import FAILED, INDEX, SUCCEEDED, RunRecord
 from coord.client.recipes.once.steps import AlreadyDone, caller_of, class_name, job_of
 from coord.client.recipes.once.sync import BlockingRun
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.recipes.work.sync import BlockingWorkContext
-from coord.client.sync.client import BlockingClient
-from coord.errors import PermissionDenied
-from coord.moments import local_time
-from coord.printable import printable
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.guardian.launcher import check_executable
 
 _USAGE: Final = "<name> (--cron EXPRESSION | --every PERIOD | --id ID) -- command [arguments]"
-_HEADER: Final = ("name", "for", "status", "client", "began", ">took", ">fence")
 
 
 class _Stopped(CommandError):
@@ -83,34 +73,6 @@ def _describe(error: BaseException) -> str:
     return f"exit status {error.status}" if isinstance(error, CommandError) else class_name(error)
 
 
-def _runs(line: Parsed, settings: Settings) -> None:
-    refuse_extra_arguments(line, 1)
-    printer = settings.printer("report")
-    with settings.client() as client:
-        found = [(line.words[0], run) for run in client.runs(line.words[0])] if line.words else _newest(client)
-    rows, items = [_row(*one) for one in found], [{"name": name, **asdict(run)} for name, run in found]
-    show(printer.report(Report("runs", _HEADER, rows, {}, [] if rows else ["No run was found."], items)))
-
-
-def _newest(client: BlockingClient) -> list[tuple[str, RunRecord]]:
-    found = []
-    for kv in client.range(INDEX, prefix=True, keys_only=True):
-        name = os.fsdecode(kv.key.removeprefix(INDEX))
-        try:
-            found += [(name, run) for run in client.runs(name)[:1]]
-        except PermissionDenied:
-            continue
-        except ValueError as error:
-            show_message(printable(f"Warning: {error}"))
-    return found
-
-
-def _row(name: str, run: RunRecord) -> list[str]:
-    status = ", ".join(filter(None, (run.status, run.error, "early" * run.is_early)))
-    took = go_duration(run.took_ms / 1000) if run.status in (SUCCEEDED, FAILED) else ""
-    return [name, run.id, status, run.client, local_time(run.began_ms), took, str(run.fence)]
-
-
 once = Command(
     "once",
     _once,
@@ -145,16 +107,4 @@ once = Command(
             "DURATION",
         ),
     ),
-)
-
-runs = Command(
-    "runs",
-    _runs,
-    usage="[name]",
-    text="""
-    Show the last runs of a job of 'coord once', or the newest run of each job.
-
-    A run is "lost" if it lost its lock before it had recorded its end, for example because its host died.
-    """,
-    examples="coord runs\ncoord runs report -w json",
 )

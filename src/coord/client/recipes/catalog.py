@@ -7,7 +7,7 @@ among the keys of its user. So permissions decide who sees it, and it keeps its 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -15,9 +15,18 @@ from attrs import Factory, field, frozen
 
 from coord.client import listings, op, requests
 from coord.client.recipes.runner.steps import Steps, call
-from coord.client.requests import RangeOptions
+from coord.client.requests import RangeOptions, Request
+from coord.client.responses import RangeResponse
 from coord.client.txn import create_revision
-from coord.errors import ApiError, Kind, PermissionDenied, Unimplemented
+from coord.errors import (
+    ConnectionFailed,
+    DeadlineExceeded,
+    Kind,
+    PermissionDenied,
+    ResourceExhausted,
+    Unavailable,
+    Unimplemented,
+)
 from coord.protocol.markers import JOB_INDEX, MARKER
 from coord.types import prefix_end
 
@@ -29,6 +38,8 @@ _JOB_FOLDER: Final = b"/once/"
 _QUEUE_KEY: Final = re.compile(rb"(records/)?[0-9a-f]{16}\Z|held/|waiting/|set-aside/")
 """What follows the prefix of a queue in its own keys. A program may keep others there."""
 _PAGE: Final = 200
+_Read = Callable[[Request[RangeResponse]], Steps[RangeResponse]]
+"""Reads, in the way that the caller has through an outage."""
 
 
 @frozen(order=True)
@@ -70,18 +81,27 @@ class Catalog:
         return self.markers.get(key)
 
 
-def declare_queue(prefix: bytes) -> Steps[None]:
-    """Make a queue known.
+def declare_queue(prefix: bytes, ask: _Read) -> Steps[bool]:
+    """Make a queue known. Return False if another try is worth it at once.
 
     Its marker lies beside the prefix, because etcd's lock of the same name would wait for a key below it for ever.
     """
-    beside = [] if prefix.endswith(b"//") else [prefix[:-1] + _QUEUE_MARKER]
-    return _declare([*beside, prefix + _QUEUE_MARKER])
+    below = prefix + _QUEUE_MARKER
+    # Without this look, a user who may write only there would be refused, and logged, again and again.
+    with suppress(PermissionDenied):
+        if (yield from ask(_count(below))).count:
+            return True
+    return (yield from _declare([below] if prefix.endswith(b"//") else [prefix[:-1] + _QUEUE_MARKER, below], ask))
 
 
-def declare_job(prefix: bytes) -> Steps[None]:
+def declare_job(prefix: bytes, ask: _Read) -> Steps[bool]:
     """Make a job known."""
-    return _declare([prefix + _JOB_MARKER])
+    return _declare([prefix + _JOB_MARKER], ask)
+
+
+def index_job(name: str, ask: _Read) -> Steps[bool]:
+    """Let `coord runs` of 0.4 find a job too."""
+    return _declare([JOB_INDEX + name.encode()], ask)
 
 
 def read(declared_until: int | None = None) -> Steps[Catalog]:
@@ -90,18 +110,19 @@ def read(declared_until: int | None = None) -> Steps[Catalog]:
     return Catalog({key: entry for key, entry, at in found if declared_until is None or at <= declared_until})
 
 
-def _declare(markers: Iterable[bytes]) -> Steps[None]:
+def _declare(markers: Iterable[bytes], ask: _Read) -> Steps[bool]:
     """Write the first marker that the user may write, unless it exists. Work goes on without one."""
     for key in markers:
-        try:
-            if not (yield from _exists(key)):
+        with suppress(PermissionDenied):
+            if (yield from ask(_count(key))).count:
+                return True
+            try:
+                # Not by `ask`, which may wait until a full store has space again.
                 yield from call(requests.txn([create_revision(key) == 0], [op.put(key)], []))
-        except PermissionDenied:
-            continue
-        except ApiError as error:
-            if error.kind is not Kind.NO_SPACE:
-                raise
-        return
+            except (Unavailable, DeadlineExceeded, ConnectionFailed, ResourceExhausted) as error:
+                return isinstance(error, ResourceExhausted) and error.kind is Kind.NO_SPACE
+            return True
+    return True
 
 
 def _markers() -> Steps[list[tuple[bytes, Entry, int]]]:
@@ -128,16 +149,16 @@ def _indexed_jobs() -> Steps[list[tuple[bytes, Entry, int]]]:
     found: list[tuple[bytes, Entry, int]] = []
     start = JOB_INDEX
     options: RangeOptions = {"range_end": prefix_end(JOB_INDEX), "limit": _PAGE}
-    with suppress(PermissionDenied):
-        while page := (yield from call(requests.range_(start, options, 0))).answer.kvs:
+    with suppress(PermissionDenied, Unimplemented):
+        while page := (yield from call(requests.range_page(start, options, 0))).answer.kvs:
             for kv in page:
                 entry = Entry(kv.key.removeprefix(JOB_INDEX), JOB)
                 with suppress(PermissionDenied):
-                    if not kv.value and (yield from _exists(entry.prefix + b"runs")):
+                    if not kv.value and (yield from call(_count(entry.prefix + b"runs"))).answer.count:
                         found.append((kv.key, entry, kv.create_revision))
             start = page[-1].key + b"\0"
     return found
 
 
-def _exists(key: bytes) -> Steps[bool]:
-    return bool((yield from call(requests.range_(key, {"count_only": True}, 0))).answer.count)
+def _count(key: bytes) -> Request[RangeResponse]:
+    return requests.range_(key, {"count_only": True}, 0)

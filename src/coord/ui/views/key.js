@@ -1,5 +1,6 @@
 // One key: its value, live, and its history with a diff between any two versions.
 
+import { keyOf, ownerOf } from "../page/catalog.js";
 import { h } from "../page/dom.js";
 import { hex, printable, size } from "../page/format.js";
 import { live } from "../page/live.js";
@@ -71,7 +72,8 @@ function versions({ versions: all, next, compacted }, key, pair, route) {
   const choice = (name, chosen) => (one) => h("input", { type: "radio", name, checked: one.modRevision === chosen.data?.modRevision,
     "aria-label": `Compare ${name} revision ${one.modRevision}`, onchange: () => replaceRoute({ [name]: one.modRevision }) });
   const change = ({ version }) => (version === 0 ? badge("deleted", "bad") : version === 1 ? badge("created", "good", "plus") : badge("changed"));
-  const canRevert = (one) => !session.isReadOnly && one.version > 0 && one.modRevision !== pair?.modRevision;
+  const owner = live(`owner ${route.key}`, () => ownerOf(key), { inputs: all[0].modRevision }).data;
+  const canRevert = (one) => !session.isReadOnly && owner === null && one.version > 0 && one.modRevision !== pair?.modRevision;
   return [
     comparison(from, to, Boolean(route.from || route.to)),
     table([
@@ -83,6 +85,8 @@ function versions({ versions: all, next, compacted }, key, pair, route) {
       { title: "Size", class: "number", cell: (one) => (one.version ? size(one.value.length) : NONE) },
       { title: "Action", class: "number", cell: (one) => canRevert(one) && h("button.small", { onclick: () => revert(key, pair, one) }, "Revert to this") },
     ], all, (one) => one.modRevision),
+    owner && h("p.note", `This key belongs to the ${owner.kind} “${printable(keyOf(owner.name))}”, so it is not reverted here. `,
+      "“coord revert --with-queues-and-jobs” does that, and may repeat or lose work."),
     footer,
   ];
 }

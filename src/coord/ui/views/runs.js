@@ -1,5 +1,6 @@
 // The last runs of the jobs of `coord once`. client/recipes/once/records.py defines their keys.
 
+import { jobs, keyOf, nameOf, unlessDenied } from "../page/catalog.js";
 import { h } from "../page/dom.js";
 import { duration, lenient, printable } from "../page/format.js";
 import { live } from "../page/live.js";
@@ -7,12 +8,12 @@ import { NONE, allowed, badge, card, command, loaded, state, table, time } from 
 import { escapeKey, linkWith } from "../page/route.js";
 import { session } from "../page/session.js";
 
-const INDEX = "once/", JOBS_MAX = 50, RUNS_MAX = 20;
+const RUNS_MAX = 20;
 const TONES = new Map([["running", "info"], ["succeeded", "good"], ["failed", "bad"], ["lost", "warn"]]);
 
 /** Shows all runs of the job called `search`, and the newest run of each job whose name begins so. */
 export function runsCard(search) {
-  const source = live("runs", () => load(search), { everyMs: 3000, isCostly: true, inputs: search });
+  const source = live("runs", () => load(nameOf(search)), { everyMs: 3000, isCostly: true, inputs: search });
   return card("Runs", "of coord once", loaded(source, ({ rows, more }) => [
     rows.length ? runTable(rows) : state("clock", `No run${allowed()} was found`, command("coord once report --every 1h -- date")),
     more && h("p.note", "There are more jobs. Type the beginning of a name to find them."),
@@ -20,27 +21,33 @@ export function runsCard(search) {
 }
 
 async function load(search) {
-  const index = await session.client.range(INDEX + search, { prefix: true, keysOnly: true, limit: JOBS_MAX }).catch(unlessDenied);
-  const names = new Set([search, ...(index?.pairs ?? []).map(({ key }) => lenient(key).slice(INDEX.length))]);
-  const rows = [];
-  for (const name of [...names].filter(Boolean)) {
+  const { names, more } = await jobs(search), rows = [];
+  for (const name of [...new Set([search, ...names])].filter(Boolean)) {
     rows.push(...((await runsOf(name).catch(unlessDenied)) ?? []).slice(0, name === search ? RUNS_MAX : 1));
   }
-  return { rows, more: Boolean(index?.more) };
-}
-
-function unlessDenied(error) {
-  if (error.code !== "PermissionDenied") throw error;
+  return { rows, more };
 }
 
 async function runsOf(name) {
-  const { pairs, revision } = await session.client.range(`${name}/once/runs`);
+  const read = (key, options) => session.client.range(keyOf(`${name}/once/${key}`), options);
+  const { pairs, revision } = await read("runs");
   const runs = pairs.flatMap(({ value }) => parse(value)).map((run, place) => ({ ...run, name, place }));
   if (runs[0]?.status === "running") {
-    const lock = await session.client.range(`${name}/once/lock/`, { prefix: true, keysOnly: true, revision });
+    const lock = await read("lock/", { prefix: true, keysOnly: true, revision });
     if (!lock.pairs.some((kv) => kv.lease > 0 && kv.createRevision === runs[0].fence)) runs[0].status = "lost";
   }
+  if (runs.length) runs[0].isOverdue = (await read("schedule", { revision })).pairs.some(({ value }) => isOverdue(value, runs[0]));
   return runs;
+}
+
+/** As in client/recipes/once/status.py. */
+function isOverdue(schedule, newest) {
+  try {
+    const due = JSON.parse(lenient(schedule));
+    return Date.now() > due.overdue_ms + Math.max(0, newest.began_ms - due.written_ms);
+  } catch {
+    return false;
+  }
 }
 
 /** Anybody who may write the key chooses its value. */
@@ -56,9 +63,9 @@ function parse(value) {
 
 function runTable(rows) {
   return table([
-    { title: "Name", cell: ({ name }) => h("a.mono", { href: linkWith({ prefix: escapeKey(name) }), title: "Show its last runs" }, printable(name)) },
+    { title: "Name", cell: ({ name }) => h("a.mono", { href: linkWith({ prefix: escapeKey(keyOf(name)) }), title: "Show its last runs" }, printable(keyOf(name))) },
     { title: "For", cell: (run) => [h("span.mono", printable(run.id)), run.is_early === true && h(".detail", "early, by a wrong clock")] },
-    { title: "Status", cell: (run) => [badge(run.status, TONES.get(run.status)), run.error !== "" && h(".detail", printable(run.error))] },
+    { title: "Status", cell: (run) => [badge(run.status, TONES.get(run.status)), run.isOverdue === true && badge("next is overdue", "warn"), run.error !== "" && h(".detail", printable(run.error))] },
     { title: "Client", cell: (run) => printable(run.client) },
     { title: "Began", class: "number", cell: (run) => time(run.began_ms) },
     { title: "Took", class: "number", cell: (run) => (["succeeded", "failed"].includes(run.status) ? duration(run.took_ms) : NONE) },

@@ -16,8 +16,6 @@ from coord.client.recipes.work.steps import checked_name, ranges_of
 from coord.client.txn import Key
 from coord.types import KeyValue
 
-INDEX: Final = b"once/"
-"""An empty key below this prefix names each job, so that jobs can be listed."""
 RUNS: Final = b"runs"
 SCHEDULE: Final = b"schedule"
 LOCK: Final = b"lock/"

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from typing import Final
 
 from attrs import define, evolve, field, frozen
@@ -17,14 +18,16 @@ from attrs import define, evolve, field, frozen
 from coord.client import locks, op, overview, requests
 from coord.client.clock import Clock
 from coord.client.name import client_name
+from coord.client.recipes import catalog
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.once import forgotten, records
 from coord.client.recipes.once.clock_skew import Skew, skew_of
 from coord.client.recipes.once.periods import Schedule, schedule_of, start_of
 from coord.client.recipes.once.records import FAILED, RUNNING, SUCCEEDED, Due, RunRecord
 from coord.client.recipes.outages import WAIT_LOG, is_outage
-from coord.client.recipes.runner.steps import Pause, Steps
+from coord.client.recipes.runner.steps import Answer, Pause, Steps
 from coord.client.recipes.work.steps import Work, checked_name, ranges_of
+from coord.client.requests import Request
 from coord.client.responses import RangeResponse
 from coord.client.txn import Key, Operation, mod_revision
 from coord.errors import CoordError, FenceLost, PermissionDenied, ResourceExhausted, RunFailed, Unimplemented
@@ -119,6 +122,7 @@ class Caller(Work):
 
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
         """Return True once its run has begun. Raises `AlreadyDone` or `RunFailed` if there is nothing to run."""
+        yield from catalog.declare_job(self.job.prefix, partial(self._ask, tries_once))
         skew = yield from self._skew(tries_once)
         compared_s = self.job.unix_time()
         if self.job.at_most_once and skew.is_certain and self.job.is_early(skew.ahead_s):
@@ -147,6 +151,9 @@ class Caller(Work):
         took_ms = round((self.lease_deadline.clock() - self._began_at) * 1000)
         self._runs[0] = evolve(self._runs[0], status=status, error=text, took_ms=took_ms)
         self.unrecorded = requests.txn([], self._puts(), [], fence=self.guard)
+
+    def _ask(self, tries_once: bool, request: Request[Answer]) -> Steps[Answer]:
+        return (yield from self._call(request, tries_once)).answer
 
     def _skew(self, tries_once: bool) -> Steps[Skew]:
         if schedule := self.job.schedule:
@@ -193,9 +200,7 @@ class Caller(Work):
         (runs,) = yield from self._read([op.get(job.prefix + records.RUNS)], tries_once)
         earlier = [records.ended(run) for run in records.decode(runs.kvs)]
         if not earlier:
-            # A user who may write only below the job's name can still run it.
-            with suppress(PermissionDenied):
-                yield from self._call(requests.txn([], [op.put(records.INDEX + job.name.encode())], []), tries_once)
+            yield from catalog.index_job(job.name, partial(self._ask, tries_once))
         lease = yield from self._call(requests.lease_time_to_live(self.lease_deadline.lease, False), tries_once)
         who, now_s = client_name(lease.answer.holder.name if lease.answer.holder else ""), job.unix_time()
         is_early = job.is_early(skew.ahead_s)

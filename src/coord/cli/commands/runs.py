@@ -1,0 +1,70 @@
+"""`coord runs` shows the last runs of jobs."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from attrs import asdict
+
+from coord.cli.command import Command
+from coord.cli.flags import Parsed, refuse_extra_arguments
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import Report
+from coord.cli.output.rows import go_duration
+from coord.cli.stdio import show, show_message
+from coord.client.recipes import catalog
+from coord.client.recipes.once.records import FAILED, SUCCEEDED, RunRecord
+from coord.client.recipes.once.status import JobStatus, status_of
+from coord.client.recipes.runner.sync import Runner
+from coord.errors import PermissionDenied
+from coord.moments import local_time
+from coord.printable import printable
+
+_HEADER: Final = ("name", "for", "status", "client", "began", ">took", ">fence")
+
+
+def _runs(line: Parsed, settings: Settings) -> None:
+    refuse_extra_arguments(line, 1)
+    printer, rows, items = settings.printer("report"), [], []
+    with settings.client() as client:
+        runner = Runner(client._driver)
+        jobs = [(name, runner.run(status_of(name))) for name in line.words] or _all_jobs(runner)
+        for name, job in jobs:
+            for place, run in enumerate(job.runs if line.words else job.runs[:1]):
+                is_overdue = not place and job.is_overdue(time.time() * 1000)
+                rows.append(_row(name, run, is_overdue))
+                items.append({"name": name, **asdict(run), "is_overdue": is_overdue})
+    show(printer.report(Report("runs", _HEADER, rows, {}, [] if rows else ["No run was found."], items)))
+
+
+def _all_jobs(runner: Runner) -> Iterator[tuple[str, JobStatus]]:
+    for name in map(os.fsdecode, runner.run(catalog.read()).names(catalog.JOB)):
+        try:
+            with suppress(PermissionDenied):
+                yield name, runner.run(status_of(name))
+        except ValueError as error:
+            show_message(printable(f"Warning: {error}"))
+
+
+def _row(name: str, run: RunRecord, is_overdue: bool) -> list[str]:
+    status = ", ".join(filter(None, (run.status, run.error, "early" * run.is_early, "next is overdue" * is_overdue)))
+    took = go_duration(run.took_ms / 1000) if run.status in (SUCCEEDED, FAILED) else ""
+    return [name, run.id, status, run.client, local_time(run.began_ms), took, str(run.fence)]
+
+
+runs = Command(
+    "runs",
+    _runs,
+    usage="[name]",
+    text="""
+    Show the last runs of a job of 'coord once', or the newest run of each job that you may read.
+
+    A run is "lost" if it lost its lock before it had recorded its end, for example because its host died. The next
+    run is "overdue" if no caller has begun it in time.
+    """,
+    examples="coord runs\ncoord runs report -w json",
+)
