@@ -19,7 +19,7 @@ SECTIONS: Final = {
     "Transactions": ("version", "create_revision", "mod_revision", "value", "lease_of", "op"),
     "Watches": ("Watch",),
     "Sessions, locks and elections": ("Session", "Lock", "Leadership", "elected", "Observation", "Owner"),
-    "Barriers and queues": ("Barrier", "DoubleBarrier", "Queue", "Item"),
+    "Barriers and queues": ("Barrier", "DoubleBarrier", "Queue", "Item", "QueueCounts", "SetAsideItem"),
     "Jobs and partitions": ("Run", "RunRecord", "Partition"),
     "Workers": ("Supervisor",),
     "Settings and JSON": ("Settings", "to_json"),

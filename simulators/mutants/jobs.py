@@ -30,7 +30,22 @@ MUTANTS: Final = (
         "None and False",
     ),
     _mutant("delete an item after an error", "is lost", "queue.claim", "if error is None:", "if True:"),
-    _mutant("claim an item that has an owner", "owns item", "queue.steps", " if kv.mod_revision not in fences", ""),
+    Mutant(
+        "claim an item that has an owner",
+        "recipes",
+        (
+            Patch(
+                "coord.client.recipes.queue.head",
+                "for kv in owners.kvs if kv.lease}\n    found",
+                "for kv in ()}\n    found",
+            ),
+            Patch("coord.client.recipes.queue.head", " or prefix + item.owner in owned", ""),
+            Patch("coord.client.recipes.queue.claim", ", create_revision(prefix + item.owner) == 0]", "]"),
+        ),
+        12,
+        1,
+        "owns item",
+    ),
     _mutant(
         "free a partition before its work has ended",
         "still works on it",

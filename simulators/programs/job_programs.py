@@ -34,6 +34,8 @@ class JobObserver(Observer):
     """Also knows what work has begun, and what has ended."""
 
     began: Counter[str] = field(factory=Counter)
+    stopped: Counter[str] = field(factory=Counter)
+    """How often the work on each item was cancelled. That may have used no attempt."""
     finished: set[str] = field(factory=set)
     """The work that has run to its end."""
     recorded: set[str] = field(factory=set)
@@ -136,8 +138,13 @@ class JobProgram:
 
     async def _claim(self, client: coord.Client, session: coord.Session) -> None:
         async with client.queue(QUEUE).claim(session, attempts=ATTEMPTS) as item:
-            with self.observer.owning(item, item.value.decode(), "item", self.run, session):
-                await self._work(item.value.decode(), min(item.attempt, ATTEMPTS))
+            work = item.value.decode()
+            with self.observer.owning(item, work, "item", self.run, session):
+                try:
+                    await self._work(work, min(item.attempt, ATTEMPTS) + self.observer.stopped[work])
+                except trio.Cancelled:
+                    self.observer.stopped[work] += 1
+                    raise
         self.observer.succeed(item.value.decode())
 
     async def _share(self, client: coord.Client, session: coord.Session) -> None:

@@ -40,6 +40,8 @@ if TYPE_CHECKING:
     from coord.client.recipes.partitions.sync import BlockingPartition as BlockingPartition
     from coord.client.recipes.queue.aio import Item as Item
     from coord.client.recipes.queue.aio import Queue as Queue
+    from coord.client.recipes.queue.inspect import QueueCounts as QueueCounts
+    from coord.client.recipes.queue.inspect import SetAsideItem as SetAsideItem
     from coord.client.recipes.queue.sync import BlockingItem as BlockingItem
     from coord.client.recipes.queue.sync import BlockingQueue as BlockingQueue
     from coord.client.recipes.registration.aio import Registration as Registration
@@ -92,6 +94,7 @@ _NAMES = {
     "coord.client.recipes.partitions.aio": "Partition",
     "coord.client.recipes.partitions.sync": "BlockingPartition",
     "coord.client.recipes.queue.aio": "Item Queue",
+    "coord.client.recipes.queue.inspect": "QueueCounts SetAsideItem",
     "coord.client.recipes.queue.sync": "BlockingItem BlockingQueue",
     "coord.client.recipes.registration.aio": "Registration",
     "coord.client.recipes.registration.sync": "BlockingRegistration",

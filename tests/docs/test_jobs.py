@@ -7,10 +7,10 @@ import sys
 
 import pytest
 
-from tests.docs.test_examples import examples, on_asyncio, on_threads, run
+from tests.docs.test_examples import examples, on_asyncio, run
 
 pytestmark = pytest.mark.slow
-ONCE, QUEUE, POOL = (code for _, code in examples("python", "docs/jobs.md"))
+ONCE, POOL = (code for _, code in examples("python", "docs/jobs.md"))
 ((_, CRONTAB),) = examples("crontab", "docs/jobs.md")
 
 
@@ -54,11 +54,6 @@ def test_a_command_that_was_told_to_stop_is_no_success(shell, endpoint):
 
 def test_the_migration_runs_once(endpoint):
     assert [printed_by(ONCE, endpoint) for _ in range(2)] == ["migrating to v42\n", ""]
-
-
-@pytest.mark.parametrize("translate", [str, on_asyncio, on_threads])
-def test_the_queue_gives_a_failed_item_again(translate, endpoint):
-    assert printed_by(translate(QUEUE), endpoint) == "b'7.png' 1\nb'7.png' 2\n"
 
 
 @pytest.mark.parametrize("translate", [str, on_asyncio])

@@ -20,7 +20,7 @@ def test_an_item_survives_a_loss_an_interrupt_and_an_error():
         with pytest.raises(LockLost), queue.claim(session) as item:
             client.delete(item.key)
         for error in (KeyboardInterrupt, KeyError):
-            with suppress(error), queue.claim(session, attempts=3):
+            with suppress(error), queue.claim(session, attempts=2):
                 raise error
         with client.queue("q/set-aside").claim(session, wait=0) as item:
             assert (item.value, item.attempt) == (b"a", 1)

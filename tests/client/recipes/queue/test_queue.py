@@ -9,7 +9,6 @@ import trio
 
 from coord.client.client import Client
 from coord.client.core.retry import TIMEOUT_DEFAULT_S
-from coord.client.recipes.queue.aio import Queue
 from coord.errors import OutcomeUnknown, no_leader
 from coord.protocol.ops import Op
 from tests.client.recipes.async_rig import ONE, run_scenario
@@ -112,21 +111,14 @@ def test_keys_that_are_no_items_are_left_alone() -> None:
 
 
 def test_two_items_never_share_a_key() -> None:
-    class Stuck:
-        def __init__(self) -> None:
-            self.drawn = [1, 1, 1, 2]
-
-        def getrandbits(self, bits: int) -> int:
-            assert bits == 64
-            return self.drawn.pop(0)
-
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
-        jobs = Queue(opened[0]._driver, "jobs", Stuck())  # type: ignore[arg-type]
-        await jobs.put(b"1")
-        await jobs.put(b"2")
-        assert node.rig.keys() == [b"jobs/%016x" % 1, b"jobs/%016x" % 2]
+        for number, client in enumerate(opened):
+            jobs = client.queue("jobs")
+            jobs._state.unix_time = lambda: 7.0
+            await jobs.put(b"%d" % number)
+        assert [await jobs.get() for _ in opened] == [b"0", b"1", b"2"]
 
-    run_scenario(scenario)
+    run_scenario(scenario, 3)
 
 
 def test_an_outage_is_waited_out_and_an_unknown_outcome_is_raised() -> None:

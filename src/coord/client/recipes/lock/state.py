@@ -27,7 +27,7 @@ class Held:
     @property
     def key(self) -> bytes:
         """The owner's key: the name, a slash and the lease's id."""
-        return self._contender.key
+        return self._contender.owner_key
 
     @property
     def fence(self) -> int:

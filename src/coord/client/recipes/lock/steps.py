@@ -82,6 +82,11 @@ class Contender:
         return Contender(lease_deadline, self.name, self.prefix, self.kind, self.value, self.permits, self.lost)
 
     @property
+    def owner_key(self) -> bytes:
+        """The key that its fence is on."""
+        return self.key
+
+    @property
     def rivals(self) -> tuple[bytes, ...]:
         """The prefixes of the contenders that go first if they came first."""
         return rivals_of(self.prefix, self.kind)
@@ -122,10 +127,10 @@ class Contender:
 
     def watch_key(self) -> Steps[None]:
         """Return once the key of an owner is deleted or replaced (S25)."""
-        since = self.create_revision + 1
+        key, since = self.owner_key, self.create_revision + 1
         while True:
-            yield AwaitChange(self.key, since, only_deletes=True)
-            reply = yield from call_with_lease(self.lease_deadline, requests.range_(self.key, {"keys_only": True}, 0))
+            yield AwaitChange(key, since, only_deletes=True)
+            reply = yield from call_with_lease(self.lease_deadline, requests.range_(key, {"keys_only": True}, 0))
             if not self._is_own(reply.answer):
                 return
             since = reply.answer.header.revision + 1
@@ -160,7 +165,7 @@ class Contender:
         """Return whether the cluster refused a write because this contender is no longer the owner."""
         if isinstance(error, BaseExceptionGroup):
             return any(map(self.is_fenced_off, error.exceptions))
-        return isinstance(error, FenceLost) and error.details[:2] == (self.key, self.create_revision)
+        return isinstance(error, FenceLost) and error.details[:2] == (self.owner_key, self.create_revision)
 
     # -- waiting on the node
 

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager
 from random import Random
 from typing import cast
 
 from coord.client.driver import Driver
 from coord.client.recipes.lock.aio import Lock
-from coord.client.recipes.queue import steps
-from coord.client.recipes.queue.claim import ATTEMPTS, Consumer, consumer_of
+from coord.client.recipes.queue import inspect, steps
+from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S, Consumer, consumer_of
+from coord.client.recipes.queue.inspect import QueueCounts, SetAsideItem
+from coord.client.recipes.queue.layout import checked_delay
+from coord.client.recipes.queue.state import state_of
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.work.aio import WorkContext
@@ -26,8 +30,30 @@ class Item(Lock):
 
     @property
     def attempt(self) -> int:
-        """How often it was claimed, this time included."""
-        return cast("Consumer", self._contender).attempt
+        """The number of this attempt, from 1. A claim that was handed back does not count."""
+        return self._consumer.attempt
+
+    @property
+    def _consumer(self) -> Consumer:
+        return cast("Consumer", self._contender)
+
+    def retry_after(self, delay: float) -> None:
+        """If this attempt fails, let the item wait for `delay` seconds, whatever `retry_delays` says."""
+        self._consumer.retry_delay_s = checked_delay(delay)
+
+    async def hand_back(self, *, delay: float = 0) -> None:
+        """Give the item back without using an attempt. It is free again after `delay` seconds.
+
+        The block is cancelled, and ends without an error. Called from another task, this returns when the block has
+        ended. Called inside the block, it does not return. Raises `LockLost` if the claim is lost already.
+        """
+        self._session.driver.require_own_run()
+        self.check()
+        self._consumer.hand_back_delay_s = checked_delay(delay)
+        self._is_resigned = True
+        self._left = self._loop.event()
+        self.end("it was handed back")
+        await self._left.wait()
 
 
 class Queue:
@@ -45,29 +71,48 @@ class Queue:
     def __init__(self, driver: Driver, name: Key, random: Random) -> None:
         self._driver = driver
         self._prefix = key_bytes(name) + b"/"
-        self._random = random
+        self._state = state_of(driver, driver.now, random)
         self._get_lock = self._driver.loop.lock()
 
-    async def put(self, value: bytes) -> None:
-        """Add an item at the end. Raises `OutcomeUnknown` if it may have been added."""
-        value = value_bytes(value)
-        while not await run(self._driver, steps.put(self._prefix, self._random.getrandbits(steps.ID_BITS), value)):
-            pass
+    async def put(self, value: bytes, *, delay: float = 0) -> None:
+        """Add an item at the end, or one that waits for `delay` seconds. After `OutcomeUnknown` it may be added."""
+        await run(self._driver, steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay)))
 
     def claim(
-        self, session: Session, *, attempts: int = ATTEMPTS, wait: float | None = None
+        self,
+        session: Session,
+        *,
+        attempts: int = ATTEMPTS,
+        wait: float | None = None,
+        retry_delays: Iterable[float] = RETRY_DELAYS_S,
     ) -> AbstractAsyncContextManager[Item]:
         """Hold the first item while the block runs: `async with queue.claim(session) as item: ...`.
 
-        The item is gone when the block ends without an error. After an error, a cancellation or a lost session it comes
-        back. After `attempts` such claims it moves to the queue `name/set-aside`.
+        The item is gone when the block ends without an error. An error or a lost session uses one of its `attempts`.
+        After the last one it moves to the queue `name/set-aside`. A cancellation hands it back, and uses none.
+
+        `retry_delays` says for each attempt how many seconds the item waits after an error. The last one repeats.
 
         Entering waits for an item. After `wait` seconds it raises `LockTimeout`, a `TimeoutError`. If the claim
         is lost, the block raises `LockLost`, as that of a lock does. A session may hold many claims.
         """
-        number = self._random.getrandbits(steps.ID_BITS)
-        consumer = consumer_of(session.lease_deadline, self._prefix, number, attempts)
+        consumer = consumer_of(session.lease_deadline, self._state, self._prefix, attempts, retry_delays)
         return WorkContext(session, session._key_watchers, Item, consumer, wait)
+
+    async def counts(self) -> QueueCounts:
+        """Return how many items wait, are delayed, run and are set aside, and the age of the oldest."""
+        return await run(self._driver, inspect.counts(self._state, self._prefix))
+
+    async def list_set_aside(self, *, limit: int = 100, after: str = "") -> list[SetAsideItem]:
+        """Return items that are set aside, with their last errors. For the next ones, pass the last id as `after`."""
+        return await run(self._driver, inspect.list_set_aside(self._prefix, limit, after))
+
+    async def put_back(self, ids: Iterable[str] | None = None) -> int:
+        """Move items that are set aside to the end of the queue, with all their attempts, and return how many.
+
+        None means all. An id that is not set aside is skipped. So after an error, call it again.
+        """
+        return await run(self._driver, inspect.put_back(self._state, self._prefix, ids))
 
     async def get(self) -> bytes:
         """Wait for the first item, remove it, and return it. It waits through any outage.
@@ -78,11 +123,11 @@ class Queue:
         self._driver.require_own_run()
         async with self._get_lock:
             while True:
-                for item in await run(self._driver, steps.first_items(self._prefix)):
+                for item in await run(self._driver, steps.first_items(self._state, self._prefix)):
                     await self._driver.loop.checkpoint_if_cancelled()
                     # Cancelled between the request and its answer, it would lose the item.
                     with self._driver.loop.scope(shield=True):
-                        is_taken = await run(self._driver, steps.take(item))
+                        is_taken = await run(self._driver, steps.take(self._prefix, item))
                     if is_taken:
                         return item.value
                     if is_taken is None:

@@ -1,131 +1,452 @@
 """The steps of a claim: a worker holds an item, which comes back unless the work ends well. Pure.
 
-Idle workers wait in line, each with a key below `name/waiting/`. The first one watches the queue, and each other one
-watches the worker before it. So an item wakes two workers, however many there are.
+While items wait, one write takes an item and one ends the claim. Idle workers wait in line, each with a key below
+`name/waiting/`. The first one watches the queue, and each other one watches the worker before it. So an item wakes two
+workers, however many there are.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import chain, takewhile
+from traceback import format_exception_only
+from typing import Final, cast
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.client import op, requests
 from coord.client.recipes.lease.claims import remove_key
-from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.recipes.queue.steps import HELD_ITEM, HELD_OWNER, await_item, free_items
-from coord.client.recipes.runner.steps import Answer, AwaitChange, Steps
+from coord.client.recipes.lease.deadline import LeaseDeadline, call_with_lease
+from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, is_outage, report_wait
+from coord.client.recipes.queue.head import Stored, read_head
+from coord.client.recipes.queue.layout import (
+    ERROR_BYTES_MAX,
+    HELD_ITEM,
+    HELD_OWNER,
+    HELD_RECORD,
+    RECORDS,
+    SET_ASIDE,
+    WAITING,
+    Record,
+    checked_delay,
+    delete_with_record,
+    id_of,
+    is_unused,
+    put_with_record,
+)
+from coord.client.recipes.queue.state import Ask, QueueState, Suspect, ask_once
+from coord.client.recipes.runner.steps import Answer, AwaitChange, Pause, Steps
 from coord.client.recipes.work.steps import Work
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import TxnResponse
-from coord.client.txn import create_revision, integer, mod_revision
+from coord.client.txn import Compare, Operation, create_revision, integer, lease_of, mod_revision
+from coord.errors import (
+    AnswerGone,
+    ApiError,
+    CoordError,
+    FenceLost,
+    InvalidArgument,
+    Kind,
+    NotFound,
+    OutcomeUnknown,
+)
 from coord.protocol.locks import LockKind
 from coord.types import KeyValue, SortOrder, SortTarget
 
 ATTEMPTS: Final = 5
-_WAITING: Final = b"waiting/worker-"
-_SET_ASIDE: Final = b"set-aside/"
-_ID_DIGITS: Final = 16
+RETRY_DELAYS_S: Final = (0, 5, 20, 60, 180, 600)
+LOST: Final = "its worker died, or lost its session"
+TOO_LARGE: Final = "it is too large to be claimed: take it with get, or raise --max-request-bytes"
+_ALONE_S: Final = 60.0
+"""How long a suspect keeps other claims of its client waiting. There is a limit, because its work may need one."""
+_POLL_S: Final = 0.02
+_CANDIDATES_MAX: Final = 16
+_OFFER_BYTES_MAX: Final = 32 * 1024
+_OFFER_GROWTH_BYTES_MAX: Final = 4096
+"""A full store takes no write that adds more."""
+_CLEAN_EXITS: Final = (None, 0, 130, 143)
+"""Programs exit with the last two after SIGINT and SIGTERM."""
 _NEWEST: Final[RangeOptions] = {"limit": 1, "sort_target": SortTarget.CREATE, "sort_order": SortOrder.DESCEND}
 
 
 @define(eq=False, kw_only=True)
 class Consumer(Work):
-    """A contender for the next item. Its key is created when it gets one."""
+    """A contender for the next item. Its own key is its place in the line, and its fence is on the item's owner key."""
 
+    state: QueueState
     token: bytes
     """Tells the claims of one session apart."""
     attempts: int
+    retry_delays_s: tuple[float, ...]
     attempt: int = field(default=0, init=False)
-    _held_key: bytes = field(default=b"", init=False)
+    retry_delay_s: float = field(default=0.0, init=False)
+    """How long the item waits if this attempt fails."""
+    hand_back_delay_s: float = field(default=0.0, init=False)
+    _item: Stored | None = field(default=None, init=False)
+    """What it has taken, as it was before."""
+    _offered: list[Stored] = field(factory=list, init=False)
+    """The items of a take whose outcome is not known."""
+    _error: str = field(default="", init=False)
+    _is_in_line: bool = field(default=False, init=False)
+    _is_ending: bool = field(default=False, init=False)
+    _has_ended: bool = field(default=False, init=False)
+    _suspect: Suspect | None = field(default=None, init=False)
     _tries_once: bool = field(default=False, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.key = b"%s%s%x-%s" % (self.prefix, HELD_OWNER, self.lease_deadline.lease, self.token)
+        self.key = self.prefix + WAITING + self._worker
 
     @property
-    def _waiting_key(self) -> bytes:
-        return self.prefix + _WAITING + self.key[len(self.prefix + HELD_OWNER) :]
+    def _worker(self) -> bytes:
+        return b"%x-%s" % (self.lease_deadline.lease, self.token)
+
+    @property
+    def owner_key(self) -> bytes:
+        """The key that its fence is on."""
+        return self.key if self._item is None else self.prefix + self._item.owner
 
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
         """Wait until it holds an item. With `tries_once`, return False if none is free."""
         self._tries_once = tries_once
-        put = op.put(self._waiting_key, lease=self.lease_deadline.lease)
-        queued = yield from self._put(requests.txn([], [put], []), tries_once)
         # The first try is out of turn, so that a dead worker in the line holds up no busy one.
-        while True:
-            revision, items = yield from free_items(self.prefix, 1, self._ask)
-            if items and self._attempts_at(items[0]) >= self.attempts:
-                yield from self._ask(self._set_aside(items[0].key, items[0].value, items[0].mod_revision))
-            elif items and (yield from self._take(items[0], queued.answer.header.revision)):
-                return True
-            elif tries_once and not items:
+        while self._item is None:
+            if self._must_stand_back():
+                if tries_once:
+                    return False
+                if self._is_in_line:
+                    yield from self._leave_line()
+                self.lease_deadline.check()
+                yield Pause(_POLL_S)
+                continue
+            head = yield from read_head(self.state, self.prefix, self._ask, self.state.candidates, self._may_take)
+            if head.repairs:
+                yield from self._ask(requests.txn([], head.repairs, []))
+            if head.items:
+                yield from self._take_first(head.items)
+            elif head.repairs:
+                continue
+            elif tries_once:
                 return False
-            elif not (yield from self._await_turn()) and not items:
-                yield await_item(self.prefix, revision)
+            elif not (yield from self._await_turn()):
+                yield head.change
+        return True
 
     def note_outcome(self, error: BaseException | None) -> None:
-        """Delete the item after a success, and set it aside after its last attempt. Otherwise leaving frees it."""
+        """Delete the item after a success. `leave` records any other end."""
         if error is None:
-            self.unrecorded = requests.txn([], [op.delete(self._held_key)], [], fence=self.guard)
-        elif self.attempt >= self.attempts:
-            self.unrecorded = self._set_aside(self._held_key, self.value, self.create_revision)
+            deletes = [*delete_with_record(self.prefix, self._held_key), op.delete(self.owner_key)]
+            self.unrecorded = requests.txn([], deletes, [], fence=self.guard)
+        else:
+            self._error = _failure_text(error)
+
+    def record(self) -> Steps[None]:
+        """Write a success, through any outage. Raises `SessionLost` or `FenceLost`."""
+        if self.unrecorded is None:
+            return
+        self._is_ending = True
+        try:
+            yield from super().record()
+        except FenceLost:
+            # The session lives. So after a try without an answer, it was that try that has deleted the key.
+            if self.outage is None:
+                raise
+        self._has_ended = True
 
     def leave(self) -> Steps[object]:
-        """Remove its keys. S26: the one in the line goes first, so that a take that is still in flight fails."""
-        yield from remove_key(self._waiting_key, self.lease_deadline.lease)
-        return (yield from super().leave())
+        """Leave the line, and end the claim. Unless the work has ended, the item is handed back."""
+        self._is_ending = True
+        self._end_suspicion()
+        if self._is_in_line or self._offered:
+            yield from remove_key(self.key, self.lease_deadline.lease)
+            yield from self._find_taken(ask_once)
+        if self._item is not None and not self._has_ended:
+            with suppress(FenceLost):
+                yield from self._end(self._item)
+            self._has_ended = True
+        return None
+
+    def watch_key(self) -> Steps[None]:
+        """Return once somebody else has deleted the owner's key."""
+        yield from super().watch_key()
+        while self._is_ending:
+            yield Pause(_ALONE_S)
 
     def describe_owner(self) -> Steps[str]:
         """Return nothing, because nobody owns a queue."""
         yield from ()
         return ""
 
+    # -- the line
+
     def _await_turn(self) -> Steps[bool]:
         """Wait until it is the first in the line, and return whether it has waited."""
+        if not self._is_in_line:
+            self._is_in_line = True
+            yield from self._put(requests.txn([], [op.put(self.key, lease=self.lease_deadline.lease)], []), False)
         has_waited = False
-        while own := (yield from self._ask(requests.range_(self._waiting_key, {}, 0))).kvs:
+        while own := (yield from self._ask(requests.range_(self.key, {}, 0))).kvs:
             options: RangeOptions = {**_NEWEST, "max_create_revision": own[0].create_revision - 1}
-            ahead = yield from self._ask(requests.range_(self.prefix + _WAITING, {**options, "prefix": True}, 0))
-            if self._tries_once or not ahead.kvs:
+            ahead = yield from self._ask(requests.range_(self.prefix + WAITING, {**options, "prefix": True}, 0))
+            if not ahead.kvs:
                 return has_waited
-            yield AwaitChange(ahead.kvs[0].key, ahead.header.revision + 1, only_deletes=True)
-            has_waited = True
+            if (other := ahead.kvs[0]).lease:
+                yield AwaitChange(other.key, ahead.header.revision + 1, only_deletes=True)
+                has_waited = True
+            else:
+                # S51: a copy would never leave.
+                yield from self._ask(requests.txn([lease_of(other.key) == 0], [op.delete(other.key)], []))
         raise self._key_deleted()
 
-    def _take(self, item: KeyValue, queued_at: int) -> Steps[bool]:
-        held_key, waiting = self.prefix + HELD_ITEM + item.key[-_ID_DIGITS:], create_revision(self._waiting_key)
-        is_free = mod_revision(item.key) == item.mod_revision
-        writes = [op.put(self.key, lease=self.lease_deadline.lease), op.delete(self._waiting_key)]
-        if item.key == held_key:
-            writes.append(op.put(held_key, ignore_value=True))
-        else:
-            writes += [op.put(held_key, item.value), op.delete(item.key)]
-        taken = yield from self._ask(requests.txn([is_free, waiting > 0, waiting < queued_at + 1], writes, []))
-        if taken.succeeded:
-            self.create_revision = taken.header.revision
-        elif own := (yield from self._ask(requests.range_(self.key, {}, 0))).kvs:
-            # An earlier try was applied, and its answer was lost.
-            self.create_revision = own[0].create_revision
-        else:
-            return False
-        self._held_key, self.value, self.attempt = held_key, item.value, self._attempts_at(item) + 1
-        return True
+    def _leave_line(self) -> Steps[None]:
+        yield from self._ask(requests.delete_key(self.key, None))
+        self._is_in_line = False
 
-    def _attempts_at(self, item: KeyValue) -> int:
-        return item.version if item.key.startswith(self.prefix + HELD_ITEM) else 0
+    # -- items that may kill their worker
 
-    def _set_aside(self, key: bytes, value: bytes, revision: int) -> Request[TxnResponse]:
-        move = [op.delete(key), op.put(self.prefix + _SET_ASIDE + key[-_ID_DIGITS:], value)]
-        return requests.txn([mod_revision(key) == revision], move, [])
+    def _is_suspect(self, item: Stored) -> bool:
+        """One lost session proves nothing, because an outage ends all of them. But a last attempt must be fair."""
+        return item.record.error == LOST and min(2, self.attempts - 1) <= item.record.attempts < self.attempts
+
+    def _other_suspect(self) -> Suspect | None:
+        suspect = self.state.suspect
+        return None if suspect is None or suspect.lease_deadline.is_lost else suspect
+
+    def _must_stand_back(self) -> bool:
+        suspect = self._other_suspect()
+        return suspect is not None and self.state.clock() < suspect.taken_at + _ALONE_S
+
+    def _may_take(self, item: Stored) -> bool:
+        is_second_suspect = self._is_suspect(item) and self._other_suspect() is not None
+        return not is_second_suspect and not self.state.is_passed_over(item.kv.key)
+
+    def _end_suspicion(self) -> None:
+        if self.state.suspect is self._suspect:
+            self.state.suspect = None
+
+    # -- taking an item
+
+    def _take_first(self, items: list[Stored]) -> Steps[None]:
+        first = items[0]
+        if self._must_stand_back() or not self._may_take(first):
+            return  # another claim of this client was faster
+        if first.record.attempts >= self.attempts:
+            yield from self._set_aside(first, first.record)
+            return
+        if self._is_suspect(first):
+            self._suspect = self.state.suspect = Suspect(self.lease_deadline, self.state.clock())
+        offer = self._offer_of(items)
+        try:
+            position = yield from self._take(offer)
+            self.state.candidates = _next_candidates(len(offer), len(items), position)
+        except InvalidArgument as error:
+            if len(offer) > 1 and error.kind in (Kind.REQUEST_TOO_LARGE, Kind.TOO_MANY_OPS):
+                self.state.candidates = 1
+            elif error.kind == Kind.REQUEST_TOO_LARGE:
+                yield from self._set_aside(first, evolve(first.record, error=TOO_LARGE))
+            else:
+                raise
+        if self._item is None:
+            self._end_suspicion()
+
+    def _offer_of(self, items: list[Stored]) -> list[Stored]:
+        """Return the items of one take, which gets the first that is still free. A take that fails costs an entry."""
+        count = min(
+            _OFFER_GROWTH_BYTES_MAX // (3 * len(self.prefix) + 240 + max(len(one.record.error) for one in items)),
+            _OFFER_BYTES_MAX // (1 + max(len(one.kv.value) for one in items)),
+        )
+        plain = takewhile(lambda one: one.record.attempts < self.attempts and not self._is_suspect(one), items[:count])
+        return list(plain) or items[:1]
+
+    def _take(self, offer: list[Stored]) -> Steps[int | None]:
+        """Take one of the items if it can, and return its position."""
+        orelse: list[Operation] = []
+        for item in reversed(offer[1:]):
+            when, then = self._take_of(item)
+            orelse = [op.txn(when=when, then=then, orelse=orelse)]
+        self._offered = offer
+        request = requests.txn(*self._take_of(offer[0]), orelse)
+        try:
+            # This write must not be repeated: it would take a second item.
+            reply = yield from call_with_lease(self.lease_deadline, request, waits_out_outage=not self._tries_once)
+        except CoordError as error:
+            yield from self._after_error(error)
+            return None
+        self._offered, self.outage, answer = [], None, reply.answer
+        for position, item in enumerate(offer):
+            if answer.succeeded:
+                self._hold(item, reply.answer.header.revision)
+                return position
+            answer = next((one for one in answer.responses if isinstance(one, TxnResponse)), answer)
+        return None
+
+    def _after_error(self, error: CoordError) -> Steps[None]:
+        if isinstance(error, OutcomeUnknown | AnswerGone):
+            yield from self._leave_line()
+            yield from self._find_taken(self._ask)
+            return
+        self._offered = []
+        if isinstance(error, NotFound):
+            self.lease_deadline.lose("the cluster has ended its lease")
+            self.lease_deadline.check()
+        if self._tries_once or not is_outage(error):
+            raise error
+        report_wait(self.name, error, self.outage)
+        self.outage = error
+        yield Pause(PAUSE_S)
+
+    def _find_taken(self, ask: Ask) -> Steps[None]:
+        """Find out what a take without an answer did. S26: call it after a delete, which the take cannot follow."""
+        if self._offered:
+            owners = yield from ask(requests.range_(self.prefix + HELD_OWNER, {"prefix": True}, 0))
+            fences = {kv.key: kv.create_revision for kv in owners.kvs if kv.lease and kv.value == self._worker}
+            if taken := [item for item in self._offered if self.prefix + item.owner in fences]:
+                self._hold(taken[0], fences[self.prefix + taken[0].owner])
+            self._offered = []
+
+    def _take_of(self, item: Stored) -> tuple[list[Compare], list[Operation]]:
+        prefix, kv, item_id = self.prefix, item.kv, id_of(item.kv)
+        held_key = prefix + HELD_ITEM + item_id
+        when = [mod_revision(kv.key) == kv.mod_revision, create_revision(prefix + item.owner) == 0]
+        # S50: the record says what holds if this worker never writes again.
+        record = evolve(_as_held(item), attempts=item.record.attempts + 1, error=LOST)
+        then = [
+            op.put(prefix + item.owner, self._worker, lease=self.lease_deadline.lease),
+            op.put(prefix + HELD_RECORD + item_id, record.encode()),
+            op.delete(prefix + RECORDS + item_id),
+        ]
+        if item.is_held:
+            then.append(op.put(held_key, ignore_value=True))
+        else:
+            when.append(create_revision(held_key) == 0)
+            then += [op.put(held_key, kv.value), op.delete(kv.key)]
+        return when, then + [op.delete(self.key)] * self._is_in_line
+
+    def _hold(self, item: Stored, fence: int) -> None:
+        self._item, self._is_in_line = item, False
+        self.create_revision, self.value, self.attempt = fence, item.kv.value, item.record.attempts + 1
+        self.retry_delay_s = self.retry_delays_s[min(self.attempt, len(self.retry_delays_s)) - 1]
+
+    @property
+    def _held_key(self) -> bytes:
+        assert self._item is not None
+        return self.prefix + HELD_ITEM + id_of(self._item.kv)
+
+    # -- moving an item
+
+    def _end(self, item: Stored) -> Steps[None]:
+        if self.unrecorded is not None:
+            yield from ask_once(self.unrecorded)
+            return
+        prefix, record, delay_s = self.prefix, _as_held(item), self.hand_back_delay_s
+        if self._error:
+            record, delay_s = evolve(record, attempts=self.attempt, error=self._error), self.retry_delay_s
+        try:
+            if record.attempts >= self.attempts:
+                yield from self._end_by_moving(prefix + SET_ASIDE, self._set_aside_ids(record), record)
+                return
+            if delay_s:
+                ids = self.state.delayed_ids((yield from self.state.now_s(prefix, ask_once)), delay_s)
+                yield from self._end_by_moving(prefix, ids, evolve(record, delay_s=delay_s))
+                return
+        except InvalidArgument as error:
+            # An older release has put it, and left no room. The next claim finds it at once.
+            if error.kind != Kind.REQUEST_TOO_LARGE:
+                raise
+        yield from self._end_with([], [op.put(prefix + HELD_RECORD + id_of(item.kv), record.encode())])
+
+    def _end_by_moving(self, prefix: bytes, ids: Iterable[bytes], record: Record) -> Steps[None]:
+        deletes = delete_with_record(self.prefix, self._held_key)
+        for item_id in ids:
+            puts = put_with_record(prefix, item_id, self.value, evolve(record, version=0))
+            if (yield from self._end_with(is_unused(prefix, item_id), deletes + puts)):
+                return
+
+    def _end_with(self, when: list[Compare], writes: list[Operation]) -> Steps[bool]:
+        # After a revert, the item may be elsewhere. Then these writes would make a second one.
+        if_held = op.txn(when=[mod_revision(self._held_key) == self.create_revision], then=writes)
+        request = requests.txn(when, [op.delete(self.owner_key), if_held], [], fence=self.guard)
+        return (yield from ask_once(request)).succeeded
+
+    def _set_aside_ids(self, record: Record) -> Iterator[bytes]:
+        return chain([record.first_id.encode()], self.state.new_ids())
+
+    def _set_aside(self, item: Stored, record: Record) -> Steps[None]:
+        """Set aside an item that nobody holds."""
+        kv, aside = item.kv, self.prefix + SET_ASIDE
+        is_same, deletes = mod_revision(kv.key) == kv.mod_revision, delete_with_record(self.prefix, kv.key)
+        record = evolve(record, delay_s=0.0)
+        try:
+            for item_id in self._set_aside_ids(record):
+                move = op.txn(when=[is_same], then=deletes + put_with_record(aside, item_id, kv.value, record))
+                if (yield from self._ask(requests.txn(is_unused(aside, item_id), [move], []))).succeeded:
+                    return
+        except InvalidArgument as error:
+            if error.kind != Kind.REQUEST_TOO_LARGE:
+                raise
+            yield from self._set_aside_large(kv, record)
+
+    def _set_aside_large(self, kv: KeyValue, record: Record) -> Steps[None]:
+        """A plain put is shorter than the write that put the item. Its lease hides the copy until the item is deleted."""
+        aside, lease = self.prefix + SET_ASIDE, self.lease_deadline.lease
+        item_id = b"%016x" % self.state.random.getrandbits(63)
+        copy = requests.put(aside + item_id, kv.value, lease, False, False, False)
+        try:
+            yield from call_with_lease(self.lease_deadline, copy)
+        except ApiError as error:
+            WAIT_LOG.warning("%s is passed over, because it cannot be moved: %s (%r)", self.name, error, kv.key)
+            self.state.pass_over(kv.key)
+            return
+        is_same, deletes = mod_revision(kv.key) == kv.mod_revision, delete_with_record(self.prefix, kv.key)
+        keep = [op.put(aside + item_id, ignore_value=True), op.put(aside + RECORDS + item_id, record.encode())]
+        move = op.txn(when=[is_same], then=deletes + keep, orelse=[op.delete(aside + item_id)])
+        yield from self._ask(requests.txn([lease_of(aside + item_id) == lease], [move], []))
 
     def _ask(self, request: Request[Answer]) -> Steps[Answer]:
         return (yield from self._call(request, self._tries_once)).answer
 
 
-def consumer_of(lease_deadline: LeaseDeadline, prefix: bytes, number: int, attempts: int) -> Consumer:
-    """Return a contender for an item; `number` is random."""
+def _as_held(item: Stored) -> Record:
+    """Return the record of an item that was taken, and has used no attempt."""
+    return evolve(item.record, version=item.kv.version + 1 if item.is_held else 1, delay_s=0.0)
+
+
+def _next_candidates(offered: int, found: int, position: int | None) -> int:
+    if position is None:
+        return min(4 * offered, _CANDIDATES_MAX)
+    return min(max(offered - 1, 2 * position + 1), _CANDIDATES_MAX) if offered == found else offered
+
+
+def _failure_text(error: BaseException) -> str:
+    """Return the last error of an item, or nothing if its work was only stopped."""
+    if isinstance(error, BaseExceptionGroup):
+        return next(filter(None, map(_failure_text, error.exceptions)), "")
+    if not (isinstance(error, Exception) or (isinstance(error, SystemExit) and error.code not in _CLEAN_EXITS)):
+        return ""
+    text = "".join(format_exception_only(error))[:ERROR_BYTES_MAX]
+    text = "".join(one if one.isprintable() else " " for one in text)
+    return text.encode()[:ERROR_BYTES_MAX].decode(errors="ignore").strip()
+
+
+def consumer_of(
+    lease_deadline: LeaseDeadline, state: QueueState, prefix: bytes, attempts: int, retry_delays: Iterable[float]
+) -> Consumer:
+    """Return a contender for an item."""
     if integer(attempts) < 1:
         raise ValueError(f"an item has at least one attempt, not {attempts}")
+    if isinstance(cast("object", retry_delays), int | float) or not (
+        delays_s := tuple(map(checked_delay, retry_delays))
+    ):
+        raise ValueError(f"retry_delays is a list of seconds, such as [0, 5, 20], not {retry_delays!r:.40}")
     title = f"an item of queue {prefix[:-1].decode('utf-8', 'backslashreplace')!r}"
-    return Consumer(lease_deadline, title, prefix, LockKind.PLAIN, token=b"%x" % number, attempts=attempts)
+    token = b"%x" % state.random.getrandbits(64)
+    return Consumer(
+        lease_deadline,
+        title,
+        prefix,
+        LockKind.PLAIN,
+        state=state,
+        token=token,
+        attempts=attempts,
+        retry_delays_s=delays_s,
+    )

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
 from typing import cast
 
 from coord.client import forks
 from coord.client.clock import ends_at
 from coord.client.recipes.lock.sync import BlockingLock
-from coord.client.recipes.queue import steps
-from coord.client.recipes.queue.claim import ATTEMPTS, Consumer, consumer_of
+from coord.client.recipes.queue import inspect, steps
+from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S, Consumer, consumer_of
+from coord.client.recipes.queue.inspect import QueueCounts, SetAsideItem
+from coord.client.recipes.queue.layout import checked_delay
+from coord.client.recipes.queue.state import state_of
 from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import Runner
 from coord.client.recipes.session.sync import BlockingSession
@@ -30,8 +34,26 @@ class BlockingItem(BlockingLock):
 
     @property
     def attempt(self) -> int:
-        """How often it was claimed, this time included."""
-        return cast("Consumer", self._contender).attempt
+        """The number of this attempt, from 1. A claim that was handed back does not count."""
+        return self._consumer.attempt
+
+    @property
+    def _consumer(self) -> Consumer:
+        return cast("Consumer", self._contender)
+
+    def retry_after(self, delay: float) -> None:
+        """If this attempt fails, let the item wait for `delay` seconds, whatever `retry_delays` says."""
+        self._consumer.retry_delay_s = checked_delay(delay)
+
+    def hand_back(self, *, delay: float = 0) -> None:
+        """Give the item back without using an attempt. It is free again after `delay` seconds.
+
+        Any thread may call this. The rest of the block must not work on the item: `lost` is set, and writes with its
+        fence raise. The block ends without an error. Raises `LockLost` if the claim is lost already.
+        """
+        self.check()
+        self._consumer.hand_back_delay_s = checked_delay(delay)
+        self.leave("it was handed back")
 
 
 class BlockingQueue:
@@ -49,6 +71,7 @@ class BlockingQueue:
     def __init__(self, driver: BlockingDriver, name: Key) -> None:
         self._driver = driver
         self._prefix = key_bytes(name) + b"/"
+        self._state = state_of(driver, driver.clock, driver.rotation.random)
         self.reset_after_fork()
         forks.register(self)
 
@@ -56,26 +79,45 @@ class BlockingQueue:
         """S21: the thread that holds the lock may not exist in the child."""
         self._get_lock = threading.RLock()
 
-    def put(self, value: bytes) -> None:
-        """Add an item at the end. Raises `OutcomeUnknown` if it may have been added."""
-        value, random, runner = value_bytes(value), self._driver.rotation.random, Runner(self._driver)
-        while not runner.run(steps.put(self._prefix, random.getrandbits(steps.ID_BITS), value)):
-            pass
+    def put(self, value: bytes, *, delay: float = 0) -> None:
+        """Add an item at the end, or one that waits for `delay` seconds. After `OutcomeUnknown` it may be added."""
+        Runner(self._driver).run(steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay)))
 
     def claim(
-        self, session: BlockingSession, *, attempts: int = ATTEMPTS, wait: float | None = None
+        self,
+        session: BlockingSession,
+        *,
+        attempts: int = ATTEMPTS,
+        wait: float | None = None,
+        retry_delays: Iterable[float] = RETRY_DELAYS_S,
     ) -> AbstractContextManager[BlockingItem]:
         """Hold the first item while the block runs: `with queue.claim(session) as item: ...`.
 
-        The item is gone when the block ends without an error. After an error, a cancellation or a lost session it comes
-        back. After `attempts` such claims it moves to the queue `name/set-aside`.
+        The item is gone when the block ends without an error. An error or a lost session uses one of its `attempts`.
+        After the last one it moves to the queue `name/set-aside`. Ctrl-C hands it back, and uses none.
+
+        `retry_delays` says for each attempt how many seconds the item waits after an error. The last one repeats.
 
         Entering waits for an item. After `wait` seconds it raises `LockTimeout`, a `TimeoutError`. If the claim
         is lost, the block raises `LockLost`, as that of a lock does. A session may hold many claims.
         """
-        number = self._driver.rotation.random.getrandbits(steps.ID_BITS)
-        consumer = consumer_of(session.lease_deadline, self._prefix, number, attempts)
+        consumer = consumer_of(session.lease_deadline, self._state, self._prefix, attempts, retry_delays)
         return BlockingWorkContext(session, BlockingItem, consumer, wait)
+
+    def counts(self) -> QueueCounts:
+        """Return how many items wait, are delayed, run and are set aside, and the age of the oldest."""
+        return Runner(self._driver).run(inspect.counts(self._state, self._prefix))
+
+    def list_set_aside(self, *, limit: int = 100, after: str = "") -> list[SetAsideItem]:
+        """Return items that are set aside, with their last errors. For the next ones, pass the last id as `after`."""
+        return Runner(self._driver).run(inspect.list_set_aside(self._prefix, limit, after))
+
+    def put_back(self, ids: Iterable[str] | None = None) -> int:
+        """Move items that are set aside to the end of the queue, with all their attempts, and return how many.
+
+        None means all. An id that is not set aside is skipped. So after an error, call it again.
+        """
+        return Runner(self._driver).run(inspect.put_back(self._state, self._prefix, ids))
 
     def get(self, timeout: float | None = None) -> bytes:
         """Wait for the first item, remove it, and return it. It waits through any outage.
@@ -107,10 +149,10 @@ class BlockingQueue:
     def _take_first(self, until: float) -> bytes:
         runner = Runner(self._driver)
         while True:
-            for item in runner.run(steps.first_items(self._prefix), until):
+            for item in runner.run(steps.first_items(self._state, self._prefix), until):
                 # Leave time for the answer even at the deadline. Without the answer, the item could be taken and lost.
                 left_s = max(until - time.monotonic(), self._driver.cleanup_timeout_s)
-                is_taken = runner.run(steps.take(item, min(left_s, self._driver.timeout)))
+                is_taken = runner.run(steps.take(self._prefix, item, min(left_s, self._driver.timeout)))
                 if is_taken:
                     return item.value
                 if is_taken is None:

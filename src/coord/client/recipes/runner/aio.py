@@ -52,8 +52,11 @@ async def run(
                         driver.core.note_round_trip(driver.now() - began)
                 elif isinstance(step, Pause):
                     await driver.loop.sleep(step.seconds)
-                else:
+                elif step.timeout_s == math.inf:
                     await _await_change(driver, step)
+                else:
+                    with driver.loop.within(step.timeout_s):
+                        await _await_change(driver, step)
             except CoordError as error:
                 if is_shielded and driver.now() >= deadline:
                     raise StepsTimeout from error

@@ -6,6 +6,7 @@ to run steps, so a recipe is written once, and can be tested without a client.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
@@ -45,6 +46,7 @@ class AwaitChange:
     since: int
     range_end: bytes = b""
     only_deletes: bool = False
+    timeout_s: float = math.inf
 
 
 @frozen

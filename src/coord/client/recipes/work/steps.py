@@ -46,7 +46,7 @@ class Work(Contender):
     @property
     def guard(self) -> KeyFence:
         """The fence for its own writes."""
-        return KeyFence(self.key, self.create_revision)
+        return KeyFence(self.owner_key, self.create_revision)
 
     def note_outcome(self, error: BaseException | None) -> None:
         """Set `unrecorded` for a block that has ended with `error`."""

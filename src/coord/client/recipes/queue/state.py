@@ -1,0 +1,99 @@
+"""What all queues of one client share: the cluster's time, new ids, and the item that runs alone. Pure."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterator
+from itertools import count
+from random import Random
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from attrs import define, field
+
+from coord.client import locks
+from coord.client.clock import Clock
+from coord.client.recipes.lease.deadline import LeaseDeadline
+from coord.client.recipes.queue.layout import HELD_OWNER, delayed_id, timed_id
+from coord.client.recipes.runner.steps import Answer, Steps, call
+from coord.client.requests import Request
+from coord.errors import PermissionDenied, Unimplemented
+
+Ask = Callable[[Request[Any]], Steps[Any]]
+"""Calls the cluster, and returns the answer. Each caller has its own way through an outage."""
+_CLOCK_KEPT_S: Final = 30.0
+_PASSED_OVER_S: Final = 300.0
+
+
+def ask_once(request: Request[Answer]) -> Steps[Answer]:
+    """Call the cluster within the client's timeout."""
+    return (yield from call(request)).answer
+
+
+@define(eq=False)
+class Suspect:
+    """The claim of an item that may have killed its earlier workers."""
+
+    lease_deadline: LeaseDeadline
+    taken_at: float
+
+
+@define(eq=False)
+class QueueState:
+    """Only steps use it, and these run in one thread."""
+
+    clock: Clock
+    random: Random
+    unix_time: Clock
+    candidates: int = 1
+    """How many items the next take offers. It grows while other workers are faster."""
+    suspect: Suspect | None = None
+    _immovable: dict[bytes, float] = field(factory=dict)
+    """When each of these items is tried again."""
+    _last_us: int = 0
+    _offset_s: float = 0.0
+    _error_s: float = 0.0
+    _asked_at: float = -math.inf
+
+    def now_s(self, prefix: bytes, ask: Ask) -> Steps[float]:
+        """Return the leader's Unix time, or a little less. So a host with a wrong date changes no delay (S50)."""
+        if (began := self.clock()) >= self._asked_at + _CLOCK_KEPT_S:
+            try:
+                now_s = (yield from ask(locks.locks(prefix + HELD_OWNER))).now_ms / 1000
+            except (Unimplemented, PermissionDenied):
+                now_s = self.unix_time()
+            self._asked_at = self.clock()
+            self._offset_s, self._error_s = now_s - self._asked_at, min(self._asked_at - began + 0.001, 1.0)
+        return self.clock() + self._offset_s
+
+    def pass_over(self, key: bytes) -> None:
+        """Leave an item alone for a while. No request can move it if the nodes' limit was lowered after its put."""
+        now = self.clock()
+        self._immovable = {one: at for one, at in self._immovable.items() if at > now} | {key: now + _PASSED_OVER_S}
+
+    def is_passed_over(self, key: bytes) -> bool:
+        """Return whether an item is left alone."""
+        return self._immovable.get(key, -math.inf) > self.clock()
+
+    def new_ids(self) -> Iterator[bytes]:
+        """Yield ids for a new item, until one is unused. Those of one client rise."""
+        for spread in self._spreads():
+            self._last_us = max(self._last_us + 1, int(self.unix_time() * 1e6)) + spread
+            yield timed_id(self._last_us)
+
+    def delayed_ids(self, now_s: float, delay_s: float) -> Iterator[bytes]:
+        """Yield ids for an item that is due after a delay, until one is unused."""
+        return (delayed_id(now_s + self._error_s + delay_s, spread) for spread in self._spreads())
+
+    def _spreads(self) -> Iterator[int]:
+        # A million items may be due at the same time. Each would otherwise try the ids of all others.
+        return (self.random.randrange(16 ** min(tries, 6)) for tries in count())
+
+
+_states: Final[WeakKeyDictionary[object, QueueState]] = WeakKeyDictionary()
+
+
+def state_of(driver: object, clock: Clock, random: Random) -> QueueState:
+    """Return the state of a client. Programs often make a new queue object for each item."""
+    return _states.get(driver) or _states.setdefault(driver, QueueState(clock, random, time.time))

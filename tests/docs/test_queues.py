@@ -1,0 +1,23 @@
+"""The programs of the manual's page about queues, on a real node."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.docs.test_examples import examples, on_asyncio, on_threads
+from tests.docs.test_jobs import printed_by
+
+pytestmark = pytest.mark.slow
+WORKER, OPERATOR = (code for _, code in examples("python", "docs/queues.md"))
+
+
+@pytest.mark.parametrize("translate", [str, on_asyncio, on_threads])
+def test_the_queue_gives_a_failed_item_again(translate, endpoint):
+    assert printed_by(translate(WORKER), endpoint) == "b'7.png' 1\nb'7.png' 2\n"
+
+
+def test_an_item_that_is_set_aside_is_listed_and_put_back(endpoint):
+    printed_by(WORKER.replace("claim(session)", "claim(session, attempts=1, wait=0)"), endpoint)
+    counts, item, moved = printed_by(OPERATOR, endpoint).splitlines()
+    assert counts == "QueueCounts(waiting=0, delayed=0, running=0, set_aside=1, oldest_age_s=None)"
+    assert (item[16:], moved) == (" 1 OSError: the disk is busy", "1")
