@@ -387,7 +387,7 @@ class Consumer(Work):
             yield from self._set_aside_large(kv, record)
 
     def _set_aside_large(self, kv: KeyValue, record: Record) -> Steps[None]:
-        """A plain put is shorter than the write that put the item. Its lease hides the copy until the item is deleted."""
+        """A plain put is shorter than the one that made the item. A lease hides the copy until the item is deleted."""
         aside, lease = self.prefix + SET_ASIDE, self.lease_deadline.lease
         item_id = b"%016x" % self.state.random.getrandbits(63)
         copy = requests.put(aside + item_id, kv.value, lease, False, False, False)
