@@ -206,7 +206,7 @@ class Consumer(Work):
 
     def _is_suspect(self, item: Stored) -> bool:
         """One lost session proves nothing, because an outage ends all of them. But a last attempt must be fair."""
-        return item.record.error == LOST and min(2, self.attempts - 1) <= item.record.attempts < self.attempts
+        return item.record.is_lost and min(2, self.attempts - 1) <= item.record.attempts < self.attempts
 
     def _other_suspect(self) -> Suspect | None:
         suspect = self.state.suspect
@@ -309,7 +309,7 @@ class Consumer(Work):
         held_key = prefix + HELD_ITEM + item_id
         when = [mod_revision(kv.key) == kv.mod_revision, create_revision(prefix + item.owner) == 0]
         # S50: the record says what holds if this worker never writes again.
-        record = evolve(_as_held(item), attempts=item.record.attempts + 1, error=LOST)
+        record = evolve(_as_held(item), attempts=item.record.attempts + 1, error=LOST, is_lost=True)
         then = [
             op.put(prefix + item.owner, self._worker, lease=self.lease_deadline.lease),
             op.put(prefix + HELD_RECORD + item_id, record.encode()),
@@ -340,7 +340,10 @@ class Consumer(Work):
             return
         prefix, record, delay_s = self.prefix, _as_held(item), self.hand_back_delay_s
         if self._error:
-            record, delay_s = evolve(record, attempts=self.attempt, error=self._error), self.retry_delay_s
+            record, delay_s = (
+                evolve(record, attempts=self.attempt, error=self._error, is_lost=False),
+                self.retry_delay_s,
+            )
         try:
             if record.attempts >= self.attempts:
                 yield from self._end_by_moving(prefix + SET_ASIDE, self._set_aside_ids(record), record)

@@ -49,6 +49,8 @@ class Record:
     attempts: int = 0
     error: str = ""
     """How the last attempt has ended."""
+    is_lost: bool = False
+    """True if its worker has not ended the last attempt."""
     version: int = 0
     """Of the held item. A worker of 0.4 writes no record, so each later version is one of its attempts."""
     delay_s: float = 0.0
