@@ -140,7 +140,7 @@ def _false_power_cuts(incident: Incident, truth: Truth) -> Iterator[str]:
         # A simulated host boots in no time, and clocks are aligned only roughly.
         if not truth.find(["booted"], name, began_s - _SAVED_S, ended_s + 0.5):
             yield f"the host of {name} did not boot"
-    for said in re.findall(r"down for at most ([\d.]+) s", incident.summary):
+    for said in re.findall(r"(?:down|answered) for at most ([\d.]+) s", incident.summary):
         cuts = truth.find(["power cut"], None, began_s, ended_s)
         if any(float(said) < one.ended_s - one.began_s - _PAUSE_ERROR_S for one in cuts):
             yield "it was down for longer"

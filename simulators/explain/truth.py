@@ -210,6 +210,10 @@ class Truth:
                 self._begin(at_s, "old member", member)
             case "gives way":
                 self._begin(at_s, "gave way", member)
+                # A store that has lost its last writes names no cluster at its start.
+                if not self._open(["old member"], member):
+                    self._begin(at_s, "old member", member)
+                    self._end(at_s, ["old member"], member)
             case "ends" if self._open(["old member"], member):
                 self._end(at_s, ["old member"], member)
                 # Its host is switched off again.

@@ -168,3 +168,21 @@ def test_the_restart_of_init_is_no_incident(size, operation, at_s, boot, is_setu
     story.go_on(100)
     assert ("member_restarted" in story.kinds) != is_setup
     assert (story.kinds == []) == is_setup
+
+
+def test_a_lost_lock_names_the_length_of_a_blackout_as_a_bound():
+    story = Story(3)
+    for name in story.names:
+        restart(story, 160, name, 100)
+    story.say(161, "n1", "raft.election.won", term=2)
+    expired = {"ttl_s": 3, "silent_ms": 3100, "locks": ["job"], "counted_from": "election"}
+    story.say(164.1, "n1", "lease.holder.expired", term=2, **expired)
+    ((_, summary),) = told(story, "lock_lost")
+    assert "no leader answered for at most 61.0 s" in summary
+
+
+def test_a_refusal_whose_end_a_crash_has_taken_is_not_called_lasting():
+    story = Story(3)
+    story.say(90, "n1", "peer.hello.refused", name="n2", code="not-ready", reason="no cluster yet", began=True)
+    restart(story, 160, "n1", 120)
+    assert told(story, "peer_refused") == []

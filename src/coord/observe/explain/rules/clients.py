@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from coord.observe.event_spec import LIST_ITEMS_SHOWN
-from coord.observe.explain.event import STARTED, Event, listed, span
+from coord.observe.explain.event import DOWNTIME, STARTED, Event, listed, span
 from coord.observe.explain.logs import Finding, Interval, Logs, runs
 from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S
 from coord.reasons import ReasonCode
@@ -99,7 +99,9 @@ def lost_locks(logs: Logs) -> Iterator[Finding]:
         away = {name for one in faults if one.ended_s >= since_s for name in one.away}
         advice = "Check that client for a crash, a pause or a lost network. A longer TTL outlasts short ones."
         if fault is not None:
-            cause += f" The cluster was away: no leader answered for {span(outage_s)}."
+            # A time of last life is earlier than the death.
+            bound = "at most " if any(one.name == DOWNTIME for one in fault.events) else ""
+            cause += f" The cluster was away: no leader answered for {bound}{span(outage_s)}."
             advice = "Mend the cause of that outage. A longer TTL outlasts short ones."
         elif _follows_gap(logs, faults, first):
             cause += f" Cause unknown: {first.node} had just started, and no log shows for how long it was down."

@@ -110,9 +110,9 @@ def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
     is_long_gone = code == "removed" and not is_recent and logs.is_removed(name, first.at_s - _PASSING_S)
     if code not in _PASSING or _tls_reason(first) or is_long_gone:
         return False
-    # A condition's end is logged only when it has been quiet for `_PASSING_S`.
+    # A condition's end is logged only when it has been quiet for `_PASSING_S`. A crash can take the last lines with it.
     known_s = (
-        min(logs.end_of([one]), logs.coverage.whole_until(one.node, one.at_s) - _PASSING_S) - one.at_s for one in run
+        min(logs.end_of([one]), logs.coverage.ran_until(one.node, one.at_s) - _PASSING_S) - one.at_s for one in run
     )
     if max(*known_s, *(one.seconds("lasted_ms") for one in run)) >= _PASSING_S:
         return False
