@@ -45,9 +45,13 @@ class Forks:
     _functions: dict[str, list[FunctionType]] = field(factory=lambda: defaultdict(list))
     _pass_alone: set[str] = field(factory=set)
     _failure: str = ""
+    _setup_s: dict[str, float] = field(factory=lambda: defaultdict(float))
+    """The longest setup in each file. Any of its tests may be the first, and then starts their shared fixtures."""
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        """Note a failure."""
+        """Note a failure, and the time of a setup."""
+        if report.when == "setup":
+            self._setup_s[report.fspath] = max(self._setup_s[report.fspath], report.duration)
         if report.failed:
             self._failure = report.longreprtext or "failed"
 
@@ -77,12 +81,13 @@ class Forks:
                     break
             coverage.stop()
             lines = {path: coverage.get_data().contexts_by_lineno(str(path.resolve())) for path in self.paths}
-            return tell((self.seconds, lines))
+            return tell((self.seconds, (lines, dict(self._setup_s))))
 
         first, second = _last_word_of(work)
         if isinstance(first, str):
             raise UnmutatedError(f"{first} fails without a mutant:\n{second}")
-        self.seconds, self.tests_by_line = first, second
+        self.seconds, (self.tests_by_line, setups_s) = first, second
+        self._setup_s.update(setups_s)
 
     def tests_of(self, mutant: Mutant) -> set[str]:
         """Return the tests that run a mutant's lines."""
@@ -121,8 +126,9 @@ class Forks:
                 function.__code__ = code
             for passed, (test, following) in enumerate(pairwise([*tests, ""])):
                 tell((test, passed))
+                usual_s = max(self.seconds[test], self._setup_s[test.partition("::")[0]])
                 # This timer needs no interpreter, and ends the fork also if its parent was killed.
-                faulthandler.dump_traceback_later(HANG_S + HANG_FACTOR * self.seconds[test], exit=True, file=2)
+                faulthandler.dump_traceback_later(HANG_S + HANG_FACTOR * usual_s, exit=True, file=2)
                 if not self._passes(test, following):
                     return
                 tell(("", passed + 1))

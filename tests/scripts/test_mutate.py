@@ -103,6 +103,15 @@ def test_a_test_that_fails_without_a_mutant_kills_none(project, tests, complaint
 
 
 @pytest.mark.nightly
+def test_a_slow_shared_fixture_is_no_hang(project):
+    fixture = "@pytest.fixture(scope='module', autouse=True)\ndef server():\n    time.sleep(3.5)\n"
+    tests = "def test_first():\n    pass\ndef test_second():\n    assert Box(1)"
+    write(project, {"tests/test_box.py": f"import time, pytest\nfrom shop.box import Box\n{fixture}{tests}"})
+    status, output = mutate(project)
+    assert status != 2, output
+
+
+@pytest.mark.nightly
 def test_a_mutant_that_hangs_is_in_no_file_and_ends_also_after_a_kill(project):
     source = "def wait(done):\n    done.set()\n"
     tests = """
