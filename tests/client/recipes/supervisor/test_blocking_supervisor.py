@@ -94,7 +94,25 @@ def test_a_stop_waits_for_threads_until_the_grace_period_ends():
         with pytest.raises(LockLost, match="its supervisor stops"):
             client.put("k", b"v", fence=item)
         may_end.set()
-        assert client.queue("q").get(timeout=5) == b"a"
+        with client.session() as session, client.queue("q").claim(session, wait=0) as item:
+            assert item.attempt == 1
+
+
+def test_an_item_that_its_work_hands_back_is_not_done():
+    with served() as (_, listener), a_client(listener) as client:
+        queue, supervisor, attempts = client.queue("q"), client.supervisor(), []
+
+        def work(item):
+            attempts.append(item.attempt)
+            if len(attempts) == 2:
+                supervisor.stop()
+            item.hand_back(delay=0 if len(attempts) == 1 else 3600)
+
+        queue.put(b"a")
+        supervisor.queue("q", work)
+        thread, raised = in_thread(supervisor.run)
+        ended(thread)
+        assert (attempts, raised, queue.counts().delayed) == ([1, 1], [], 1)
 
 
 def test_work_that_returns_because_it_is_lost_is_no_success():

@@ -81,6 +81,26 @@ def test_items_run_side_by_side_and_a_failure_ends_nothing(caplog):
     assert "OSError: the disk is busy" in caplog.text
 
 
+def test_an_item_has_the_attempts_and_delays_that_were_given(set_date):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT)
+        began = []
+
+        async def work(_):
+            began.append(time.time() - MIDNIGHT)
+            raise OSError
+
+        await opened[0].queue("q").put(b"a")
+        supervisor = opened[0].supervisor()
+        supervisor.queue("q", work, attempts=3, retry_delays=iter([7, 11]))
+        async with running(supervisor):
+            await trio.sleep(100)
+        assert began == pytest.approx([0, 7, 18], abs=1)
+        assert [item.error for item in await opened[0].queue("q").list_set_aside()] == ["OSError"]
+
+    run_scenario(scenario)
+
+
 def test_a_stop_takes_nothing_new_lets_work_finish_and_hands_the_rest_over(caplog):
     async def scenario(node, network, opened):
         begun, done = [], []
@@ -107,7 +127,7 @@ def test_a_stop_takes_nothing_new_lets_work_finish_and_hands_the_rest_over(caplo
         async with opened[0].session() as session:
             for value in (b"100", b"0"):
                 async with queue.claim(session, wait=0) as item:
-                    assert item.value == value
+                    assert (item.value, item.attempt) == (value, 1)
 
     run_scenario(scenario)
     assert caplog.messages == [
@@ -389,6 +409,8 @@ def test_misuse_gets_a_sentence_before_anything_runs():
             (lambda: opened[0].supervisor(grace=-1), "grace is 0 or more seconds"),
             (lambda: supervisor.stop("1s"), "grace is 0 or more seconds"),
             (lambda: supervisor.queue("q", idle, concurrency=0), "concurrency is 1 to 1000"),
+            (lambda: supervisor.queue("q", idle, attempts=0), "at least one attempt"),
+            (lambda: supervisor.job("", idle, every=1), "the name of a job"),
             (lambda: supervisor.queue("q", None), "an async function"),
             (lambda: supervisor.partitions("g", "ab", idle), "as a list"),
             (lambda: supervisor.job("j", idle, every="daily"), "a period is"),

@@ -431,16 +431,21 @@ def _failure_text(error: BaseException) -> str:
     return text.encode()[:ERROR_BYTES_MAX].decode(errors="ignore").strip()
 
 
-def consumer_of(
-    lease_deadline: LeaseDeadline, state: QueueState, prefix: bytes, attempts: int, retry_delays: Iterable[float]
-) -> Consumer:
-    """Return a contender for an item."""
+def checked_retries(attempts: int, retry_delays: Iterable[float]) -> tuple[float, ...]:
+    """Check both arguments of a claim, and return the delays. Raises `ValueError`."""
     if integer(attempts) < 1:
         raise ValueError(f"an item has at least one attempt, not {attempts}")
     if isinstance(cast("object", retry_delays), int | float) or not (
         delays_s := tuple(map(checked_delay, retry_delays))
     ):
         raise ValueError(f"retry_delays is a list of seconds, such as [0, 5, 20], not {retry_delays!r:.40}")
+    return delays_s
+
+
+def consumer_of(
+    lease_deadline: LeaseDeadline, state: QueueState, prefix: bytes, attempts: int, retry_delays: Iterable[float]
+) -> Consumer:
+    """Return a contender for an item."""
     title = f"an item of queue {prefix[:-1].decode('utf-8', 'backslashreplace')!r}"
     token = b"%x" % state.random.getrandbits(64)
     return Consumer(
@@ -451,5 +456,5 @@ def consumer_of(
         state=state,
         token=token,
         attempts=attempts,
-        retry_delays_s=delays_s,
+        retry_delays_s=checked_retries(attempts, retry_delays),
     )

@@ -10,7 +10,7 @@ from coord.client.recipes.lock.state import Held
 from coord.client.recipes.once.aio import Run
 from coord.client.recipes.partitions.aio import Partition
 from coord.client.recipes.queue.aio import Item
-from coord.client.recipes.queue.claim import ATTEMPTS
+from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.supervisor import routines
 from coord.client.recipes.supervisor.program import as_main_program
@@ -37,10 +37,16 @@ class Supervisor:
         self._slots = Slots(grace)
 
     def queue(
-        self, name: Key, work: Callable[[Item], Awaitable[object]], *, concurrency: int = 1, attempts: int = ATTEMPTS
+        self,
+        name: Key,
+        work: Callable[[Item], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        attempts: int = ATTEMPTS,
+        retry_delays: Iterable[float] = RETRY_DELAYS_S,
     ) -> None:
         """Run `work(item)` for the items of a queue, `concurrency` at a time. The rest is as for `Queue.claim`."""
-        self._slots.add(*routines.consumers(name, _logged(work), concurrency, attempts))
+        self._slots.add(*routines.consumers(name, _logged(work), concurrency, attempts, retry_delays))
 
     def partitions(self, group: Key, names: Iterable[str], work: Callable[[Partition], Awaitable[object]]) -> None:
         """Run `work(partition)` for this process's share of `names`, as `Session.partitions` does.

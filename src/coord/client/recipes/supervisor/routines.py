@@ -14,6 +14,7 @@ from coord.client.recipes.once.periods import schedule_of
 from coord.client.recipes.partitions.aio import Partition
 from coord.client.recipes.partitions.steps import worker_of
 from coord.client.recipes.queue.aio import Queue
+from coord.client.recipes.queue.claim import checked_retries
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.supervisor.slots import Handler, Routine, Slot
 from coord.client.recipes.work.steps import checked_name
@@ -31,9 +32,11 @@ _LATE_S: Final = 0.01
 """The clock of the event loop may run faster than the date."""
 
 
-def consumers(name: Key, work: Handler, concurrency: int, attempts: int) -> list[Routine]:
+def consumers(
+    name: Key, work: Handler, concurrency: int, attempts: int, retry_delays: Iterable[float]
+) -> list[Routine]:
     """Return the routines that each claim one item after another."""
-    key_bytes(name)
+    name, delays_s = key_bytes(name), checked_retries(attempts, retry_delays)
     if not 1 <= integer(concurrency) <= CONCURRENCY_MAX:
         raise ValueError(f"concurrency is 1 to {CONCURRENCY_MAX}, not {concurrency}")
 
@@ -41,7 +44,7 @@ def consumers(name: Key, work: Handler, concurrency: int, attempts: int) -> list
         queue = Queue(slot.driver, name, slot.driver.core.rotation.random)
 
         async def handle_item(session: Session) -> None:
-            async with queue.claim(session, attempts=attempts) as item:
+            async with queue.claim(session, attempts=attempts, retry_delays=delays_s) as item:
                 await slot.perform(work, item)
 
         while True:

@@ -10,7 +10,7 @@ from concurrent.futures import Future, wait
 from datetime import timedelta
 from functools import partial
 from queue import SimpleQueue
-from typing import Any
+from typing import Any, cast
 
 from coord.client.driver import Driver
 from coord.client.recipes.lease.sync import BlockingLeaseHolder, keepalive_of
@@ -20,7 +20,8 @@ from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.lock.sync import BlockingLock
 from coord.client.recipes.once.sync import BlockingRun
 from coord.client.recipes.partitions.sync import BlockingPartition
-from coord.client.recipes.queue.claim import ATTEMPTS
+from coord.client.recipes.queue.aio import Item
+from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.queue.sync import BlockingItem
 from coord.client.recipes.runner.sync import POLL_S
 from coord.client.recipes.session.aio import Session
@@ -56,11 +57,20 @@ class BlockingSupervisor:
         self._pool = _Pool()
 
     def queue(
-        self, name: Key, work: Callable[[BlockingItem], object], *, concurrency: int = 1, attempts: int = ATTEMPTS
+        self,
+        name: Key,
+        work: Callable[[BlockingItem], object],
+        *,
+        concurrency: int = 1,
+        attempts: int = ATTEMPTS,
+        retry_delays: Iterable[float] = RETRY_DELAYS_S,
     ) -> None:
-        """Run `work(item)` for the items of a queue, `concurrency` at a time. The rest is as for `Queue.claim`."""
+        """Run `work(item)` for the items of a queue, `concurrency` at a time. The rest is as for `Queue.claim`.
+
+        After `item.hand_back()`, the item goes back when the work returns.
+        """
         handler = self._in_thread(work, partial(self._held_lock, BlockingItem))
-        self._slots.add(*routines.consumers(name, handler, concurrency, attempts))
+        self._slots.add(*routines.consumers(name, handler, concurrency, attempts, retry_delays))
 
     def partitions(self, group: Key, names: Iterable[str], work: Callable[[BlockingPartition], object]) -> None:
         """Run `work(partition)` for this process's share of `names`, as `Session.partitions` does.
@@ -158,6 +168,8 @@ class BlockingSupervisor:
                     await ended.wait()
                 raise
             twin.end("its work has ended")
+            if isinstance(twin, BlockingItem) and twin._has_left:
+                await cast("Item", held).hand_back(delay=twin._consumer.hand_back_delay_s)
             outcome.result()
 
         return handle
