@@ -186,3 +186,26 @@ def test_work_that_outlasts_the_cancellation_of_its_client_keeps_its_session():
 
     shutdown = trio.CancelScope()
     play(scenario, size=1)
+
+
+@with_dates
+async def test_a_clock_that_goes_wrong_during_the_wait_does_not_move_the_bound(client, session, dates):
+    await run_periods(dates, session, 3)
+    for minutes in (10, 11, 12):
+        assert await dates.once(session, minutes * 60)
+    dates.passed_s += 60
+    async with client.session() as other, trio.open_nursery() as nursery, other.lock("job/once/lock"):
+        ahead_s = 0
+        clock = SimpleNamespace(time=lambda: dates.clock(ahead_s)())
+        dates.monkeypatch.setattr("coord.client.recipes.session.aio.time", clock)
+        nursery.start_soon(lambda: session.once("job", succeed, every=60))
+        await trio.sleep(1)
+        ahead_s = YEAR_S
+    assert len(await keys(client, "job/once/period/")) == 3 + 3
+    await run_periods(dates, session, 1)
+
+
+@pytest.mark.parametrize(("every", "run_id"), [(60, None), (None, "a")])
+def test_cron_goes_with_no_other_schedule(every, run_id):
+    with pytest.raises(ValueError, match="cron= alone"):
+        steps.job_of("j", every, run_id, False, lambda: 0, "@daily")

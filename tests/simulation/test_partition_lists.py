@@ -6,6 +6,7 @@ from collections import Counter
 
 import trio
 
+from coord.client.log import LOG
 from tests.simulation.test_jobs import keys, on_a_node
 
 
@@ -68,17 +69,26 @@ async def test_a_name_has_an_owner_while_any_worker_lists_it(client, nursery):
 
 
 @on_a_node
-async def test_beside_a_worker_without_a_stored_list_the_shares_are_those_of_its_release(client, session, nursery):
+async def test_beside_a_worker_without_a_list_the_shares_are_those_of_its_release(
+    client, session, nursery, monkeypatch
+):
+    warnings = []
+    monkeypatch.setattr(LOG, "warning", lambda text, *_: warnings.append(text))
     pool = Pool(client, nursery)
     await client.put(f"g/partitions/worker-{session.lease:x}", b"checksum", lease=session.lease)
     assert await pool.start("a", range(5)) == ({"a": 2}, 2)
     assert sorted(pool.owners) == ["3", "4"]
+    await pool.start("b", range(5))
+    assert len(warnings) == 2
+    await session.close()
+    assert (await pool.start("c", range(6)))[0] == {"a": 2, "b": 2, "c": 2}
+    assert len(warnings) == 2
 
 
 @on_a_node
 async def test_keys_without_a_lease_own_nothing_and_pass_on_no_fence(client, nursery):
     pool = Pool(client, nursery)
-    for key in ("worker-0", "worker-7", "list-7", "owner/0", "owner/2"):
+    for key in ("worker-0", "worker-7", "owner/0", "owner/2"):
         copied = await client.put(f"g/partitions/{key}", b"copy")
     assert await pool.start("a", range(3)) == ({"a": 3}, 3)
     assert min(pool.fences) > copied
