@@ -366,7 +366,7 @@ def test_the_command_of_a_leader_ends_with_the_leadership(node: NodeProcess, cli
 
 
 def test_the_command_of_an_instance_outlives_its_lease(node: NodeProcess, client: BlockingClient) -> None:
-    with Running(node, "api", "h:1", f"--ttl={TTL_S}", *command(POLITE), verb="register") as running:
+    with Running(node, "api", "h:1", f"--ttl={TTL_S}", "--drain=0.1s", *command(POLITE), verb="register") as running:
         process = running.begun()
         (key,) = until(lambda: contenders(client, "api"), WAIT_S)
         client.lease_revoke(int(key.rpartition(b"/")[2], 16))
@@ -376,6 +376,19 @@ def test_the_command_of_an_instance_outlives_its_lease(node: NodeProcess, client
         running.process.terminate()
         assert running.ended()[0] == 3
     assert contenders(client, "api") == []
+
+
+def test_an_instance_is_removed_before_its_command_gets_sigterm(node: NodeProcess, client: BlockingClient) -> None:
+    with Running(node, "drained", "h:1", "--drain=1h", *command(POLITE), verb="register") as running:
+        running.begun()
+        assert running.process.stderr.readline().startswith("registered")
+        running.process.terminate()
+        until(lambda: not contenders(client, "drained"), WAIT_S)
+        running.process.terminate()
+        running.process.send_signal(signal.SIGHUP)
+        until(lambda: not is_there(running.command), WAIT_S)
+        running.process.kill()
+        assert running.line() == "", "the command has got SIGTERM"
 
 
 def test_a_script_without_an_interpreter_line_logs_through_a_fifo(node: NodeProcess, tmp_path: Path) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from shutil import which
 
@@ -36,6 +36,7 @@ def run_guarded(
     *,
     has_stdin: bool = True,
     signals: ExitStack | None = None,
+    before_sigterm: Callable[[], object] | None = None,
 ) -> CommandExit:
     """Run a command until it ends or `lock` is lost. Raises `CommandError` with its status, unless it exits with 0.
 
@@ -46,7 +47,7 @@ def run_guarded(
         environ |= {"COORD_LOCK_KEY": os.fsdecode(lock.key), "COORD_LOCK_REV": str(lock.fence)}
     guarded = GuardedCommand(command, environ, lock, session.lease_deadline, has_stdin)
     with ExitStack() as own:
-        (signals or own).enter_context(guarded.forwarding_signals())
+        (signals or own).enter_context(guarded.forwarding_signals(before_sigterm))
         with guarded:
             ended = guarded.wait()
     if ended.was_terminated and lock is not None:

@@ -126,6 +126,7 @@ def test_a_check_over_http(server: Server) -> None:
         (["register", "api", "a", "--metadata", "zone"], 128, 'bad metadata "zone"'),
         (["register", "api", "a", "--check-tcp=a:1", "--check-http=http://a"], 128, "mutually exclusive"),
         (["register", "api", "a", "--check-http=ftp://a"], 128, "expected tcp://host:port or http://host:port/path"),
+        (["register", "api", "a", "--drain=-1s"], 128, "--drain takes 0s or more"),
         (["register", "api", "a", "--ttl=0"], 128, "a TTL of 0 seconds"),
         (["register", "api/", "a"], 128, "cannot name a service"),
         (["register", "api", "a b"], 128, "is not an address"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
@@ -33,6 +34,8 @@ def _register(line: Parsed, settings: Settings) -> None:
     check = _check_of(line)
     metadata = _metadata_of(line.texts("metadata"))
     ttl_s = ttl_of(line)
+    if (drain_s := line.seconds("drain")) < 0:
+        raise bad_arguments("--drain takes 0s or more")
     printer = settings.printer("registration")
     name, interval_s = os.fsencode(service), line.seconds("check-interval")
 
@@ -52,7 +55,7 @@ def _register(line: Parsed, settings: Settings) -> None:
                     reporter = threading.Thread(target=follow, args=(show_as_message,), daemon=True)
                     reporter.start()
                     try:
-                        run_guarded(command, session, None)
+                        run_guarded(command, session, None, before_sigterm=partial(_drain, registration, drain_s))
                     finally:
                         ended.set()
                         reporter.join()
@@ -62,6 +65,14 @@ def _register(line: Parsed, settings: Settings) -> None:
         except Interrupted:
             if not has_begun:
                 raise interrupted_waiting() from None
+
+
+def _drain(registration: BlockingRegistration, drain_s: float) -> None:
+    """Remove the instance, and let its users notice that. A server that stops first resets their connections."""
+    was_registered = registration.is_registered
+    registration.__exit__()
+    if was_registered:
+        time.sleep(drain_s)
 
 
 def _check_of(line: Parsed) -> str | None:
@@ -109,7 +120,8 @@ register = Command(
     registers as soon as it can.
 
     With a command after --, the instance is registered while that runs, and the exit status is the command's. It starts
-    once the cluster has answered. No later outage ends it.
+    once the cluster has answered. No later outage ends it. At SIGTERM the instance is removed first, and the command
+    gets the signal after --drain.
     """,
     examples="""
     coord register api 10.0.0.5:80
@@ -127,6 +139,13 @@ register = Command(
         ),
         Flag("check-tcp", "The instance is healthy if this address accepts connections.", "", text_value, "HOST:PORT"),
         Flag("check-interval", "Time between two checks.", 2.0, duration_value, "DURATION"),
+        Flag(
+            "drain",
+            "Time for its users to notice the removal, before a command gets SIGTERM.",
+            2.0,
+            duration_value,
+            "DURATION",
+        ),
         TTL,
     ),
 )

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from shutil import which
@@ -154,15 +154,27 @@ class GuardedCommand:
         raise CommandError(f"the guardian of {quote(self._command[0])} has gone, and so it was killed")
 
     @contextmanager
-    def forwarding_signals(self) -> Iterator[None]:
+    def forwarding_signals(self, before_sigterm: Callable[[], object] | None = None) -> Iterator[None]:
         """Forward signals to the command during the block. Ignored signals stay ignored.
 
         Start the command inside the block. An earlier signal then waits in the pipe, and does not interrupt the start.
+
+        The first SIGTERM is forwarded when `before_sigterm` has returned. Further ones are dropped until then.
         """
+
+        def forward(number: int, _: object) -> None:
+            nonlocal before_sigterm
+            if number == signal.SIGTERM and before_sigterm is not None:
+                signal.signal(number, lambda *_: None)
+                before_sigterm()
+                before_sigterm = None
+                signal.signal(number, forward)
+            self._forward("signal", number)
+
         before = {number: signal.getsignal(number) for number in _FORWARDED}
         passed = [number for number, handler in before.items() if handler is not signal.SIG_IGN]
         for number in passed:
-            signal.signal(number, lambda received, _: self._forward("signal", received))
+            signal.signal(number, forward)
         try:
             yield
         finally:
