@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from contextlib import suppress
 from functools import partial
@@ -64,3 +65,18 @@ def test_a_name_moves_only_after_its_thread_has_returned():
         one.close()
         ended(thread)
         assert (raised, owners) == ([], {})
+
+
+def test_another_thread_hands_an_item_back_and_an_operator_puts_it_back():
+    with served() as (_, listener), a_client(listener) as client, client.session() as session:
+        queue = client.queue("q")
+        queue.put(b"a")
+        with queue.claim(session, attempts=1) as item:
+            thread = threading.Thread(target=item.hand_back)
+            thread.start()
+            thread.join()
+            assert item.lost.is_set()
+        with suppress(KeyError), queue.claim(session, attempts=1, wait=0):
+            raise KeyError(7)
+        assert [(one.value, one.attempts, one.error) for one in queue.list_set_aside()] == [(b"a", 1, "KeyError: 7")]
+        assert (queue.put_back(), queue.get(timeout=5)) == (1, b"a")

@@ -60,7 +60,9 @@ LOST: Final = "its worker died, or lost its session"
 TOO_LARGE: Final = "it is too large to be claimed: take it with get, or raise --max-request-bytes"
 _ALONE_S: Final = 60.0
 """How long a suspect keeps other claims of its client waiting. There is a limit, because its work may need one."""
-_POLL_S: Final = 0.02
+_IMMOVABLE_S: Final = 300.0
+_POLL_S_MIN: Final = 0.01
+_POLL_S_MAX: Final = 0.5
 _CANDIDATES_MAX: Final = 16
 _OFFER_BYTES_MAX: Final = 32 * 1024
 _OFFER_GROWTH_BYTES_MAX: Final = 4096
@@ -111,14 +113,8 @@ class Consumer(Work):
         self._tries_once = tries_once
         # The first try is out of turn, so that a dead worker in the line holds up no busy one.
         while self._item is None:
-            if self._must_stand_back():
-                if tries_once:
-                    return False
-                if self._is_in_line:
-                    yield from self._leave_line()
-                self.lease_deadline.check()
-                yield Pause(_POLL_S)
-                continue
+            if not (yield from self._await_suspect()):
+                return False
             head = yield from read_head(self.state, self.prefix, self._ask, self.state.candidates, self._may_take)
             if head.repairs:
                 yield from self._ask(requests.txn([], head.repairs, []))
@@ -216,9 +212,22 @@ class Consumer(Work):
         suspect = self._other_suspect()
         return suspect is not None and self.state.clock() < suspect.taken_at + _ALONE_S
 
+    def _await_suspect(self) -> Steps[bool]:
+        """Wait while a suspect runs alone, and not in the line. Return False if it must not wait."""
+        pause_s = _POLL_S_MIN
+        while self._must_stand_back():
+            if self._tries_once:
+                return False
+            if self._is_in_line:
+                yield from self._leave_line()
+            self.lease_deadline.check()
+            yield Pause(pause_s)
+            pause_s = min(2 * pause_s, _POLL_S_MAX)
+        return True
+
     def _may_take(self, item: Stored) -> bool:
         is_second_suspect = self._is_suspect(item) and self._other_suspect() is not None
-        return not is_second_suspect and not self.state.is_passed_over(item.kv.key)
+        return not is_second_suspect and not self.state.immovable.has(item.kv.key, self.state.clock())
 
     def _end_suspicion(self) -> None:
         if self.state.suspect is self._suspect:
@@ -398,7 +407,7 @@ class Consumer(Work):
             yield from call_with_lease(self.lease_deadline, copy)
         except ApiError as error:
             WAIT_LOG.warning("%s is passed over, because it cannot be moved: %s (%r)", self.name, error, kv.key)
-            self.state.pass_over(kv.key)
+            self.state.immovable.keep(kv.key, self.state.clock(), _IMMOVABLE_S)
             return
         is_same, deletes = mod_revision(kv.key) == kv.mod_revision, delete_with_record(self.prefix, kv.key)
         keep = [op.put(aside + item_id, ignore_value=True), op.put(aside + RECORDS + item_id, record.encode())]

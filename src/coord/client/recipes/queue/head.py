@@ -1,6 +1,6 @@
 """Finds the items that come next: those that came back, then those whose delay is over, then the oldest. Pure.
 
-No read grows with the number of items that wait, are delayed or are set aside.
+No read grows with the number of items that wait, run, are delayed or are set aside.
 """
 
 from __future__ import annotations
@@ -28,13 +28,15 @@ from coord.client.recipes.queue.layout import (
     get_oldest,
     id_of,
     is_item,
+    put_time_s,
     record_of,
 )
 from coord.client.recipes.queue.state import Ask, QueueState
 from coord.client.recipes.runner.steps import AwaitChange, Steps
 from coord.client.recipes.work.steps import ranges_of
+from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
-from coord.client.txn import Operation, mod_revision
+from coord.client.txn import Operation, create_revision, mod_revision
 from coord.errors import Compacted
 from coord.types import KeyValue, prefix_end
 
@@ -42,6 +44,10 @@ _LOOK_AGAIN_S: Final = 10.0
 """While items cannot be taken yet. The leader's clock may be corrected meanwhile."""
 _CLOCK_ERROR_S: Final = 600.0
 """An item that would wait so much longer than its delay was dated by a wrong clock."""
+_CLAIMS_LISTED: Final = 8
+_COUNTED_S: Final = 1.0
+"""More claims than that are listed only this often, or if held items and owners differ in number. Equal numbers can
+hide an item that has come back, behind an owner that a copy or a revert has left."""
 _RECORDS_READ: Final = 8
 _REPAIRS_MAX: Final = 16
 
@@ -107,21 +113,28 @@ class _Search:
     _repairs: list[Operation] = field(factory=list)
 
     def run(self) -> Steps[Head | None]:
-        """Return None if all that it has read was passed over."""
-        prefix, passed_before = self.prefix, len(self.passed)
+        """Return None if it has to search again."""
+        prefix, passed_before, in_order = self.prefix, len(self.passed), self.state.in_order
         limit = self.count + 2 * passed_before
+        only_counts = in_order.has(prefix, self.state.clock())
+        claims: RangeOptions = {"prefix": True, "keys_only": True, "count_only": only_counts}
         waiting, delayed, records, held, owners, held_records = yield from self._read(
             get_oldest(prefix + FIRST, prefix + DELAYED, limit, keys_only=bool(passed_before)),
             op.get(prefix + DELAYED, range_end=prefix + END, count_only=True),
             op.get(prefix + RECORDS + DELAYED, prefix=True, limit=limit + _RECORDS_READ),
-            *(op.get(prefix + kind, prefix=True, keys_only=True) for kind in (HELD_ITEM, HELD_OWNER, HELD_RECORD)),
+            *(op.get(prefix + kind, **claims) for kind in (HELD_ITEM, HELD_OWNER, HELD_RECORD)),
         )
-        held_ids = {id_of(kv) for kv in held.kvs}
+        if only_counts:
+            if held.count != owners.count:
+                in_order.keep(prefix, self.state.clock(), 0)
+                return None
+            self._wait_s = _COUNTED_S
+        held_ids, returned = {id_of(kv) for kv in held.kvs}, returned_of(prefix, held, owners)
         self._repairs += [_remove(kv) for kv in owners.kvs if not kv.lease]
         self._repairs += [_remove(kv) for kv in held_records.kvs if id_of(kv) not in held_ids]
-        found = self._unpassed(returned_of(prefix, held, owners), prefix + HELD_ITEM)[:1]
+        found = self._unpassed(returned, prefix + HELD_ITEM)[:1]
         if not found and (delayed.count or records.kvs):
-            found = yield from self._among_delayed(records, waiting, held_ids, limit)
+            found = yield from self._among_delayed(records, waiting, limit)
         if found or passed_before:
             items = yield from self._load((found or self._unpassed(waiting.kvs, prefix))[: self.count])
         else:
@@ -135,18 +148,21 @@ class _Search:
         items = [item for item in items if item.kv.key not in self.passed]
         if not items and len(self.passed) > passed_before:
             return None
+        if _CLAIMS_LISTED < len(held.kvs) == owners.count and not (returned or self._repairs or self.passed):
+            in_order.keep(prefix, self.state.clock(), _COUNTED_S)
         wait_s = min(self._wait_s, _LOOK_AGAIN_S) if self.passed or delayed.count else self._wait_s
         change = AwaitChange(prefix + FIRST, self._revision + 1, prefix_end(prefix + HELD_OWNER), timeout_s=wait_s)
         return Head(items, self._repairs[:_REPAIRS_MAX], change)
 
-    def _among_delayed(
-        self, records: RangeResponse, waiting: RangeResponse, held_ids: set[bytes], limit: int
-    ) -> Steps[list[KeyValue]]:
+    def _among_delayed(self, records: RangeResponse, waiting: RangeResponse, limit: int) -> Steps[list[KeyValue]]:
         """Return the items that are due. Or else the oldest ones, if some only look as if they were delayed."""
         prefix, revision = self.prefix, self._revision
         now_s = yield from self.state.now_s(prefix, self.ask)
         listed = self._unpassed(records.kvs, prefix + RECORDS)
         due = [kv for kv in listed if prefix + id_of(kv) not in self.passed and self._is_due(kv, now_s)]
+        oldest = self._unpassed(waiting.kvs, prefix)
+        if oldest and (put_s := put_time_s(id_of(oldest[0]))) is not None:
+            due = [kv for kv in due if not _stands_behind(kv, put_s, now_s)]
         due = due[: self.count + _RECORDS_READ]
         # A random id of 0.4 can begin with `ffff` too, and a wrong clock dates an item at will.
         first_id, last_id = id_of(listed[0]) if listed else END, delayed_id(now_s + DELAY_S_MAX + _CLOCK_ERROR_S)
@@ -158,12 +174,13 @@ class _Search:
         for record, page in zip(due, pages, strict=True):
             if not page.kvs:
                 # An older release has taken the item. If it comes back, its attempts still count.
-                keep = [op.put(prefix + HELD_RECORD + id_of(record), record.value)] * (id_of(record) in held_ids)
-                self._repairs.append(_remove(record, *keep))
+                is_held = create_revision(prefix + HELD_ITEM + id_of(record)) > 0
+                keep = op.txn(when=[is_held], then=[op.put(prefix + HELD_RECORD + id_of(record), record.value)])
+                self._repairs.append(_remove(record, keep))
         if found := self._unpassed([kv for page in pages for kv in page.kvs], prefix):
             return found
         others = self._unpassed([*before.kvs, *beyond.kvs], prefix)
-        return sorted(others + self._unpassed(waiting.kvs, prefix), key=_by_creation) if others else []
+        return sorted(others + oldest, key=_by_creation) if others else []
 
     def _is_due(self, record: KeyValue, now_s: float) -> bool:
         left_s = due_time_s(id_of(record)) - now_s
@@ -199,6 +216,12 @@ class _Search:
         answer = yield from self.ask(requests.txn([], gets, []))
         self._revision = self._revision or answer.header.revision
         return ranges_of(answer)
+
+
+def _stands_behind(record: KeyValue, put_s: float, now_s: float) -> bool:
+    """A delayed put joins the queue when it is due, or a stream of them would starve the others. A retry goes first."""
+    due_s = due_time_s(id_of(record))
+    return not record_of(id_of(record), record).attempts and max(put_s, now_s - DELAY_S_MAX) < due_s <= now_s
 
 
 def _remove(kv: KeyValue, *also: Operation) -> Operation:

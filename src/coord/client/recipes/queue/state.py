@@ -23,7 +23,6 @@ from coord.errors import PermissionDenied, Unimplemented
 Ask = Callable[[Request[Any]], Steps[Any]]
 """Calls the cluster, and returns the answer. Each caller has its own way through an outage."""
 _CLOCK_KEPT_S: Final = 30.0
-_PASSED_OVER_S: Final = 300.0
 
 
 def ask_once(request: Request[Answer]) -> Steps[Answer]:
@@ -40,6 +39,21 @@ class Suspect:
 
 
 @define(eq=False)
+class ExpiringKeys:
+    """A set that forgets."""
+
+    _until: dict[bytes, float] = field(factory=dict)
+
+    def keep(self, key: bytes, now: float, seconds: float) -> None:
+        """Have a key for so long from now."""
+        self._until = {one: at for one, at in self._until.items() if at > now} | {key: now + seconds}
+
+    def has(self, key: bytes, now: float) -> bool:
+        """Return whether it has a key."""
+        return self._until.get(key, now) > now
+
+
+@define(eq=False)
 class QueueState:
     """Only steps use it, and these run in one thread."""
 
@@ -49,8 +63,10 @@ class QueueState:
     candidates: int = 1
     """How many items the next take offers. It grows while other workers are faster."""
     suspect: Suspect | None = None
-    _immovable: dict[bytes, float] = field(factory=dict)
-    """When each of these items is tried again."""
+    immovable: ExpiringKeys = field(factory=ExpiringKeys)
+    """Items that no request can move, because the nodes' limit was lowered after their put."""
+    in_order: ExpiringKeys = field(factory=ExpiringKeys)
+    """Queues with many claims, where each held item had an owner and each owner an item."""
     _last_us: int = 0
     _offset_s: float = 0.0
     _error_s: float = 0.0
@@ -66,15 +82,6 @@ class QueueState:
             self._asked_at = self.clock()
             self._offset_s, self._error_s = now_s - self._asked_at, min(self._asked_at - began + 0.001, 1.0)
         return self.clock() + self._offset_s
-
-    def pass_over(self, key: bytes) -> None:
-        """Leave an item alone for a while. No request can move it if the nodes' limit was lowered after its put."""
-        now = self.clock()
-        self._immovable = {one: at for one, at in self._immovable.items() if at > now} | {key: now + _PASSED_OVER_S}
-
-    def is_passed_over(self, key: bytes) -> bool:
-        """Return whether an item is left alone."""
-        return self._immovable.get(key, -math.inf) > self.clock()
 
     def new_ids(self) -> Iterator[bytes]:
         """Yield ids for a new item, until one is unused. Those of one client rise."""
