@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+import coord
 from tests.docs.test_examples import examples, on_asyncio, on_threads
 from tests.docs.test_jobs import printed_by
 
@@ -21,3 +22,9 @@ def test_an_item_that_is_set_aside_is_listed_and_put_back(endpoint):
     counts, item, moved = printed_by(OPERATOR, endpoint).splitlines()
     assert counts == "QueueCounts(waiting=0, delayed=0, running=0, set_aside=1, oldest_age_s=None)"
     assert (item[16:], moved) == (" 1 OSError: the disk is busy", "1")
+
+
+def test_an_item_with_a_random_id_has_an_age(endpoint):
+    with coord.connect_sync(endpoint) as client:
+        client.put("old/" + "7" * 16, b"")
+        assert 0 <= client.queue("old").counts().oldest_age_s < 60

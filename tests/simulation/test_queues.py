@@ -110,6 +110,7 @@ def test_a_claim_that_times_out_during_its_take_uses_no_attempt(monkeypatch, is_
     scenario(monkeypatch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attempts", [2, 5])
 @pytest.mark.parametrize("work_s", [1, 3])
 def test_an_item_that_kills_its_worker_takes_no_others_with_it(monkeypatch, attempts, work_s):
@@ -199,8 +200,7 @@ async def test_a_delay_belongs_to_its_item(client, session):
 @on_a_node
 async def test_a_retry_goes_first_and_a_delayed_put_takes_its_turn(client, session):
     queue = client.queue("q")
-    queue._state.unix_time = lambda: queue._state.clock() + queue._state._offset_s
-    await queue.counts()
+    queue._state.unix_time = trio.current_time
     await filled(client, b"retry", b"before")
     await fail(queue, session, retry_delays=[2])
     await queue.put(b"delayed", delay=1)
@@ -246,7 +246,7 @@ async def test_bad_delays_and_ids_change_nothing(client, session):
 
 @on_a_node
 async def test_a_queue_is_counted_listed_and_put_back(client, session):
-    await trio.sleep(1)
+    client.queue("q")._state.unix_time = trio.current_time
     queue = await filled(client, *(b"%d" % number for number in range(9)))
     for _ in range(6):
         await fail(queue, session, attempts=1)
@@ -266,7 +266,7 @@ async def test_a_queue_is_counted_listed_and_put_back(client, session):
 async def test_the_oldest_age_outlasts_a_compaction(client):
     queue = client.queue("q")
     assert await queue.counts() == QueueCounts(0, 0, 0, 0, None)
-    queue._state.unix_time = lambda: queue._state.clock() + queue._state._offset_s
+    queue._state.unix_time = trio.current_time
     await queue.put(b"")
     for _ in range(3):
         await trio.sleep(5)
