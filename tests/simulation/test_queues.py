@@ -1,4 +1,4 @@
-"""Attempts, delays, copies and costs of a queue, on a simulated node."""
+"""Attempts and delays (S50), copies (S51) and costs of a queue, on a simulated node."""
 
 from __future__ import annotations
 
