@@ -143,3 +143,32 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses more than 80 % of its file descriptors."
           description: "Raise the limit, or connect fewer clients."
+      # Each member counts all queues and jobs of its cluster, so these four fire once for a cluster.
+      - alert: CoordJobOverdue
+        expr: max by (job) (coord_jobs_overdue) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A periodic job has not begun in time."
+          description: "'coord runs' names it. Its callers do not run, or its last run hangs."
+      - alert: CoordJobFails
+        expr: max by (job) (coord_jobs_failing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last run of a job failed, or was lost."
+          description: "'coord runs' names the job, the error and the client."
+      - alert: CoordQueueBacklogOld
+        expr: max by (job) (coord_queue_oldest_item_age_seconds) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An item has waited for a worker for more than 15 minutes."
+          description: "'coord queues' names the queue. Start its workers, or add some."
+      - alert: CoordItemsSetAside
+        expr: max by (job) (coord_queue_items{state="set_aside"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A queue has set items aside."
+          description: "'coord queues' names it. 'coord queue set-aside' shows the errors, and 'coord queue put-back' tries again."

@@ -34,6 +34,7 @@ Besides these, there is `etcd_network_active_peers` with the labels `Local` and 
 """
 
 AREAS: Final = {
+    **dict.fromkeys(("queue", "queues", "jobs"), "Queues and jobs"),
     "server": "Member and cluster",
     "network": "Network",
     "raft": "Network",

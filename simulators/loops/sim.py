@@ -26,6 +26,7 @@ from typing import Final
 
 from attrs import define, field
 
+from coord.protocol.markers import MARKER
 from coord.runtime.current import current_loop
 from coord.testing.deterministic import Trace, fork
 from simulators.loops.cluster import Cluster
@@ -171,7 +172,7 @@ def _check(world: World, call_log: CallLog) -> None:
     if cluster.lease_ends:
         world.report_violation(f"leases are left: {sorted(cluster.lease_ends)}")
     for key, _ in cluster.pairs():
-        if not key.startswith((b"count/", b"effect/", b"%s/" % QUEUE.encode())):
+        if MARKER not in key and not key.startswith((b"count/", b"effect/", b"%s/" % QUEUE.encode())):
             world.report_violation(f"{key!r} is left")
     _check_counts(world, call_log.attempts)
     _check_effects(world)

@@ -98,7 +98,7 @@ async def _supervise(cluster: Cluster, observer: JobObserver, randomness: random
 
 
 async def _unsettled(client: Client, observer: JobObserver, runs_before: int) -> list[str]:
-    kvs = [kv async for kv in client.range(QUEUE, prefix=True) if b"/set-aside/records/" not in kv.key]
+    kvs = [kv async for kv in client.range(f"{QUEUE}/", prefix=True) if b"/set-aside/records/" not in kv.key]
     aside = {kv.value for kv in kvs if b"/set-aside/" in kv.key}
     observer.happened["items set aside"] = len(aside)
     found = [f"{kv.key!r} is left" for kv in kvs if kv.value not in aside and b"/waiting/" not in kv.key]

@@ -237,9 +237,10 @@ async def a_program_is_cancelled_from_outside(cluster: Cluster) -> None:
         taken.append(await client.queue("jobs").get())
 
     async with cluster.client() as other:
-        await other.queue("jobs").put(b"job")
         with trio.CancelScope() as outer:
             async with cluster.client(HOLDER) as client, client.session(TTL_S) as session, session.lock(LOCK):
+                # A client's first use of a queue takes more requests.
+                await client.queue("jobs").put(b"job")
                 for name in cluster.names:
                     cluster.slow(name, HOLDER, 0.2)
                 async with trio.open_nursery() as nursery:
@@ -250,7 +251,8 @@ async def a_program_is_cancelled_from_outside(cluster: Cluster) -> None:
         assert outer.cancelled_caught
         assert (await other.lease_time_to_live(session.lease)).ttl_s == -1, "not left to expire"
         assert taken == [b"job"]
-        assert not [pair.key async for pair in other.range("", prefix=True)], "a contender, or the item"
+        left = [pair.key async for pair in other.range("", prefix=True)]
+        assert left == [b"jobs~coord-queue"], "a contender, or the item"
 
 
 SCENARIOS: Final[dict[str, Scenario]] = {

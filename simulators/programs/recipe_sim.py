@@ -26,6 +26,7 @@ import trio
 from attrs import define, field
 
 from coord.client.client import Client
+from coord.protocol.markers import MARKER
 from coord.testing.checks.history import History
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
@@ -206,7 +207,7 @@ async def _check_cleanup(report: Report, cluster: Cluster, observer: Observer) -
     watches = sum(cluster.node(name).watches.watch_count + cluster.node(name).locks.load for name in cluster.names)
     async with cluster.client("checker") as client:
         await drain(client, lambda item: observer.consumed.update([item]))
-        left = [pair.key async for pair in client.range("", prefix=True, keys_only=True)]
+        left = [pair.key async for pair in client.range("", prefix=True, keys_only=True) if MARKER not in pair.key]
         leases = await client.leases()
         await check_effects(report, client)
     report.found += observer.violations

@@ -20,7 +20,7 @@ from .test_command import commands
 Run = Callable[[str], list[str]]
 
 REPORTS = (
-    "runs",
+    "runs", "queues", "queue set-aside q",
     "alarm list", "auth check", "auth status", "cert show", "check perf --duration=100ms", "clients", "diff --from=1",
     "discover api", "du", "endpoint hashkv", "endpoint health", "endpoint status", "explain", "get k", "history k",
     "lease list", "lease timetolive 1", "locks", "member list", "recover --show restored", "role get r", "role list",
@@ -33,7 +33,7 @@ OTHERS = {
     "once", "lock", "lower", "mirror", "move-leader", "node", "passwd", "promote", "put", "register", "remove",
     "reset-root", "init", "invite", "join",
     "restore", "revert", "revoke", "revoke-permission", "revoke-role", "save", "serve", "txn", "update", "version",
-    "watch", "dns", "render",
+    "watch", "dns", "render", "put-back",
 }  # fmt: skip
 """The last words of the commands that change something, go on running, or print a fixed text."""
 

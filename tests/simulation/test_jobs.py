@@ -15,6 +15,7 @@ from attrs import evolve
 from coord.client.driver import Driver
 from coord.client.recipes.once import steps
 from coord.errors import InvalidArgument, LockLost, OutcomeUnknown, RunFailed
+from coord.protocol.markers import MARKER
 from coord.protocol.ops import Op
 from simulators.nodes.scenarios import play
 from simulators.programs.job_sim import COVERAGE_SEEDS, MUST_HAPPEN, run
@@ -67,7 +68,7 @@ async def fail(_):
 
 
 async def keys(client, prefix=""):
-    return [kv.key async for kv in client.range(prefix, prefix=True)]
+    return [kv.key async for kv in client.range(prefix, prefix=True) if MARKER not in kv.key]
 
 
 @on_a_node

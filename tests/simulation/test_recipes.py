@@ -10,6 +10,7 @@ import trio
 
 from coord.client.client import Client
 from coord.errors import LockTimeout
+from coord.protocol.markers import MARKER
 from coord.testing import Cluster
 from simulators.nodes.scenarios import play
 from simulators.programs.recipe_scenarios import SCENARIOS
@@ -190,7 +191,7 @@ def test_a_cancel_at_any_await_leaves_nothing(recipe: Recipe) -> None:
 
 async def _assert_nothing_left(cluster: Cluster, client: Client, tasks: int) -> None:
     await cluster.advance(0.05)
-    left = [pair.key async for pair in client.range("", prefix=True, keys_only=True)]
+    left = [pair.key async for pair in client.range("", prefix=True, keys_only=True) if MARKER not in pair.key]
     assert left == [b"effect"]
     assert await client.leases() == []
     assert sum(cluster.node(name).watches.watch_count for name in cluster.names) == 0

@@ -397,3 +397,20 @@ def test_the_runs_of_a_job_are_shown(page: Page, client: coord.BlockingClient) -
             session.once("migrate", look_and_lose, id="v2")
     rows.get_by_role("link").click()
     expect(rows).to_have_text([re.compile("v2.*lost"), re.compile("v1.*succeeded")])
+
+
+def test_the_items_of_a_queue_are_counted_and_not_reverted(page: Page, client: coord.BlockingClient) -> None:
+    queue = client.queue("büro/mail")
+    with client.session(ttl=60) as session:
+        for delay in (0, 0, 0, 0, 0, 600, 600):
+            queue.put(b"", delay=delay)
+        with pytest.raises(KeyError), queue.claim(session, attempts=1):
+            raise KeyError
+        with queue.claim(session):
+            show(page, f"#/locks?prefix={quote('büro')}")
+            cells = page.get_by_label("Queues", exact=True).locator("tbody td")
+            expect(cells).to_have_text(["büro/mail", "3", "2", "1", "1", re.compile(r"^\d+ s$")])
+            (held,) = client.range("büro/mail/held/item-", prefix=True)
+    show(page, f"#/keys?key={quote(held.key)}")
+    expect(page.get_by_text("belongs to the queue “büro/mail”")).to_be_visible()
+    expect(page.get_by_role("button", name="Revert to this")).to_have_count(0)

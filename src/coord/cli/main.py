@@ -52,6 +52,8 @@ COMMANDS: Final = {
     "move-leader": ("coord.cli.commands.move_leader:move_leader", "Make another member the leader."),
     "once": ("coord.cli.commands.once:once", "Run a command on one host of many, once for a period or an id."),
     "put": ("coord.cli.commands.put:put", "Put a key."),
+    "queue": ("coord.cli.commands.queues:queue", "List the items that a queue has set aside, or put them back."),
+    "queues": ("coord.cli.commands.queues:queues", "Count the items of queues."),
     "recover": ("coord.cli.commands.recover:recover", "Make a cluster of one when most members are lost."),
     "register": ("coord.cli.commands.register:register", "Register an instance of a service while this runs."),
     "render": ("coord.cli.commands.render:render", "Keep a file current with keys and services."),
@@ -77,7 +79,7 @@ root = Group(
     locks, leader election, service discovery and configuration.
     """,
     lazy=COMMANDS,
-    newer=("dns", "init", "invite", "join", "once", "render", "runs", "services"),
+    newer=("dns", "init", "invite", "join", "once", "queue", "queues", "render", "runs", "services"),
     epilog="""
 Try it:
   coord dev                         # three nodes in this terminal, with keys to kill and pause them

@@ -202,6 +202,19 @@ class Metrics:
         "Leases that missed a renewal, so that this member, as the leader, saved their remaining time."
     )
 
+    queues: int = _gauge("Queues that the cluster knows. Each member has the figures of all queues and jobs.")
+    queue_items: dict[str, int] = field(
+        factory=lambda: dict.fromkeys(("waiting", "delayed", "running", "set_aside"), 0),
+        metadata=_describe("gauge", "Items of all queues: waiting, delayed, running or set_aside.", "state"),
+    )
+    queue_oldest_item_age_seconds: int = _gauge("Age of the oldest item that waits in any queue.")
+    jobs: int = _gauge("Jobs that the cluster knows.")
+    jobs_failing: int = _gauge("Jobs whose last finished run failed or was lost.")
+    jobs_overdue: int = _gauge("Periodic jobs whose next run has not begun in time.")
+    queues_and_jobs_counted_at_seconds: int = _gauge(
+        "When this member last counted the queues and jobs, in Unix time; 0 if it has not. A count needs a quorum."
+    )
+
     backup_age_seconds: int = _gauge("Age of the last good scheduled backup, -1 if this member has made none.")
     backup_size_bytes: int = _gauge("Size of that backup, if this process made it.")
     backup_duration_seconds: float = _gauge("How long it took to write that backup and read it back.")

@@ -1,6 +1,11 @@
-"""Fills a node's gauges at each scrape."""
+"""Fills a node's gauges at each scrape, and those of queues and jobs in the background."""
 
 from __future__ import annotations
+
+from importlib import import_module
+from typing import Final
+
+import trio
 
 from coord import __version__
 from coord.etcd.status import ETCD_RELEASE
@@ -8,8 +13,33 @@ from coord.node.node import Node
 from coord.node.snapshots.backup_schedule import BackupSchedule
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
+from coord.protocol.intervals import prefix_interval
+from coord.protocol.markers import JOB_INDEX
 from coord.protocol.ops import Op
 from coord.types import Role
+
+_COUNT_PAUSE_S: Final = 5.0
+_COUNT_PAUSE_FACTOR: Final = 50
+"""A long count is followed by a pause that is so many times as long. So counting takes at most 2 % of the time."""
+
+
+async def count_queues_and_jobs(metrics: Metrics, node: Node) -> None:
+    """Keep their gauges current. A node that has never had one makes no request, and loads no code of the client."""
+    while True:
+        keys = node.machine.index.keys
+        if keys.markers or keys.slice(*prefix_interval(JOB_INDEX), 1):
+            break
+        await trio.sleep(_COUNT_PAUSE_S)
+    # On the loop's own thread, the import would stall the node.
+    gauges = await trio.to_thread.run_sync(import_module, "coord.server.catalog_gauges")
+    before_s = 0.0
+    while True:
+        began_s = trio.current_time()
+        is_counted = await gauges.update(metrics, node.service)
+        took_s = trio.current_time() - began_s if is_counted else 0.0
+        # One long count may only have waited for an election.
+        await trio.sleep(max(_COUNT_PAUSE_S, _COUNT_PAUSE_FACTOR * min(took_s, before_s)))
+        before_s = took_s
 
 
 def collect(metrics: Metrics, node: Node, log: Log) -> None:

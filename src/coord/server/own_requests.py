@@ -12,6 +12,8 @@ from coord.mvcc.auth.store import SYSTEM
 from coord.node.ports import NodePort
 from coord.observe.metrics import Metrics
 
+_Reply = tuple[int, Any, ApiError | None]
+
 
 class NoConnection:
     """The `Output` of a node that is its own client."""
@@ -30,11 +32,16 @@ class NoConnection:
 
 async def ask_own_node(node: NodePort, metrics: Metrics, code: int, *arguments: Any) -> ApiError | None:
     """Make one request with all permissions. Return its error, if it has one."""
-    outcomes: list[ApiError | None] = []
+    return (await reply_of_own_node(node, metrics, code, *arguments))[2]
+
+
+async def reply_of_own_node(node: NodePort, metrics: Metrics, code: int, *arguments: Any) -> _Reply:
+    """Make one request with all permissions. Return its revision, its result and its error."""
+    outcomes: list[_Reply] = []
     is_done = trio.Event()
 
     def on_reply(revision: int, result: Any, error: ApiError | None) -> None:
-        outcomes.append(error)
+        outcomes.append((revision, result, error))
         is_done.set()
 
     requester = Requester(node, metrics, NoConnection(), login=SYSTEM)

@@ -3,44 +3,43 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
+import urllib.request
 from collections.abc import Iterator
+from contextlib import suppress
 from importlib import import_module
 
 import pytest
 
 import coord
-from coord.client.recipes import catalog
-from coord.client.recipes.runner.steps import call
-from coord.client.recipes.runner.sync import Runner
+from bench.launcher import until
 from tests.cli.runners import clean_environ, node, run_here
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
-def users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[coord.BlockingClient]]:
+def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     with node(tmp_path_factory.mktemp("catalog") / "n1") as server:
         for line in ("user add root:secret", "user add shop:secret --prefix shop/", "auth enable"):
             assert not run_here(
                 [*line.split(), "--command-timeout=60s"], clean_environ(COORD_ENDPOINTS=server.endpoint)
             )[0]
-        with (
-            coord.connect_sync(server.endpoint, user="root", password="secret") as root,
-            coord.connect_sync(server.endpoint, user="shop", password="secret") as shop,
-        ):
-            yield [root, shop]
+        yield server.endpoint
 
 
 @pytest.fixture
-def root(users) -> coord.BlockingClient:
-    users[0].delete("", prefix=True)
-    return users[0]
+def root(endpoint) -> Iterator[coord.BlockingClient]:
+    with coord.connect_sync(endpoint, user="root", password="secret") as client:
+        client.delete("", prefix=True)
+        yield client
 
 
 @pytest.fixture
-def shop(users, root) -> coord.BlockingClient:
-    return users[1]
+def shop(root) -> Iterator[coord.BlockingClient]:
+    with coord.connect_sync(root.endpoints[0], user="shop", password="secret") as client:
+        yield client
 
 
 @pytest.fixture
@@ -54,12 +53,7 @@ def say(root):
     return run
 
 
-def ask(request):
-    return (yield from call(request)).answer
-
-
 def put(client: coord.BlockingClient, name: str, value: bytes = b"") -> None:
-    Runner(client._driver).run(catalog.declare_queue(name.encode() + b"/", ask))
     client.queue(name).put(value)
 
 
@@ -141,3 +135,88 @@ def test_an_import_leaves_alone_only_what_the_target_has(root, shop, say) -> Non
     for line in exported.splitlines():
         assert "left alone" not in say("import -", stdin=line)
     assert contents(root) == then
+
+
+def fail(client: coord.BlockingClient, name: str, *values: bytes) -> None:
+    with client.session() as session:
+        for value in values:
+            put(client, name, value)
+            with suppress(KeyError), client.queue(name).claim(session, attempts=1):
+                raise KeyError("\x1b[2J")
+
+
+def make_overdue(client: coord.BlockingClient, name: str) -> None:
+    with client.session() as session:
+        session.once(name, lambda _: None, every="1h")
+    due = json.loads(client.get(f"{name}/once/schedule").value)
+    client.put(f"{name}/once/schedule", json.dumps(due | {"overdue_ms": due["written_ms"] - 1}).encode())
+
+
+def test_a_user_sees_its_own_queues_and_jobs_and_root_sees_all(root, shop, say) -> None:
+    for client, name in ((shop, "shop/mail"), (shop, "shop"), (root, "bank/mail")):
+        put(client, name)
+    run_job(shop, "shop/migrate")
+    run_job(root, "bank/migrate")
+    root.delete("bank/migrate/once/~coord-job")
+    make_overdue(shop, "shop/report")
+    root.put_many(dict.fromkeys(LOOKALIKES, b""))
+
+    def listed(what: str, user: str) -> list[str]:
+        return [one["name"] for one in json.loads(say(f"{what} -w json", user))[what]]
+
+    assert listed("queues", "shop") == ["shop", "shop/mail"]
+    assert listed("queues", "root") == ["bank/mail", "shop", "shop/mail"]
+    assert listed("runs", "shop") == ["shop/migrate", "shop/report"]
+    assert listed("runs", "root") == ["bank/migrate", "shop/migrate", "shop/report"]
+    assert re.search(r"migrate +v1 +succeeded  .*\n.*report .* succeeded, next is overdue", say("runs"))
+    assert "permission denied" in say("queues bank/mail", status=1)
+
+
+def test_items_are_counted_listed_and_put_back(shop, say) -> None:
+    assert "No queue was found." in say("queues")
+    fail(shop, "shop/mail", b"first", b"\xff", b"third")
+    for delay in (0, 0, 0, 0, 0, 600, 600):
+        shop.queue("shop/mail").put(b"", delay=delay)
+    with shop.session() as session, shop.queue("shop/mail").claim(session):
+        assert re.search(r"OLDEST\nshop/mail +4 +2 +1 +3 +\d+s\n", say("queues"))
+    text = say("queue set-aside shop/mail")
+    assert (text.count("attempts: 1, last error: KeyError"), "\x1b" in text) == (3, False)
+    first, second, _, end = map(json.loads, say("queue set-aside shop/mail -w jsonl").splitlines())
+    assert (first["value"], second["value_base64"], end) == ("first", "/w==", {"count": 3})
+    assert "either ids or --all" in say("queue put-back shop/mail", status=128)
+    assert "16 hexadecimal digits" in say("queue put-back shop/mail 7", status=128)
+    assert "put back: 1" in say(f"queue put-back shop/mail {first['id']}")
+    assert "are not set aside" in say(f"queue put-back shop/mail {first['id']}", status=1)
+    assert json.loads(say("queue put-back shop/mail --all -w json")) == {"put_back": 2}
+    assert re.search(r"shop/mail +7 +2 +0 +0 ", say("queues shop/mail"))
+    assert "has set no item aside" in say("queue set-aside shop/mail")
+
+
+def test_the_metrics_count_all_and_name_none(root, shop, endpoint) -> None:
+    fail(shop, "shop/mail", b"1", b"2")
+    fail(root, "bank/mail", b"3")
+    root.put(f"bank/mail/ffff{1 << 16:012x}", b"due since 1970")
+    root.put(f"bank/mail/records/ffff{1 << 16:012x}", b"")
+    make_overdue(shop, "shop/report")
+    for name in ("shop/broken", "shop/good"):
+        run_job(shop, name)
+    shop.put("shop/broken/once/runs", b"no JSON")
+    with shop.session() as session, suppress(ZeroDivisionError):
+        session.once("shop/failing", lambda _: 1 / 0, id="v1")
+
+    def scraped() -> str:
+        with urllib.request.urlopen(f"http://{endpoint.rpartition('/')[2]}/metrics", timeout=60) as answer:
+            text = answer.read().decode()
+        return text if "\ncoord_jobs_failing 2\n" in text else ""
+
+    text = until(scraped, 60, "a count")
+    for line in (
+        "queues 2",
+        'queue_items{state="set_aside"} 3',
+        'queue_items{state="waiting"} 1',
+        "jobs 4",
+        "jobs_overdue 1",
+    ):
+        assert f"\ncoord_{line}\n" in text
+    assert re.search(r"\ncoord_queue_oldest_item_age_seconds \d{10}\n", text)
+    assert not re.search("shop|bank", text)

@@ -25,7 +25,7 @@ def test_an_item_survives_a_loss_an_interrupt_and_an_error():
                 raise error
         with client.queue("q/set-aside").claim(session, wait=0) as item:
             assert (item.value, item.attempt) == (b"a", 1)
-        assert node.rig.keys() == []
+        assert node.rig.keys() == [b"q~coord-queue"]
         with pytest.raises(TypeError, match="plain function"):
             session.once("job", trio.sleep, id="a")
 

@@ -257,3 +257,56 @@ tests:
             exp_annotations:
               summary: "n1 uses more than 80 % of its file descriptors."
               description: "Raise the limit, or connect fewer clients."
+  - input_series:
+      - {series: 'coord_jobs_overdue{job="a",instance="n1"}', values: 1x40}
+      - {series: 'coord_jobs_overdue{job="a",instance="n2"}', values: 1x40}
+      - {series: 'coord_jobs_overdue{job="b",instance="n3"}', values: 0x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordJobOverdue
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "A periodic job has not begun in time."
+              description: "'coord runs' names it. Its callers do not run, or its last run hangs."
+  - input_series:
+      - {series: 'coord_jobs_failing{job="a",instance="n1"}', values: 1x40}
+      - {series: 'coord_jobs_failing{job="a",instance="n2"}', values: 1x40}
+      - {series: 'coord_jobs_failing{job="b",instance="n3"}', values: 0x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordJobFails
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "The last run of a job failed, or was lost."
+              description: "'coord runs' names the job, the error and the client."
+  - input_series:
+      - {series: 'coord_queue_oldest_item_age_seconds{job="a",instance="n1"}', values: 901x40}
+      - {series: 'coord_queue_oldest_item_age_seconds{job="a",instance="n2"}', values: 901x40}
+      - {series: 'coord_queue_oldest_item_age_seconds{job="b",instance="n3"}', values: 900x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordQueueBacklogOld
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "An item has waited for a worker for more than 15 minutes."
+              description: "'coord queues' names the queue. Start its workers, or add some."
+  - input_series:
+      - {series: 'coord_queue_items{job="a",instance="n1",state="set_aside"}', values: 1x40}
+      - {series: 'coord_queue_items{job="a",instance="n2",state="set_aside"}', values: 1x40}
+      - {series: 'coord_queue_items{job="b",instance="n3",state="set_aside"}', values: 0x40}
+      - {series: 'coord_queue_items{job="b",instance="n3",state="waiting"}', values: 9x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordItemsSetAside
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a}
+            exp_annotations:
+              summary: "A queue has set items aside."
+              description: "'coord queues' names it. 'coord queue set-aside' shows the errors, and 'coord queue put-back' tries again."

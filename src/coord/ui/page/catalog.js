@@ -23,9 +23,8 @@ export function unlessDenied(error) {
 }
 
 /** Resolves to `{names, more}`: the first queues whose names begin with `search`. */
-export async function queues(search) {
-  const { names, more } = await declared(QUEUE, search);
-  return { names: names.filter((name) => !names.some((other) => name === `${other}/set-aside`)), more };
+export function queues(search) {
+  return declared(QUEUE, search);
 }
 
 /** Resolves to the same for jobs, with those that only the index of 0.4 names. */

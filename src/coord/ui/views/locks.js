@@ -6,6 +6,7 @@ import { live } from "../page/live.js";
 import { locks, services } from "../page/methods.js";
 import { NONE, allowed, badge, card, command, loaded, meter, searchField, state, table, time } from "../page/parts.js";
 import { escapeKey, linkToKey, replaceRoute, unescapeKey } from "../page/route.js";
+import { queuesCard } from "./queues.js";
 import { runsCard } from "./runs.js";
 
 const CUT = "There are more. Type the beginning of a name to find them.";
@@ -23,6 +24,7 @@ export function locksView(route) {
     card("Services", "and their instances", loaded(served, (found) => (found.services.length
       ? [serviceTable(found.services), found.more && h("p.note", CUT)]
       : state("service", none("service"), command("coord register api 10.0.0.5:80"))))),
+    queuesCard(strict(prefix) ?? ""),
     runsCard(strict(prefix) ?? ""),
   ];
 }

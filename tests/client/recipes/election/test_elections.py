@@ -81,7 +81,7 @@ def test_an_election_a_service_and_a_barrier_may_share_a_name() -> None:
             assert owner.key == leadership.key == b"db/%x" % session.lease
             assert [instance.address for instance in instances] == ["a:1", "b:1"]
             assert await opened[0].queue("db").get() == b"item"
-        assert node.rig.keys() == []
+        assert node.rig.keys() == [b"db~coord-queue"]
 
     run_scenario(scenario)
 

@@ -27,7 +27,7 @@ def test_items_come_in_the_order_in_which_they_were_put() -> None:
             await opened[number % 2].queue(b"jobs").put(b"%d" % number)
         assert len(node.keys_below(b"jobs/")) == 30
         assert [await jobs.get() for _ in range(30)] == [b"%d" % number for number in range(30)]
-        assert node.rig.keys() == []
+        assert node.rig.keys() == [b"jobs~coord-queue"]
         with pytest.raises(TypeError):
             await jobs.put("text")  # type: ignore[arg-type]
 
@@ -87,7 +87,7 @@ def test_many_consumers_get_each_item_once_despite_outages() -> None:
             mine = [int(item[1:]) for item in got if item.startswith(name)]
             assert mine == sorted(mine)
         await run_until_idle()
-        assert node.rig.keys() == []
+        assert node.rig.keys() == [b"jobs~coord-queue"]
         assert watches(node) == 0
 
     run_scenario(scenario, 5)
@@ -105,7 +105,7 @@ def test_keys_that_are_no_items_are_left_alone() -> None:
         assert scope.cancelled_caught
         await jobs.put(b"mine")
         assert await jobs.get() == b"mine"
-        assert len(node.rig.keys()) == 101
+        assert len(node.rig.keys()) == 102, "the others, and the marker"
 
     run_scenario(scenario)
 

@@ -111,6 +111,7 @@ class Consumer(Work):
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
         """Wait until it holds an item. With `tries_once`, return False if none is free."""
         self._tries_once = tries_once
+        yield from self.state.declare(self.prefix, self._ask)
         # The first try is out of turn, so that a dead worker in the line holds up no busy one.
         while self._item is None:
             if not (yield from self._await_suspect()):

@@ -14,8 +14,9 @@ from attrs import define, field
 
 from coord.client import locks
 from coord.client.clock import Clock
+from coord.client.recipes.catalog import declare_queue
 from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.recipes.queue.layout import HELD_OWNER, delayed_id, timed_id
+from coord.client.recipes.queue.layout import HELD_OWNER, SET_ASIDE, delayed_id, timed_id
 from coord.client.recipes.runner.steps import Answer, Steps, call
 from coord.client.requests import Request
 from coord.errors import PermissionDenied, Unimplemented
@@ -23,6 +24,8 @@ from coord.errors import PermissionDenied, Unimplemented
 Ask = Callable[[Request[Any]], Steps[Any]]
 """Calls the cluster, and returns the answer. Each caller has its own way through an outage."""
 _CLOCK_KEPT_S: Final = 30.0
+_DECLARED_KEPT_S: Final = 60.0
+"""A marker that somebody has deleted comes back after this time."""
 
 
 def ask_once(request: Request[Answer]) -> Steps[Answer]:
@@ -67,6 +70,8 @@ class QueueState:
     """Items that no request can move, because the nodes' limit was lowered after their put."""
     in_order: ExpiringKeys = field(factory=ExpiringKeys)
     """Queues with many claims, where each held item had an owner and each owner an item."""
+    _declared: set[bytes] = field(factory=set)
+    _declared_until: float = -math.inf
     _last_us: int = 0
     _offset_s: float = 0.0
     _error_s: float = 0.0
@@ -82,6 +87,20 @@ class QueueState:
             self._asked_at = self.clock()
             self._offset_s, self._error_s = now_s - self._asked_at, min(self._asked_at - began + 0.001, 1.0)
         return self.clock() + self._offset_s
+
+    def declare(self, prefix: bytes, ask: Ask) -> Steps[None]:
+        """Make a queue known, unless this client has just done that. What is set aside belongs to its queue."""
+        if self.clock() >= self._declared_until:
+            self._declared, self._declared_until = set(), self.clock() + _DECLARED_KEPT_S
+        if prefix not in self._declared:
+            # It is added first, or each of a thousand concurrent puts would ask.
+            self._declared.add(prefix)
+            is_declared = False
+            try:
+                is_declared = yield from declare_queue(prefix[:-1].removesuffix(b"/" + SET_ASIDE[:-1]) + b"/", ask)
+            finally:
+                if not is_declared:
+                    self._declared.discard(prefix)
 
     def new_ids(self) -> Iterator[bytes]:
         """Yield ids for a new item, until one is unused. Those of one client rise."""

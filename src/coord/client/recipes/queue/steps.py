@@ -27,6 +27,7 @@ _PADDED_FROM_BYTES: Final = 2048
 
 def put(state: QueueState, prefix: bytes, value: bytes, delay_s: float) -> Steps[None]:
     """Put an item under an unused id."""
+    yield from state.declare(prefix, ask_once)
     ids, record = state.new_ids(), None
     if delay_s:
         record = Record(next(ids).decode(), delay_s=delay_s)
@@ -47,6 +48,7 @@ def _padding(key: bytes, value: bytes) -> list[Operation]:
 
 def first_items(state: QueueState, prefix: bytes) -> Steps[list[KeyValue]]:
     """Return some of the first items, in order. Waits while there is none."""
+    yield from state.declare(prefix, read_with_retry)
     while True:
         head = yield from read_head(state, prefix, read_with_retry, _READ_LIMIT)
         if head.items:

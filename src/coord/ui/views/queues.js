@@ -1,0 +1,65 @@
+// The items of each queue. client/recipes/queue/layout.py defines their keys, and inspect.py counts alike.
+
+import { keyOf, nameOf, queues, unlessDenied } from "../page/catalog.js";
+import { h } from "../page/dom.js";
+import { number, printable, seconds } from "../page/format.js";
+import { live } from "../page/live.js";
+import { history, oldestKeys } from "../page/methods.js";
+import { NONE, allowed, badge, card, loaded, state, table } from "../page/parts.js";
+import { linkToFolder } from "../page/route.js";
+
+const TICKS_PER_MS = 65.536, DELAY_MS_MAX = 30 * 86_400_000;
+
+/** Shows the queues whose names begin with `search`. */
+export function queuesCard(search) {
+  const source = live("queues", () => load(nameOf(search)), { everyMs: 3000, isCostly: true, inputs: search });
+  return card("Queues", "and their items", loaded(source, ({ rows, more }) => [
+    rows.length ? queueTable(rows) : state("folder", `No queue${allowed()} was found`),
+    more && h("p.note", "There are more queues. Type the beginning of a name to find them."),
+  ]));
+}
+
+async function load(search) {
+  const { names, more } = await queues(search), rows = [];
+  for (const name of names) rows.push(await countsOf(name).catch(unlessDenied));
+  return { rows: rows.filter(Boolean), more };
+}
+
+async function countsOf(name) {
+  const nowMs = Date.now(), due = delayedId(nowMs);
+  const read = (start, end, limit = 1) => [keyOf(`${name}/${start}`), keyOf(`${name}/${end}`), limit];
+  const [fresh, retries, later, aside, held, owners] = await oldestKeys([
+    read("0", "ffff"), read("ffff", due), read(due, delayedId(nowMs + DELAY_MS_MAX + 1000)), read("set-aside/0", "set-aside/g"),
+    read("held/item-", "held/item.", 0), read("held/owner-", "held/owner.", 0),
+  ]);
+  const fences = new Set(owners.pairs.filter((kv) => kv.lease).map((kv) => kv.createRevision));
+  const returned = held.pairs.filter((kv) => !fences.has(kv.modRevision));
+  const timesMs = [
+    ...retries.pairs.map((kv) => Number.parseInt(nameOf(kv.key).slice(-12), 16) / TICKS_PER_MS),
+    ...(await Promise.all([...fresh.pairs, ...returned.slice(0, 1)].map(writtenMs))),
+  ].filter(Boolean);
+  return { name, waiting: fresh.count + retries.count + returned.length, delayed: later.count, running: held.count - returned.length,
+    setAside: aside.count, oldestMs: timesMs.length ? nowMs - Math.min(...timesMs) : null };
+}
+
+function delayedId(timeMs) {
+  return `ffff${Math.floor(timeMs * TICKS_PER_MS).toString(16).padStart(12, "0")}`;
+}
+
+/** The cluster knows the time until a compaction. After that there is only the producer's clock, in the id. */
+async function writtenMs({ key, modRevision }) {
+  const { versions } = await history(key, modRevision, 1).catch(() => ({ versions: [] }));
+  return versions[0]?.timeMs || Number.parseInt(/([0-9a-f]{13})c0d$/.exec(nameOf(key))?.[1], 16) / 1000;
+}
+
+function queueTable(rows) {
+  const counted = (title, field) => ({ title, class: "number", cell: (row) => number(row[field]) });
+  return table([
+    { title: "Name", cell: ({ name }) => h("a.mono", { href: linkToFolder(keyOf(`${name}/`)), title: "Show its keys" }, printable(keyOf(name))) },
+    counted("Waiting", "waiting"),
+    counted("Delayed", "delayed"),
+    counted("Running", "running"),
+    { title: "Set aside", class: "number", cell: ({ setAside }) => (setAside ? badge(number(setAside), "warn") : "0") },
+    { title: "Oldest", class: "number", cell: ({ oldestMs }) => (oldestMs === null ? NONE : seconds(oldestMs / 1000)) },
+  ], rows, (row) => row.name);
+}
