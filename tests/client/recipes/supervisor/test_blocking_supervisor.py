@@ -64,7 +64,8 @@ def test_work_gets_blocking_objects_with_a_fence_and_keeps_its_thread(caplog):
             ended(thread)
             ended(its_thread)
             assert (type(calls[0]), was_lost, calls[0].lost.is_set(), raised) == (kind, False, True, [])
-        assert node.leases_left == []
+        assert (node.leases_left, node.keys_below(b"q/held/")) == ([], [])
+        assert [run.status for run in client.runs("j")] == ["succeeded"]
         assert "the work has raised SystemExit(1)" in caplog.text
         with pytest.raises(TypeError, match="plain function"):
             supervisor.queue("q", trio.sleep)

@@ -10,7 +10,7 @@ from itertools import pairwise
 import pytest
 import trio
 
-from coord.errors import OutOfRange, Unavailable
+from coord.errors import LockTimeout, OutOfRange, Unavailable
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, a_client, run, run_until_idle
@@ -179,10 +179,14 @@ def test_all_work_goes_on_after_an_outage_that_costs_the_session(set_date, caplo
             await trio.sleep(30)
             assert sorted(begun[3:]) == ["Item", "Partition", "Run"]
             assert len(node.leases_left) == 1
+            warnings = caplog.text.count("the supervisor waits for the cluster")
+            assert 1 <= warnings <= 2
+            network.cut(ONE)
+            await trio.sleep(60)
+            assert caplog.text.count("the supervisor waits for the cluster") == 2 * warnings
+            assert "has failed" not in caplog.text
 
     run_scenario(scenario)
-    assert "has failed" not in caplog.text
-    assert 1 <= caplog.text.count("the supervisor waits for the cluster") <= 2
 
 
 @pytest.mark.parametrize("comes_back", [True, False])
@@ -279,7 +283,7 @@ def test_a_failed_job_is_tried_again_later_and_later_and_anew_in_the_next_period
         async def work(_):
             began.append(int(time.time() - MIDNIGHT))
             if len(began) < 7:
-                raise Unavailable("of the work itself")
+                raise (Unavailable, LockTimeout)[len(began) % 2]("of the work itself")
 
         supervisor = opened[0].supervisor()
         supervisor.job("j", work, every=30)

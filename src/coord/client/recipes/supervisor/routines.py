@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from typing import Final
@@ -68,12 +69,8 @@ async def _own(slot: Slot, work: Handler, partition: Partition) -> None:
     loop, pause_s = slot.driver.loop, 0.0
     while True:
         began_at = loop.now()
-        try:
+        with suppress(Exception):  # the handler has logged it
             await work(partition)
-        except Exception as error:
-            if partition._is_loss(error):
-                raise
-        else:
             return
         if partition.is_lost:
             return

@@ -159,7 +159,6 @@ class Slot:
     async def attempt(self, recipe: Callable[[Session], Awaitable[object]]) -> bool:
         """Run a recipe through losses and outages. Return False if the work that it has begun has failed."""
         while True:
-            is_over = False
             try:
                 await recipe(await self._slots.live_session())
                 is_over = True
