@@ -7,12 +7,18 @@ import os
 import socket
 import struct
 import sys
+from contextlib import asynccontextmanager, nullcontext
+from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 import coord
+from coord.errors import Unavailable
+from coord.tools.errors import CommandError
 from coord.tools.services import renderer
 from coord.tools.services.target import Target
 from coord.tools.services.template import Template
@@ -58,6 +64,8 @@ def test_the_file_is_replaced_and_the_command_runs_only_after_a_change(render):
         ("\n{{ key('x') }}", [], "template:2: the key 'x' does not exist"),
         ("{% set required = key('x') %}", [], "the key 'x' does not exist"),
         ("{{ [key('x')] }}", [], "the key 'x' does not exist"),
+        ("{{ key('x') | default(key('y')) }}", [], "the key 'y' does not exist"),
+        ("{{ keys('app/')['__setitem__']('a', 1) }}", [], "unsafe"),
         ("{{ {'a': key('x')} | tojson }}", [], "the key 'x' does not exist"),
         ("\n{{ keys('app/').items }}", [], "template:2: 'dict object' has no attribute 'items'"),
         ("new", ["--min-interval=-1s"], "--min-interval takes 0s or more"),
@@ -88,6 +96,10 @@ def test_a_failure_gets_one_sentence_and_changes_nothing(render, template, flags
         ("keys('app/').values | default('none')", "none"),
         ("keys('app/').items() | list | last | join('=')", "items=7"),
         ("keys('app/').items.zfill(2)", "07"),
+        ("keys('app/').items | tojson", '"7"'),
+        ("keys('app/')['values'] is defined", "False"),
+        ("key('app/a') | default(key('x')) | default('80')", "1"),
+        ("key('x') | default(key('y')) | default('80')", "80"),
         ("service('web') | sort(reverse=true) | unique | join(' ')", "h:2 h:1"),
         ("service('web') | sort(attribute='metadata.keys') | join(' ')", "h:2 h:1"),
         ("service('web') | map(attribute='port') | tojson", "[1, 2]"),
@@ -103,6 +115,23 @@ def test_filters_work_on_keys_and_instances(client, render, expression, text):
     assert render("{{ " + expression + " }}")[::2] == (0, text)
 
 
+@pytest.mark.parametrize(
+    ("source", "text"),
+    [
+        ("{% set get = d.get %}{{ get('a') }}", "1"),
+        ("{% set items = d.items %}{{ items() | map('first') | join(' ') }}", "a items"),
+        ("{% macro ask(get) %}{{ get('x', 2) }}{% endmacro %}{{ ask(d.get) }}", "2"),
+        ("{% set update = d.update %}{{ update(a=3) or d.a }}", "3"),
+        ("{{ d['get']('a') }}", "1"),
+        ("{{ d.keys is defined }} {{ d.keys is undefined }} {{ d.a.keys is defined }}", "True False False"),
+    ],
+)
+def test_a_method_of_a_dictionary_is_passed_around_as_in_release_0_4(tmp_path, source, text):
+    (tmp_path / "template").write_text("{% set d = keys('') %}" + source)
+    kvs = [SimpleNamespace(key=b"a", value=b"1"), SimpleNamespace(key=b"items", value=b"7")]
+    assert Template(tmp_path / "template", print).render(lambda *_: kvs) == text.encode()
+
+
 @pytest.mark.parametrize("ending", ["\n", "\r\n"])
 def test_line_endings_stay_and_a_byte_order_mark_is_dropped(tmp_path, ending):
     (tmp_path / "template").write_bytes(f"\ufeffa{ending}{{{{ 1 }}}}{ending}".encode())
@@ -116,6 +145,69 @@ def test_a_command_that_is_due_runs_at_the_next_start_and_then_no_more(render):
     assert [render("new", *command)[0] for _ in range(2)] == [0, 0]
     assert Path("runs").read_text() == "new"
     assert {path.name for path in Path().iterdir()} == {"file", "template", "mended", "runs"}
+
+
+@pytest.mark.parametrize(("template", "flags"), [("{{ key('x') }}", []), ("newer", ["--check=false {}"])])
+def test_a_command_that_is_due_runs_although_the_next_file_fails(render, template, flags):
+    assert render("new", "--", "false")[::2] == (1, "new")
+    for _ in range(2):
+        assert render(template, *flags, "--", "sh", "-c", "cat file >>runs")[::2] == (1, "new")
+    assert Path("runs").read_text() == "new"
+
+
+def test_a_command_runs_once_although_its_mark_cannot_be_removed(tmp_path):
+    (tmp_path / "file").write_text("new")
+    (tmp_path / ".file.due").mkdir()  # permissions do not stop root
+    said = []
+    target = Target(tmp_path / "file", "", ["sh", "-c", f"echo >>{tmp_path}/runs"], 60, said.append)
+    for _ in range(2):
+        trio.run(target.update, b"new")
+    assert (tmp_path / "runs").read_text() == "\n"
+    assert ["cannot remove" in line for line in said] == [True]
+
+
+@pytest.mark.parametrize("interval_s", [0, 20])
+@pytest.mark.parametrize("obstacle", ["no connection", Unavailable("away"), CommandError("no key")], ids=str)
+def test_a_command_that_is_due_is_tried_again_without_a_rendering(tmp_path, monkeypatch, obstacle, interval_s):
+    runs, said = [], []
+
+    @asynccontextmanager
+    async def connection():
+        await trio.sleep(1000 if obstacle == "no connection" else 0)
+        yield None
+
+    async def render(reads, template):
+        reads.found[b"a", False] = []
+        raise obstacle
+
+    async def changed(*_):
+        await trio.sleep_forever()
+
+    async def run(*_):
+        runs.append(trio.current_time())
+        if len(runs) < 3:
+            raise CommandError("the command has failed")
+
+    async def main():
+        template, target = (
+            Template(tmp_path / "file", print),
+            Target(tmp_path / "file", "", ["reload"], 60, said.append),
+        )
+        with trio.move_on_after(100):
+            await renderer.keep_rendering(connection(), template, target, interval_s, print)
+
+    monkeypatch.setattr(renderer.Reads, "render", render)
+    monkeypatch.setattr(renderer.Reads, "changed", changed)
+    monkeypatch.setattr(Target, "_run", run)
+    for name in ("file", ".file.due"):
+        (tmp_path / name).touch()
+    trio.run(main, clock=MockClock(autojump_threshold=0))
+    pause_s = max(interval_s, renderer.RETRY_S)
+    assert len(runs) == 3
+    assert runs[0] <= renderer.PAUSE_S
+    assert all(pause_s <= later - earlier <= pause_s + 1 for earlier, later in pairwise(runs))
+    assert said == ["Warning: the command has failed", "the command has succeeded"]
+    assert not (tmp_path / ".file.due").exists()
 
 
 if sys.platform == "linux":
@@ -152,7 +244,7 @@ async def test_reloads_keep_their_least_interval_and_the_last_change_is_not_lost
     template, target = Template(tmp_path / "template", print), Target(tmp_path / "file", "", ["reload"], 60, print)
     async with coord_cluster.client() as client, trio.open_nursery() as nursery:
         await client.put("a", b"first")
-        nursery.start_soon(renderer.keep_rendering, client, template, target, 10, print)
+        nursery.start_soon(renderer.keep_rendering, nullcontext(client), template, target, 10, print)
         for value in (*range(15), "last"):
             await trio.sleep(1)
             await client.put("a", str(value).encode())
@@ -222,7 +314,7 @@ def test_a_failed_template_and_a_failed_command_are_tried_again(client, coord_en
 
     async def main():
         async with coord.connect(coord_endpoints, timeout=60) as other, trio.open_nursery() as nursery:
-            nursery.start_soon(renderer.keep_rendering, other, template, target, 0, said.send_nowait)
+            nursery.start_soon(renderer.keep_rendering, nullcontext(other), template, target, 0, said.send_nowait)
             assert "does not exist" in await lines.receive()
             client.put("late", b"new")
             assert "the command has failed" in await lines.receive()

@@ -45,11 +45,10 @@ def _render(line: Parsed, settings: Settings) -> None:
     connection = connected(settings, waits=not line.on("once"))
 
     async def work() -> None:
-        async with connection as client:
-            if line.on("once"):
-                await render_once(client, template, target)
-            else:
-                await keep_rendering(client, template, target, interval_s, report)
+        if line.on("once"):
+            await render_once(connection, template, target)
+        else:
+            await keep_rendering(connection, template, target, interval_s, report)
 
     if not run_until_signal(work, None if line.on("once") else template.reload) and line.on("once"):
         raise interrupted_waiting()

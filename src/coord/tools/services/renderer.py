@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from typing import Final
 
 import trio
@@ -70,37 +72,76 @@ class Reads:
         return self.found[key, is_prefix]
 
 
-async def render_once(client: Client, template: Template, target: Target) -> None:
+async def render_once(connection: AbstractAsyncContextManager[Client], template: Template, target: Target) -> None:
     """Bring the file up to date. Raises `CommandError`, and the errors of the cluster."""
-    await target.update(await Reads(client).render(template))
+    try:
+        async with connection as client:
+            await target.update(await Reads(client).render(template))
+    except Exception:
+        await target.retry(RETRY_S)
+        raise
 
 
 async def keep_rendering(
-    client: Client, template: Template, target: Target, interval_s: float, report: Callable[[str], None]
+    connection: AbstractAsyncContextManager[Client],
+    template: Template,
+    target: Target,
+    interval_s: float,
+    report: Callable[[str], None],
 ) -> None:
     """Keep the file up to date until cancelled. Raises only at the start, for what no change of a key can mend.
 
     After the file has changed or the command has run, neither happens again for `interval_s`.
+    A command that is due waits neither for the cluster nor for the next file.
     """
+    retry = partial(target.retry, max(RETRY_S, interval_s))
     cluster, file = Status(report, REACHABLE), Status(report, "the file is up to date again")
     has_begun = False
-    while True:
-        reads, reloaded, retry_s = Reads(client), template.reloaded, math.inf
-        try:
-            await target.update(await reads.render(template))
-            file.set("")
-        except CoordError as error:
-            if not (has_begun or is_outage(error) or isinstance(error, Compacted)):
-                raise
-            cluster.set(str(error))
-            await trio.sleep(PAUSE_S)
-            continue
-        except CommandError as error:
-            if not (has_begun or reads.found):
-                raise
-            file.set(error.text)
-            retry_s = RETRY_S
-        has_begun = True
-        with trio.move_on_after(retry_s):
-            await reads.changed(reloaded, cluster)
-        await trio.sleep_until(max(trio.current_time() + SETTLE_S, target.changed_at + interval_s))
+    async with _connected(connection, retry) as client:
+        while True:
+            await trio.sleep_until(target.changed_at + interval_s)
+            reads, reloaded, retry_s = Reads(client), template.reloaded, math.inf
+            try:
+                await target.update(await reads.render(template))
+                file.set("")
+            except CoordError as error:
+                await retry()
+                if not (has_begun or is_outage(error) or isinstance(error, Compacted)):
+                    raise
+                cluster.set(str(error))
+                await trio.sleep(PAUSE_S)
+                continue
+            except CommandError as error:
+                await retry()
+                if not (has_begun or reads.found):
+                    raise
+                file.set(error.text)
+                retry_s = RETRY_S
+            has_begun = True
+            with trio.move_on_after(retry_s):
+                await reads.changed(reloaded, cluster)
+            await trio.sleep(SETTLE_S)
+
+
+@asynccontextmanager
+async def _connected(
+    connection: AbstractAsyncContextManager[Client], meanwhile: Callable[[], Awaitable[None]]
+) -> AsyncIterator[Client]:
+    """Enter the connection, and call `meanwhile` again and again while that takes."""
+    is_connected, has_ended = trio.Event(), trio.Event()
+
+    async def repeat() -> None:
+        while not is_connected.is_set():
+            with trio.move_on_after(PAUSE_S) as pause:
+                await is_connected.wait()
+            if pause.cancelled_caught:
+                await meanwhile()
+        has_ended.set()
+
+    # The client has a nursery too, so this one cannot end before it.
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(repeat)
+        async with connection as client:
+            is_connected.set()
+            await has_ended.wait()
+            yield client

@@ -22,6 +22,7 @@ from coord.atomic_file import write_atomically
 from coord.tools.errors import CommandError
 from coord.tools.guardian.launcher import CommandExit
 from coord.tools.guardian.process import kill
+from coord.tools.services.status import Status
 
 FILE_VARIABLE: Final = "COORD_RENDER_FILE"
 _ACL: Final = "system.posix_acl_access"
@@ -40,6 +41,12 @@ class Target:
     _report: Callable[[str], None]
     changed_at: float = field(default=-math.inf, init=False)
     """When the file was last replaced, or the command last ended."""
+    _is_due: bool = field(init=False)
+    _retries: Status = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._is_due = bool(self._command) and self._due.exists() and self._path.exists()
+        self._retries = Status(self._report, "the command has succeeded")
 
     @property
     def _due(self) -> Path:
@@ -53,11 +60,18 @@ class Target:
                 await self._replace(content)
                 self.changed_at = trio.current_time()
                 self._report(f"wrote {self._path}")
-            if self._command and self._due.exists():
-                await self._run_command()
-                self._due.unlink(missing_ok=True)
         except OSError as error:
             raise CommandError(f"cannot write {self._path}: {error.strerror}") from error
+        if self._is_due:
+            await self._run_command()
+
+    async def retry(self, pause_s: float) -> None:
+        """Run a command that is due for the file on disk, unless it has run within `pause_s`. A failure is reported."""
+        if self._is_due and trio.current_time() >= self.changed_at + pause_s:
+            try:
+                await self._run_command()
+            except CommandError as error:
+                self._retries.set(error.text)
 
     async def _run_command(self) -> None:
         try:
@@ -66,6 +80,12 @@ class Target:
                 await self._run(self._command, self._path, f"{self._path} is written, but the command")
         finally:
             self.changed_at = trio.current_time()
+        self._is_due = False
+        self._retries.set("")
+        try:
+            self._due.unlink(missing_ok=True)
+        except OSError as error:
+            self._report(f"Warning: cannot remove {self._due}, so a new start runs the command: {error.strerror}")
 
     async def _replace(self, content: bytes) -> None:
         # A pattern such as conf.d/* matches no hidden file. Some checks go by the extension.
@@ -78,6 +98,7 @@ class Target:
             if self._command and not self._due.exists():
                 write_atomically(self._due, "", 0o644)
             part.replace(self._path)
+            self._is_due = bool(self._command)
         finally:
             part.unlink(missing_ok=True)
 

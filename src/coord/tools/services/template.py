@@ -15,6 +15,7 @@ import jinja2
 import trio
 from attrs import asdict, field, frozen
 from jinja2 import StrictUndefined, TemplateSyntaxError, nodes
+from jinja2.runtime import Context
 from jinja2.sandbox import SandboxedEnvironment
 from jinja2.visitor import NodeTransformer
 
@@ -34,6 +35,7 @@ OUTPUT_BYTES_MAX: Final = 64 * MIB
 _PLAIN_ADDRESS: Final = re.compile(r"[\w.:/\[\]@%+=?~-]+")
 """A line break is not the only danger: `;`, `}`, `#` and quotes also end a statement in some formats."""
 _REQUIRED: Final = object()
+_DEFINED_TESTS: Final = ("defined", "undefined")
 
 
 @frozen(order=True)
@@ -56,26 +58,48 @@ class _MissingKey(StrictUndefined):
     """True once `default` or `is defined` has seen it."""
 
 
+class _TextOrMethod(str):
+    """The value of a key that is named like a method of its dictionary."""
+
+    _method: Any
+
+
+class _UndefinedOrMethod(StrictUndefined):
+    """A missing key that is named like a method of its dictionary."""
+
+    _method: Any
+
+
 class _Sandbox(SandboxedEnvironment):
-    """Takes `a.items` and `a["items"]` as a dictionary's key, and only `a.items()` as its method."""
+    """Takes `a["items"]` as a dictionary's key. It is the method only where it is called, perhaps by another name."""
 
     def getitem(self, obj: Any, argument: Any) -> Any:
-        if isinstance(obj, dict) and isinstance(argument, str) and argument not in obj:
-            return self.undefined(obj=obj, name=argument)
-        return super().getitem(obj, argument)
+        if not (isinstance(obj, dict) and isinstance(argument, str) and hasattr(obj, argument)):
+            return super().getitem(obj, argument)
+        if not isinstance(obj.get(argument, ""), str):
+            return obj[argument]
+        both = _TextOrMethod(obj[argument]) if argument in obj else _UndefinedOrMethod(obj=obj, name=argument)
+        both._method = self.getattr(obj, argument)
+        return both
+
+    def call(self, context: Context, called: Any, /, *arguments: Any, **named: Any) -> Any:
+        if isinstance(called, _TextOrMethod | _UndefinedOrMethod):
+            called = called._method
+        return super().call(context, called, *arguments, **named)
 
 
 class _AttributesAsItems(NodeTransformer):
-    """Turns `a.b` into `a["b"]`, unless it is called."""
+    """Turns `a.b` into `a["b"]`, except in `a.b()` and `a.b is defined`. Templates find a dictionary by the latter."""
 
     def get_visitor(self, node: nodes.Node) -> Any:
-        return self._call if isinstance(node, nodes.Call) else self._other
+        is_method = isinstance(node, nodes.Call) or (isinstance(node, nodes.Test) and node.name in _DEFINED_TESTS)
+        return self._method if is_method else self._other
 
-    def _call(self, node: nodes.Call) -> nodes.Node:
-        called = node.node
+    def _method(self, node: nodes.Call | nodes.Test) -> nodes.Node:
+        subject = node.node
         self.generic_visit(node)
-        if isinstance(called, nodes.Getattr):
-            node.node = called
+        if isinstance(subject, nodes.Getattr):
+            node.node = subject
         return node
 
     def _other(self, node: nodes.Node) -> nodes.Node:
@@ -147,7 +171,7 @@ def _load(path: Path) -> jinja2.Template:
     )
     sandbox.policies["json.dumps_kwargs"] = {"sort_keys": True, "default": _for_json}
     sandbox.filters.update({name: _expecting(sandbox.filters[name]) for name in ("default", "d")})
-    sandbox.tests.update({name: _expecting(sandbox.tests[name]) for name in ("defined", "undefined")})
+    sandbox.tests.update({name: _expecting(sandbox.tests[name]) for name in _DEFINED_TESTS})
     try:
         tree = _AttributesAsItems().visit(sandbox.parse(source.decode("utf-8-sig")))
         return sandbox.from_string(tree.set_environment(sandbox))
@@ -158,10 +182,12 @@ def _load(path: Path) -> jinja2.Template:
 
 
 def _expecting(function: Any) -> Any:
-    def expect(value: object, *arguments: object, **named: object) -> object:
-        if isinstance(value, _MissingKey):
-            value._is_expected = True
-        return function(value, *arguments, **named)
+    def expect(*arguments: object, **named: object) -> object:
+        # The default may be a missing key too. It fails if it is used.
+        for value in (*arguments, *named.values()):
+            if isinstance(value, _MissingKey):
+                value._is_expected = True
+        return function(*arguments, **named)
 
     return expect
 
