@@ -202,6 +202,14 @@ def test_haproxy_reaches_an_instance_by_its_host_name_and_drops_it_at_its_end(sc
     wait(lambda: status_of(scene.ports["8080"]) == 503)
 
 
+def test_haproxy_has_all_instances_of_one_host_if_their_addresses_do_not_fit(scene):
+    for port in range(1, 13):
+        scene.register("web", f"127.0.0.1:{port}")
+    scene.start_dns("--max-udp-size=540")
+    scene.start_haproxy()
+    wait(lambda: len(scene.servers()) == 12)
+
+
 @pytest.mark.parametrize(("flags", "count"), [([], 100), (["--max-udp-size=1232"], 30)], ids=["whole", "cut"])
 def test_haproxy_keeps_the_same_servers_while_nothing_changes(scene, flags, count):
     addresses = {f"127.0.1.{number + 1}:80" for number in range(100)}

@@ -34,7 +34,7 @@ OWN_IP = bytes([127, 0, 0, 5])
 
 
 def zone_of(ttl_s=0, udp_bytes_max=8192):
-    async def lookup(name):
+    async def lookup(name, is_leaf):
         if name.lower() not in SERVICES:
             return rcode.NXDOMAIN
         places = list(filter(None, map(place_of, SERVICES[name.lower()])))
@@ -296,11 +296,34 @@ async def test_host_names_are_resolved_in_the_background(coord_cluster):
 
 
 @pytest.mark.coord_cluster(size=1)
+async def test_hosts_whose_name_server_is_silent_delay_no_other_host(coord_cluster):
+    class Threaded(Resolver):
+        async def getaddrinfo(self, host, *_):
+            async with trio.to_thread.current_default_thread_limiter():
+                await trio.sleep(30 if host.startswith(b"silent") else 0)
+                return await super().getaddrinfo(host)
+
+    silent = {f"silent{number}": socket.EAI_AGAIN for number in range(1, 61)}
+    trio.socket.set_custom_hostname_resolver(Threaded(silent, db="10.0.0.1"))
+    async with coord_cluster.client() as client, serving(client) as answer:
+        for lease, host in enumerate(silent, 1):
+            await register(client, "abc"[lease % 3], host, lease)
+        assert [await answer(name) for name in "abc"] == ["SERVFAIL"] * 3
+        await trio.sleep(70)
+        for lease, name in enumerate("ad", 100):
+            await register(client, name, "db", lease)
+            await trio.sleep(1)
+            assert await answer(name) == ["10.0.0.1"]
+
+
+@pytest.mark.coord_cluster(size=1)
 async def test_a_name_exists_while_a_service_lies_below_it(coord_cluster):
     async with coord_cluster.client() as client, serving(client, prefix=b"a.b/") as answer:
         await register(client, "a.b/api.v2.eu")
         for name, code in {"v2.eu": "NOERROR", "EU": "NOERROR", "v2": "NXDOMAIN", "u": "NXDOMAIN"}.items():
             assert await answer(name) == code
+        # Nothing lies below these names, and HAProxy keeps its servers after an empty answer.
+        assert [await answer(name, "SRV") for name in ("_eu._tcp", "_http._tcp.eu")] == ["NXDOMAIN"] * 2
         await register(client, "a.b/api.v2", lease=8)
         assert (await answer("api.v2"), await answer("v2")) == (["10.0.0.1"], "NOERROR")
         for lease in (7, 8):

@@ -20,7 +20,7 @@ from coord.client.recipes.discovery.state import ServiceView
 from coord.client.recipes.outages import is_outage
 from coord.errors import CoordError, PermissionDenied
 from coord.tools.services.dns_records import Place, Records, place_of, service_records
-from coord.tools.services.hosts import Hosts
+from coord.tools.services.hosts import LOOKUPS_MAX, Hosts
 from coord.tools.services.parents import Parents
 from coord.tools.services.status import REACHABLE, UNREACHABLE, Status
 from coord.types import KeyValue
@@ -36,13 +36,20 @@ SLOW_S: Final = 0.4
 class _Entry:
     """What is known of one service."""
 
-    def __init__(self, view: ServiceView, nursery: trio.Nursery, ttl_s: int, report: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        view: ServiceView,
+        nursery: trio.Nursery,
+        ttl_s: int,
+        report: Callable[[str], None],
+        retries: trio.CapacityLimiter,
+    ) -> None:
         self.view = view
         self.failure: Rcode | None = Rcode.SERVFAIL
         """Why it has no records."""
         self.settled = trio.Event()
         self.scope = trio.CancelScope()
-        self.hosts = Hosts(nursery, self._on_change, report)
+        self.hosts = Hosts(nursery, self._on_change, report, retries)
         self._nursery = nursery
         self._ttl_s = ttl_s
         self._places: list[Place] = []
@@ -91,14 +98,15 @@ class Catalog:
         self._entries: dict[bytes, _Entry] = {}
         """The least recently used comes first."""
         self._waiters = 0
+        self._retries = trio.CapacityLimiter(LOOKUPS_MAX)
         self._parents = Parents(client, nursery, prefix)
 
-    async def lookup(self, name: bytes) -> Records | Rcode:
-        """Return a service's records, or why there are none."""
+    async def lookup(self, name: bytes, is_leaf: bool) -> Records | Rcode:
+        """Return a service's records, or why there are none. No service can lie below a leaf, such as `_v2._tcp`."""
         found = await self._records(name.lower())
         if found is Rcode.NXDOMAIN and name != name.lower():
             found = await self._records(name)
-        if found is Rcode.NXDOMAIN or found is Rcode.REFUSED:
+        if not is_leaf and (found is Rcode.NXDOMAIN or found is Rcode.REFUSED):
             self._parents.refresh()
             await self._wait(self._parents.listed, self._parents.asked_at + SLOW_S)
             # A resolver asks for v2 before api.v2, and may take a denial for all names below (RFC 8020, RFC 9156).
@@ -132,7 +140,7 @@ class Catalog:
 
     def _add(self, name: bytes) -> _Entry:
         view = ServiceView(self._prefix + name, Random(), trio.current_time)
-        entry = _Entry(view, self._nursery, self._ttl_s, self._report)
+        entry = _Entry(view, self._nursery, self._ttl_s, self._report, self._retries)
         if len(self._entries) >= SERVICES_MAX:
             # Queries for made-up names must not evict the answers that an outage needs.
             empty = (key for key, one in self._entries.items() if one.failure is not None)

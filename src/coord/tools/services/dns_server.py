@@ -43,11 +43,11 @@ async def serve(
     # The first queries should not fail only because they came before the connection.
     is_connected, ready_by = trio.Event(), trio.current_time() + FIRST_READ_S
 
-    async def lookup(name: bytes) -> Records | Rcode:
+    async def lookup(name: bytes, is_leaf: bool) -> Records | Rcode:
         if not is_connected.is_set():
             with trio.move_on_at(ready_by):
                 await is_connected.wait()
-        return Rcode.SERVFAIL if catalog is None else await catalog.lookup(name)
+        return Rcode.SERVFAIL if catalog is None else await catalog.lookup(name, is_leaf)
 
     zone = Zone(lookup, ttl_s, udp_bytes_max)
     family, place = (socket.AF_INET6, f"[{host}]:{port}") if ":" in host else (socket.AF_INET, f"{host}:{port}")

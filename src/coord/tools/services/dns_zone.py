@@ -15,8 +15,8 @@ from dns.rdatatype import RdataType
 
 from coord.tools.services.dns_records import Records, address_records, record
 
-Lookup = Callable[[bytes], Awaitable[Records | Rcode]]
-"""Returns the records of a service, or why there are none."""
+Lookup = Callable[[bytes, bool], Awaitable[Records | Rcode]]
+"""Returns the records of a service, or why there are none. The flag says that no other can lie below the name."""
 
 _ZONE: Final = name.from_text("coord.")
 _NS: Final = name.from_text("ns.coord.").to_digestable()
@@ -75,7 +75,8 @@ class Zone:
             case [packed, b"addr"] if re.fullmatch(rb"[0-9a-f]{8}|[0-9a-f]{32}", packed):
                 return Records(address_records([bytes.fromhex(packed.decode())], self._ttl_s))
             case [*_, b"service"]:
-                return await self._lookup(_service_of(labels[:-1]))
+                service = _service_of(labels[:-1])
+                return await self._lookup(service, service != b".".join(labels[:-1]))
         return Rcode.NXDOMAIN
 
     def _soa(self) -> bytes:

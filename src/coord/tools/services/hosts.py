@@ -16,7 +16,7 @@ REFRESH_S: Final = 30.0
 """The system's resolver does not tell the TTL."""
 RETRY_S: Final = 5.0
 LOOKUPS_MAX: Final = 16
-"""Each takes a thread. The limit is for one service, so that its silent name server leaves threads for others."""
+"""Each takes one of trio's 40 threads. The limit is for each service, and for all names whose last lookup failed."""
 _NO_SUCH_HOST: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 
@@ -27,6 +27,8 @@ class Hosts:
     _nursery: trio.Nursery
     _on_change: Callable[[], None]
     _report: Callable[[str], None]
+    _retries: trio.CapacityLimiter
+    """All services share it. A silent name server holds a thread for many seconds, and would soon have all."""
     addresses: dict[str, list[bytes]] = field(factory=dict, init=False)
     """Packed. A name is missing until the resolver has answered."""
     _scopes: dict[str, trio.CancelScope] = field(factory=dict, init=False)
@@ -49,10 +51,10 @@ class Hosts:
     async def _keep(self, name: str, scope: trio.CancelScope) -> None:
         status = Status(self._report, f"the host {name} is resolved again")
         with scope:
+            ips: list[bytes] | None = []
             while True:
-                ips: list[bytes] | None
                 try:
-                    async with self._limiter:
+                    async with self._retries if ips is None else self._limiter:
                         found = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
                     ips = sorted({ip.packed for *_, place in found if (ip := ip_of(str(place[0])))})
                     status.set("")
