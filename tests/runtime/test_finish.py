@@ -18,6 +18,12 @@ async def swallows(loop, scope):
         await loop.sleep_forever()
 
 
+async def swallows_around_a_timeout(loop, scope):
+    with suppress(loop.cancelled), loop.within(60):
+        scope.cancel()
+        await loop.sleep(60)
+
+
 async def ends_before_its_next_wait(loop, scope):
     await loop.sleep(0)
     scope.cancel()
@@ -41,7 +47,9 @@ async def has_finished(loop, work):
     return False
 
 
-@pytest.mark.parametrize("work", [swallows, ends_before_its_next_wait, has_a_timeout, is_shielded])
+@pytest.mark.parametrize(
+    "work", [swallows, swallows_around_a_timeout, ends_before_its_next_wait, has_a_timeout, is_shielded]
+)
 def test_only_a_swallowed_cancellation_is_raised_again(work):
     async def on_asyncio():
         results.append(await has_finished(ASYNCIO, work))
@@ -49,7 +57,7 @@ def test_only_a_swallowed_cancellation_is_raised_again(work):
     results = [trio.run(has_finished, TRIO, work)]
     with suppress(asyncio.CancelledError):
         asyncio.run(on_asyncio())
-    assert results == [work is not swallows] * 2
+    assert results == [work not in (swallows, swallows_around_a_timeout)] * 2
 
 
 def test_a_child_task_that_swallows_the_cancellation_counts():

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable
-from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
 from trio.lowlevel import Abort
@@ -32,27 +32,19 @@ def _has_ended(task: trio.lowlevel.Task) -> bool:
     return task.parent_nursery is not None and task not in task.parent_nursery.child_tasks
 
 
-def _cancel_status() -> Any:
-    return getattr(trio.lowlevel.current_task(), "_cancel_status", None)
-
-
 async def _finish(work: Awaitable[object]) -> None:
-    """Each `trio.sleep` ends by a `Cancelled` too, and Trio has no public way to tell whose one is.
-
-    A release without these private names costs only the check, because Trio forbids swallowing a cancellation anyway.
-    """
-    callers, was_reached = _cancel_status(), False
+    """Each `trio.sleep` ends by a `Cancelled` too. It is the caller's if a shield around the work would end it."""
+    was_reached = False
 
     def note(outcome: object) -> None:
         nonlocal was_reached
         if isinstance(getattr(outcome, "error", None), trio.Cancelled):
-            status = _cancel_status()
-            with suppress(AttributeError):
-                while status is not callers and status.parent_cancellation_is_visible_to_us:
-                    status = status.parent
-                was_reached |= status is callers and status.effectively_cancelled
+            around.shield = True
+            was_reached |= trio.current_effective_deadline() != -math.inf
+            around.shield = False
 
-    await reporting_resumes(work, note)
+    with trio.CancelScope() as around:
+        await reporting_resumes(work, note)
     if was_reached:
         await trio.lowlevel.checkpoint_if_cancelled()
 
