@@ -71,6 +71,15 @@ def test_an_uneven_line_has_a_period_for_each_firing():
     assert [schedule.length_s(noon + days * 86400) for days in (-2, 0, 1, 5)] == [86400, 86400, 86400, 2 * 86400]
 
 
+@pytest.mark.parametrize(
+    ("days", "weekdays"),
+    [("Sat-Sun", {5, 6}), ("5-0,tue", {1, 4, 5, 6}), ("sun-sun", {6}), ("0-0", {6}), ("0-01", {6, 0})],
+)
+def test_a_range_of_days_may_end_on_sunday(days, weekdays):
+    schedule = schedule_of(None, f"0 3 * * {days}")
+    assert {time.localtime(schedule.next_start(at)).tm_wday for at in HALF_HOURS_OF_2026[:400:48]} == weekdays
+
+
 def test_only_lengths_that_divide_an_hour_or_a_day_match_cron():
     lengths = ["7s", "1m", "7m", "15m", "40m", "1h", "90m", "5h", "6h", "1d", "2d", "1w", "30d"]
     assert [one for one in lengths if not schedule_of(one, None).can_match_cron] == ["7m", "40m", "5h", "2d", "30d"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -16,6 +17,8 @@ _HOUR_S: Final = 3600
 _DAY_S: Final = 24 * _HOUR_S
 _FIRST_MONDAY_S: Final = 4 * _DAY_S
 _EXPRESSION_CHARACTERS_MAX: Final = 1000
+_UNTIL_SUNDAY: Final = re.compile(r"\b([1-6]|mon|tue|wed|thu|fri|sat)-(?:sun|0)\b(?=\S*$)", re.IGNORECASE)
+"""In the last field. cronie takes `sat-sun`, and the library needs 7 for that Sunday."""
 _NICKNAMES: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -110,8 +113,9 @@ class Cron:
     def _firings(self, unix_s: int, *, reverse: bool) -> Iterator[float]:
         from cronsim import CronSim, CronSimError  # few programs need it, and all commands load this module
 
+        expression = _UNTIL_SUNDAY.sub(r"\1-7", self.expression)
         try:
-            for one in CronSim(self.expression, datetime.fromtimestamp(unix_s, _LocalZone()), reverse=reverse):
+            for one in CronSim(expression, datetime.fromtimestamp(unix_s, _LocalZone()), reverse=reverse):
                 yield one.timestamp()
         except CronSimError as error:
             why = str(error).lower()
