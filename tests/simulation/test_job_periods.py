@@ -37,12 +37,12 @@ async def run_periods(dates, session, count, ahead_s=0):
         assert await dates.once(session, ahead_s)
 
 
-async def come_late(dates, session, late_s):
+async def come_late(dates, session, late_s, every=60):
     """Call for an earlier period with a right clock, as a caller does that has waited so long."""
     offsets = iter([-late_s])
     clock = SimpleNamespace(time=lambda: dates.clock(next(offsets, 0))())
     dates.monkeypatch.setattr("coord.client.recipes.session.aio.time", clock)
-    return await session.once("job", fail, every=60)
+    return await session.once("job", fail, every=every)
 
 
 @with_dates
@@ -63,9 +63,57 @@ async def test_a_late_caller_is_refused_once_its_period_is_forgotten(client, ses
 @with_dates
 async def test_a_period_that_an_older_release_has_forgotten_is_refused(client, session, dates):
     await run_periods(dates, session, 5)
-    await client.delete("job/once/forgotten/periods")
+    await strip_to_what_0_4_stores(client)
     with pytest.raises(RunFailed):
         await come_late(dates, session, 4 * 60)
+
+
+async def strip_to_what_0_4_stores(client):
+    await client.delete("job/once/forgotten/periods")
+    for mark in (await client.range_response("job/once/period/", prefix=True)).kvs:
+        await client.put(mark.key, records.encode(records.decode([mark])))
+
+
+@with_dates
+async def test_a_single_node_refuses_a_host_that_is_behind_all_marks_of_an_older_release(client, session, dates):
+    await run_periods(dates, session, 2)
+    assert await dates.once(session, -600)
+    await run_periods(dates, session, 3)
+    await strip_to_what_0_4_stores(client)
+    with pytest.raises(RunFailed, match="180 s behind"):
+        await dates.once(session, -180)
+
+
+@with_dates
+async def test_a_job_that_changes_to_a_longer_period_runs(client, session, dates):
+    await run_periods(dates, session, 8)
+    assert [await session.once("job", succeed, cron="@hourly") for _ in range(2)] == [True, False]
+    await run_periods(dates, session, 8)
+    await strip_to_what_0_4_stores(client)
+    assert [await session.once("job", succeed, every="1d") for _ in range(2)] == [True, False]
+    assert await client.get("job/once/forgotten/periods") is None
+
+
+@with_dates
+async def test_short_periods_push_out_no_long_one_that_lasts(client, session, dates):
+    await run_periods(dates, session, 8)
+    assert await session.once("job", succeed, every="1h")
+    await run_periods(dates, session, 8)
+    assert not await session.once("job", fail, every="1h")
+    dates.passed_s += 3600
+    await run_periods(dates, session, 3)
+    assert len(await keys(client, "job/once/period/")) == 3
+    with pytest.raises(RunFailed, match="has forgotten"):
+        await come_late(dates, session, 3600, every="1h")
+
+
+@with_dates
+async def test_a_long_period_of_an_older_release_counts_from_its_run(client, session, dates):
+    await run_periods(dates, session, 8)
+    assert await session.once("job", succeed, every="1h")
+    await strip_to_what_0_4_stores(client)
+    await run_periods(dates, session, 1)
+    assert not await session.once("job", fail, every="1h")
 
 
 @with_dates

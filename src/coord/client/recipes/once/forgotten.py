@@ -23,7 +23,10 @@ _DIGESTS_MAX: Final = 256
 """In each of 4096 keys. A run rewrites one key, so each stays small."""
 
 Span = tuple[int, int]
-"""The starts of the first and the last forgotten period, in Unix seconds."""
+"""The ends of the first and the last forgotten period, in Unix seconds.
+
+By their starts, a day that still lasts would be older than the minutes that another schedule has forgotten.
+"""
 
 
 def spans_in(found: Sequence[KeyValue]) -> list[Span]:
@@ -40,20 +43,20 @@ def encode(spans: Sequence[Span]) -> bytes:
     return json.dumps(spans, separators=(",", ":")).encode()
 
 
-def with_periods(spans: Sequence[Span], starts: Iterable[int]) -> list[Span]:
+def with_periods(spans: Sequence[Span], ends: Iterable[int]) -> list[Span]:
     """Return spans that cover some more periods. The first begins at 0, because 0.4 has kept nothing of its drops."""
     joined = list(spans)
-    for start in starts:
-        joined = sorted([*joined, (start if joined else 0, start)])
+    for end in ends:
+        joined = sorted([*joined, (end if joined else 0, end)])
         if len(joined) > _SPANS_MAX:
             _, at = min((joined[at + 1][0] - joined[at][1], at) for at in range(len(joined) - 1))
             joined[at : at + 2] = [(joined[at][0], max(joined[at][1], joined[at + 1][1]))]
     return joined
 
 
-def has_period(spans: Sequence[Span], start: int, now_s: float) -> bool:
+def has_period(spans: Sequence[Span], end: int, now_s: float) -> bool:
     """Return whether a period may be forgotten. A span that has yet to begin says nothing about earlier periods."""
-    return any(first <= max(start, now_s) and start <= last for first, last in spans)
+    return any(first <= max(end, now_s) and end <= last for first, last in spans)
 
 
 def key_of_id(run_id: bytes) -> bytes:

@@ -11,6 +11,7 @@ from attrs import asdict, evolve, fields, frozen
 
 from coord.client import op, requests
 from coord.client.recipes.lock.steps import is_contender
+from coord.client.recipes.once.periods import Schedule
 from coord.client.recipes.runner.steps import Steps, call
 from coord.client.recipes.work.steps import checked_name, ranges_of
 from coord.client.txn import Key
@@ -23,6 +24,7 @@ RUNNING: Final = "running"
 SUCCEEDED: Final = "succeeded"
 FAILED: Final = "failed"
 LOST: Final = "lost"
+_PERIOD_END: Final = "period_end_s"
 
 
 @frozen
@@ -77,9 +79,17 @@ def prefix_of(name: Key) -> bytes:
     return checked_name(name, "the name of a job").encode() + b"/once/"
 
 
-def encode(runs: Sequence[RunRecord]) -> bytes:
-    """Return the value that holds some records."""
-    return json.dumps([asdict(run) for run in runs], separators=(",", ":")).encode()
+def encode(runs: Sequence[RunRecord], period_end_s: int | None = None) -> bytes:
+    """Return the value that holds some records. The mark of a period also says when that ends."""
+    end = {} if period_end_s is None else {_PERIOD_END: period_end_s}
+    return json.dumps([asdict(run) | end for run in runs], separators=(",", ":")).encode()
+
+
+def period_end_of(mark: KeyValue, schedule: Schedule) -> int:
+    """Return when a mark's period ends. 0.4 does not store that, so `schedule` stands in. Raises `ValueError`."""
+    (run,) = decode([mark])
+    stored = json.loads(mark.value)[0].get(_PERIOD_END)
+    return stored if type(stored) is int else int(schedule.next_start(run.began_ms / 1000))
 
 
 def decode(found: Sequence[KeyValue]) -> list[RunRecord]:

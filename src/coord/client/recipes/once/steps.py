@@ -196,7 +196,7 @@ class Caller(Work):
         if job.schedule is None:
             writes = [] if mark_revision else (yield from self._forget_id(tries_once))
         else:
-            writes = yield from self._forget_periods(bool(mark_revision), skew, tries_once)
+            writes = yield from self._forget_periods(job.schedule, bool(mark_revision), skew, tries_once)
         (runs,) = yield from self._read([op.get(job.prefix + records.RUNS)], tries_once)
         earlier = [records.ended(run) for run in records.decode(runs.kvs)]
         if not earlier:
@@ -219,27 +219,33 @@ class Caller(Work):
         yield from self._call(requests.txn([is_first], writes, [], fence=self.guard), tries_once)
         self._began_at = self.lease_deadline.clock()
 
-    def _forget_periods(self, has_mark: bool, skew: Skew, tries_once: bool) -> Steps[list[Operation]]:
+    def _forget_periods(
+        self, schedule: Schedule, has_mark: bool, skew: Skew, tries_once: bool
+    ) -> Steps[list[Operation]]:
         """Return the writes that drop old marks. Raises `RunFailed` if its own period is as old."""
         job, key = self.job, self.job.prefix + forgotten.PERIODS
-        all_marks = op.get(job.marks, prefix=True, keys_only=True, limit=2 * (PERIODS_KEPT + EARLY_PERIODS_KEPT))
+        all_marks = op.get(job.marks, prefix=True, limit=2 * (PERIODS_KEPT + EARLY_PERIODS_KEPT))
         marks, stored = yield from self._read([all_marks, op.get(key)], tries_once)
-        starts = {job.mark: start_of(job.id)}
+        starts, ends = {job.mark: start_of(job.id)}, {job.mark: _end_of(job.id, schedule)}
         for kv in marks.kvs:
-            with suppress(ValueError, OverflowError):
-                starts[kv.key] = start_of(kv.key.removeprefix(job.marks).decode())
+            with suppress(ValueError, OverflowError, OSError):
+                period = kv.key.removeprefix(job.marks).decode()
+                starts[kv.key], ends[kv.key] = start_of(period), records.period_end_of(kv, schedule)
         # If one member alone disagrees with this clock, the earlier time counts: it forgets less.
         now_s = job.unix_time() - skew.ahead_s + skew.behind_s * skew.is_certain
-        past = sorted((mark for mark in starts if starts[mark] <= now_s), key=starts.__getitem__)
-        old = past[:-PERIODS_KEPT]
-        spans = forgotten.with_periods(forgotten.spans_in(stored.kvs), (starts[mark] for mark in old[:_DROPS_MAX]))
-        if not has_mark and (job.mark in old or forgotten.has_period(spans, starts[job.mark], now_s)):
+        by_end = sorted(ends, key=ends.__getitem__)
+        begun = [mark for mark in by_end if starts[mark] <= now_s]
+        old = [mark for mark in begun[:-PERIODS_KEPT] if ends[mark] <= now_s]
+        spans = forgotten.with_periods(forgotten.spans_in(stored.kvs), (ends[mark] for mark in old[:_DROPS_MAX]))
+        # 0.4 has stored no spans, and to a clock that is behind none of its marks looks old.
+        is_old = job.mark in old or (skew.behind_s and job.mark in by_end[:-PERIODS_KEPT][:1])
+        if not has_mark and (is_old or forgotten.has_period(spans, ends[job.mark], now_s)):
             why = f"this clock is {skew.behind_s:.0f} s behind the cluster's, so correct it"
             if not skew.behind_s:
                 why = f"it has forgotten such old periods. If a wrong date caused that, delete {key.decode()}"
             raise RunFailed(f"{self.name} may have run for {job.id} already: {why}")
         writes = [op.put(key, forgotten.encode(spans))] if old else []
-        early = sorted(starts.keys() - {*past, job.mark})
+        early = sorted(starts.keys() - {*begun, job.mark})
         if starts[job.mark] > now_s and len(early) >= EARLY_PERIODS_KEPT:
             if job.at_most_once:
                 raise self._too_early(skew)
@@ -276,7 +282,12 @@ class Caller(Work):
 
     def _puts(self) -> list[Operation]:
         job, runs = self.job, self._runs
-        return [op.put(job.mark, records.encode(runs[:1])), op.put(job.prefix + records.RUNS, records.encode(runs))]
+        mark = records.encode(runs[:1], _end_of(job.id, job.schedule) if job.schedule else None)
+        return [op.put(job.mark, mark), op.put(job.prefix + records.RUNS, records.encode(runs))]
+
+
+def _end_of(period: str, schedule: Schedule) -> int:
+    return int(schedule.next_start(start_of(period)))
 
 
 def class_name(error: BaseException) -> str:
