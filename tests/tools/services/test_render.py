@@ -210,6 +210,39 @@ def test_a_command_that_is_due_is_tried_again_without_a_rendering(tmp_path, monk
     assert not (tmp_path / ".file.due").exists()
 
 
+def test_a_rendering_waits_for_a_running_command_and_then_for_a_change(tmp_path, monkeypatch):
+    renderings = []
+
+    @asynccontextmanager
+    async def connection():
+        await trio.sleep(1)
+        yield None
+
+    async def render(reads, template):
+        renderings.append(trio.current_time())
+        if len(renderings) == 2:
+            raise CommandError("this would end a new start")
+        return b""
+
+    async def take_10_s(*_):
+        await trio.sleep(10)
+
+    async def main():
+        template, target = Template(tmp_path / "file", print), Target(tmp_path / "file", "", ["reload"], 60, print)
+        with trio.move_on_after(30):
+            await renderer.keep_rendering(connection(), template, target, 0, print)
+
+    monkeypatch.setattr(renderer.Reads, "render", render)
+    monkeypatch.setattr(renderer.Reads, "changed", take_10_s)
+    monkeypatch.setattr(Target, "_run", take_10_s)
+    for name in ("file", ".file.due"):
+        (tmp_path / name).touch()
+    trio.run(main, clock=MockClock(autojump_threshold=0))
+    assert renderings[0] == renderer.PAUSE_S + 10
+    pauses = [later - earlier - renderer.SETTLE_S for earlier, later in pairwise(renderings)]
+    assert pauses == pytest.approx([10, renderer.RETRY_S])
+
+
 if sys.platform == "linux":
     # The owner may write, user 33 may read, and the group may not.
     ENTRIES = (1, 6, -1), (2, 4, 33), (4, 0, -1), (16, 4, -1), (32, 0, -1)
