@@ -11,8 +11,9 @@ from attrs import evolve
 
 from coord import QueueCounts, create_revision, op
 from coord.client.driver import Driver
+from coord.client.recipes.queue.layout import due_time_s
 from coord.codec import encode
-from coord.errors import FenceLost, InvalidArgument, LockLost, OutcomeUnknown
+from coord.errors import FenceLost, InvalidArgument, LockLost, OutcomeUnknown, no_space, too_many_ops
 from coord.protocol.ops import Op
 from simulators.nodes.scenarios import play
 from tests.simulation.test_jobs import on_a_node
@@ -219,6 +220,8 @@ def test_a_wrong_date_holds_no_item_back(wrong_by_s):
             node.leases.wall_clock = lambda: right() + wrong_by_s
             node.env = evolve(node.env, wall_clock=node.leases.wall_clock)
             await wrong.queue("q").put(b"a", delay=5)
+            (key,) = [kv.key async for kv in client.range("q/ffff", prefix=True) if kv.value == b"a"]
+            assert due_time_s(key[2:]) == pytest.approx(right() + wrong_by_s + 5, abs=0.1), "by the leader's clock"
             node.env, node.leases.wall_clock = evolve(node.env, wall_clock=right), right
             assert await done(client.queue("q"), session, wait=6) == (b"a", 1)
             assert (await client.queue("q").counts()).delayed == 1
@@ -331,6 +334,20 @@ async def test_a_take_without_an_answer_takes_one_item(client, session, monkeypa
 
     monkeypatch.setattr(Driver, "call", lose_answer)
     assert [await done(queue, session, wait=1) for _ in range(2)] == [(b"a", 1), (b"b", 1)]
+
+
+@on_a_node
+async def test_a_take_that_is_refused_is_tried_again(client, session, monkeypatch):
+    queue, call, refusals = await filled(client, b"a", b"b"), Driver.call, [no_space(), too_many_ops()]
+    queue._state.candidates = 2
+
+    async def refuse(driver, is_write, *rest, **options):
+        if is_write and refusals:
+            raise refusals.pop(0)
+        return await call(driver, is_write, *rest, **options)
+
+    monkeypatch.setattr(Driver, "call", refuse)
+    assert (await done(queue, session, wait=2), refusals) == ((b"a", 1), [])
 
 
 # -- large items
@@ -494,3 +511,19 @@ def test_a_worker_of_0_4_may_take_a_delayed_item(monkeypatch, succeeds):
         assert await keys(client) == []
 
     scenario(monkeypatch)
+
+
+@on_a_node
+async def test_get_removes_the_records_that_0_4_has_left_and_then_waits_in_silence(client, monkeypatch):
+    queue = client.queue("q")
+    for _ in range(20):
+        await queue.put(b"taken", delay=1)
+    await client.delete("q/ffff", prefix=True)
+    await queue.put(b"a", delay=1)
+    with trio.fail_after(2):
+        assert await queue.get() == b"a"
+    traffic = Traffic(monkeypatch)
+    with trio.move_on_after(1):
+        await queue.get()
+    assert traffic.answer_bytes < 500
+    assert await keys(client) == []
