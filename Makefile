@@ -97,7 +97,7 @@ bench-self: $(VENV)/.dev ## measure throughput, latency, memory and stalls of co
 bench-failover: $(VENV)/.dev ## kill and pause the leader of three nodes 30 times under load, and restart all in turn (ten minutes)
 	$(BIN)/python bench/failover.py --kills 30 --pauses 30 --rolling 3 $(ARGS)
 
-bench-recipes: $(VENV)/.dev ## measure locks, crowds of waiters, leases that expire together, many sessions (some minutes)
+bench-recipes: $(VENV)/.dev ## measure locks, crowds of waiters, leases that expire together, many sessions, long queues (15 minutes)
 	$(BIN)/python bench/recipes.py
 
 bench-curves: $(VENV)/.dev ## measure coord over clients, keys, members, sizes and log length, and draw it; ARGS="keys log" (seven minutes)

@@ -1,12 +1,13 @@
 """Measures locks and sessions on three nodes: hand-offs a second, many waiters, and leases that expire together.
 
-    python bench/recipes.py                    every figure, some minutes
+    python bench/recipes.py                    every figure, a quarter of an hour
     python bench/recipes.py lock               lock and unlock, without competition, and beside two puts
     python bench/recipes.py handoff            20 contenders pass one lock on
     python bench/recipes.py waiters            1 000 waiters on one lock; how many requests each hand-off causes
     python bench/recipes.py expiry             10 000 leases end at one moment; the effect on others
     python bench/recipes.py sessions           10 000 sessions kept alive; the leader's share of a CPU
     python bench/recipes.py partitions         1 000 names on 20 workers; how soon they settle after a join
+    python bench/recipes.py queue              an item's cost beside 100 and a million others of each kind
 
 Open sessions are checked every 50 ms. A renewal counts as missed if a session has less time left than when its next
 renewal was due. With `--check`, the exit status is 1 if a limit is exceeded.
@@ -17,12 +18,14 @@ from __future__ import annotations
 import argparse
 import json
 import multiprocessing
+import random
 import statistics
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
+from itertools import islice
 from multiprocessing.connection import Connection
 
 import trio
@@ -32,6 +35,8 @@ import coord
 from cluster import Cluster, running
 from coord.client.recipes.lease.deadline import margin_s
 from coord.client.recipes.lease.keepalive import RENEWALS
+from coord.client.recipes.queue import layout
+from coord.client.txn import Operation
 from coordload import lock_alone, pass_on
 from cycles import Cycles, key
 from load import cpu_s
@@ -43,6 +48,10 @@ PUT_EVERY_S = 0.01
 TIMEOUT_S = 60.0
 TIMEOUT_MARGIN_S = 20.0
 """After a TTL and this time, all leases must have expired."""
+SHORT_QUEUE = 100
+ITEMS_IN_TURN = 25
+ITEM = bytes(100)
+BACKLOGS = ("waiting", "waiting from 0.4", "delayed", "due", "failed")
 
 
 @define(eq=False)
@@ -391,6 +400,70 @@ def measure_partitions(options: argparse.Namespace) -> list[Figure]:
         return trio.run(join_workers, cluster, options)
 
 
+def backlog_item(prefix: bytes, kind: str, number: int) -> list[Operation]:
+    """Return the keys that a put, or the last failure, leaves. To make a million by the recipe would take an hour."""
+    item_id = layout.timed_id(10**15 + number)
+    if kind == "waiting from 0.4":
+        item_id = b"%016x" % random.getrandbits(64)
+    if kind.startswith("waiting"):
+        return [coord.op.put(prefix + item_id, ITEM)]
+    if kind == "failed":
+        record = layout.Record(item_id.decode(), attempts=5, error="KeyError")
+        return layout.put_with_record(prefix + layout.SET_ASIDE, item_id, ITEM, record)
+    due_s = time.time() // 3_600 * 3_600 + (86_400 if kind == "delayed" else -86_400)
+    record = layout.Record(item_id.decode(), delay_s=86_400.0)
+    return layout.put_with_record(prefix, layout.delayed_id(due_s, number), ITEM, record)
+
+
+async def fill_queue(client: coord.Client, name: str, kind: str, size: int) -> None:
+    numbers = iter(range(size))
+
+    async def some() -> None:
+        while batch := list(islice(numbers, 50)):
+            await client.txn(then=[put for one in batch for put in backlog_item(f"{name}/".encode(), kind, one)])
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(20):
+            nursery.start_soon(some)
+
+
+async def pass_items(cluster: Cluster, kind: str, options: argparse.Namespace) -> list[Figure]:
+    """Put and claim items in a short and a long queue. Short turns give both the same machine."""
+    node, sizes = cluster.nodes[0], {"short": SHORT_QUEUE, "long": options.backlog}
+    costs_s, items = dict.fromkeys(sizes, 0.0), options.turns * ITEMS_IN_TURN
+    async with coord.connect(cluster.endpoints, timeout=TIMEOUT_S) as client:
+        for name, size in sizes.items():
+            await fill_queue(client, name, kind, size)
+        await trio.sleep(3)  # the node flushes them
+        async with client.session(ttl=600) as session:
+            before = await trio.to_thread.run_sync(cluster.metrics)
+            for name in [*sizes] * options.turns:
+                queue, began_s = client.queue(name), cpu_s(node.pid) + time.process_time()
+                for _ in range(ITEMS_IN_TURN):
+                    await queue.put(ITEM, delay=0.001 if kind == "due" else 0)
+                    async with queue.claim(session):
+                        pass
+                costs_s[name] += cpu_s(node.pid) + time.process_time() - began_s
+            counted = await trio.to_thread.run_sync(cluster.metrics) - before
+    entries = counted["coord_disk_wal_entries_total"] / items / len(sizes)
+    return [
+        *(
+            Figure(f"queue, {sizes[one]} {kind}: CPU time of an item", costs_s[one] / items * 1e3, "ms")
+            for one in sizes
+        ),
+        Figure(f"queue, {kind}: the long one by the short one", costs_s["long"] / costs_s["short"], "", 2),
+        Figure(f"queue, {kind}: log entries of put, claim and end", round(entries, 1), "", 3),
+    ]
+
+
+def measure_queue(options: argparse.Namespace) -> list[Figure]:
+    figures: list[Figure] = []
+    for kind in options.kinds or BACKLOGS:
+        with running(1) as cluster:
+            figures += trio.run(pass_items, cluster, kind, options)
+    return figures
+
+
 FIGURES = {
     "lock": measure_lock,
     "handoff": measure_handoff,
@@ -398,6 +471,7 @@ FIGURES = {
     "expiry": measure_expiry,
     "sessions": measure_sessions,
     "partitions": measure_partitions,
+    "queue": measure_queue,
 }
 
 
@@ -409,6 +483,9 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--waiters", type=int, default=1_000)
     parser.add_argument("--names", type=int, default=1_000)
     parser.add_argument("--workers", type=int, default=20)
+    parser.add_argument("--backlog", type=int, default=1_000_000)
+    parser.add_argument("--kind", dest="kinds", action="append", choices=BACKLOGS, help="of backlog; all by default")
+    parser.add_argument("--turns", type=int, default=20, help=f"of {ITEMS_IN_TURN} items in each queue")
     parser.add_argument("--leases", type=int, default=10_000)
     parser.add_argument("--sessions", type=int, default=10_000, help="beside expiry, a tenth of them")
     parser.add_argument("--ttl", type=int, default=10, help="of leases and sessions, in seconds")

@@ -7,8 +7,8 @@ from typing import Final
 from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 
-def _mutant(name: str, finds: str, module: str, old: str, new: str) -> Mutant:
-    return Mutant(name, "recipes", (Patch(f"coord.client.recipes.{module}", old, new),), 12, 1, finds)
+def _mutant(name: str, finds: str, module: str, old: str, new: str, rule: str = "recipes", setting: str = "") -> Mutant:
+    return Mutant(name, rule, (Patch(f"coord.client.recipes.{module}", old, new),), 12, 1, finds, setting)
 
 
 MUTANTS: Final = (
@@ -60,12 +60,59 @@ MUTANTS: Final = (
         "[: share.counts[self.lease_deadline.lease]]",
         "",
     ),
+    _mutant(
+        "take a missing mark for a period without a run",
+        "after its recorded success",
+        "once.steps",
+        "if not has_mark and (",
+        "if False and (",
+        "S50",
+    ),
+    _mutant(
+        "time a delay by the host's own clock",
+        "before its delay was over",
+        "queue.state",
+        ".now_ms / 1000",
+        ".now_ms and self.unix_time()",
+        "S50",
+    ),
+    _mutant(
+        "take a copy without a lease for an owner",
+        "the shares are",
+        "partitions.steps",
+        "for kv in owners if kv.lease}",
+        "for kv in owners}",
+        "S51",
+        "copy of owners",
+    ),
+    Mutant(
+        "name an owner's key after the write, not the item",
+        "S51",
+        (Patch("coord.client.recipes.queue.head", "self.record.first_id.encode()", "b'%x' % self.kv.mod_revision"),),
+        12,
+        1,
+        "owns item",
+        "revert, import, with queues and jobs",
+    ),
+    Mutant(
+        "refuse the claims of a full store",
+        "S16",
+        (Patch("coord.mvcc.admission", "if op == _TXN:\n        return guard", "if False:\n        return guard"),),
+        12,
+        1,
+        "is left",
+        "full store",
+    ),
 )
 
 
-def hunt(seed: int) -> SeedResult:
-    """Run one seed."""
+def hunt(seed: int, setting: str = "") -> SeedResult:
+    """Run one seed, with the operator's features that `setting` names."""
     from simulators.programs.job_sim import run
+    from simulators.programs.recipe_sim import Plan
 
-    report = run(seed)
+    plan = Plan.of(seed)
+    if setting:
+        plan.programs, plan.seconds, plan.faults = 3, 10.0, ("move",)
+    report = run(seed, plan=plan, features=tuple(setting.split(", ")))
     return SeedResult(report.lines, "\n".join(report.found))

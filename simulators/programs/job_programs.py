@@ -6,6 +6,7 @@ import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from typing import Final
 
 import trio
@@ -18,11 +19,26 @@ from simulators.programs.beliefs import Belief, Observer, Owned
 from simulators.programs.recipe_programs import EFFECT, QUEUE, TTL_S
 
 NAMES: Final = tuple(f"shard-{number}" for number in range(7))
+NEW_NAME: Final = "shard-7"
+"""Only some programs list it, as in a deploy."""
 ATTEMPTS: Final = 2
 PERIOD_S: Final = 4.0
 REPORT: Final = "report"
 PAYMENT: Final = "payment"
 """The job that runs at most once."""
+TICK: Final = "tick"
+"""The job with a period of one second."""
+DELAYS_S: Final = (0.0, 0.0, 0.0, 3.0)
+
+
+_DATES: Final[tuple[Callable[[float], float], ...]] = (float, float, lambda now: now / 3, lambda now: now + 10_000)
+"""What a host's clock shows: the right time, one that falls behind, or one that is far ahead."""
+_date: ContextVar[Callable[[float], float]] = ContextVar("date", default=float)
+
+
+def unix_time() -> float:
+    """Return the virtual time as the calling program's host has it."""
+    return _date.get()(trio.current_time())
 
 
 class WorkFailed(Exception):
@@ -33,6 +49,10 @@ class WorkFailed(Exception):
 class JobObserver(Observer):
     """Also knows what work has begun, and what has ended."""
 
+    may_rewind: bool = False
+    """Reverts and imports change queues and jobs, so that work may be repeated or lost."""
+    due_at: dict[str, float] = field(factory=dict)
+    """For each item, the earliest time at which its delay may be over."""
     began: Counter[str] = field(factory=Counter)
     stopped: Counter[str] = field(factory=Counter)
     """How often the work on each item was cancelled. That may have used no attempt."""
@@ -60,6 +80,10 @@ class JobObserver(Observer):
         """Check work that begins."""
         self.began[work] += 1
         self.happened["repeats"] += self.began[work] > 1
+        if trio.current_time() < self.due_at.get(work, 0):
+            self.report_violation(f"{work} began before its delay was over")
+        if self.may_rewind:
+            return
         if work in self.recorded:
             self.report_violation(f"{work} is repeated after its recorded success")
         if self.began[work] > times_max:
@@ -83,6 +107,7 @@ class JobProgram:
 
     async def main(self) -> None:
         """Use all three recipes under one session after the other, until the end."""
+        _date.set(self.randomness.choice(_DATES))
         while not self.observer.is_over:
             with suppress(CoordError):
                 async with (
@@ -90,7 +115,7 @@ class JobProgram:
                     client.session(ttl=TTL_S) as session,
                     trio.open_nursery() as nursery,
                 ):
-                    for step in (self._once, self._put, self._claim, self._claim, self._share):
+                    for step in (self._once, self._tick, self._put, self._claim, self._claim, self._share):
                         nursery.start_soon(self._repeat, step, client, session)
                     while not (session.is_lost or self.observer.is_over):  # noqa: ASYNC110
                         await trio.sleep(0.5)
@@ -129,15 +154,31 @@ class JobProgram:
             self.observer.happened["runs spared"] += not has_run
             self.observer.succeed(f"{name} {period}")
 
+    async def _tick(self, _: coord.Client, session: coord.Session) -> None:
+        async def work(run: coord.Run) -> None:
+            with self.observer.owning(run, TICK, "job", self.run, session):
+                await self._work(f"{TICK} {run.id}", 1000)
+                ran.append(f"{TICK} {run.id}")
+
+        ran: list[str] = []
+        try:
+            if await session.once(TICK, work, every=1):
+                self.observer.succeed(*ran)
+        except RunFailed:
+            self.observer.happened["periods refused"] += 1
+
     async def _put(self, client: coord.Client, _: coord.Session) -> None:
         if not self.observer.is_calm:
             item = b"item %d" % len(self.observer.put)
             self.observer.put[item] = False
-            await client.queue(QUEUE).put(item)
+            delay_s = self.randomness.choice(DELAYS_S)
+            self.observer.due_at[item.decode()] = trio.current_time() + delay_s
+            await client.queue(QUEUE).put(item, delay=delay_s)
             self.observer.put[item] = True
 
     async def _claim(self, client: coord.Client, session: coord.Session) -> None:
-        async with client.queue(QUEUE).claim(session, attempts=ATTEMPTS) as item:
+        delay_s = self.randomness.choice(DELAYS_S)
+        async with client.queue(QUEUE).claim(session, attempts=ATTEMPTS, retry_delays=[delay_s]) as item:
             work = item.value.decode()
             with self.observer.owning(item, work, "item", self.run, session):
                 try:
@@ -158,4 +199,4 @@ class JobProgram:
                         await trio.sleep(0.25)
                     raise
 
-        await session.partitions("pool", NAMES, work)
+        await session.partitions("pool", [*NAMES, *self.randomness.choice(((), (), (NEW_NAME,)))], work)

@@ -3,12 +3,15 @@
     python -m simulators.programs.job_sim --seed 7 --trace
     python -m simulators.programs.job_sim --seeds 0:100
 
+Some hosts have a wrong date. Seeds also draw reverts, imports, copied owners and a full store (`job_operator`).
+
 A run fails in these cases:
 
 - two programs own one job, item or partition, or fences do not rise
 - a recorded success is repeated, or work counts as done that nobody finished
-- an item is lost, or has too many attempts
+- an item is lost, has too many attempts, or begins before its delay is over (S50)
 - after the faults, the queue is not emptied, jobs do not run, or the partitions are not even
+- the same, with new sessions in a full store (S16), or beside copies of earlier owners (S51)
 """
 
 from __future__ import annotations
@@ -17,18 +20,22 @@ import random
 import sys
 from collections import Counter
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Final
+from unittest.mock import patch
 
 import trio
 
 from coord.client.client import Client
+from coord.errors import CoordError
 from coord.testing.checks.history import History
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
 from simulators.nodes.clients import World
 from simulators.nodes.convergence import converge
 from simulators.nodes.faults import Nemesis
-from simulators.programs.job_programs import NAMES, JobObserver, JobProgram
+from simulators.programs.job_operator import FEATURES, FORCED, FULL_STORE, Operator
+from simulators.programs.job_programs import NAMES, NEW_NAME, TICK, JobObserver, JobProgram, unix_time
 from simulators.programs.recipe_programs import QUEUE
 from simulators.programs.recipe_sim import (
     ALL_FAULTS,
@@ -42,6 +49,7 @@ from simulators.programs.recipe_sim import (
 from simulators.seeds import play
 
 SETTLES_WITHIN_S: Final = 40
+PERIODS_KEPT: Final = 2
 MUST_HAPPEN: Final = (
     "job owned",
     "item owned",
@@ -51,41 +59,92 @@ MUST_HAPPEN: Final = (
     "repeats refused",
     "items set aside",
     "sessions lost",
+    "periods refused",
+    "revert",
+    "import",
+    "copy of owners",
+    FULL_STORE,
 )
 
 
-def run(seed: int, show: Callable[[str], None] | None = None) -> Report:
+def run(
+    seed: int,
+    show: Callable[[str], None] | None = None,
+    plan: Plan | None = None,
+    features: tuple[str, ...] | None = None,
+) -> Report:
     """Run a seed and check it. Raises unexpected errors of nodes and clients."""
-    report = Report(Plan.of(seed))
-    trace = run_traced(seed, lambda trace: _play(report, trace), DURATION_S_MAX, show)
+    report, randomness = Report(plan or Plan.of(seed)), random.Random(f"features {seed}")
+    drawn = tuple(name for name in FEATURES if randomness.random() < 0.5) if features is None else features
+    clock = SimpleNamespace(time=unix_time)
+    with (
+        patch("coord.client.recipes.session.aio.time", clock),
+        patch("coord.client.recipes.queue.state.time", clock),
+        patch("coord.client.recipes.once.steps.PERIODS_KEPT", PERIODS_KEPT),
+    ):
+        trace = run_traced(seed, lambda trace: _play(report, trace, drawn), DURATION_S_MAX, show)
     report.digest, report.lines = trace.digest, trace.lines
     return report
 
 
-async def _play(report: Report, trace: Trace) -> None:
-    plan, observer = report.plan, JobObserver(trace)
+async def _play(report: Report, trace: Trace, features: tuple[str, ...]) -> None:
+    plan, observer = report.plan, JobObserver(trace, may_rewind=FORCED in features)
     randomness = random.Random(plan.seed)
     async with open_cluster(3, seed=plan.seed, trace=trace, **plan.options) as cluster, trio.open_nursery() as nursery:
+        async with cluster.client("operator") as client:
+            await client.set_cluster_version()
+        operator = Operator(cluster, observer, fork(randomness), features)
         ends_at = trio.current_time() + plan.seconds
         for index in range(plan.programs):
             nursery.start_soon(_supervise, cluster, observer, fork(randomness), f"p{index}")
         faults = {name: ALL_FAULTS[name] for name in plan.faults}
-        await Nemesis(cluster, fork(randomness), faults, ends_at).run(max(plan.tracks, 1))
-        await trio.sleep_until(ends_at)
+        async with trio.open_nursery() as operating:
+            operating.start_soon(operator.run)
+            await Nemesis(cluster, fork(randomness), faults, ends_at).run(max(plan.tracks, 1))
+            await trio.sleep_until(ends_at)
+            operating.cancel_scope.cancel()
         observer.is_calm = True
         report.found += await converge(cluster, World(cluster.processes, History(), fork(randomness), trace, ends_at))
-        runs_before = observer.happened["job owned"]
-        await cluster.advance(QUIET_S)
         async with cluster.client("checker") as client:
+            if FULL_STORE in features:
+                await _start_in_full_store(client, operator)
+            runs_before = observer.happened["job owned"]
+            await cluster.advance(QUIET_S)
             for _ in range(SETTLES_WITHIN_S):
                 if not (unsettled := await _unsettled(client, observer, runs_before)):
                     break
                 await cluster.advance(1.0)
             report.found += unsettled
             await check_effects(report, client)
+            await _check_bound(report, client)
         observer.over.set()
     report.found += observer.violations
     report.happened = observer.happened
+
+
+async def _start_in_full_store(client: Client, operator: Operator) -> None:
+    """Leave a backlog in a store that stays full, and start all programs anew."""
+    cluster, observer = operator.cluster, operator.observer
+    for name in list(observer.running):
+        await cluster.kill(name)
+    for number in range(3):
+        await client.queue(QUEUE).put(item := b"last item %d" % number)
+        observer.put[item] = True
+    operator.fill(has_allowance=True)
+    observer.happened[FULL_STORE] += 1
+
+
+async def _check_bound(report: Report, client: Client) -> None:
+    """S50: hosts with a wrong date have not made the job forget the present."""
+
+    async def work(_: object) -> None:
+        await trio.sleep(0.1)
+
+    try:
+        async with client.session() as session:
+            await session.once(TICK, work, every=1)
+    except CoordError as error:
+        report.found.append(f"the present period is refused: {error}")
 
 
 async def _supervise(cluster: Cluster, observer: JobObserver, randomness: random.Random, name: str) -> None:
@@ -103,10 +162,11 @@ async def _unsettled(client: Client, observer: JobObserver, runs_before: int) ->
     observer.happened["items set aside"] = len(aside)
     found = [f"{kv.key!r} is left" for kv in kvs if kv.value not in aside and b"/waiting/" not in kv.key]
     kept = {kv.value for kv in kvs} | {work.encode() for work in observer.finished}
-    found += [f"{item!r} is lost" for item, is_put in observer.put.items() if is_put and item not in kept]
-    owners = Counter(observer.working[name][0] for name in NAMES if name in observer.working)
+    if not observer.may_rewind:
+        found += [f"{item!r} is lost" for item, is_put in observer.put.items() if is_put and item not in kept]
+    owners = Counter(observer.working[name][0] for name in (*NAMES, NEW_NAME) if name in observer.working)
     shares = [owners[run] for run in observer.running.values()]
-    if sum(shares) != len(NAMES) or max(shares) - min(shares) > 1:
+    if sum(shares) != owners.total() or not observer.working.keys() >= {*NAMES} or max(shares) - min(shares) > 1:
         found.append(f"the shares are {shares}")
     return found + ["no job runs"] * (observer.happened["job owned"] == runs_before)
 

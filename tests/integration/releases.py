@@ -47,9 +47,9 @@ class Release:
             self._finish(process)
 
     @contextmanager
-    def living(self, endpoints: str) -> Iterator[None]:
-        """Run that program on a cluster during the block. At the end it must have missed nothing."""
-        with self._program("live", endpoints) as process:
+    def living(self, endpoints: str, program: Path = _PROGRAM) -> Iterator[None]:
+        """Run a program on a cluster during the block. At the end it must have missed nothing."""
+        with self._program("live", endpoints, program) as process:
             try:
                 assert process.stdout is not None
                 first_line = process.stdout.readline()
@@ -59,8 +59,8 @@ class Release:
             finally:
                 process.kill()
 
-    def _program(self, mode: str, endpoints: str) -> subprocess.Popen[str]:
-        command = [*self.wrapper, sys.executable, str(_PROGRAM), mode, endpoints, self.name]
+    def _program(self, mode: str, endpoints: str, program: Path = _PROGRAM) -> subprocess.Popen[str]:
+        command = [*self.wrapper, sys.executable, str(program), mode, endpoints, self.name]
         return subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
         )

@@ -79,6 +79,20 @@ def test_the_writes_of_workers_are_taken_from_version_4_but_not_from_clients_of_
     assert in_full_store(TAKEN[name], is_numbered=False).result == NO_SPACE
 
 
+def test_the_check_of_a_large_move_pauses_and_that_of_a_delete_reads_nothing(monkeypatch):
+    monkeypatch.setattr("coord.mvcc.slicing.SLICE_WORK", len(ITEM) >> 10)
+    rig = Rig()
+    for key in (b"a", b"b"):
+        rig.put(key, ITEM)
+    writer = rig.machine._writer
+    for key in (b"a", b"b"):
+        writer.delete(key)
+    assert list(writer.adds_more(0)) == []
+    for key in (b"c", b"d"):
+        writer.put(key, ITEM)
+    assert len(list(writer.adds_more(0))) == 4
+
+
 @pytest.mark.parametrize("name", REFUSED)
 def test_writes_that_add_data_are_refused(name):
     assert in_full_store(REFUSED[name]).result == NO_SPACE

@@ -1,0 +1,48 @@
+"""Programs of 0.4 and of today's release share a queue, jobs and partitions, as in a rolling deploy."""
+
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+import coord
+from bench.launcher import until
+
+from .releases import EARLIER, TODAY, unpack
+from .worker_program import SHARDS
+
+pytestmark = pytest.mark.slow
+PROGRAM = Path(__file__).with_name("worker_program.py")
+TIMEOUT_S = 60.0
+
+
+def test_each_piece_of_work_is_done_once_by_programs_of_two_releases(node, tmp_path):
+    earlier = unpack(EARLIER["0.4"], tmp_path / "earlier")
+    names = {earlier.name, TODAY.name}
+    node.start()
+
+    def values(prefix):
+        return {kv.key.decode().removeprefix(prefix): kv.value.decode() for kv in client.range(prefix, prefix=True)}
+
+    def notes(prefix):
+        """Return what was worked on, and by whom."""
+        return [key.split()[:2] for key in values(prefix)]
+
+    def have_mixed():
+        pairs = {(item.partition(":")[0], worker) for item, worker in notes("done/")}
+        callers = {caller for run, caller in notes("ran/") if run.isdigit()}
+        return len(pairs) == 4 and callers == names and Counter(values("owns/").values()) == dict.fromkeys(names, 3)
+
+    with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client, TODAY.living(node.endpoint, PROGRAM):
+        with earlier.living(node.endpoint, PROGRAM):
+            until(have_mixed, TIMEOUT_S, "that both releases have worked for each other")
+            client.put("stop", b"")
+            until(lambda: values("produced/").keys() == names, TIMEOUT_S, "the last items")
+            until(lambda: not any(values("orders/").values()), TIMEOUT_S, "an empty queue")
+        taken_over = dict.fromkeys(SHARDS, TODAY.name)
+        until(lambda: values("owns/") == taken_over, TIMEOUT_S, "that the new release has all partitions")
+        put = [f"{name}:{number}" for name, count in values("produced/").items() for number in range(int(count))]
+        assert sorted(item for item, _ in notes("done/")) == sorted(put)
+        attempts = {(key.split()[0].endswith("0"), attempt) for key, attempt in values("done/").items()}
+        assert attempts == {(False, "1"), (True, "2")}
+        assert set(Counter(run for run, _ in notes("ran/")).values()) == {1}
