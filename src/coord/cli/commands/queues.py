@@ -17,12 +17,14 @@ from coord.cli.output.rows import go_duration
 from coord.cli.stdio import show
 from coord.client.recipes import catalog
 from coord.client.recipes.queue.inspect import QueueCounts
+from coord.client.recipes.queue.layout import is_id
 from coord.client.recipes.runner.sync import Runner
 from coord.errors import PermissionDenied
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.quoting import quote
 
 _HEADER: Final = ("name", ">waiting", ">delayed", ">running", ">set aside", ">oldest")
+_WHERE_IDS_ARE: Final = "'coord queue set-aside' lists the ids"
 
 
 def _queues(line: Parsed, settings: Settings) -> None:
@@ -60,12 +62,13 @@ def _put_back(line: Parsed, settings: Settings) -> None:
     if not line.words or (len(line.words) > 1) == line.on("all"):
         raise bad_arguments("put-back takes a queue, and either ids or --all", "coord queue put-back mail --all")
     printer, name, ids = settings.printer("report"), os.fsencode(line.words[0]), set(line.words[1:])
+    if wrong := [one for one in sorted(ids) if not is_id(os.fsencode(one))]:
+        raise bad_arguments(f"the id of an item has 16 hexadecimal digits, not {wrong[0]!r:.40}", _WHERE_IDS_ARE)
     with settings.client(exactly_once=True) as client:
         count = client.queue(name).put_back(sorted(ids) or None)
     show(printer.report(Report("items", (), (), {"put_back": count}, [f"Items that were put back: {count}"])))
     if count < len(ids):
-        hint = "'coord queue set-aside' lists the ids"
-        raise CommandError(f"{len(ids) - count} of these items are not set aside in {quote(name)}", hint=hint)
+        raise CommandError(f"{len(ids) - count} of these items are not set aside in {quote(name)}", hint=_WHERE_IDS_ARE)
 
 
 queues = Command(
