@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import random
 import sys
-from collections import Counter
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Final
@@ -164,9 +163,11 @@ async def _unsettled(client: Client, observer: JobObserver, runs_before: int) ->
     kept = {kv.value for kv in kvs} | {work.encode() for work in observer.finished}
     if not observer.may_rewind:
         found += [f"{item!r} is lost" for item, is_put in observer.put.items() if is_put and item not in kept]
-    owners = Counter(observer.working[name][0] for name in (*NAMES, NEW_NAME) if name in observer.working)
-    shares = [owners[run] for run in observer.running.values()]
-    if sum(shares) != owners.total() or not observer.working.keys() >= {*NAMES} or max(shares) - min(shares) > 1:
+    # A program that was killed still counts as working, also on a name that nobody lists any more.
+    runs = list(observer.running.values())
+    owners = {name: run for name, (run, _) in observer.working.items() if name in (*NAMES, NEW_NAME) and run in runs}
+    shares = [list(owners.values()).count(run) for run in runs]
+    if not owners.keys() >= {*NAMES} or max(shares) - min(shares) > 1:
         found.append(f"the shares are {shares}")
     return found + ["no job runs"] * (observer.happened["job owned"] == runs_before)
 
