@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from coord.client.recipes.once import forgotten, records, steps
+from coord.client.recipes.once.clock_skew import skew_of
 from coord.errors import LockTimeout, RunFailed
 from simulators.nodes.scenarios import play
 from tests.simulation.test_jobs import Dates, fail, keys, on_a_node, succeed
@@ -257,3 +258,23 @@ async def test_a_clock_that_goes_wrong_during_the_wait_does_not_move_the_bound(c
 def test_cron_goes_with_no_other_schedule(every, run_id):
     with pytest.raises(ValueError, match="cron= alone"):
         steps.job_of("j", every, run_id, False, lambda: 0, "@daily")
+
+
+def test_a_span_that_has_not_begun_refuses_only_its_own_periods():
+    spans = [(0, 100), (500, 600)]
+    ends = (100, 101, 499, 500, 600, 601)
+    assert [end for end in ends if forgotten.has_period(spans, end, now_s=499)] == [100, 500, 600]
+    assert [end for end in ends if not forgotten.has_period(spans, end, now_s=500)] == [601]
+
+
+def test_a_period_inside_a_span_does_not_shorten_it():
+    spans = [(start, start + 50) for start in range(0, 800, 100)]
+    assert forgotten.with_periods(spans, [720]) == spans
+
+
+@pytest.mark.parametrize(("period_s", "limit_s"), [(1, 30), (3600, 1800)])
+def test_a_clock_is_wrong_by_half_a_period_or_30_s_from_the_median(period_s, limit_s):
+    members = [SimpleNamespace(name=name, release="0.5.0", role="follower") for name in "abc"]
+    warnings = [("b", "its clock is 9000 s ahead of the others")]
+    overview = SimpleNamespace(node="a", members=members, warnings=warnings)
+    assert [skew_of(one, 0, overview, period_s).ahead_s for one in (limit_s, limit_s + 1)] == [0, limit_s + 1]

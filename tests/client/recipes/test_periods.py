@@ -80,6 +80,12 @@ def test_a_range_of_days_may_end_on_sunday(days, weekdays):
     assert {time.localtime(schedule.next_start(at)).tm_wday for at in HALF_HOURS_OF_2026[:400:48]} == weekdays
 
 
+@pytest.mark.parametrize(("every", "cron"), [(None, None), ("1h", "@hourly")])
+def test_a_schedule_is_a_length_or_an_expression(every, cron):
+    with pytest.raises(ValueError, match="either every= or cron="):
+        schedule_of(every, cron)
+
+
 def test_only_lengths_that_divide_an_hour_or_a_day_match_cron():
     lengths = ["7s", "1m", "7m", "15m", "40m", "1h", "90m", "5h", "6h", "1d", "2d", "1w", "30d"]
     assert [one for one in lengths if not schedule_of(one, None).can_match_cron] == ["7m", "40m", "5h", "2d", "30d"]
