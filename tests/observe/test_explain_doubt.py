@@ -87,6 +87,24 @@ def test_a_vote_that_a_cut_held_up_moves_no_clock() -> None:
     assert "clock" not in story.text
 
 
+@pytest.mark.parametrize("skew_s", [40, -40])
+def test_two_links_set_a_clock_better_than_a_vote_that_was_held_up(skew_s: float) -> None:
+    story = Story()
+    story.lose_log("n2")
+    story.start(100 + skew_s, "n2", boot=1)
+    for event in ("peer.link.opened", "peer.link.accepted"):
+        story.say(101 + skew_s, "n2", event, "n1", boot=1)
+    story.lose_log("n1")
+    story.start(100, "n1", boot=1)
+    for event in ("peer.link.opened", "peer.link.accepted"):
+        story.say(101, "n1", event, "n2", boot=1)
+    story.say(110, "n1", "raft.election.started", pre=False, term=2)
+    story.say(110, "n1", "raft.election.won", term=2)
+    story.say(112 + skew_s, "n2", "raft.vote.granted", pre=False, term=2)
+    story.say(112 + skew_s, "n2", "raft.leader.found", leader="a", term=2)
+    assert " is 40.0 s " in story.text
+
+
 def test_the_links_of_a_successor_with_the_same_name_move_no_clock() -> None:
     story = Story()
     story.link(1, "n2", "n1")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, Sequence
-from itertools import combinations, product
+from itertools import accumulate, combinations, product
 from math import inf
 from operator import attrgetter, itemgetter
 from statistics import median_low
@@ -51,12 +51,13 @@ def _likeliest(found: list[tuple[float, Hashable, bool]]) -> tuple[bool, int, fl
     found.sort(key=itemgetter(0))
     differences = [difference for difference, _, _ in found]
     runs = [(bisect_left(differences, one - _SAME_S), bisect_right(differences, one + _SAME_S)) for one in differences]
-    first, end = max(runs, key=lambda run: (run[1] - run[0], -abs(differences[run[0]])))
+    # A cut holds up a vote and the news of its winner together. Two sure moments outweigh these two.
+    sure = [0, *accumulate(is_sure for _, _, is_sure in found)]
+    first, end = max(runs, key=lambda run: (run[1] - run[0], sure[run[1]] - sure[run[0]], -abs(differences[run[0]])))
     difference = differences[(first + end) // 2]
     agreeing = len({moment for _, moment, _ in found[first:end]})
     near = len({moment for one, moment, _ in found if abs(one) < _NEAR_S})
-    is_sure = any(is_sure for _, _, is_sure in found[first:end])
-    if not is_sure or agreeing < 2 or (abs(difference) >= _NEAR_S and agreeing <= near):
+    if sure[first] == sure[end] or agreeing < 2 or (abs(difference) >= _NEAR_S and agreeing <= near):
         return near > 1, near, 0.0
     return abs(difference) < _NEAR_S, end - first, difference
 
