@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import AsyncExitStack, suppress
 from itertools import pairwise
 
@@ -87,6 +88,19 @@ async def test_a_stop_uses_no_attempt_and_an_error_does(client, session):
         await fail(queue, session, error, retry_delays=[0])
     assert await done(queue, session, wait=0) == (b"a", 3)
     assert await keys(client) == []
+
+
+@on_a_node
+async def test_an_error_that_is_no_exception_uses_an_attempt(client, session):
+    class PanicError(BaseException):
+        """Extensions in Rust raise such an error, and so do gevent's timeouts."""
+
+    queue = await filled(client, b"a", b"b")
+    for error in (asyncio.CancelledError, GeneratorExit, PanicError):
+        with pytest.raises(error):
+            await fail(queue, session, error, attempts=1)
+    assert [one.error[-10:] for one in await queue.list_set_aside()] == ["PanicError"]
+    assert await done(queue, session) == (b"b", 1)
 
 
 @pytest.mark.parametrize("is_applied", [True, False])
@@ -235,9 +249,11 @@ async def test_bad_delays_and_ids_change_nothing(client, session):
     for delay in (-1, float("nan"), 31 * DAY_S, "5", None, True):
         with pytest.raises((ValueError, TypeError), match="a delay is"):
             await queue.put(b"", delay=delay)
-    for delays in ([], 5, [-1], "5"):
+    for delays in ([], 5, None, [-1], "5"):
         with pytest.raises((ValueError, TypeError), match="delay"):
             queue.claim(session, retry_delays=delays)
+    with pytest.raises(ValueError, match="the id of an item"):
+        await queue.put_back([7])
     for call in (queue.put_back("0" * 16), queue.put_back(["7"]), queue.list_set_aside(limit=0)):
         with pytest.raises((ValueError, TypeError)):
             await call
@@ -275,6 +291,28 @@ async def test_the_oldest_age_outlasts_a_compaction(client):
         await trio.sleep(5)
         await client.compact(await client.put("other", b""))
     assert (await queue.counts()).oldest_age_s == pytest.approx(15, abs=1)
+
+
+@on_a_node
+async def test_other_keys_below_its_name_are_neither_counted_nor_read(client, session, monkeypatch):
+    await client.txn(then=[op.put(f"q/{name}", b"") for name in ("config", "abc", "7" * 32)])
+    client.queue("q")._state.unix_time = trio.current_time
+    traffic, costs = Traffic(monkeypatch), []
+    for nested in ("bulk", "dead", "fr"):
+        await client.queue(f"q/{nested}").put(b"")
+    for first in (0, 40):
+        for nested in ("bulk", "dead", "fr"):
+            await client.txn(then=[op.put(f"q/{nested}/{first + number:016x}", b"") for number in range(40)])
+        queue = await filled(client, b"a")
+        for item_id in ("e" * 16, "1" * 16):
+            await put_as_0_4(client, item_id, item_id[:1].encode())
+        await trio.sleep(2)
+        counts = await queue.counts()
+        assert (counts.waiting, counts.oldest_age_s) == (3, pytest.approx(2, abs=1))
+        traffic.answer_bytes = 0
+        assert [(await done(queue, session))[0] for _ in range(3)] == [b"a", b"e", b"1"]
+        costs.append(traffic.answer_bytes)
+    assert costs[1] < 1.1 * costs[0]
 
 
 # -- costs
@@ -395,6 +433,9 @@ async def test_an_item_of_0_4_that_is_too_large_is_set_aside(client, session):
     await session.close()
     found = sorted((len(one.value), one.error[:15]) for one in await queue.list_set_aside())
     assert found == [(size - 500, "KeyError: 'xxxx"), (size, "it is too large")]
+    await client.put("q/set-aside/" + "f" * 16, b"behind")
+    assert await queue.put_back() == 2
+    assert [len(one.value) for one in await queue.list_set_aside()] == [size]
 
 
 def test_an_item_above_a_lowered_limit_blocks_no_other():

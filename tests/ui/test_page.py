@@ -401,6 +401,8 @@ def test_the_runs_of_a_job_are_shown(page: Page, client: coord.BlockingClient) -
 
 def test_the_items_of_a_queue_are_counted_and_not_reverted(page: Page, client: coord.BlockingClient) -> None:
     queue = client.queue("büro/mail")
+    for name in ("config", "cache/1", "abc"):
+        client.put(f"büro/mail/{name}", b"")
     with client.session(ttl=60) as session:
         for delay in (0, 0, 0, 0, 0, 600, 600):
             queue.put(b"", delay=delay)

@@ -8,7 +8,7 @@ import { history, oldestKeys } from "../page/methods.js";
 import { NONE, allowed, badge, card, loaded, state, table } from "../page/parts.js";
 import { linkToFolder } from "../page/route.js";
 
-const TICKS_PER_MS = 65.536, DELAY_MS_MAX = 30 * 86_400_000;
+const TICKS_PER_MS = 65.536, DELAY_MS_MAX = 30 * 86_400_000, FOREIGN_MAX = 16;
 
 /** Shows the queues whose names begin with `search`. */
 export function queuesCard(search) {
@@ -28,8 +28,9 @@ async function load(search) {
 async function countsOf(name) {
   const nowMs = Date.now(), due = delayedId(nowMs);
   const read = (start, end, limit = 1) => [keyOf(`${name}/${start}`), keyOf(`${name}/${end}`), limit];
-  const [fresh, retries, later, aside, held, owners] = await oldestKeys([
-    read("0", "ffff"), read("ffff", due), read(due, delayedId(nowMs + DELAY_MS_MAX + 1000)), read("set-aside/0", "set-aside/g"),
+  const fresh = await waitingOf(name, read);
+  const [retries, later, aside, held, owners] = await oldestKeys([
+    read("ffff", due), read(due, delayedId(nowMs + DELAY_MS_MAX + 1000)), read("set-aside/0", "set-aside/g"),
     read("held/item-", "held/item.", 0), read("held/owner-", "held/owner.", 0),
   ]);
   const fences = new Set(owners.pairs.filter((kv) => kv.lease).map((kv) => kv.createRevision));
@@ -40,6 +41,23 @@ async function countsOf(name) {
   ].filter(Boolean);
   return { name, waiting: fresh.count + retries.count + returned.length, delayed: later.count, running: held.count - returned.length,
     setAside: aside.count, oldestMs: timesMs.length ? nowMs - Math.min(...timesMs) : null };
+}
+
+/** Resolves to the count and the oldest of the waiting items. Keys of the queue "mail/bulk" lie among those of "mail". */
+async function waitingOf(name, read) {
+  const items = { count: 0, pairs: [] }, intervals = [["0", "ffff"]];
+  for (let cuts = 0; intervals.length; ) {
+    const [start, end] = intervals.pop(), [{ count, pairs }] = await oldestKeys([read(start, end)]);
+    const rest = count ? nameOf(pairs[0].key).slice(name.length + 1) : "";
+    if (count && !/^[0-9a-f]{16}$/.test(rest) && cuts++ < FOREIGN_MAX) {
+      const foreign = /^([0-9a-f]{0,15}[^0-9a-f]|.{17})/s.exec(rest)?.[0];
+      intervals.push(...[[start, foreign ?? rest], [foreign ? `${foreign}\xff` : `${rest}\0`, end]].filter(([low, high]) => low < high));
+    } else {
+      items.count += count;
+      items.pairs.push(...pairs);
+    }
+  }
+  return items;
 }
 
 function delayedId(timeMs) {

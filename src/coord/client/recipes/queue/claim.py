@@ -69,6 +69,8 @@ _OFFER_GROWTH_BYTES_MAX: Final = 4096
 """A full store takes no write that adds more."""
 _CLEAN_EXITS: Final = (None, 0, 130, 143)
 """Programs exit with the last two after SIGINT and SIGTERM."""
+_STOPS: Final = frozenset({"KeyboardInterrupt", "GeneratorExit", "Cancelled", "CancelledError", "GreenletExit"})
+"""By name, because a worker need not have loaded Trio, asyncio or gevent."""
 _NEWEST: Final[RangeOptions] = {"limit": 1, "sort_target": SortTarget.CREATE, "sort_order": SortOrder.DESCEND}
 
 
@@ -430,11 +432,18 @@ def _next_candidates(offered: int, found: int, position: int | None) -> int:
     return min(max(offered - 1, 2 * position + 1), _CANDIDATES_MAX) if offered == found else offered
 
 
+def _is_stop(error: BaseException) -> bool:
+    """A panic of an extension is no `Exception` either. If it used no attempt, its item would block the queue."""
+    if isinstance(error, SystemExit):
+        return error.code in _CLEAN_EXITS
+    return not isinstance(error, Exception) and any(kind.__name__ in _STOPS for kind in type(error).__mro__)
+
+
 def _failure_text(error: BaseException) -> str:
     """Return the last error of an item, or nothing if its work was only stopped."""
     if isinstance(error, BaseExceptionGroup):
         return next(filter(None, map(_failure_text, error.exceptions)), "")
-    if not (isinstance(error, Exception) or (isinstance(error, SystemExit) and error.code not in _CLEAN_EXITS)):
+    if _is_stop(error):
         return ""
     text = "".join(format_exception_only(error))[:ERROR_BYTES_MAX]
     text = "".join(one if one.isprintable() else " " for one in text)
@@ -445,7 +454,7 @@ def checked_retries(attempts: int, retry_delays: Iterable[float]) -> tuple[float
     """Check both arguments of a claim, and return the delays. Raises `ValueError`."""
     if integer(attempts) < 1:
         raise ValueError(f"an item has at least one attempt, not {attempts}")
-    if isinstance(cast("object", retry_delays), int | float) or not (
+    if not isinstance(cast("object", retry_delays), Iterable) or not (
         delays_s := tuple(map(checked_delay, retry_delays))
     ):
         raise ValueError(f"retry_delays is a list of seconds, such as [0, 5, 20], not {retry_delays!r:.40}")

@@ -30,6 +30,7 @@ from coord.client.recipes.queue.layout import (
     is_item,
     put_time_s,
     record_of,
+    waiting_intervals,
 )
 from coord.client.recipes.queue.state import Ask, QueueState
 from coord.client.recipes.runner.steps import AwaitChange, Steps
@@ -89,6 +90,11 @@ def read_head(
                 return head
 
 
+def oldest_of(pages: list[RangeResponse], limit: int) -> list[KeyValue]:
+    """Return the oldest keys of several intervals."""
+    return sorted((kv for page in pages for kv in page.kvs), key=_by_creation)[:limit]
+
+
 def returned_of(prefix: bytes, held: RangeResponse, owners: RangeResponse) -> list[KeyValue]:
     """Return the held items without an owner, the oldest first.
 
@@ -118,12 +124,13 @@ class _Search:
         limit = self.count + 2 * passed_before
         only_counts = in_order.has(prefix, self.state.clock())
         claims: RangeOptions = {"prefix": True, "keys_only": True, "count_only": only_counts}
-        waiting, delayed, records, held, owners, held_records = yield from self._read(
-            get_oldest(prefix + FIRST, prefix + DELAYED, limit, keys_only=bool(passed_before)),
+        *pages, delayed, records, held, owners, held_records = yield from self._read(
+            *(get_oldest(*one, limit, keys_only=bool(passed_before)) for one in waiting_intervals(prefix, self.passed)),
             op.get(prefix + DELAYED, range_end=prefix + END, count_only=True),
             op.get(prefix + RECORDS + DELAYED, prefix=True, limit=limit + _RECORDS_READ),
             *(op.get(prefix + kind, **claims) for kind in (HELD_ITEM, HELD_OWNER, HELD_RECORD)),
         )
+        waiting = oldest_of(pages, limit)
         if only_counts:
             if held.count != owners.count:
                 in_order.keep(prefix, self.state.clock(), 0)
@@ -136,9 +143,9 @@ class _Search:
         if not found and (delayed.count or records.kvs):
             found = yield from self._among_delayed(records, waiting, limit)
         if found or passed_before:
-            items = yield from self._load((found or self._unpassed(waiting.kvs, prefix))[: self.count])
+            items = yield from self._load((found or self._unpassed(waiting, prefix))[: self.count])
         else:
-            items = [Stored(kv, record_of(id_of(kv))) for kv in self._unpassed(waiting.kvs, prefix)]
+            items = [Stored(kv, record_of(id_of(kv))) for kv in self._unpassed(waiting, prefix)]
         # S51: a revert or an import may have put an item back while its worker goes on.
         owned = {kv.key for kv in owners.kvs if kv.lease}
         for item in items:
@@ -154,13 +161,13 @@ class _Search:
         change = AwaitChange(prefix + FIRST, self._revision + 1, prefix_end(prefix + HELD_OWNER), timeout_s=wait_s)
         return Head(items, self._repairs[:_REPAIRS_MAX], change)
 
-    def _among_delayed(self, records: RangeResponse, waiting: RangeResponse, limit: int) -> Steps[list[KeyValue]]:
+    def _among_delayed(self, records: RangeResponse, waiting: list[KeyValue], limit: int) -> Steps[list[KeyValue]]:
         """Return the items that are due. Or else the oldest ones, if some only look as if they were delayed."""
         prefix, revision = self.prefix, self._revision
         now_s = yield from self.state.now_s(prefix, self.ask)
         listed = self._unpassed(records.kvs, prefix + RECORDS)
         due = [kv for kv in listed if prefix + id_of(kv) not in self.passed and self._is_due(kv, now_s)]
-        oldest = self._unpassed(waiting.kvs, prefix)
+        oldest = self._unpassed(waiting, prefix)
         if oldest and (put_s := put_time_s(id_of(oldest[0]))) is not None:
             due = [kv for kv in due if not _stands_behind(kv, put_s, now_s)]
         due = due[: self.count + _RECORDS_READ]

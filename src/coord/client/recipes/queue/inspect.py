@@ -10,7 +10,8 @@ from typing import Final
 from attrs import frozen
 
 from coord.client import history, op, requests
-from coord.client.recipes.queue.head import returned_of
+from coord.client.recipes.outages import WAIT_LOG
+from coord.client.recipes.queue.head import oldest_of, returned_of
 from coord.client.recipes.queue.layout import (
     DELAY_S_MAX,
     DELAYED,
@@ -30,18 +31,20 @@ from coord.client.recipes.queue.layout import (
     is_unused,
     put_time_s,
     record_of,
+    waiting_intervals,
 )
 from coord.client.recipes.queue.state import QueueState, ask_once
 from coord.client.recipes.runner.steps import Steps
 from coord.client.recipes.work.steps import ranges_of
 from coord.client.requests import RangeOptions
-from coord.client.responses import TxnResponse
-from coord.client.txn import integer, key_bytes, mod_revision
-from coord.errors import Compacted, Unimplemented
+from coord.client.responses import RangeResponse, TxnResponse
+from coord.client.txn import Operation, integer, key_bytes, mod_revision
+from coord.errors import Compacted, InvalidArgument, Kind, Unimplemented
 from coord.types import KeyValue
 
 _PAGE_ITEMS: Final = 4
 """Each may have 10 MiB, and an answer has a limit."""
+_FOREIGN_READS_MAX: Final = 17
 
 
 @frozen
@@ -77,23 +80,35 @@ def counts_at(prefix: bytes, now_s: float) -> Steps[QueueCounts]:
     """Count a queue at a Unix time."""
     due_end, delayed_end = prefix + delayed_id(now_s), prefix + delayed_id(now_s + DELAY_S_MAX + 1)
     gets = [
-        op.get(prefix + FIRST, range_end=prefix + END, count_only=True),
+        op.get(prefix + DELAYED, range_end=prefix + END, count_only=True),
         op.get(due_end, range_end=delayed_end, count_only=True),
         op.get(prefix + SET_ASIDE + FIRST, range_end=prefix + SET_ASIDE + END, count_only=True),
-        get_oldest(prefix + FIRST, prefix + DELAYED, 1, keys_only=True),
         op.get(prefix + RECORDS + DELAYED, prefix=True, limit=1, keys_only=True),
         *(op.get(prefix + kind, prefix=True, keys_only=True) for kind in (HELD_ITEM, HELD_OWNER)),
     ]
-    free, delayed, aside, oldest, records, held, owners = ranges_of((yield from ask_once(requests.txn([], gets, []))))
+    dated, delayed, aside, records, held, owners, *pages = yield from _read_with_waiting(prefix, gets)
     returned = returned_of(prefix, held, owners)
-    waiting = free.count - delayed.count + len(returned)
+    waiting = sum(page.count for page in pages) + dated.count - delayed.count + len(returned)
     times_s = [due_time_s(id_of(kv)) for kv in records.kvs if is_item(kv, prefix + RECORDS)]
     times_s = [one for one in times_s if one <= now_s]
-    for kv in returned[:1] + [kv for kv in oldest.kvs if is_item(kv, prefix)]:
+    for kv in returned[:1] + [kv for kv in oldest_of(pages, 1) if is_item(kv, prefix)]:
         if (time_s := (yield from _written_at(kv))) is not None:
             times_s.append(time_s)
     age_s = max(now_s - min(times_s), 0.0) if waiting and times_s else None
     return QueueCounts(waiting, delayed.count, held.count - len(returned), aside.count, age_s)
+
+
+def _read_with_waiting(prefix: bytes, gets: list[Operation]) -> Steps[list[RangeResponse]]:
+    """Read `gets`, and the oldest key of each interval of waiting items. A foreign one would hide their age."""
+    foreign: set[bytes] = set()
+    for _ in range(_FOREIGN_READS_MAX):
+        oldest = [get_oldest(*one, 1, keys_only=True) for one in waiting_intervals(prefix, foreign)]
+        pages = ranges_of((yield from ask_once(requests.txn([], gets + oldest, []))))
+        found = {kv.key for page in pages[len(gets) :] for kv in page.kvs if not is_item(kv, prefix)}
+        if found <= foreign:
+            break
+        foreign |= found
+    return pages
 
 
 def _written_at(kv: KeyValue) -> Steps[float | None]:
@@ -137,7 +152,12 @@ def put_back(state: QueueState, prefix: bytes, ids: Iterable[str] | None) -> Ste
     while start:
         items, start = yield from _page(aside, start, began)
         for kv in items:
-            moved += yield from _move_back(state, prefix, kv)
+            try:
+                moved += yield from _move_back(state, prefix, kv)
+            except InvalidArgument as error:
+                if error.kind != Kind.REQUEST_TOO_LARGE:
+                    raise
+                WAIT_LOG.warning("%r stays set aside, because it is too large to be moved: take it with get", kv.key)
     return moved
 
 
@@ -162,7 +182,7 @@ def _move_back(state: QueueState, prefix: bytes, kv: KeyValue) -> Steps[bool]:
             return isinstance(moved := answer.responses[0], TxnResponse) and moved.succeeded
 
 
-def _checked_id(item_id: str) -> bytes:
-    if not is_id(checked := key_bytes(item_id)):
+def _checked_id(item_id: object) -> bytes:
+    if not (isinstance(item_id, str | bytes) and is_id(checked := key_bytes(item_id))):
         raise ValueError(f"the id of an item has 16 hexadecimal digits, not {item_id!r:.40}")
     return checked

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from attrs import asdict, fields_dict, frozen
@@ -18,7 +19,7 @@ from attrs import asdict, fields_dict, frozen
 from coord.client import op
 from coord.client.requests import RangeOptions
 from coord.client.txn import Compare, Operation, create_revision
-from coord.types import KeyValue, SortOrder, SortTarget
+from coord.types import KeyValue, SortOrder, SortTarget, prefix_end
 
 RECORDS: Final = b"records/"
 HELD_ITEM: Final = b"held/item-"
@@ -28,13 +29,16 @@ WAITING: Final = b"waiting/worker-"
 SET_ASIDE: Final = b"set-aside/"
 FIRST: Final = b"0"
 DELAYED: Final = b"ffff"
-END: Final = b"g"
+END: Final = b"ffffg"
 """Ids lie between `FIRST` and this. Those of delayed items begin at `DELAYED`."""
 
 DELAY_S_MAX: Final = 30 * 86_400
 ERROR_BYTES_MAX: Final = 300
 _ID: Final = re.compile(rb"[0-9a-f]{16}")
 _ID_DIGITS: Final = 16
+_BEYOND_ID: Final = re.compile(rb"[0-9a-f]{0,15}[^0-9a-f]|.{17}", re.DOTALL)
+"""The shortest beginning of a name that no id has."""
+_INTERVALS_MAX: Final = 16
 _TIMED: Final = b"c0d"
 """Ends an id that begins with the time of its put. Older releases draw all digits at random."""
 _TICKS_PER_S: Final = 2**16
@@ -123,6 +127,21 @@ def delete_with_record(prefix: bytes, key: bytes) -> list[Operation]:
     item_id = key[-_ID_DIGITS:]
     place = HELD_RECORD if key == prefix + HELD_ITEM + item_id else RECORDS
     return [op.delete(key), op.delete(prefix + place + item_id)]
+
+
+def waiting_intervals(prefix: bytes, passed: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
+    """Return where the waiting items are, without the keys `passed`, and without all that begin like a foreign one.
+
+    The keys of the queue `mail/bulk` lie among the ids of `mail`, and there may be a million.
+    """
+    found: list[tuple[bytes, bytes]] = []
+    start, end = prefix + FIRST, prefix + DELAYED
+    for key in sorted(passed):
+        if start <= key < end and len(found) < _INTERVALS_MAX:
+            foreign = _BEYOND_ID.match(key, len(prefix))
+            found.append((start, prefix + foreign[0] if foreign else key))
+            start = prefix_end(prefix + foreign[0]) if foreign else key + b"\0"
+    return [(low, high) for low, high in [*found, (start, end)] if low < high]
 
 
 def get_oldest(start: bytes, end: bytes, limit: int, *, keys_only: bool, revision: int = 0) -> Operation:
