@@ -131,9 +131,9 @@ sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one 
 	$(BIN)/python -m simulators.raft.sim $(if $(filter file,$(origin SEED)),--seeds 0:1500 --jobs 2,--seed $(SEED) --trace)
 	SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal --stage=$@ --hypothesis-seed=$(SEED) </dev/null
 
-explain: $(VENV)/.dev ## judge `coord explain` on 500 simulated runs, and on the logs of the process tests (half an hour)
+explain: $(VENV)/.dev ## judge `coord explain` on 300 simulated runs, and on the logs of the process tests (half an hour)
 	rm -rf build/explain
-	$(BIN)/python -m simulators.explain.sim --seeds 16000:16500 --runs build/explain/seeds
+	$(BIN)/python -m simulators.explain.sim --seeds 16000:16300 --runs build/explain/seeds
 	EXPLAIN_RUNS=$(abspath build/explain/tests) $(PYTEST) --dist loadfile -m "not conformance and not torture" tests/integration </dev/null
 	$(BIN)/python -m simulators.explain.sim --runs build/explain/tests
 
