@@ -366,7 +366,7 @@ def test_the_command_of_a_leader_ends_with_the_leadership(node: NodeProcess, cli
 
 
 def test_the_command_of_an_instance_outlives_its_lease(node: NodeProcess, client: BlockingClient) -> None:
-    with Running(node, "api", "h:1", f"--ttl={TTL_S}", "--drain=0.1s", *command(POLITE), verb="register") as running:
+    with Running(node, "api", "h:1", f"--ttl={TTL_S}", *command(POLITE), verb="register") as running:
         process = running.begun()
         (key,) = until(lambda: contenders(client, "api"), WAIT_S)
         client.lease_revoke(int(key.rpartition(b"/")[2], 16))
@@ -386,9 +386,22 @@ def test_an_instance_is_removed_before_its_command_gets_sigterm(node: NodeProces
         until(lambda: not contenders(client, "drained"), WAIT_S)
         running.process.terminate()
         running.process.send_signal(signal.SIGHUP)
-        until(lambda: not is_there(running.command), WAIT_S)
-        running.process.kill()
+        assert running.process.wait(WAIT_S) == 128 + signal.SIGHUP, "the wait ends with the command"
         assert running.line() == "", "the command has got SIGTERM"
+
+
+def test_without_drain_the_command_of_an_instance_gets_sigterm_at_once(
+    node: NodeProcess, client: BlockingClient
+) -> None:
+    lingers = "trap 'echo term' TERM; echo begun; while :; do sleep 0.05; done"
+    with Running(node, "undrained", "h:1", *command(lingers), verb="register") as running:
+        assert running.line() == "begun"
+        until(lambda: contenders(client, "undrained"), WAIT_S)
+        running.process.terminate()
+        assert running.line() == "term"
+        assert contenders(client, "undrained"), "as in 0.4, it is registered until the command ends"
+        running.process.send_signal(signal.SIGHUP)
+        running.process.wait(WAIT_S)
 
 
 def test_a_script_without_an_interpreter_line_logs_through_a_fifo(node: NodeProcess, tmp_path: Path) -> None:

@@ -36,7 +36,7 @@ def run_guarded(
     *,
     has_stdin: bool = True,
     signals: ExitStack | None = None,
-    before_sigterm: Callable[[], object] | None = None,
+    before_sigterm: Callable[[], float] | None = None,
 ) -> CommandExit:
     """Run a command until it ends or `lock` is lost. Raises `CommandError` with its status, unless it exits with 0.
 

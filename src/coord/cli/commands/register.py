@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
@@ -55,7 +54,8 @@ def _register(line: Parsed, settings: Settings) -> None:
                     reporter = threading.Thread(target=follow, args=(show_as_message,), daemon=True)
                     reporter.start()
                     try:
-                        run_guarded(command, session, None, before_sigterm=partial(_drain, registration, drain_s))
+                        drain = partial(_drain, registration, drain_s) if drain_s else None
+                        run_guarded(command, session, None, before_sigterm=drain)
                     finally:
                         ended.set()
                         reporter.join()
@@ -67,12 +67,11 @@ def _register(line: Parsed, settings: Settings) -> None:
                 raise interrupted_waiting() from None
 
 
-def _drain(registration: BlockingRegistration, drain_s: float) -> None:
-    """Remove the instance, and let its users notice that. A server that stops first resets their connections."""
+def _drain(registration: BlockingRegistration, drain_s: float) -> float:
+    """Remove the instance, and return the time for its users to notice. A server that stops first resets them."""
     was_registered = registration.is_registered
     registration.__exit__()
-    if was_registered:
-        time.sleep(drain_s)
+    return drain_s if was_registered else 0
 
 
 def _check_of(line: Parsed) -> str | None:
@@ -120,8 +119,8 @@ register = Command(
     registers as soon as it can.
 
     With a command after --, the instance is registered while that runs, and the exit status is the command's. It starts
-    once the cluster has answered. No later outage ends it. At SIGTERM the instance is removed first, and the command
-    gets the signal after --drain.
+    once the cluster has answered. No later outage ends it. Give a server --drain: then SIGTERM removes the instance
+    first, and reaches the command after that time.
     """,
     examples="""
     coord register api 10.0.0.5:80
@@ -141,8 +140,8 @@ register = Command(
         Flag("check-interval", "Time between two checks.", 2.0, duration_value, "DURATION"),
         Flag(
             "drain",
-            "Time for its users to notice the removal, before a command gets SIGTERM.",
-            2.0,
+            "At SIGTERM, remove the instance, and signal the command after this time.",
+            0.0,
             duration_value,
             "DURATION",
         ),

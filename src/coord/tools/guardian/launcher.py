@@ -154,19 +154,23 @@ class GuardedCommand:
         raise CommandError(f"the guardian of {quote(self._command[0])} has gone, and so it was killed")
 
     @contextmanager
-    def forwarding_signals(self, before_sigterm: Callable[[], object] | None = None) -> Iterator[None]:
+    def forwarding_signals(self, before_sigterm: Callable[[], float] | None = None) -> Iterator[None]:
         """Forward signals to the command during the block. Ignored signals stay ignored.
 
         Start the command inside the block. An earlier signal then waits in the pipe, and does not interrupt the start.
 
-        The first SIGTERM is forwarded when `before_sigterm` has returned. Further ones are dropped until then.
+        The first SIGTERM calls `before_sigterm`, and waits for the seconds that it returns, or for the command's end.
+        Further ones are dropped until then.
         """
 
         def forward(number: int, _: object) -> None:
             nonlocal before_sigterm
             if number == signal.SIGTERM and before_sigterm is not None:
                 signal.signal(number, lambda *_: None)
-                before_sigterm()
+                wait_s = before_sigterm()
+                # The guardian does not exist if the signal has come before the start.
+                with suppress(AttributeError, subprocess.TimeoutExpired):
+                    self._guardian.wait(wait_s)
                 before_sigterm = None
                 signal.signal(number, forward)
             self._forward("signal", number)
