@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 
 import pytest
 import trio
@@ -177,7 +177,15 @@ def test_a_wrong_value_does_not_keep_a_program_with_a_file_from_starting(tmp_pat
 
 
 @pytest.mark.parametrize(
-    "text", [None, "", "[]", '{"prefix": "other/", "values": {}}', '{"prefix": "api/", "values": {"rate": 1}}']
+    "text",
+    [
+        None,
+        "",
+        "[]",
+        pytest.param("[" * 100_000, id="deep"),
+        '{"prefix": "other/", "values": {}}',
+        '{"prefix": "api/", "values": {"rate": 1}}',
+    ],
 )
 def test_a_file_that_is_missing_or_wrong_gives_no_defaults_and_is_replaced(text, tmp_path) -> None:
     file = tmp_path / "file"
@@ -197,11 +205,31 @@ def test_a_file_that_is_missing_or_wrong_gives_no_defaults_and_is_replaced(text,
     run(test)
 
 
+def test_a_file_that_another_class_has_written_gives_no_defaults(tmp_path) -> None:
+    older = make_dataclass("Older", [("colour", str, "green")])
+
+    async def test(nursery: trio.Nursery) -> None:
+        network = a_network(nursery, ONE)
+        async with a_client(network) as client:
+            await client.put("api/rate", b"5")
+            await client.put("api/logs/today", b"no setting")
+            async with client.settings("api", older, cache_file=tmp_path / "file"):
+                assert "no setting" not in (tmp_path / "file").read_text()
+        network.cut(ONE)
+        async with (
+            a_client(network, lazy=True) as client,
+            client.settings("api", Limits, cache_file=tmp_path / "file") as settings,
+        ):
+            assert settings.current == Limits(5)
+
+    run(test)
+
+
 def test_settings_work_if_their_file_cannot_be_written(tmp_path, caplog) -> None:
     async def test(nursery: trio.Nursery) -> None:
         network = a_network(nursery, ONE)
         async with a_client(network) as client, client.settings("api", Limits, cache_file=tmp_path) as settings:
-            await client.put("api/other", b"5")
+            await client.put("api/logs/today", b"5")
             await run_until_idle()
             assert settings.current == Limits()
 

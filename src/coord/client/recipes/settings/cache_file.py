@@ -35,7 +35,7 @@ class CacheFile:
 
     def write(self, pairs: Mapping[str, KeyValue]) -> None:
         """Replace the file if it differs. A failure is logged, because the settings work without the file."""
-        values = {name: _text(pair.value) for name, pair in pairs.items()}
+        values = {name: _text(pair.value) for name, pair in sorted(pairs.items())}
         text = json.dumps({"prefix": _text(self.prefix), "values": values}, indent=2) + "\n"
         try:
             if not self.exists() or self.path.read_bytes() != text.encode():

@@ -172,7 +172,7 @@ class SettingsView(Generic[Model]):
             return False
         try:
             self._current = self._read(self._file.read())
-        except (OSError, ValueError) as unusable:
+        except (OSError, ValueError, RecursionError) as unusable:
             error.add_note(f"the settings cannot start from {self._file.path} either: {unusable}")
             return False
         LOG.warning("the settings below %s start from %s: %s", self._prefix_text, self._file.path, error)
@@ -180,7 +180,11 @@ class SettingsView(Generic[Model]):
         return True
 
     def _save(self, kvs: Mapping[bytes, KeyValue]) -> None:
-        if self._file is not None and (pairs := self._pairs_in(kvs)) != self._saved:
+        if self._file is None:
+            return
+        # A reader with another class, such as the next release, would take a missing name for its default.
+        named = ((key.removeprefix(self._prefix).decode(errors="replace"), pair) for key, pair in kvs.items())
+        if (pairs := {name: pair for name, pair in named if name.isidentifier()}) != self._saved:
             self._saved = pairs
             self._file.write(pairs)
 
