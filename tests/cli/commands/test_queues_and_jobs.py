@@ -220,3 +220,21 @@ def test_the_metrics_count_all_and_name_none(root, shop, endpoint) -> None:
         assert f"\ncoord_{line}\n" in text
     assert re.search(r"\ncoord_queue_oldest_item_age_seconds \d{10}\n", text)
     assert not re.search("shop|bank", text)
+
+
+def test_a_user_with_one_prefix_is_refused_nothing(tmp_path) -> None:
+    with node(tmp_path / "n1") as server:
+        users = ("root:secret", "shop:secret --prefix shop/", "old:secret --prefix old/ --prefix once/")
+        for line in (*(f"user add {user}" for user in users), "auth enable"):
+            assert not run_here(
+                [*line.split(), "--command-timeout=60s"], clean_environ(COORD_ENDPOINTS=server.endpoint)
+            )[0]
+        for user in ("shop", "old", "root"):
+            with coord.connect_sync(server.endpoint, user=user, password="secret", timeout=60) as client:
+                run_job(client, f"{user}/report")
+                put(client, user)
+        with coord.connect_sync(server.endpoint, user="root", password="secret", timeout=60) as client:
+            assert list(contents(client, "once/")) == [b"once/old/report", b"once/root/report"]
+            assert b"shop/~coord-queue" in contents(client, "shop/")
+        server.stop()
+        assert ".denied" not in server.log_path.read_text()

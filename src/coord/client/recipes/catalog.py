@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from attrs import Factory, field, frozen
 
@@ -21,14 +21,17 @@ from coord.client.txn import create_revision
 from coord.errors import (
     ConnectionFailed,
     DeadlineExceeded,
+    FailedPrecondition,
     Kind,
     PermissionDenied,
     ResourceExhausted,
     Unavailable,
     Unimplemented,
 )
+from coord.protocol.intervals import interval
 from coord.protocol.markers import JOB_INDEX, MARKER
-from coord.types import prefix_end
+from coord.protocol.ops import Method
+from coord.types import PermissionType, prefix_end
 
 QUEUE: Final = "queue"
 JOB: Final = "job"
@@ -38,7 +41,7 @@ _JOB_FOLDER: Final = b"/once/"
 _QUEUE_KEY: Final = re.compile(rb"(records/)?[0-9a-f]{16}\Z|held/|waiting/|set-aside/")
 """What follows the prefix of a queue in its own keys. A program may keep others there."""
 _PAGE: Final = 200
-_Read = Callable[[Request[RangeResponse]], Steps[RangeResponse]]
+_Read = Callable[[Request[Any]], Steps[Any]]
 """Reads, in the way that the caller has through an outage."""
 
 
@@ -81,17 +84,19 @@ class Catalog:
         return self.markers.get(key)
 
 
-def declare_queue(prefix: bytes, ask: _Read) -> Steps[bool]:
+def declare_queue(prefix: bytes, user: str, ask: _Read) -> Steps[bool]:
     """Make a queue known. Return False if another try is worth it at once.
 
     Its marker lies beside the prefix, because etcd's lock of the same name would wait for a key below it for ever.
     """
     below = prefix + _QUEUE_MARKER
-    # Without this look, a user who may write only there would be refused, and logged, again and again.
+    # Without this look, a user of a certificate who may write only there would be refused again and again.
     with suppress(PermissionDenied):
         if (yield from ask(_count(below))).count:
             return True
-    return (yield from _declare([below] if prefix.endswith(b"//") else [prefix[:-1] + _QUEUE_MARKER, below], ask))
+    beside = prefix[:-1] + _QUEUE_MARKER
+    may_lie_beside = not prefix.endswith(b"//") and (yield from _may_use(user, beside, ask))
+    return (yield from _declare([beside, below] if may_lie_beside else [below], ask))
 
 
 def declare_job(prefix: bytes, ask: _Read) -> Steps[bool]:
@@ -99,15 +104,33 @@ def declare_job(prefix: bytes, ask: _Read) -> Steps[bool]:
     return _declare([prefix + _JOB_MARKER], ask)
 
 
-def index_job(name: str, ask: _Read) -> Steps[bool]:
+def index_job(name: str, user: str, ask: _Read) -> Steps[None]:
     """Let `coord runs` of 0.4 find a job too."""
-    return _declare([JOB_INDEX + name.encode()], ask)
+    if (yield from _may_use(user, key := JOB_INDEX + name.encode(), ask)):
+        yield from _declare([key], ask)
 
 
 def read(declared_until: int | None = None) -> Steps[Catalog]:
     """Return the catalog. With `declared_until`, it lacks what was declared after that revision."""
     found = [*(yield from _markers()), *(yield from _indexed_jobs())]
     return Catalog({key: entry for key, entry, at in found if declared_until is None or at <= declared_until})
+
+
+def _may_use(user: str, key: bytes, ask: _Read) -> Steps[bool]:
+    """Return False if a user is known to lack a permission for a key. To try it would make the node warn."""
+    with suppress(PermissionDenied, FailedPrecondition):  # its roles may change meanwhile
+        if user and (yield from ask(requests.auth_status())).enabled:
+            roles = (yield from ask(requests.names(Method.USER_GET, user))).names
+            if "root" in roles:
+                return True
+            granted = set()
+            for role in roles:
+                for one in (yield from ask(requests.role_get(role))).permissions:
+                    start, end = interval(one.key, one.range_end)
+                    if start <= key and (end is None or key < end):
+                        granted.add(one.type)
+            return PermissionType.READWRITE in granted or granted == {PermissionType.READ, PermissionType.WRITE}
+    return True
 
 
 def _declare(markers: Iterable[bytes], ask: _Read) -> Steps[bool]:

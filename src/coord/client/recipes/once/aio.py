@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from typing import cast
+
 from coord.client.recipes.lock.aio import Lock
+from coord.client.recipes.once.steps import Caller
 
 
 class Run(Lock):
@@ -12,3 +15,12 @@ class Run(Lock):
     def id(self) -> str:
         """The id, or the start of the period."""
         return self._contender.value.decode()
+
+
+async def withdraw_if_cancelled(run: Run) -> None:
+    """Raise a cancellation that has come together with the answer that began a run."""
+    try:
+        await run._loop.checkpoint_if_cancelled()
+    except BaseException:
+        cast("Caller", run._contender).withdraw()
+        raise

@@ -145,8 +145,17 @@ class Caller(Work):
             raise self._key_deleted() from None
         return True
 
+    def withdraw(self) -> None:
+        """Let `leave` free the period or id of a job that runs at most once. Its work must not have begun."""
+        if self.job.at_most_once:
+            # Without the key, no late write can put the mark again. A full store still takes deletes.
+            deletes = [op.delete(self.job.mark), op.delete(self.key)]
+            self.unrecorded = requests.txn([], deletes, [], fence=self.guard)
+
     def note_outcome(self, error: BaseException | None) -> None:
-        """Complete the record of its run."""
+        """Complete the record of its run, unless that is withdrawn."""
+        if self.unrecorded is not None:
+            return
         status, text = (SUCCEEDED, "") if error is None else (FAILED, self.describe_error(error))
         took_ms = round((self.lease_deadline.clock() - self._began_at) * 1000)
         self._runs[0] = evolve(self._runs[0], status=status, error=text, took_ms=took_ms)
@@ -199,10 +208,12 @@ class Caller(Work):
             writes = yield from self._forget_periods(job.schedule, bool(mark_revision), skew, tries_once)
         (runs,) = yield from self._read([op.get(job.prefix + records.RUNS)], tries_once)
         earlier = [records.ended(run) for run in records.decode(runs.kvs)]
+        holder = (
+            yield from self._ask(tries_once, requests.lease_time_to_live(self.lease_deadline.lease, False))
+        ).holder
         if not earlier:
-            yield from catalog.index_job(job.name, partial(self._ask, tries_once))
-        lease = yield from self._call(requests.lease_time_to_live(self.lease_deadline.lease, False), tries_once)
-        who, now_s = client_name(lease.answer.holder.name if lease.answer.holder else ""), job.unix_time()
+            yield from catalog.index_job(job.name, holder.user if holder else "", partial(self._ask, tries_once))
+        who, now_s = client_name(holder.name if holder else ""), job.unix_time()
         is_early = job.is_early(skew.ahead_s)
         if is_early:
             WAIT_LOG.warning("%s runs early: this clock is %d s ahead of the cluster's", self.name, skew.ahead_s)
@@ -216,7 +227,9 @@ class Caller(Work):
             writes.append(op.put(job.prefix + records.SCHEDULE, due.encode()))
         # Without the compare, a late copy of this write could replace the record of the success.
         is_first = mod_revision(job.mark) < mark_revision + 1
+        self.withdraw()  # in case it is cancelled before the answer
         yield from self._call(requests.txn([is_first], writes, [], fence=self.guard), tries_once)
+        self.unrecorded = None
         self._began_at = self.lease_deadline.clock()
 
     def _forget_periods(

@@ -71,7 +71,7 @@ class Queue:
     def __init__(self, driver: Driver, name: Key, random: Random) -> None:
         self._driver = driver
         self._prefix = key_bytes(name) + b"/"
-        self._state = state_of(driver, driver.now, random)
+        self._state = state_of(driver, driver.now, random, driver.core.credentials.user)
         self._get_lock = self._driver.loop.lock()
 
     async def put(self, value: bytes, *, delay: float = 0) -> None:

@@ -63,6 +63,8 @@ class QueueState:
     clock: Clock
     random: Random
     unix_time: Clock
+    user: str = ""
+    """Empty if the client has given no name."""
     candidates: int = 1
     """How many items the next take offers. It grows while other workers are faster."""
     suspect: Suspect | None = None
@@ -97,7 +99,8 @@ class QueueState:
             self._declared.add(prefix)
             is_declared = False
             try:
-                is_declared = yield from declare_queue(prefix[:-1].removesuffix(b"/" + SET_ASIDE[:-1]) + b"/", ask)
+                of_queue = prefix[:-1].removesuffix(b"/" + SET_ASIDE[:-1]) + b"/"
+                is_declared = yield from declare_queue(of_queue, self.user, ask)
             finally:
                 if not is_declared:
                     self._declared.discard(prefix)
@@ -120,6 +123,6 @@ class QueueState:
 _states: Final[WeakKeyDictionary[object, QueueState]] = WeakKeyDictionary()
 
 
-def state_of(driver: object, clock: Clock, random: Random) -> QueueState:
+def state_of(driver: object, clock: Clock, random: Random, user: str) -> QueueState:
     """Return the state of a client. Programs often make a new queue object for each item."""
-    return _states.get(driver) or _states.setdefault(driver, QueueState(clock, random, time.time))
+    return _states.get(driver) or _states.setdefault(driver, QueueState(clock, random, time.time, user))

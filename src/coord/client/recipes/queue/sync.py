@@ -71,7 +71,7 @@ class BlockingQueue:
     def __init__(self, driver: BlockingDriver, name: Key) -> None:
         self._driver = driver
         self._prefix = key_bytes(name) + b"/"
-        self._state = state_of(driver, driver.clock, driver.rotation.random)
+        self._state = state_of(driver, driver.clock, driver.rotation.random, driver.credentials.user)
         self.reset_after_fork()
         forks.register(self)
 

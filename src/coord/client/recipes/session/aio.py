@@ -17,7 +17,7 @@ from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.lease.keepalive import KeepAlive
 from coord.client.recipes.lock.aio import KeyWatchers, Lock, LockContext
 from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
-from coord.client.recipes.once.aio import Run
+from coord.client.recipes.once.aio import Run, withdraw_if_cancelled
 from coord.client.recipes.once.steps import AlreadyDone, caller_of, class_name, job_of
 from coord.client.recipes.partitions.aio import Partition, work_on_share
 from coord.client.recipes.partitions.steps import worker_of
@@ -190,6 +190,7 @@ class Session(LeaseHolder):
         caller, wait = caller_of(self.lease_deadline, job, class_name), job.default_wait_s if wait is None else wait
         try:
             async with WorkContext(self, self._key_watchers, Run, caller, wait) as run:
+                await withdraw_if_cancelled(run)
                 await self.driver.loop.finish(work(run))
         except AlreadyDone:
             return False
