@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 import subprocess
 import sys
@@ -63,12 +64,14 @@ def test_work_gets_blocking_objects_with_a_fence_and_keeps_its_thread(caplog):
             supervisor.stop()
             ended(thread)
             ended(its_thread)
-            assert (type(calls[0]), was_lost, calls[0].lost.is_set(), raised) == (kind, False, True, [])
+            assert (isinstance(calls[0], kind), was_lost, calls[0].lost.is_set(), raised) == (True, False, True, [])
         assert (node.leases_left, node.keys_below(b"q/held/")) == ([], [])
         assert [run.status for run in client.runs("j")] == ["succeeded"]
         assert "the work has raised SystemExit(1)" in caplog.text
         with pytest.raises(TypeError, match="plain function"):
             supervisor.queue("q", trio.sleep)
+        with pytest.raises(TypeError, match="one argument"):
+            supervisor.queue("q", lambda: None)
 
 
 def test_a_stop_waits_for_threads_until_the_grace_period_ends():
@@ -84,7 +87,7 @@ def test_a_stop_waits_for_threads_until_the_grace_period_ends():
         supervisor.queue("q", work)
         supervisor.partitions("g", ["a"], work)
         thread, raised = in_thread(supervisor.run)
-        item, partition = sorted((held.get(timeout=5) for _ in range(2)), key=lambda one: type(one).__name__)
+        item, partition = sorted((held.get(timeout=5) for _ in range(2)), key=lambda one: one.name == "a")
         supervisor.stop()
         assert partition.lost.wait(5)
         client.put("k", b"v", fence=item)
@@ -116,6 +119,30 @@ def test_an_item_that_its_work_hands_back_is_not_done():
         assert (attempts, raised, queue.counts().delayed) == ([1, 1], [], 1)
 
 
+def test_an_item_is_free_when_hand_back_returns_but_its_slot_is_not():
+    with served() as (node, listener), a_client(listener) as client:
+        queue, supervisor = client.queue("q"), client.supervisor()
+        handed_back, may_end = SimpleQueue(), threading.Event()
+
+        def work(item):
+            item.hand_back()
+            handed_back.put(item.lost.is_set())
+            may_end.wait()
+
+        queue.put(b"a")
+        supervisor.queue("q", work)
+        thread, raised = in_thread(supervisor.run)
+        try:
+            assert handed_back.get(timeout=5)
+            with client.session() as session, queue.claim(session, wait=0) as item:
+                assert item.attempt == 1
+        finally:
+            supervisor.stop()
+            may_end.set()
+        ended(thread)
+        assert (raised, handed_back.empty(), node.keys_below(b"q/")) == ([], True, [])
+
+
 def test_work_that_returns_because_it_is_lost_is_no_success():
     with served() as (_, listener), a_client(listener) as client:
         runs = SimpleQueue()
@@ -126,6 +153,32 @@ def test_work_that_returns_because_it_is_lost_is_no_success():
         supervisor.stop(0)
         ended(thread)
         assert [run.status for run in client.runs("j")] == ["failed"]
+
+
+class Odd(BaseException):
+    pass
+
+
+@pytest.mark.parametrize("error", [Odd, asyncio.CancelledError])
+def test_under_asyncio_work_fails_by_any_exception_of_its_own(error):
+    async def main(endpoint):
+        async with coord.connect(endpoint) as client, asyncio.timeout(10):
+            supervisor = client.supervisor()
+
+            async def work(item):
+                if item.value == b"bad":
+                    raise error
+                supervisor.stop(0)
+                await asyncio.sleep(60)
+
+            for value in (b"bad", b"good"):
+                await client.queue("q").put(value)
+            supervisor.queue("q", work, attempts=1)
+            await supervisor.run()
+            return [item.value for item in await client.queue("q").list_set_aside()]
+
+    with served() as (_, listener):
+        assert asyncio.run(main(listener.endpoint)) == [b"bad"]
 
 
 def test_closing_the_client_ends_it_and_main_needs_the_main_thread():

@@ -5,7 +5,8 @@ from __future__ import annotations
 import signal
 import time
 from contextlib import asynccontextmanager, suppress
-from itertools import pairwise
+from functools import partial
+from itertools import count, pairwise
 
 import pytest
 import trio
@@ -333,6 +334,47 @@ def test_only_a_run_that_ends_within_the_grace_period_succeeds(takes_s, status, 
     run_scenario(scenario)
 
 
+def test_a_stop_as_a_run_begins_does_not_use_up_its_period(set_date):
+    for turns in count():
+        begun = []
+
+        async def scenario(node, network, opened, turns=turns, begun=begun):
+            set_date(MIDNIGHT)
+
+            async def work(who, _):
+                begun.append(who)
+
+            first, second = opened[0].supervisor(), opened[0].supervisor()
+            first.job("j", partial(work, "first"), every="1h", at_most_once=True)
+            second.job("j", partial(work, "second"), every="1h", at_most_once=True)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(first.run)
+                while not node.keys_below(b"j/once/period/"):
+                    await trio.lowlevel.checkpoint()
+                for _ in range(turns):
+                    await trio.lowlevel.checkpoint()
+                first.stop()
+            async with running(second):
+                await trio.sleep(10)
+
+        run_scenario(scenario)
+        if begun == ["first"]:
+            break
+        assert begun == ["second"]
+    assert turns
+
+
+def test_a_cancellation_that_comes_with_the_answer_does_not_use_up_an_id(monkeypatch):
+    async def scenario(node, network, opened):
+        async with opened[0].session() as session:
+            with trio.CancelScope() as scope, monkeypatch.context() as patch:
+                patch.setattr(session._key_watchers, "add", lambda _: scope.cancel())
+                await session.once("j", idle, id="v1", at_most_once=True)
+            assert await session.once("j", lambda _: opened[0].get("k"), id="v1", at_most_once=True)
+
+    run_scenario(scenario)
+
+
 def test_work_on_a_partition_begins_again_after_a_failure_and_disturbs_no_other(caplog):
     async def scenario(node, network, opened):
         began = {"a": [], "b": []}
@@ -408,7 +450,9 @@ def test_work_that_hides_its_cancellation_still_ends_and_is_no_success(error, en
 
 def test_misuse_gets_a_sentence_before_anything_runs():
     async def scenario(node, network, opened):
-        supervisor = opened[0].supervisor()
+        supervisor, busy = opened[0].supervisor(), opened[0].supervisor()
+        busy.job("j", idle, every=1)
+        busy.partitions("j", ["a"], idle)
         for misuse, text in (
             (lambda: opened[0].supervisor(grace=-1), "grace is 0 or more seconds"),
             (lambda: supervisor.stop("1s"), "grace is 0 or more seconds"),
@@ -416,6 +460,9 @@ def test_misuse_gets_a_sentence_before_anything_runs():
             (lambda: supervisor.queue("q", idle, attempts=0), "at least one attempt"),
             (lambda: supervisor.job("", idle, every=1), "the name of a job"),
             (lambda: supervisor.queue("q", None), "an async function"),
+            (lambda: supervisor.queue("q", lambda: None), "one argument"),
+            (lambda: busy.job(b"j", idle, every=2), "has the job 'j' already"),
+            (lambda: busy.partitions("j", ["b"], idle), "has the group 'j' already"),
             (lambda: supervisor.partitions("g", "ab", idle), "as a list"),
             (lambda: supervisor.job("j", idle, every="daily"), "a period is"),
         ):

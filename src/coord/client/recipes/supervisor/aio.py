@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import timedelta
+from functools import partial
 
 from coord.client.recipes.lock.state import Held
 from coord.client.recipes.once.aio import Run
@@ -14,8 +15,9 @@ from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.supervisor import routines
 from coord.client.recipes.supervisor.program import as_main_program
-from coord.client.recipes.supervisor.slots import Handler, Slots, logging_failure
+from coord.client.recipes.supervisor.slots import Handler, Slots, logging_failure, require_one_argument
 from coord.client.txn import Key
+from coord.runtime.loop import Loop
 
 
 class Supervisor:
@@ -46,14 +48,14 @@ class Supervisor:
         retry_delays: Iterable[float] = RETRY_DELAYS_S,
     ) -> None:
         """Run `work(item)` for the items of a queue, `concurrency` at a time. The rest is as for `Queue.claim`."""
-        self._slots.add(*routines.consumers(name, _logged(work), concurrency, attempts, retry_delays))
+        self._slots.add(*routines.consumers(name, self._logged(work), concurrency, attempts, retry_delays))
 
     def partitions(self, group: Key, names: Iterable[str], work: Callable[[Partition], Awaitable[object]]) -> None:
         """Run `work(partition)` for this process's share of `names`, as `Session.partitions` does.
 
         Work that raises keeps its name, and begins again after a pause that grows from 1 s to 30 s.
         """
-        self._slots.add(routines.member(group, names, _logged(work)))
+        self._slots.add_only("group", group, routines.member(group, names, self._logged(work)))
 
     def job(
         self,
@@ -69,7 +71,7 @@ class Supervisor:
         The current period counts too. Work that raises is tried again while its period lasts, after a pause that grows
         from 1 s to 10 minutes.
         """
-        self._slots.add(routines.caller(name, _logged(work), every, cron, at_most_once))
+        self._slots.add_only("job", name, routines.caller(name, self._logged(work), every, cron, at_most_once))
 
     async def run(self) -> None:
         """Run the work, and return after `stop`. It leaves signals alone.
@@ -115,13 +117,24 @@ class Supervisor:
         if failure is not None:
             raise failure
 
+    def _logged(self, work: Handler) -> Handler:
+        if not callable(work):
+            raise TypeError(f"the async client takes an async function as its work, not {work!r:.60}")
+        require_one_argument(work)
 
-def _logged(work: Handler) -> Handler:
-    if not callable(work):
-        raise TypeError(f"the async client takes an async function as its work, not {work!r:.60}")
+        async def logged(held: Held) -> None:
+            with logging_failure(held, partial(_ends_task, self._session.driver.loop)):
+                await work(held)
 
-    async def logged(held: Held) -> None:
-        with logging_failure(held):
-            await work(held)
+        return logged
 
-    return logged
+
+def _ends_task(loop: Loop, error: BaseException) -> bool:
+    """Return whether an error is a cancellation of this task, or the end of the program."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(_ends_task(loop, one) for one in error.exceptions)
+    if isinstance(error, loop.cancelled):
+        # asyncio also raises this in a task that only awaits a cancelled one. Trio has no such count.
+        return bool(getattr(loop.task(), "cancelling", lambda: True)())
+    # A signal handler raises these in whatever task is running.
+    return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit)

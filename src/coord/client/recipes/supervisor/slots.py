@@ -5,12 +5,14 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from inspect import signature
 from typing import Any, Final
 
 from coord.client.log import LOG
 from coord.client.recipes.lock.state import Held
 from coord.client.recipes.outages import PAUSE_S, raise_unless_transient
 from coord.client.recipes.session.aio import Session
+from coord.client.txn import Key, key_bytes
 from coord.errors import CoordError
 from coord.runtime.loop import Scope
 
@@ -31,11 +33,28 @@ def _checked_grace(grace: object) -> float:
     return grace
 
 
-@contextmanager
-def logging_failure(held: Held) -> Iterator[None]:
-    """Log an error of the program's work with its traceback, unless it only reports that `held` is lost."""
+def require_one_argument(work: Callable[..., object]) -> None:
+    """Raise `TypeError` for work that every call would fail on. It would set all items aside."""
     try:
-        yield
+        with suppress(ValueError):  # some builtins have no signature
+            signature(work, follow_wrapped=False).bind(None)
+    except TypeError:
+        raise TypeError(f"the work must take one argument, its item, partition or run: {work!r:.60} does not") from None
+
+
+@contextmanager
+def logging_failure(held: Held, passes: Callable[[BaseException], bool] = lambda _: False) -> Iterator[None]:
+    """Log an error of the program's work with its traceback, unless it only reports that `held` is lost.
+
+    Every error becomes an `Exception` unless it `passes`. Another one would end a slot, and use no attempt.
+    """
+    try:
+        try:
+            yield
+        except BaseException as error:
+            if isinstance(error, Exception) or passes(error):
+                raise
+            raise RuntimeError(f"the work has raised {error!r}: to end the program, call stop()") from error
     except Exception as error:
         if not (held.is_lost and isinstance(error, CoordError)):
             LOG.exception("the work on %s has failed", held.name)
@@ -50,12 +69,20 @@ class Slots:
     def __init__(self, grace: float) -> None:
         self._grace_s = _checked_grace(grace)
         self._routines: list[Routine] = []
+        self._titles: set[str] = set()
         self._slots: list[Slot] = []
         self._graceful: set[Scope] = set()
         self._grace_ends_at = math.inf
         self._errors: list[Exception] = []
         self._outage: BaseException | None = None
         self.is_stopping = False
+
+    def add_only(self, kind: str, name: Key, routine: Routine) -> None:
+        """Add the routine of a job or a group. A second one would want the same key of the session."""
+        if (title := f"the {kind} {key_bytes(name).decode()!r}") in self._titles:
+            raise ValueError(f"the supervisor has {title} already: give each {kind} a name of its own")
+        self.add(routine)
+        self._titles.add(title)
 
     def add(self, *routines: Routine) -> None:
         """Add work. Raises `ValueError` once it runs."""

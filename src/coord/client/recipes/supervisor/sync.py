@@ -10,14 +10,12 @@ from concurrent.futures import Future, wait
 from datetime import timedelta
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, cast
+from typing import Any
 
 from coord.client.driver import Driver
 from coord.client.recipes.lease.sync import BlockingLeaseHolder, keepalive_of
 from coord.client.recipes.lock.aio import KeyWatchers
 from coord.client.recipes.lock.state import Held
-from coord.client.recipes.lock.steps import Contender
-from coord.client.recipes.lock.sync import BlockingLock
 from coord.client.recipes.once.sync import BlockingRun
 from coord.client.recipes.partitions.sync import BlockingPartition
 from coord.client.recipes.queue.aio import Item
@@ -27,7 +25,7 @@ from coord.client.recipes.runner.sync import POLL_S
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.supervisor import routines
 from coord.client.recipes.supervisor.program import as_main_program
-from coord.client.recipes.supervisor.slots import Handler, Slots, logging_failure
+from coord.client.recipes.supervisor.slots import Handler, Slots, logging_failure, require_one_argument
 from coord.client.recipes.work.sync import require_done, require_plain
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
@@ -65,11 +63,8 @@ class BlockingSupervisor:
         attempts: int = ATTEMPTS,
         retry_delays: Iterable[float] = RETRY_DELAYS_S,
     ) -> None:
-        """Run `work(item)` for the items of a queue, `concurrency` at a time. The rest is as for `Queue.claim`.
-
-        After `item.hand_back()`, the item goes back when the work returns.
-        """
-        handler = self._in_thread(work, partial(self._held_lock, BlockingItem))
+        """Run `work(item)` for the items of a queue, `concurrency` at a time. The rest is as for `Queue.claim`."""
+        handler = self._in_thread(work, partial(_SupervisedItem, self._session))
         self._slots.add(*routines.consumers(name, handler, concurrency, attempts, retry_delays))
 
     def partitions(self, group: Key, names: Iterable[str], work: Callable[[BlockingPartition], object]) -> None:
@@ -77,7 +72,7 @@ class BlockingSupervisor:
 
         Work that raises keeps its name, and begins again after a pause that grows from 1 s to 30 s.
         """
-        self._slots.add(routines.member(group, names, self._in_thread(work, BlockingPartition)))
+        self._slots.add_only("group", group, routines.member(group, names, self._in_thread(work, _blocking_partition)))
 
     def job(
         self,
@@ -93,8 +88,8 @@ class BlockingSupervisor:
         The current period counts too. Work that raises is tried again while its period lasts, after a pause that grows
         from 1 s to 10 minutes.
         """
-        handler = self._in_thread(work, partial(self._held_lock, BlockingRun))
-        self._slots.add(routines.caller(name, handler, every, cron, at_most_once))
+        handler = self._in_thread(work, self._blocking_run)
+        self._slots.add_only("job", name, routines.caller(name, handler, every, cron, at_most_once))
 
     def run(self) -> None:
         """Run the work, and return after `stop`. It leaves signals alone.
@@ -146,17 +141,18 @@ class BlockingSupervisor:
         watchers, ttl_s = KeyWatchers(driver.loop, nursery), self._session._requested_ttl_s
         await self._slots.run(Session(driver, nursery, keepalive, watchers, self._driver.clock, ttl_s))
 
-    def _held_lock(self, kind: type[BlockingLock], contender: Contender) -> BlockingLock:
-        lock = kind(self._session, contender)
-        lock._mark_owned()
-        return lock
+    def _blocking_run(self, run: Held) -> BlockingRun:
+        twin = BlockingRun(self._session, run._contender)
+        twin._mark_owned()
+        return twin
 
-    def _in_thread(self, work: Callable[[Any], object], twin_of: Callable[[Contender], Held]) -> Handler:
+    def _in_thread(self, work: Callable[[Any], object], twin_of: Callable[[Any], Held]) -> Handler:
         """Return a handler that runs `work` in a thread, with the blocking twin of what the handler holds."""
         require_plain(work)
+        require_one_argument(work)
 
         async def handle(held: Held) -> None:
-            loop, twin = self._slots.loop, twin_of(held._contender)
+            loop, twin = self._slots.loop, twin_of(held)
             outcome, ended = self._pool.submit(partial(_perform, work, twin)), loop.event()
             outcome.add_done_callback(lambda _: self._driver.post(ended.set))
             try:
@@ -168,22 +164,42 @@ class BlockingSupervisor:
                     await ended.wait()
                 raise
             twin.end("its work has ended")
-            if isinstance(twin, BlockingItem) and twin._has_left:
-                await cast("Item", held).hand_back(delay=twin._consumer.hand_back_delay_s)
             outcome.result()
 
         return handle
 
 
+class _SupervisedItem(BlockingItem):
+    """The blocking twin of an item that a slot has claimed."""
+
+    def __init__(self, session: BlockingLeaseHolder, item: Item) -> None:
+        super().__init__(session, item._contender)
+        self._item = item
+        self._mark_owned()
+
+    def leave(self, why: str, in_background: bool = False) -> bool:
+        """Hand it back now. The slot's block ends only with the thread."""
+        self.end(why)
+        try:
+            return self._session.driver.run(self._leave_claim, why)
+        except Failed as failed:
+            raise failed.error from failed.error.__cause__
+
+    async def _leave_claim(self, _: Driver, why: str) -> bool:
+        item = self._item
+        item._is_resigned = True
+        item.end(why)
+        return await item._session.leave(item._contender)
+
+
+def _blocking_partition(partition: Held) -> BlockingPartition:
+    return BlockingPartition(partition._contender)
+
+
 def _perform(work: Callable[[Any], object], held: Held) -> None:
     # A handler of the log may be slow, and must not keep the client's thread from renewing leases.
     with logging_failure(held):
-        try:
-            require_done(work(held))
-        except Exception:
-            raise
-        except BaseException as error:
-            raise RuntimeError(f"the work has raised {error!r}: to end the program, call stop()") from error
+        require_done(work(held))
 
 
 def _settle(outcome: Future[None], call: Callable[[], None]) -> None:
