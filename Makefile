@@ -33,8 +33,9 @@ test: lint ## check every part: ruff, mypy and the quick tests, a real cluster a
 	@echo '== quick tests'
 	@$(PYTEST) --dist worksteal --stage=test </dev/null
 
+# Many of these tests wait for processes, so three workers fit.
 test-slow: $(VENV)/.dev ## run the slow tests: seeds of each simulator, the manual's examples and more (seven minutes)
-	@$(PYTEST) --dist worksteal --stage=$@ </dev/null
+	@$(PYTEST) -n 3 --dist worksteal --stage=$@ </dev/null
 
 # The tests of a file may share a cluster, so one worker runs them. They mostly wait, so three workers fit.
 test-processes: $(VENV)/.dev ## test each feature, and an upgrade, on clusters of real processes (seven minutes)
