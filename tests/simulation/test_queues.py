@@ -90,6 +90,25 @@ async def test_a_stop_uses_no_attempt_and_an_error_does(client, session):
     assert await keys(client) == []
 
 
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_an_item_whose_work_always_times_out_lets_the_others_pass(monkeypatch, has_failed):
+    @on_a_node
+    async def scenario(client, session):
+        client.queue("q")._state.unix_time = trio.current_time
+        queue, claims = await filled(client, b"hangs", b"a", b"b"), []
+        if has_failed:
+            await fail(queue, session)
+        for _ in range(7):
+            with trio.move_on_after(5):
+                async with queue.claim(session) as item:
+                    claims.append((item.value, item.attempt))
+                    await trio.sleep(10 if item.value == b"hangs" else 1)
+        hung = b"hangs", 1 + has_failed
+        assert claims == [hung] * 3 + [(b"a", 1), (b"b", 1)] + [hung] * 2
+
+    scenario(monkeypatch)
+
+
 @on_a_node
 async def test_an_error_that_is_no_exception_uses_an_attempt(client, session):
     class PanicError(BaseException):

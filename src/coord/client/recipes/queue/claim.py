@@ -27,6 +27,7 @@ from coord.client.recipes.queue.layout import (
     HELD_RECORD,
     RECORDS,
     SET_ASIDE,
+    STOPS_MAX,
     WAITING,
     Record,
     checked_delay,
@@ -60,6 +61,8 @@ LOST: Final = "its worker died, or lost its session"
 TOO_LARGE: Final = "it is too large to be claimed: take it with get, or raise --max-request-bytes"
 _ALONE_S: Final = 60.0
 """How long a suspect keeps other claims of its client waiting. There is a limit, because its work may need one."""
+_STOPPED_DELAY_S: Final = 0.1
+"""Only a delayed item can stand behind the others."""
 _IMMOVABLE_S: Final = 300.0
 _POLL_S_MIN: Final = 0.01
 _POLL_S_MAX: Final = 0.5
@@ -353,9 +356,11 @@ class Consumer(Work):
         prefix, record, delay_s = self.prefix, _as_held(item), self.hand_back_delay_s
         if self._error:
             record, delay_s = (
-                evolve(record, attempts=self.attempt, error=self._error, is_lost=False),
+                evolve(record, attempts=self.attempt, error=self._error, is_lost=False, stops=0),
                 self.retry_delay_s,
             )
+        elif (record := evolve(record, stops=min(record.stops + 1, STOPS_MAX))).stops == STOPS_MAX:
+            delay_s = delay_s or _STOPPED_DELAY_S
         try:
             if record.attempts >= self.attempts:
                 yield from self._end_by_moving(prefix + SET_ASIDE, self._set_aside_ids(record), record)

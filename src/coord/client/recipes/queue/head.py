@@ -22,6 +22,7 @@ from coord.client.recipes.queue.layout import (
     HELD_OWNER,
     HELD_RECORD,
     RECORDS,
+    STOPS_MAX,
     Record,
     delayed_id,
     due_time_s,
@@ -227,8 +228,9 @@ class _Search:
 
 def _stands_behind(record: KeyValue, put_s: float, now_s: float) -> bool:
     """A delayed put joins the queue when it is due, or a stream of them would starve the others. A retry goes first."""
-    due_s = due_time_s(id_of(record))
-    return not record_of(id_of(record), record).attempts and max(put_s, now_s - DELAY_S_MAX) < due_s <= now_s
+    due_s, stored = due_time_s(id_of(record)), record_of(id_of(record), record)
+    is_retry = stored.attempts and stored.stops < STOPS_MAX
+    return not is_retry and max(put_s, now_s - DELAY_S_MAX) < due_s <= now_s
 
 
 def _remove(kv: KeyValue, *also: Operation) -> Operation:

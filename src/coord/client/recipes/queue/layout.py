@@ -34,6 +34,8 @@ END: Final = b"ffffg"
 
 DELAY_S_MAX: Final = 30 * 86_400
 ERROR_BYTES_MAX: Final = 300
+STOPS_MAX: Final = 3
+"""An item that was handed back so often lets the others go first. A timeout around its work may cancel it for ever."""
 _ID: Final = re.compile(rb"[0-9a-f]{16}")
 _ID_DIGITS: Final = 16
 _BEYOND_ID: Final = re.compile(rb"[0-9a-f]{0,15}[^0-9a-f]|.{17}", re.DOTALL)
@@ -58,6 +60,8 @@ class Record:
     version: int = 0
     """Of the held item. A worker of 0.4 writes no record, so each later version is one of its attempts."""
     delay_s: float = 0.0
+    stops: int = 0
+    """How many claims in a row have handed it back, up to `STOPS_MAX`."""
 
     def encode(self) -> bytes:
         """Return it as JSON."""
