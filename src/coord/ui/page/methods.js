@@ -4,7 +4,7 @@ import { ask } from "./session.js";
 
 const RANGE = 20, TXN = 21, MEMBER_LIST = 42, LOCKS = 70, SERVICES = 71, OVERVIEW = 72;
 const DISK_USAGE = 75, KEY_LIST = 76, CONNECTIONS = 77, INCIDENTS = 80, HISTORY = 81;
-const ASCEND = 1, BY_CREATION = 2;
+const OLDEST_FIRST = [1, 2]; // a range's sort order and sort target
 
 function named(names, row) {
   return row && Object.fromEntries(names.split(" ").map((name, place) => [name, row[place]]));
@@ -53,7 +53,7 @@ export async function keyList(prefix, start, limit, search) {
 
 /** Reads each `[start, end, limit]` at one revision: how many keys it has, and the oldest ones, without their values. */
 export async function oldestKeys(intervals) {
-  const [, results] = await ask(TXN, [[], intervals.map((one) => [RANGE, [...one, 0, ASCEND, BY_CREATION, false, true]]), []]);
+  const [, results] = await ask(TXN, [[], intervals.map((one) => [RANGE, [...one, 0, ...OLDEST_FIRST, false, true]]), []]);
   return results.map(([, , [rows, , count]]) => ({ pairs: rows.map((row) => named("key createRevision modRevision version lease", row)), count }));
 }
 
