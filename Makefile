@@ -29,19 +29,19 @@ cluster: $(VENV)/.base ## run three nodes in this terminal, with keys to kill an
 	@exec $(BIN)/coord dev
 
 # Each test has one stage: see `stage_of` in tests/conftest.py.
-test: lint ## check every part: ruff, mypy and the quick tests, a real cluster among them (under five minutes)
+test: lint ## check every part: ruff, mypy and the quick tests, a real cluster among them (about five minutes)
 	@echo '== quick tests'
 	@$(PYTEST) --dist worksteal --stage=test </dev/null
 
 # Many of these tests wait for processes, so three workers fit.
-test-slow: $(VENV)/.dev ## run the slow tests: seeds of each simulator, the manual's examples and more (seven minutes)
+test-slow: $(VENV)/.dev ## run the slow tests: seeds of each simulator, the manual's examples and more (nine minutes)
 	@$(PYTEST) -n 3 --dist worksteal --stage=$@ </dev/null
 
 # The tests of a file may share a cluster, so one worker runs them. They mostly wait, so three workers fit.
-test-processes: $(VENV)/.dev ## test each feature, and an upgrade, on clusters of real processes (seven minutes)
+test-processes: $(VENV)/.dev ## test each feature, and an upgrade, on clusters of real processes (eight minutes)
 	@$(PYTEST) -n 3 --dist loadfile --stage=$@ </dev/null
 
-test-nightly: $(VENV)/.dev ## run the slow tests that CI leaves out (a quarter of an hour)
+test-nightly: $(VENV)/.dev ## run the slow tests that CI leaves out
 	@$(PYTEST) --dist loadfile --stage=$@ </dev/null
 
 test-all: test test-slow test-processes ui test-nightly ## run what CI runs, and then test-nightly

@@ -31,6 +31,7 @@ def user(name: str, *grants: str) -> list[str]:
     return [*lines, *(f"role grant-permission {name} {grant}" for grant in grants), "auth enable"]
 
 
+@pytest.mark.nightly
 def test_each_side_has_its_own_tls_and_user_who_needs_few_permissions(tmp_path: Path) -> None:
     files, nodes = {}, {}
     for name in ("source", "target"):

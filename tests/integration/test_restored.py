@@ -42,6 +42,7 @@ def add_user(client: coord.BlockingClient) -> None:
     client.user_grant("ann", "reader")
 
 
+@pytest.mark.nightly
 def test_a_restored_node_does_not_serve_beside_another_cluster(cluster: ProcessCluster, tmp_path: Path) -> None:
     """Nodes that started too early join when they are emptied, in whatever order all are started then (S1)."""
     revision = cluster.put("kept", b"x")

@@ -185,6 +185,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_again(make_cluster: MakeClu
 
 
 @pytest.mark.parametrize("name", EACH_EARLIER)
+@pytest.mark.nightly
 def test_the_command_guides_an_upgrade_and_a_downgrade(make_cluster: MakeCluster, tmp_path: Path, name: str) -> None:
     """Following each step of `coord upgrade` leads from an earlier release to today's, and back again."""
     earlier, version = unpack(EARLIER[name], tmp_path / "earlier"), known_by(name)

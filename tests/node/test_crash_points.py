@@ -198,6 +198,7 @@ def test_every_crash_point_recovers(seed: int) -> None:
     assert host.log.of("store.compaction.finished")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_node_that_crashed_anywhere_serves_and_keeps_what_it_acknowledged() -> None:
     """Start, write, lose power at a random moment and start again, many times over."""

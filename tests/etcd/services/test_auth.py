@@ -98,6 +98,7 @@ def test_etcd_has_the_expected_outcome_in_each_password_case(tmp_path: Any) -> N
     assert accepted == {name: ours if theirs is None else theirs for name, (_, _, ours, theirs) in CASES.items()}
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.usefixtures("accepted")
 def test_no_api_accepts_an_empty_password(node: NodeProcess, channel: grpc.Channel) -> None:
