@@ -123,7 +123,7 @@ def test_the_version_is_not_lowered_while_a_value_is_too_large_for_the_older_rel
         assert is_refused("upgrade lower --to 0.2")
         client.delete("large")
         assert is_refused("upgrade lower"), "the history has it"
-        assert client.status().cluster_version == NEWEST
+        assert client.status().cluster_version == 3
         assert not is_refused(f"compact --physical {client.revision}")
         assert not is_refused("upgrade lower --to 0.2")
         client.put("large", bytes(6 * MIB))

@@ -216,7 +216,7 @@ class SimHost:
             is_log_stuck=bool,
             explain_stall=lambda stall_s, sync_s: UNKNOWN,
             due_pause_s=float,
-            wall_clock=trio.current_time,
+            wall_clock=_virtual_s,
         )
         node = build_node(options, env, self.store, machine, self.wal, recovery)
         settings.on_node(settings.name, node)
