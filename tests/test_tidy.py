@@ -65,6 +65,7 @@ RUNNING_NODES = {
     "tools.setup.exchange",
     "tools.setup.layout",
     "tools.setup.membership",
+    "tools.setup.host",
     "tools.setup.steps",
     "tools.setup.systemd",
     "tools.mirror.grpc_client",

@@ -2,62 +2,41 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
-import ssl
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from attrs import define, evolve, field
 
 from coord.atomic_file import write_atomically
-from coord.client.profile import Profile, render_profile
-from coord.client.sync.client import BlockingClient, connect_sync
-from coord.config import ServeConfig, Url, read_file
-from coord.errors import ConnectionFailed, DeadlineExceeded, Unavailable
+from coord.client.profile import render_profile
+from coord.config import read_file
 from coord.members_file import MemberUrls, render_members
 from coord.protocol.invites import Token, ca_pin, parse_record
-from coord.tools.certs.cluster_ca import new_ca, sign_root
+from coord.tools.certs.cluster_ca import new_ca
 from coord.tools.errors import CommandError
 from coord.tools.setup import checks, exchange, membership
 from coord.tools.setup.foreground import run_beside
-from coord.tools.setup.layout import Layout
+from coord.tools.setup.host import Host, give, make_directory
 from coord.tools.setup.progress import Progress, Stage, read_progress
-from coord.tools.setup.systemd import Systemd
-from coord.transport.tls.context import Tls, certificates_in
+from coord.transport.tls.context import certificates_in
 
-Result = TypeVar("Result")
 _VOTERS: Final = 3
-_PAUSE_S_MAX: Final = 2.0
-_REPORT_S: Final = 5.0
-_REQUEST_S: Final = 15.0
 
 
 @define(eq=False)
-class Setup:
-    """One run of a command. `config` is what the text `settings` means. Without `systemd`, the node runs here."""
+class Setup(Host):
+    """One run of `coord init` or `coord join`."""
 
-    layout: Layout
-    settings: str
-    config: ServeConfig
-    systemd: Systemd | None
-    wait_s: float
-    run_node: Callable[[ServeConfig], None]
-    say: Callable[[str], None]
     _progress: Progress = field(init=False)
 
     def public_files(self) -> dict[Path, str]:
         """Return the files that have no keys."""
         units = self.systemd.files(self.layout.settings, checks.places_of(self.config)) if self.systemd else {}
         return {self.layout.settings: self.settings, **units}
-
-    def profile(self, ca: str, certificate: str, key: str) -> Profile:
-        """Return the profile of root."""
-        return Profile((str(self._url),), ca, certificate, key, members_file=self.config.members_file)
 
     # ---- init
 
@@ -68,7 +47,7 @@ class Setup:
                 self._start_again()
                 return
             if self._progress.stage is Stage.MEMBER:
-                self._start(lambda: self._invite(show))
+                self.start(lambda: self._invite(show))
                 return
             with self._checked():
                 if self._progress.stage is Stage.BEGUN:
@@ -83,14 +62,14 @@ class Setup:
             quiet = evolve(founder, backup_dir="", archive_dir="", audit=False, audit_strict=False, log_level="error")
             run_beside(lambda: self.run_node(quiet), self._secure, keeps_running=False)
             if self.systemd:
-                _give(Path(self.config.data_dir), self._owner())
+                give(Path(self.config.data_dir), self.owner())
             self._reach(Stage.MEMBER)
-            self._start(lambda: self._invite(show))
+            self.start(lambda: self._invite(show))
 
     def _secure(self) -> None:
-        self._retry(self._check_ready)
-        with self._client([self._url]) as client:
-            self._retry(lambda: membership.enable_authentication(client))
+        self.retry(self.check_ready)
+        with self.client([self.url]) as client:
+            self.retry(lambda: membership.enable_authentication(client))
 
     def _invite(self, show: Callable[[Sequence[Token]], None]) -> None:
         def make() -> list[Token]:
@@ -98,11 +77,11 @@ class Setup:
             for record in filter(parse_record, client.role_list().names):
                 membership.revoke(client, record)
             missing = _VOTERS - len(client.member_list().members)
-            return [membership.invite(client, self._context(), membership.TOKEN_TTL_S) for _ in range(missing)]
+            return [membership.invite(client, self.context(), membership.TOKEN_TTL_S) for _ in range(missing)]
 
-        with self._client([self._url]) as client:
-            tokens = self._retry(make)
-        self.say(f"{self.config.name} serves at {self._url}. {self._how_to_use}")
+        with self.client([self.url]) as client:
+            tokens = self.retry(make)
+        self.say(f"{self.config.name} serves at {self.url}. {self.how_to_use}")
         self.say("Run one of these lines on each other host. Each works once, within an hour:")
         show(tokens)
         self._reach(Stage.DONE)
@@ -121,7 +100,7 @@ class Setup:
             if self._progress.stage is Stage.DONE:
                 self._start_again()
             else:
-                self._start(self._promote)
+                self.start(self._promote)
 
     def _take(self, token: Token) -> None:
         """Begin anew if the token is new, and the host has no data: the last token has expired, or a disk is lost."""
@@ -147,30 +126,30 @@ class Setup:
             self.say("Showing the token to the cluster")
             # The claim is on the disk first, because the answer may be lost.
             self._reach(Stage.BEGUN)
-            who = self._progress.claim, self.config.name, self._peer_url
-            key = self._retry(lambda: exchange.redeem(token, members, *who))
+            who = self._progress.claim, self.config.name, self.peer_url
+            key = self.retry(lambda: exchange.redeem(token, members, *who))
         self._write_ca(members[0].ca, key)
         self._write_files()
         self._reach(Stage.WRITTEN)
 
     def _add(self, token: Token) -> None:
         self.say(f"Adding {self.config.name} to the cluster" + ", in place of the dead member" * bool(token.replaces))
-        with self._client(exchange.members_in(token)) as client:
-            self._retry(lambda: membership.add_learner(client, self._peer_url, token.replaces))
-            listed = self._retry(client.member_list)
+        with self.client(exchange.members_in(token)) as client:
+            self.retry(lambda: membership.add_learner(client, self.peer_url, token.replaces))
+            listed = self.retry(client.member_list)
         members = {one.name: MemberUrls(one.peer_urls, one.client_urls) for one in listed.members if one.name}
-        write_atomically(Path(self.config.members_file), render_members(members), 0o644, self._owner())
+        write_atomically(Path(self.config.members_file), render_members(members), 0o644, self.owner())
         self._progress = evolve(self._progress, record=token.record(listed.header.cluster_id))
         self._reach(Stage.MEMBER)
 
     def _promote(self) -> None:
-        with self._client([self._url]) as client:
-            self._retry(lambda: membership.promote(client, self._peer_url))
+        with self.client([self.url]) as client:
+            self.retry(lambda: membership.promote(client, self.peer_url))
             if self._progress.record:
-                self._retry(lambda: membership.revoke(client, self._progress.record))
-            voters = sum(not one.is_learner for one in self._retry(client.member_list).members)
+                self.retry(lambda: membership.revoke(client, self._progress.record))
+            voters = sum(not one.is_learner for one in self.retry(client.member_list).members)
         self._reach(Stage.DONE)
-        self.say(f"{self.config.name} serves at {self._url}, as one of {voters} voters. {self._how_to_use}")
+        self.say(f"{self.config.name} serves at {self.url}, as one of {voters} voters. {self.how_to_use}")
         if voters < _VOTERS:
             self.say("Join a third host: two voters do not survive the loss of one.")
 
@@ -179,18 +158,9 @@ class Setup:
     @contextmanager
     def _begin(self, command: str) -> Iterator[None]:
         """Keep other runs out, and read how far the last one came."""
-        _make_directory(self.layout.home, 0o755 if self.systemd else 0o700)
-        lock = os.open(self.layout.home, os.O_RDONLY)
-        try:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                text = f"another 'coord init' or 'coord join' runs in {self.layout.home}"
-                raise CommandError(text, hint="let it run, or stop it; 'coord invite' makes more tokens") from None
+        with self.locked():
             self._progress = self._resumed(command)
             yield
-        finally:
-            os.close(lock)
 
     def _resumed(self, command: str) -> Progress:
         layout, found = self.layout, read_progress(self.layout.progress)
@@ -210,7 +180,7 @@ class Setup:
 
     @contextmanager
     def _checked(self) -> Iterator[None]:
-        self.say(f"Checking ports, disk and clock for {self.config.name} at {self._url.host}")
+        self.say(f"Checking ports, disk and clock for {self.config.name} at {self.url.host}")
         checks.check_disks(self.config)
         checks.check_clock()
         # A node that runs before its host has a CA is somebody else's.
@@ -223,43 +193,26 @@ class Setup:
         # The certificate comes last. A key without one is from an interrupted run, and has signed nothing.
         if not self.layout.ca.exists():
             mode = 0o640 if self.systemd else 0o600
-            write_atomically(self.layout.ca_key, key, mode, (-1, self._owner()[1]))
+            write_atomically(self.layout.ca_key, key, mode, (-1, self.owner()[1]))
             write_atomically(self.layout.ca, certificate, 0o644)
             self.say(f"Wrote {self.layout.ca} and {self.layout.ca_key}")
 
     def _write_files(self) -> None:
         for place in checks.places_of(self.config):
-            _make_directory(place, 0o700)
+            make_directory(place, 0o700)
             # A directory with the files of others stays theirs.
             if self.systemd and all(one.name == "lost+found" for one in place.iterdir()):
-                os.chown(place, *self._owner())
+                os.chown(place, *self.owner())
         for path, text in self.public_files().items():
             if not path.exists():
-                _make_directory(path.parent, 0o755)
+                make_directory(path.parent, 0o755)
                 write_atomically(path, text, 0o644)
                 self.say(f"Wrote {path}")
             elif read_file(str(path)) != text:
                 self.say(f"Kept {path}, which differs from what --dry-run shows")
         if not self.layout.profile.exists():
-            write_atomically(self.layout.profile, render_profile(self._root()), 0o600)
+            write_atomically(self.layout.profile, render_profile(self.root()), 0o600)
             self.say(f"Wrote {self.layout.profile}")
-
-    def _start(self, then: Callable[[], None]) -> None:
-        def check_started() -> None:
-            if self.systemd:
-                self.systemd.check_running()
-            self._check_ready()
-
-        def finish() -> None:
-            self._retry(check_started)
-            then()
-
-        self.say("Starting the node, and waiting until it has all data")
-        if self.systemd:
-            self.systemd.start()
-            finish()
-        else:
-            run_beside(lambda: self.run_node(self.config), finish, keeps_running=True)
 
     def _start_again(self) -> None:
         config = self.config
@@ -272,68 +225,10 @@ class Setup:
         self.say(f"{config.name} is set up already. 'coord invite' makes a token for another host.")
         self._write_files()
         if self.systemd:
-            self._start(lambda: self.say(f"{config.name} serves at {self._url}."))
+            self.start(lambda: self.say(f"{config.name} serves at {self.url}."))
         else:
             self.run_node(config)
-
-    def _check_ready(self) -> None:
-        exchange.request(self._url, self._context(), "/readyz?exclude=non_learner")
-
-    def _retry(self, step: Callable[[], Result]) -> Result:
-        """Repeat a step while its failure may pass, and say what it waits for."""
-        began = reported = time.monotonic()
-        while True:
-            try:
-                return step()
-            except (exchange.NotYetError, Unavailable, DeadlineExceeded, ConnectionFailed) as error:
-                now = time.monotonic()
-                if now - began >= self.wait_s:
-                    log = "'journalctl -u coord'" if self.systemd else "the node's log"
-                    hint = f"{log} may say more; the same command goes on from here, and --wait gives it more time"
-                    raise CommandError(f"gave up after {self.wait_s:g} s: {error}", hint=hint) from None
-                if now - reported >= _REPORT_S:
-                    self.say(f"Waiting: {error}")
-                    reported = now
-            time.sleep(min(0.1 + (now - began) / 4, _PAUSE_S_MAX))
 
     def _reach(self, stage: Stage) -> None:
         self._progress = evolve(self._progress, stage=stage)
         self._progress.save(self.layout.progress)
-
-    def _root(self) -> Profile:
-        return self.profile(read_file(str(self.layout.ca)), *sign_root(self.layout.ca, self.layout.ca_key))
-
-    def _client(self, urls: Sequence[Url]) -> BlockingClient:
-        return connect_sync(list(map(str, urls)), timeout=_REQUEST_S, tls=self._root().tls(), profile="")
-
-    def _context(self) -> ssl.SSLContext:
-        return Tls(ca_file=str(self.layout.ca)).context()
-
-    def _owner(self) -> tuple[int, int]:
-        return self.systemd.owner() if self.systemd else (-1, -1)
-
-    @property
-    def _url(self) -> Url:
-        return self.config.advertise_client_urls[0]
-
-    @property
-    def _peer_url(self) -> Url:
-        return self.config.initial_advertise_peer_urls[0]
-
-    @property
-    def _how_to_use(self) -> str:
-        return "root needs no flags here." if self.systemd else f"Use it with COORD_PROFILE={self.layout.profile}"
-
-
-def _give(directory: Path, owner: tuple[int, int]) -> None:
-    """Give the node's user all that the founding node has written as root, also its certificate."""
-    for path in (directory.resolve(), *directory.rglob("*")):
-        os.chown(path, *owner, follow_symlinks=False)
-
-
-def _make_directory(path: Path, mode: int) -> None:
-    """Make a missing directory. Root's umask must not hide it from the node's user."""
-    if not path.exists():
-        _make_directory(path.parent, 0o755)
-        path.mkdir(mode, exist_ok=True)
-        path.chmod(mode)

@@ -1,0 +1,148 @@
+"""What the commands that change a host share: the lock, the node's start, root's client, and retries."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import ssl
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, TypeVar
+
+from attrs import define
+
+from coord.client.profile import Profile
+from coord.client.sync.client import BlockingClient, connect_sync
+from coord.config import ServeConfig, Url, read_file
+from coord.errors import ConnectionFailed, DeadlineExceeded, Unavailable
+from coord.tools.certs.cluster_ca import sign_root
+from coord.tools.errors import CommandError
+from coord.tools.setup import exchange
+from coord.tools.setup.foreground import run_beside
+from coord.tools.setup.layout import Layout
+from coord.tools.setup.systemd import Systemd
+from coord.transport.tls.context import Tls
+
+Result = TypeVar("Result")
+_PAUSE_S_MAX: Final = 2.0
+_REPORT_S: Final = 5.0
+_REQUEST_S: Final = 15.0
+
+
+@define(eq=False)
+class Host:
+    """One run of a command. `config` is what the text `settings` means. Without `systemd`, the node runs here."""
+
+    layout: Layout
+    settings: str
+    config: ServeConfig
+    systemd: Systemd | None
+    wait_s: float
+    run_node: Callable[[ServeConfig], None]
+    say: Callable[[str], None]
+
+    def profile(self, ca: str, certificate: str, key: str) -> Profile:
+        """Return the profile of root."""
+        return Profile((str(self.url),), ca, certificate, key, members_file=self.config.members_file)
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Keep other commands out. With `--dir`, the command that runs the node has this lock all the time."""
+        make_directory(self.layout.home, 0o755 if self.systemd else 0o700)
+        lock = os.open(self.layout.home, os.O_RDONLY)
+        try:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                text = f"another 'coord init' or 'coord join' runs in {self.layout.home}"
+                raise CommandError(text, hint="let it run, or stop it; 'coord invite' makes more tokens") from None
+            yield
+        finally:
+            os.close(lock)
+
+    def start(self, then: Callable[[], None]) -> None:
+        """Start the node, and call `then` when it is ready. Without systemd, return only when the node has stopped."""
+
+        def check_started() -> None:
+            if self.systemd:
+                self.systemd.check_running()
+            self.check_ready()
+
+        def finish() -> None:
+            self.retry(check_started)
+            then()
+
+        self.say("Starting the node, and waiting until it has all data")
+        if self.systemd:
+            self.systemd.start()
+            finish()
+        else:
+            run_beside(lambda: self.run_node(self.config), finish, keeps_running=True)
+
+    def check_ready(self) -> None:
+        """Raise `NotYetError` unless this host's node serves."""
+        exchange.request(self.url, self.context(), "/readyz?exclude=non_learner")
+
+    def retry(self, step: Callable[[], Result]) -> Result:
+        """Repeat a step while its failure may pass, and say what it waits for."""
+        began = reported = time.monotonic()
+        while True:
+            try:
+                return step()
+            except (exchange.NotYetError, Unavailable, DeadlineExceeded, ConnectionFailed) as error:
+                now = time.monotonic()
+                if now - began >= self.wait_s:
+                    log = "'journalctl -u coord'" if self.systemd else "the node's log"
+                    hint = f"{log} may say more; the same command goes on from here, and --wait gives it more time"
+                    raise CommandError(f"gave up after {self.wait_s:g} s: {error}", hint=hint) from None
+                if now - reported >= _REPORT_S:
+                    self.say(f"Waiting: {error}")
+                    reported = now
+            time.sleep(min(0.1 + (now - began) / 4, _PAUSE_S_MAX))
+
+    def root(self) -> Profile:
+        """Return a profile of root that works on this host."""
+        return self.profile(read_file(str(self.layout.ca)), *sign_root(self.layout.ca, self.layout.ca_key))
+
+    def client(self, urls: Sequence[Url]) -> BlockingClient:
+        """Return a client of root."""
+        return connect_sync(list(map(str, urls)), timeout=_REQUEST_S, tls=self.root().tls(), profile="")
+
+    def context(self) -> ssl.SSLContext:
+        """Return a context that verifies members, and shows no certificate."""
+        return Tls(ca_file=str(self.layout.ca)).context()
+
+    def owner(self) -> tuple[int, int]:
+        """Return the ids of the node's user and group, or -1 for those of this process."""
+        return self.systemd.owner() if self.systemd else (-1, -1)
+
+    @property
+    def url(self) -> Url:
+        """Where clients reach this host."""
+        return self.config.advertise_client_urls[0]
+
+    @property
+    def peer_url(self) -> Url:
+        """Where members reach this host."""
+        return self.config.initial_advertise_peer_urls[0]
+
+    @property
+    def how_to_use(self) -> str:
+        """The sentence that says how root's commands find the node."""
+        return "root needs no flags here." if self.systemd else f"Use it with COORD_PROFILE={self.layout.profile}"
+
+
+def give(directory: Path, owner: tuple[int, int]) -> None:
+    """Give the node's user all that the founding node has written as root, also its certificate."""
+    for path in (directory.resolve(), *directory.rglob("*")):
+        os.chown(path, *owner, follow_symlinks=False)
+
+
+def make_directory(path: Path, mode: int) -> None:
+    """Make a missing directory. Root's umask must not hide it from the node's user."""
+    if not path.exists():
+        make_directory(path.parent, 0o755)
+        path.mkdir(mode, exist_ok=True)
+        path.chmod(mode)
