@@ -34,7 +34,7 @@ LAYERS = (
     {"transport"},
     {"runtime"},
     {"_version", "types", "errors", "limits", "printable", "durations", "moments", "codec", "config", "disk", "moved"}
-    | {"reasons", "redaction", "atomic_file", "members_file"},
+    | {"reasons", "redaction", "atomic_file", "members_file", "host_files"},
 )
 """A package imports only from the layers below its own. The lowest layer may import from itself."""
 
@@ -55,6 +55,7 @@ OF_CLIENTS = {
     "moved",
     "atomic_file",
     "members_file",
+    "host_files",
 }
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {

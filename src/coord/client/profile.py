@@ -15,6 +15,8 @@ from coord.client.endpoints import Endpoint, parse_endpoints
 from coord.redaction import hide_login, redact, redacted_repr, refuse_secret
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from coord.transport.tls.context import Tls
 
 VARIABLE: Final = "COORD_PROFILE"
@@ -37,7 +39,7 @@ class Profile:
     user: str = field(default="", repr=redacted_repr)
     password: str = field(default="", repr=False)
     members_file: str = ""
-    """The `--members-file` of a node on this host. `read_profile` adds its members to the endpoints."""
+    """The `--members-file` of a node on this host. `read_profile` adds its members, and prefers `HostFiles`."""
     path: str = field(default="", eq=False)
     """The file that it was read from, if any."""
     requires_tls: bool = field(default=False, eq=False)
@@ -105,7 +107,23 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
         with suppress(ValueError):
             listed = [url for member in read_members(file.parent / members_file).values() for url in member.client_urls]
             endpoints = tuple(dict.fromkeys((*endpoints, *listed)))
+        # A copy may lie on a host of another cluster, and must not become root there.
+        if file.resolve().with_name("coord.toml").exists():
+            texts |= _texts_of_host(file.parent / members_file, has_certificate=bool(texts["cert"]))
     return Profile(endpoints, **texts, members_file=members_file, path=str(file), requires_tls=requires_tls)
+
+
+def _texts_of_host(members_file: Path, *, has_certificate: bool) -> dict[str, str]:
+    """Return what has replaced a profile's own texts on a member's host, as far as it can be read."""
+    from coord.host_files import HostFiles
+
+    host, found = HostFiles(members_file), {}
+    with suppress(OSError, ValueError):
+        found["cacert"] = pem_of(str(host.ca))
+    if has_certificate:
+        with suppress(OSError, ValueError):
+            found |= {"cert": pem_of(str(host.root)), "key": pem_of(str(host.key))}
+    return found
 
 
 def _texts_in(table: Mapping[str, Any]) -> dict[str, str]:

@@ -9,6 +9,7 @@ from attrs import field, frozen
 
 from coord.config.addresses import Url
 from coord.config.options import CLIENT_URL_DEFAULT, PEER_URL_DEFAULT
+from coord.host_files import HostFiles
 from coord.limits import (
     BACKUP_INTERVAL_S_DEFAULT,
     BACKUPS_KEPT_DEFAULT,
@@ -145,6 +146,12 @@ class ServeConfig:
     def has_own_peer_certificate(self) -> bool:
         """True if the node makes its own certificate for other members."""
         return bool(self.peer_auto_tls or self.ca_key_file) and not self.peer_cert_file
+
+    @property
+    def host_files(self) -> HostFiles | None:
+        """Where the host's key is, if the node signs its certificate for members, as after `coord init`."""
+        has_key = self.ca_key_file and self.members_file and not self.peer_cert_file
+        return HostFiles(Path(self.members_file).absolute()) if has_key else None
 
     @property
     def is_peer_tls_required(self) -> bool:

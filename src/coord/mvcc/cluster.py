@@ -21,7 +21,7 @@ ID_KEY: Final = Struct(">Q")
 """Ids as row keys. They are big-endian, so that rows sort by id."""
 _ALARM_KEY: Final = Struct(">QB")
 _IDS_KEY: Final = ID_KEY.pack(0)
-"""The row with the outgoing and the removed ids. No member has id 0."""
+"""The row with the outgoing and the removed ids, and `requires_keys`. No member has id 0."""
 
 
 @define
@@ -34,6 +34,7 @@ class ClusterState:
     members: dict[int, Member] = field(factory=dict)
     outgoing: frozenset[int] = frozenset()
     removed: frozenset[int] = frozenset()
+    requires_keys: bool = False
     alarms: set[Alarm] = field(factory=set)
     no_space: bool = False
     """A member has raised the NOSPACE alarm: writes that need more space are refused (S16)."""
@@ -44,12 +45,18 @@ class ClusterState:
         """Return the compacted revision."""
         return self.compact_revision
 
+    @property
+    def membership(self) -> Membership:
+        """All that an entry of members sets."""
+        return Membership(tuple(self.members.values()), self.outgoing, self.removed, self.requires_keys)
+
     def set_membership(self, membership: Membership, backend: Backend) -> None:
         """Replace all members."""
         for removed in sorted(self.members.keys() - {member.id for member in membership.members}):
             backend.put_row(Table.MEMBERS, ID_KEY.pack(removed), None)
         self.members = {member.id: member for member in membership.members}
         self.outgoing, self.removed = membership.outgoing, membership.removed
+        self.requires_keys = membership.requires_keys
         for key, row in membership_rows(membership):
             backend.put_row(Table.MEMBERS, key, row)
 
@@ -77,7 +84,8 @@ class ClusterState:
         """Load the stored members and alarms."""
         for key, row in backend.rows(Table.MEMBERS):
             if key == _IDS_KEY:
-                self.outgoing, self.removed = (frozenset(ids) for ids in decode_trusted(row))
+                rest = Membership.from_wire([(), *decode_trusted(row)])
+                self.outgoing, self.removed, self.requires_keys = rest.outgoing, rest.removed, rest.requires_keys
             else:
                 self.members[ID_KEY.unpack(key)[0]] = Member.from_wire(decode_trusted(row))
         self.alarms = {_ALARM_KEY.unpack(key) for key, _ in backend.rows(Table.ALARMS)}

@@ -75,6 +75,9 @@ def copy_state(
         sorted(cluster.outgoing),
         sorted(cluster.removed),
     ]
+    # There are none below cluster version 4, so the hash is then that of older releases.
+    if keys := [[member.id, member.key] for _, member in sorted(cluster.members.items()) if member.key]:
+        hashed += keys, cluster.requires_keys
     return StateCopy(encode(hashed), leases.copy(), clients.copy(), auth.stored(), leases.holders.copy())
 
 

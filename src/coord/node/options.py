@@ -82,6 +82,8 @@ class Options:
     finish_upgrade_after_s: float = FINISH_UPGRADE_AFTER_S_DEFAULT
     has_peer_tls: bool = False
     """Peer links need a certificate of the cluster's CA."""
+    key: bytes = b""
+    """That of this host, as in `Member.key`. Only a node with `HostFiles` has one."""
     token_life_s: float = TOKEN_TTL_S_DEFAULT
     """How long a login lasts for connections that begin later."""
     is_audited: bool = False

@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 
 from coord.codec import array_head, bytes_head, decode, encode, uint
 from coord.errors import DecodeError
-from coord.protocol.features import GIVEN_PEER_URLS
+from coord.protocol.features import GIVEN_PEER_URLS, REGISTERED_KEYS
 from coord.protocol.ops import ENTRY_FORMAT, NOOP_CHECK, NOOP_VERSION, EntryKind
 
 _PREFIX: Final = {kind: b"\x84" + encode(ENTRY_FORMAT) + encode(int(kind)) for kind in EntryKind}
@@ -47,6 +47,8 @@ class Member:
     becomes_voter: bool = False
     given_urls: tuple[str, ...] = ()
     """`peer_urls` as `member add` or `member update` gave them, if that is known. Only lists of members use them."""
+    key: bytes = b""
+    """The SHA-256 of its host's public key, if that is registered (S52)."""
 
     def to_wire(self) -> list[Any]:
         """Return coord.cddl's `member`."""
@@ -58,13 +60,14 @@ class Member:
             self.is_learner,
             self.incarnation,
             self.becomes_voter,
-            *([list(self.given_urls)] if self.given_urls else ()),
+            *([list(self.given_urls)] if self.given_urls or self.key else ()),
+            *([self.key] if self.key else ()),
         ]
 
     @staticmethod
     def from_wire(wire: Sequence[Any]) -> Member:
-        """Read coord.cddl's `member`. The last three items may be missing."""
-        rest: list[Any] = [*wire[4:7], *map(tuple, wire[7:8])]
+        """Read coord.cddl's `member`. The items after the URLs may be missing."""
+        rest: list[Any] = [*wire[4:7], *map(tuple, wire[7:8]), *wire[8:9]]
         return Member(wire[0], wire[1], tuple(wire[2]), tuple(wire[3]), *rest)
 
 
@@ -79,22 +82,28 @@ class Membership:
     members: tuple[Member, ...] = ()
     outgoing: frozenset[int] = frozenset()
     removed: frozenset[int] = frozenset()
+    requires_keys: bool = False
+    """S52: a certificate counts only if its key is registered."""
 
     def at_version(self, cluster_version: int) -> Membership:
         """Return the membership without what this cluster version does not keep."""
-        if GIVEN_PEER_URLS.is_on(cluster_version):
+        if REGISTERED_KEYS.is_on(cluster_version):
             return self
-        return evolve(self, members=tuple(evolve(member, given_urls=()) for member in self.members))
+        members = [evolve(member, key=b"") for member in self.members]
+        if not GIVEN_PEER_URLS.is_on(cluster_version):
+            members = [evolve(member, given_urls=()) for member in members]
+        return evolve(self, members=tuple(members), requires_keys=False)
 
     def to_wire(self) -> list[Any]:
         """Return coord.cddl's `members-body`."""
         members = sorted(self.members, key=lambda member: member.id)
-        return [[member.to_wire() for member in members], sorted(self.outgoing), sorted(self.removed)]
+        more = [True] if self.requires_keys else []
+        return [[member.to_wire() for member in members], sorted(self.outgoing), sorted(self.removed), *more]
 
     @staticmethod
     def from_wire(wire: Sequence[Any]) -> Membership:
         """Read coord.cddl's `members-body`."""
-        return Membership(tuple(Member.from_wire(member) for member in wire[0]), frozenset(wire[1]), frozenset(wire[2]))
+        return Membership(tuple(map(Member.from_wire, wire[0])), frozenset(wire[1]), frozenset(wire[2]), *wire[3:4])
 
 
 @frozen

@@ -235,6 +235,9 @@ SUCCESSORS: Final = Feature(
 SHARED_TOKENS: Final = Feature("shared-tokens", 1, ("coord.cddl tokens-used",))
 FLUSH_TIMES: Final = Feature("flush-times", 1, ("coord.cddl member-report-result",))
 ALLOWANCE: Final = Feature("allowance-of-a-full-store", 4)
+REGISTERED_KEYS: Final = Feature(
+    "registered-keys", 4, ("coord.cddl member", "coord.cddl members-body", "peer.cddl member")
+)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -279,6 +282,7 @@ FEATURES: Final = (
     FLUSH_TIMES,
     SHARED_TOKENS,
     ALLOWANCE,
+    REGISTERED_KEYS,
 )
 
 

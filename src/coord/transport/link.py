@@ -147,6 +147,11 @@ class Link(ABC):
         return ""
 
     @property
+    def key(self) -> bytes:
+        """The SHA-256 of the public key in the other side's certificate; empty if it has shown none."""
+        return b""
+
+    @property
     def is_encrypted(self) -> bool:
         """True if TLS protects the link."""
         return False

@@ -42,6 +42,8 @@ class MemoryLink(Link):
         self.subprotocol = subprotocol
         self.other: MemoryLink = self
         """The other end. The wire sets it."""
+        self.own_key = b""
+        """What the other end sees as its `key`."""
         self.delay_s = 0.0
         """How long sent messages take to arrive."""
         self.is_held = False
@@ -66,6 +68,11 @@ class MemoryLink(Link):
             self._timer = current_link_timer()
             self._heard_at = self._sent_at = self._timer.tick
             self._timer.add(self)
+
+    @property
+    def key(self) -> bytes:
+        """See `Link.key`."""
+        return self.other.own_key
 
     @property
     def buffered_bytes(self) -> int:

@@ -16,6 +16,7 @@ from coord.cli.flags import Flag, Parsed, bool_text, text_value
 from coord.cli.global_flags import Settings
 from coord.config import OPTIONS, ServeConfig, load, read_file
 from coord.errors import ConfigError
+from coord.host_files import HostFiles
 from coord.printable import join_lines
 from coord.tools.errors import CommandError, bad_arguments
 
@@ -87,13 +88,15 @@ def run_node(config: ServeConfig, ignored: Sequence[str], load_again: Callable[[
     if lines := why_refused(config):
         raise CommandError(join_lines(lines))
     ca = (Path(config.peer_trusted_ca_file), Path(config.ca_key_file)) if config.ca_key_file else None
-    status = run(config, partial(make_certificate, ca=ca), ignored, load_again)
+    status = run(config, partial(make_certificate, ca=ca, host=config.host_files), ignored, load_again)
     if status:
         # The log has the reason.
         raise CommandError("", status=status)
 
 
-def make_certificate(directory: Path, hosts: Iterable[str], days: int, ca: tuple[Path, Path] | None = None) -> None:
+def make_certificate(
+    directory: Path, hosts: Iterable[str], days: int, ca: tuple[Path, Path] | None = None, host: HostFiles | None = None
+) -> None:
     """Make the node's own certificate. `ca` has the files of the cluster's CA. Raises `ConfigError`."""
     try:
         from coord.tools.certs.cluster_ca import sign_node
@@ -102,7 +105,7 @@ def make_certificate(directory: Path, hosts: Iterable[str], days: int, ca: tuple
         if ca is None:
             make_self_signed(directory, hosts, days)
         else:
-            sign_node(*ca, directory, hosts, days)
+            sign_node(*ca, directory, hosts, days, host)
     except CommandError as failure:
         why = f"{failure.text}; {failure.hint}" if failure.hint else failure.text
         raise ConfigError(f"the node cannot make its certificate: {why}") from None

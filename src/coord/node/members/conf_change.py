@@ -132,17 +132,18 @@ def remove(view: View, ids: Sequence[int]) -> Membership:
             raise unhealthy(describe_stuck(stuck))
     is_joint = len(leaving_voters) > 1
     gone = leaving - {voter.id for voter in leaving_voters} if is_joint else leaving
-    return Membership(
-        tuple(member for member in membership.members if member.id not in gone),
-        frozenset(voter.id for voter in view.voters) if is_joint else frozenset(),
-        membership.removed | leaving,
+    return evolve(
+        membership,
+        members=tuple(member for member in membership.members if member.id not in gone),
+        outgoing=frozenset(voter.id for voter in view.voters) if is_joint else frozenset(),
+        removed=membership.removed | leaving,
     )
 
 
 def leave_joint(membership: Membership) -> Membership:
     """Return the membership that follows a joint one. It has only the new configuration (thesis §4.3)."""
     staying = tuple(member for member in membership.members if member.id not in membership.removed)
-    return Membership(staying, frozenset(), membership.removed)
+    return evolve(membership, members=staying, outgoing=frozenset())
 
 
 def update(view: View, member_id: int, peer_urls: Sequence[Any]) -> Membership:
@@ -230,7 +231,7 @@ def replace(view: View, known: Member, empty: Member, new_id: Callable[[], int])
     becomes_voter = known.becomes_voter or not known.is_learner
     learner = evolve(published, id=_unused_id(membership, new_id), is_learner=True, becomes_voter=becomes_voter)
     others = tuple(member for member in membership.members if member.id != known.id)
-    return Membership((*others, learner), frozenset(), membership.removed | {known.id})
+    return evolve(membership, members=(*others, learner), removed=membership.removed | {known.id})
 
 
 def _unused_id(membership: Membership, new_id: Callable[[], int]) -> int:

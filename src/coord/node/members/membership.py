@@ -49,7 +49,7 @@ def configuration_of(machine: StateMachine, initial: Configuration | None, membe
     """
     if not machine.cluster_id:
         return initial or Configuration(blank=frozenset((member_id,)))
-    membership = _membership_of(machine)
+    membership = machine.membership
     voters = frozenset(member.id for member in conf_change.voters_of(membership))
     blank = frozenset(member.id for member in membership.members if not member.incarnation)
     return Configuration(
@@ -74,10 +74,6 @@ def is_member(machine: StateMachine, member_id: int, incarnation: int, *, has_ro
     # S1: a rolled-back member may have rejoined before, and forgotten its later incarnation. The others decide
     # whether it is still the member.
     return has_rolled_back or row.incarnation in (0, incarnation)
-
-
-def _membership_of(machine: StateMachine) -> Membership:
-    return Membership(tuple(machine.members.values()), machine.outgoing, machine.removed)
 
 
 @define
@@ -226,7 +222,7 @@ class MembershipManager(Part):
 
     def _step(self) -> None:
         """Propose one change. Requests wait until the last change is complete and members are published."""
-        membership = _membership_of(self.machine)
+        membership = self.machine.membership
         if membership.outgoing:
             self._propose(conf_change.leave_joint(membership))
         elif (published := conf_change.publish(membership, self._introduced)) is not None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from enum import IntEnum, StrEnum
 from typing import Any, Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from coord.codec import decode, encode
 from coord.errors import DecodeError
@@ -321,7 +321,8 @@ def _later_items(knowledge: Knowledge | None, release: Release) -> list[Any]:
 
 def _member(item: Any) -> Member:
     member_id, name, peer_urls, client_urls, *rest = read_fields("a member", item, _MEMBER)
-    return Member(member_id, name, _texts("a member", peer_urls), _texts("a member", client_urls), *rest)
+    member = Member(member_id, name, _texts("a member", peer_urls), _texts("a member", client_urls), *rest)
+    return evolve(member, key=item[8]) if len(item) > 8 and type(item[8]) is bytes else member
 
 
 def _texts(what: str, items: list[Any]) -> tuple[str, ...]:

@@ -98,6 +98,8 @@ class SimNetwork:
     on_send: Callable[[MemoryLink, bytes], None] = lambda link, message: None
     """Called with each message that leaves its process."""
     ports: dict[str, Port] = field(factory=dict)
+    keys: dict[str, bytes] = field(factory=dict)
+    """By process: the key of the certificate that it shows on new links."""
     dialed: int = 0
     handshake_timeout_s: float | None = None
     """If set, a dial waits so long for a stopped process, as the handshake of a real link does."""
@@ -229,6 +231,7 @@ class SimNetwork:
         self._links = {link: port for link, port in self._links.items() if link.closed is None or link.buffered_bytes}
         for link in (near, far):
             self._links[link] = url
+            link.own_key = self.keys.get(link.name, b"")
             link.delay_s = self._delay_s(link)
             link.is_held = self._is_held(link)
             link.is_stopped = link.name in self._stopped

@@ -16,6 +16,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from coord.tools.cert_subjects import Host
 
+PrivateKey = CertificateIssuerPrivateKeyTypes
+
 _CLOCK_SKEW: Final = timedelta(hours=1)
 """A certificate's validity begins this much earlier, because the clock of its machine may be slow."""
 
@@ -25,7 +27,7 @@ class KeyPair:
     """A certificate and its private key."""
 
     certificate: x509.Certificate
-    key: CertificateIssuerPrivateKeyTypes
+    key: PrivateKey
 
     def certificate_pem(self) -> bytes:
         """Return the text of the certificate's file."""
@@ -33,14 +35,24 @@ class KeyPair:
 
     def key_pem(self) -> bytes:
         """Return the text of the key's file, which has no password."""
-        return self.key.private_bytes(
-            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-        )
+        return key_pem(self.key)
+
+
+def new_key() -> PrivateKey:
+    """Return a new private key."""
+    return ec.generate_private_key(ec.SECP256R1())
+
+
+def key_pem(key: PrivateKey) -> bytes:
+    """Return the text of a key's file, which has no password."""
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
 
 
 def make_ca(now: datetime, days: int) -> KeyPair:
     """Return a new CA. Its name is unique, so that two CAs are never confused."""
-    key = ec.generate_private_key(ec.SECP256R1())
+    key = new_key()
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     name = _name(f"coord CA {identifier.digest.hex()[:8]}")
     builder = (
@@ -51,16 +63,18 @@ def make_ca(now: datetime, days: int) -> KeyPair:
     return KeyPair(builder.sign(key, hashes.SHA256()), key)
 
 
-def make_node(ca: KeyPair, name: str, hosts: Iterable[Host], now: datetime, days: int) -> KeyPair:
+def make_node(
+    ca: KeyPair, name: str, hosts: Iterable[Host], now: datetime, days: int, key: PrivateKey | None = None
+) -> KeyPair:
     """Return the certificate of a node that others reach at `hosts`. It is for a server, and for a client of peers."""
     names = [x509.DNSName(host) if isinstance(host, str) else x509.IPAddress(host) for host in dict.fromkeys(hosts)]
     uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    return _make_signed(ca, name, uses, x509.SubjectAlternativeName(names), now, days)
+    return _make_signed(ca, name, uses, x509.SubjectAlternativeName(names), now, days, key or new_key())
 
 
-def make_client(ca: KeyPair, name: str, now: datetime, days: int) -> KeyPair:
+def make_client(ca: KeyPair, name: str, now: datetime, days: int, key: PrivateKey | None = None) -> KeyPair:
     """Return a client's certificate with the common name `name`. No server can use it."""
-    return _make_signed(ca, name, [ExtendedKeyUsageOID.CLIENT_AUTH], None, now, days)
+    return _make_signed(ca, name, [ExtendedKeyUsageOID.CLIENT_AUTH], None, now, days, key or new_key())
 
 
 def is_signed(certificate: x509.Certificate, by: x509.Certificate) -> bool:
@@ -72,7 +86,7 @@ def is_signed(certificate: x509.Certificate, by: x509.Certificate) -> bool:
     return True
 
 
-def key_matches(key: CertificateIssuerPrivateKeyTypes, certificate: x509.Certificate) -> bool:
+def key_matches(key: PrivateKey, certificate: x509.Certificate) -> bool:
     """Return True if this is the certificate's key."""
     return key.public_key() == certificate.public_key()
 
@@ -84,8 +98,8 @@ def _make_signed(
     hosts: x509.SubjectAlternativeName | None,
     now: datetime,
     days: int,
+    key: PrivateKey,
 ) -> KeyPair:
-    key = ec.generate_private_key(ec.SECP256R1())
     # A certificate is invalid once its CA has expired, so it expires no later.
     end = min(now + timedelta(days=days), ca.certificate.not_valid_after_utc)
     builder = (

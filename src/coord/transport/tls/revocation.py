@@ -6,9 +6,6 @@ number of the other side's. That is found in a CRL by its encoding.
 
 from __future__ import annotations
 
-import re
-from binascii import a2b_base64
-from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import dropwhile
@@ -16,9 +13,9 @@ from typing import Final
 
 from attrs import frozen
 
-_BLOCK: Final = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
+from coord.transport.tls.der import SEQUENCE, blocks, items
+
 _INTEGER: Final = b"\x02"
-_SEQUENCE: Final = 0x30
 _NO_CRL: Final = "it holds no whole CRL, in DER or PEM"
 _TIMES: Final = {0x17: "%y%m%d%H%M%SZ", 0x18: "%Y%m%d%H%M%SZ"}
 """The tags of DER for a time, and their forms."""
@@ -41,63 +38,41 @@ class Trust:
 
 def read_trust(cas: bytes, crls: bytes) -> Trust:
     """Read the contents of the two files."""
-    return Trust(frozenset(_blocks(cas, b"CERTIFICATE")), b"".join(_crls(crls)))
+    return Trust(frozenset(blocks(cas, b"CERTIFICATE")), b"".join(_crls(crls)))
 
 
 def revoked_serials(crls: bytes) -> frozenset[int]:
     """Return the serial numbers in a file of CRLs, in PEM or DER. Raises `ValueError` if it is no such file."""
     found: set[int] = set()
-    blocks = _crls(crls)
-    if not blocks or len(blocks) < crls.count(b"-----BEGIN X509 CRL"):
+    lists = _crls(crls)
+    if not lists or len(lists) < crls.count(b"-----BEGIN X509 CRL"):
         raise ValueError(_NO_CRL)
     try:
-        for _, crl in (item for block in blocks for item in _items(block)):
-            (_, signed), _, _ = _items(crl)
+        for _, crl in (item for block in lists for item in items(block)):
+            (_, signed), _, _ = items(crl)
             # RFC 5280 §5.1: the list is the only sequence after thisUpdate. A certificate has no time at this level.
-            _, *after = dropwhile(lambda item: item[0] not in _TIMES, _items(signed))
-            for _, entry in _items(b"".join(content for tag, content in after if tag == _SEQUENCE)):
-                found.add(int.from_bytes(next(_items(entry))[1], "big", signed=True))
+            _, *after = dropwhile(lambda item: item[0] not in _TIMES, items(signed))
+            for _, entry in items(b"".join(content for tag, content in after if tag == SEQUENCE)):
+                found.add(int.from_bytes(next(items(entry))[1], "big", signed=True))
     except (ValueError, IndexError, StopIteration):
         raise ValueError(_NO_CRL) from None
     return frozenset(found)
 
 
 def _crls(data: bytes) -> list[bytes]:
-    return list(_blocks(data, b"X509 CRL")) or ([data] if data and data[0] == _SEQUENCE else [])
+    return list(blocks(data, b"X509 CRL")) or ([data] if data and data[0] == SEQUENCE else [])
 
 
 def crl_expires_at(crls: bytes) -> float | None:
     """Return when the first CRL in a PEM file expires, in seconds since 1970; None if none says so."""
     ends = []
-    for block in _blocks(crls, b"X509 CRL"):
+    for block in blocks(crls, b"X509 CRL"):
         # OpenSSL checks that the file is a CRL. RFC 5280 §5.1: nextUpdate is the second time in the signed part.
         with suppress(ValueError, IndexError, StopIteration):
-            signed = next(_items(next(_items(block))[1]))[1]
-            form, text = [(_TIMES[tag], text) for tag, text in _items(signed) if tag in _TIMES][1]
+            signed = next(items(next(items(block))[1]))[1]
+            form, text = [(_TIMES[tag], text) for tag, text in items(signed) if tag in _TIMES][1]
             ends.append(datetime.strptime(text.decode(), form).replace(tzinfo=UTC).timestamp())
     return min(ends, default=None)
-
-
-def _items(der: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the tag and the content of each item that follows another."""
-    at = 0
-    while at < len(der):
-        tag, size, at = der[at], der[at + 1], at + 2
-        if digits := size & 0x80 and size & 0x7F:
-            size, at = int.from_bytes(der[at : at + digits], "big"), at + digits
-        if at + size > len(der):
-            raise ValueError("an item is cut off")
-        yield tag, der[at : at + size]
-        at += size
-
-
-def _blocks(text: bytes, wanted: bytes) -> Iterator[bytes]:
-    """Yield what blocks of one kind hold. Others may be there too, such as keys."""
-    for kind, content in _BLOCK.findall(text):
-        if kind.endswith(wanted):
-            # A file may be read while it is written. It is read again when that has ended.
-            with suppress(ValueError):
-                yield a2b_base64(content)
 
 
 def _encoded(serial: int) -> bytes:

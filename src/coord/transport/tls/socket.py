@@ -13,6 +13,7 @@ from coord.errors import ConnectionCause
 from coord.reasons import Reason, ReasonCode
 from coord.runtime.current import current_loop
 from coord.transport.link import TlsFailed
+from coord.transport.tls.der import key_of
 
 _READ_BYTES: Final = 64 * 1024
 _RECORD_BYTES: Final = 16 * 1024
@@ -192,6 +193,10 @@ class TlsSocket(socket.socket):
         certificate: Any = self._tls.getpeercert() or {}
         names = [value for part in certificate.get("subject", ()) for kind, value in part if kind == "commonName"]
         return names[0] if len(names) == 1 and names[0].isprintable() else ""
+
+    def key(self) -> bytes:
+        """See `Link.key`."""
+        return key_of(self._tls.getpeercert(binary_form=True) or b"")
 
     def serial(self) -> int | None:
         """Return the serial number of the other side's certificate; None if it has shown none."""

@@ -1,0 +1,40 @@
+"""The files of a host that follow its cluster. They lie beside `--members-file`.
+
+A node cannot write its settings' directory, and its data directory may be wiped or restored.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from attrs import frozen
+
+
+@frozen
+class HostFiles:
+    """The names begin like that of the members file, because several nodes may share its directory."""
+
+    members_file: Path
+
+    @property
+    def key(self) -> Path:
+        """The host's private key. The node's certificate and root's are for it. Its mode is 0600."""
+        return self._beside("host.key")
+
+    @property
+    def root(self) -> Path:
+        """The certificate of root."""
+        return self._beside("root.crt")
+
+    @property
+    def ca(self) -> Path:
+        """The certificates of the current CAs. It exists only after a rotation."""
+        return self._beside("ca.crt")
+
+    @property
+    def ca_key(self) -> Path:
+        """The key of the current CA. It exists only after a rotation."""
+        return self._beside("ca.key")
+
+    def _beside(self, name: str) -> Path:
+        return self.members_file.with_name(f"{self.members_file.stem}.{name}")
