@@ -1,4 +1,4 @@
-"""Clusters from `coord init` and `coord join`, as real processes."""
+"""Clusters from `coord init` and `coord join`, as real processes (S52)."""
 
 from __future__ import annotations
 
