@@ -11,6 +11,8 @@ from coord.cli.global_flags import Settings
 
 from .test_command import commands, coord
 
+WITH_ANY_WORDS = ("coord lock", "coord member remove")
+
 
 class Connected(Exception):
     """The command has accepted its arguments and tries to connect."""
@@ -26,7 +28,7 @@ def without_a_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "path", [path for path, command in commands() if isinstance(command, Command) and path != "coord lock"]
+    "path", [path for path, command in commands() if isinstance(command, Command) and path not in WITH_ANY_WORDS]
 )
 def test_extra_arguments_are_refused(path: str) -> None:
     status, stdout, stderr = coord(f"{path.removeprefix('coord ')} 1x! 2x! 3x! 4x! 5x!")

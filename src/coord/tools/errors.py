@@ -81,7 +81,7 @@ _HINTS: Final[Mapping[Kind, str]] = {
     Kind.TIMED_OUT: "nothing was changed; try again, and see 'coord endpoint status'",
     Kind.TRANSFER_TIMED_OUT: ("the new leader must be up and have caught up; see 'coord endpoint status --cluster'"),
     Kind.BAD_TRANSFEREE: ("the new leader must be a voter that is up; see 'coord endpoint status --cluster'"),
-    Kind.MEMBER_NOT_FOUND: "'coord member list' prints the ids",
+    Kind.MEMBER_NOT_FOUND: "'coord member list' prints the names and ids",
     Kind.BAD_MEMBER_URLS: "peer URLs look like http://10.0.0.4:7380; give each once",
     Kind.PEER_URL_EXISTS: "another member is reached there: remove it first, or choose another URL",
     Kind.TOO_MANY_LEARNERS: "promote or remove one of them first",

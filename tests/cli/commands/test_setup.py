@@ -100,7 +100,7 @@ def test_only_a_host_that_has_joined_needs_no_token(
     Path("coord.toml").write_text(f'data-dir = "{Path.cwd()}/data"')
     Path("data", "wal" if has_data else "").mkdir(parents=True)
     lines, tokens = (line.replace("TOKEN", TOKEN.text()) for line in typed), []
-    monkeypatch.setattr(setup, "read_password", lambda: next(lines, None))
+    monkeypatch.setattr("coord.cli.join_token.read_password", lambda: next(lines, None))
     monkeypatch.setattr(Setup, "join", lambda _, token: tokens.append(token))
     assert (main(["join", "--dir=."]) == 0) == bool(taken)
     assert tokens == taken

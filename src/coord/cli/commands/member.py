@@ -2,26 +2,37 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, list_value, plain_uint, refuse_extra_arguments
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
 from coord.tools.errors import bad_arguments
+from coord.tools.member_names import find_member, members_called, names_hint
 
-IDS_HINT = "'coord member list' prints the ids"
+if TYPE_CHECKING:
+    from coord.protocol.entries import Member
+
+_BAD_ID = "bad member ID arg ({}), expecting ID in Hex"
+IDS_HINT = "'coord member list' prints the names and ids"
 
 
-def _member_id(word: str) -> int:
+def member_id(members: Sequence[Member], word: str, refusal: str = _BAD_ID) -> int:
+    """Return the id that a word means. The cluster judges an id that is not listed. `refusal` is etcdctl's text."""
+    if members_called(members, word):
+        return find_member(members, word).id
     try:
         return plain_uint(word, 16)
     except ValueError as error:
-        raise bad_arguments(f"bad member ID arg ({error}), expecting ID in Hex", IDS_HINT) from None
+        raise bad_arguments(refusal.format(error), f"no member has that name: {names_hint(members)}") from None
 
 
-def _only_id(line: Parsed) -> int:
+def _only_word(line: Parsed) -> str:
     if len(line.words) != 1:
         raise bad_arguments("member ID is not provided", IDS_HINT)
-    return _member_id(line.words[0])
+    return line.words[0]
 
 
 def _peer_urls(line: Parsed) -> tuple[str, ...]:
@@ -55,27 +66,30 @@ def _add(line: Parsed, settings: Settings) -> None:
 def _remove(line: Parsed, settings: Settings) -> None:
     if not line.words:
         raise bad_arguments("member ID is not provided", IDS_HINT)
-    ids = [_member_id(word) for word in line.words]
     printer = settings.printer("member_remove")
     with settings.client() as client:
+        members = client.member_list().members
+        ids = [member_id(members, word) for word in line.words]
         response = client.member_remove(*ids)
     show(printer.member_remove(ids, response))
 
 
 def _update(line: Parsed, settings: Settings) -> None:
-    member_id, peer_urls = _only_id(line), _peer_urls(line)
+    word, peer_urls = _only_word(line), _peer_urls(line)
     printer = settings.printer("member_update")
     with settings.client() as client:
-        response = client.member_update(member_id, peer_urls)
-    show(printer.member_update(member_id, response))
+        chosen = member_id(client.member_list().members, word)
+        response = client.member_update(chosen, peer_urls)
+    show(printer.member_update(chosen, response))
 
 
 def _promote(line: Parsed, settings: Settings) -> None:
-    member_id = _only_id(line)
+    word = _only_word(line)
     printer = settings.printer("member_promote")
     with settings.client() as client:
-        response = client.member_promote(member_id)
-    show(printer.member_promote(member_id, response))
+        chosen = member_id(client.member_list().members, word)
+        response = client.member_promote(chosen)
+    show(printer.member_promote(chosen, response))
 
 
 _PEER_URLS = Flag("peer-urls", "URLs where other members reach it, comma separated.", (), list_value, "URL,…")
@@ -118,37 +132,37 @@ member = Group(
         Command(
             "remove",
             _remove,
-            usage="<id>… [flags]",
+            usage="<name or id>… [flags]",
             text="""
             Remove members from the cluster, all in one step.
 
             The node of a removed member ends, and its data directory cannot be used again. A leader first transfers
             the leadership. The cluster refuses if it can reach too few of the members that stay.
             """,
-            examples="coord member remove 8e9e05c52164694d",
+            examples="coord member remove n3",
         ),
         Command(
             "update",
             _update,
-            usage="<id> --peer-urls=<url>[,…] [flags]",
+            usage="<name or id> --peer-urls=<url>[,…] [flags]",
             text="""
             Change the peer URLs under which the others reach a member.
 
             Where the member listens is its own setting, --listen-peer-urls.
             """,
-            examples="coord member update 8e9e05c52164694d --peer-urls=http://10.0.0.9:7380",
+            examples="coord member update n3 --peer-urls=http://10.0.0.9:7380",
             flags=(_PEER_URLS,),
         ),
         Command(
             "promote",
             _promote,
-            usage="<id> [flags]",
+            usage="<name or id> [flags]",
             text="""
             Give a learner a vote.
 
             The cluster refuses until the learner has caught up with the leader.
             """,
-            examples="coord member promote 8e9e05c52164694d",
+            examples="coord member promote n4",
         ),
     ),
 )

@@ -5,9 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
-import sys
 from collections.abc import Sequence
-from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -15,12 +13,12 @@ from coord.cli.command import Command
 from coord.cli.commands.serve import run_node
 from coord.cli.flags import Flag, Parsed, duration_value, int_value, list_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings, cluster_errors
-from coord.cli.passwords import ask_password, read_password
+from coord.cli.join_token import HINT, read_token
 from coord.cli.stdio import report_ignored, show, show_message
 from coord.client.profile import render_profile
 from coord.config import OPTIONS, ServeConfig, Url, load, read_file
 from coord.config.options import CLIENT_URL_DEFAULT
-from coord.protocol.invites import TOKEN_PREFIX, Token, parse_token
+from coord.protocol.invites import Token
 from coord.tools.cert_subjects import read_host
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 from coord.tools.setup import checks, membership
@@ -36,8 +34,6 @@ if TYPE_CHECKING:
 SYSTEMD: Final = Systemd(Path("/"))
 _TTL_S_MAX: Final = 86_400
 _PORT_MAX: Final = 65_534
-_LINES_MAX: Final = 100
-_TOKEN: Final = re.compile(TOKEN_PREFIX + r"\w{64,}")
 _FIXED: Final = frozenset((
     "auto-rejoin", "ca-key-file", "cert-file", "client-cert-auth", "client-cert-optional", "initial-cluster",
     "initial-cluster-state", "insecure", "peer-cert-file", "peer-tls", "peer-trusted-ca-file", "trusted-ca-file",
@@ -100,34 +96,16 @@ def _show_files(setup: Setup) -> None:
 
 def _token(line: Parsed) -> Token | None:
     """Return the token of the line or of standard input. A host that has joined needs none."""
-    layout, hint = _layout(line), "'coord invite' on a member prints one"
-    if len(line.words) > 1:
-        raise bad_arguments("coord join takes one token", "the address comes after --address")
+    layout = _layout(line)
     has_joined = not line.words and _has_joined(layout)
     if has_joined and _has_data(layout):
         show_message("This host has joined before, so no token is read. 'coord join -' reads one.")
         return None
-    text = line.words[0] if line.words else "-"
-    if text == "-":
-        prompt = "Token, or Enter to start this member again: " if has_joined else "Token: "
-        text = ask_password(prompt, hint) if sys.stdin.isatty() else _read_up_to_token()
-    if not text.strip():
-        if has_joined:
-            return None  # after a restore on another member, it gets its data from there
-        raise bad_arguments("coord join needs a token, as its argument or on standard input", hint)
-    if not (found := _TOKEN.search(text)) or (token := parse_token(found[0])) is None:
-        raise bad_arguments("the join token is not valid: it was cut or changed", f"copy it again; {hint}")
+    token = read_token(line.words, "Token, or Enter to start this member again:" if has_joined else "Token:")
+    # After a restore on another member, a host that has joined gets its data from there.
+    if token is None and not has_joined:
+        raise bad_arguments("coord join needs a token, as its argument or on standard input", HINT)
     return token
-
-
-def _read_up_to_token() -> str:
-    """Read standard input. With `ssh -t`, the messages of `coord invite` come before its token."""
-    text = ""
-    for one in islice(iter(read_password, None), _LINES_MAX):
-        text += f"{one}\n"
-        if _TOKEN.search(one):
-            break
-    return text
 
 
 def _has_joined(layout: Layout) -> bool:
@@ -271,7 +249,7 @@ join = Command(
 
     The host is set up as by 'coord init'. It copies the data, and then gets its vote. After a failure or Ctrl-C, the
     same command finishes the job. Without an argument, the token comes from standard input, where the host's other
-    users cannot see it.
+    users cannot see it. Line breaks, spaces and quoting marks in a token do no harm.
     """,
     examples="""
     coord join TOKEN --address 10.0.0.2

@@ -17,6 +17,7 @@ from coord.errors import FailedPrecondition, Kind
 from coord.protocol.entries import Member
 from coord.protocol.invites import Token, ca_pin, parse_record
 from coord.tools.errors import CommandError
+from coord.tools.member_names import find_member
 from coord.tools.setup.exchange import Contact, NotYetError, contact
 
 if TYPE_CHECKING:
@@ -93,13 +94,10 @@ def _first_contact(urls: Sequence[Url], context: ssl.SSLContext) -> Contact:
 
 
 def _find_dead(client: BlockingClient, members: Sequence[Member], word: str) -> Member:
-    found = [one for one in members if word in (one.name, f"{one.id:x}")]
-    if len(found) != 1:
-        names = ", ".join(sorted(f"{one.name} ({one.id:x})".lstrip() for one in members))
-        raise CommandError(f"{len(found) or 'no'} members are called {word}", hint=f"name one of: {names}")
-    if any(one.id == found[0].id and one.is_reachable for one in client.overview().members):
-        raise CommandError(f"{found[0].name} is running", hint="only a dead member is replaced: stop its node first")
-    return found[0]
+    found = find_member(members, word)
+    if any(one.id == found.id and one.is_reachable for one in client.overview().members):
+        raise CommandError(f"{found.name} is running", hint="only a dead member is replaced: stop its node first")
+    return found
 
 
 def revoke(client: BlockingClient, record: str) -> None:

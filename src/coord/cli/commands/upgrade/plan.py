@@ -14,6 +14,7 @@ from coord.client.responses import Alarm, HashKVResponse, StatusResponse
 from coord.errors import Kind, kind_of
 from coord.protocol.features import RELEASES
 from coord.protocol.release import known_by, numbers_of
+from coord.tools.member_names import word_for
 from coord.types import AlarmType
 
 CLUSTER: Final = "cluster"
@@ -142,7 +143,7 @@ def findings(
         found.append(Finding(CLUSTER, "has no leader", "start the members that are down"))
     names = {member.member.id: member.name for member in view.members}
     found += [_of_alarm(names.get(one.member_id, f"{one.member_id:x}"), one.alarm) for one in alarms]
-    found += _differing(names, hashes)
+    found += _differing(view, names, hashes)
     if goal.is_below(view.cluster_version):
         problem = f"has version {view.cluster_version}, which coord {goal.release} does not know"
         found.append(Finding(CLUSTER, problem, f"'coord upgrade lower --to {goal.release}'"))
@@ -159,7 +160,7 @@ def findings(
 def _member_findings(found: MemberStatus, view: ClusterView, lacking: int) -> Iterator[Finding]:
     status = found.status
     if status is None:
-        remedy = "start it" if found.endpoint else f"start it, or 'coord member remove {found.member.id:x}'"
+        remedy = "start it" if found.endpoint else f"start it, or {_removal(view, found.member.id)}"
         yield Finding(found.name, found.failure, remedy)
         return
     if not known_by(status.version):
@@ -182,6 +183,11 @@ def _member_findings(found: MemberStatus, view: ClusterView, lacking: int) -> It
                 yield Finding(found.name, error, by_hand if kind is Kind.BACKUP_FAILED else "wait until that is over")
 
 
+def _removal(view: ClusterView, member_id: int) -> str:
+    members = {found.member.id: found.member for found in view.members}
+    return f"'coord member remove {word_for(list(members.values()), members[member_id])}'"
+
+
 def _is_corrupt(error: str) -> bool:
     return kind_of(error) is Kind.CORRUPT
 
@@ -192,7 +198,7 @@ def _of_alarm(name: str, alarm: AlarmType) -> Finding:
     return Finding(name, f"has the alarm {alarm.name}", "free space on it, or raise its quota")
 
 
-def _differing(names: Mapping[int, str], hashes: Mapping[int, HashKVResponse | str]) -> Iterator[Finding]:
+def _differing(view: ClusterView, names: Mapping[int, str], hashes: Mapping[int, HashKVResponse | str]) -> Iterator[Finding]:
     """Compare the members' hashes, and name those that differ from the majority."""
     by_member = {}
     for member, hashed in hashes.items():
@@ -212,7 +218,7 @@ def _differing(names: Mapping[int, str], hashes: Mapping[int, HashKVResponse | s
         return
     for member, answer in by_member.items():
         if answer != usual:
-            remedy = f"replace it: 'coord member remove {member:x}', then 'coord member add'"
+            remedy = f"replace it: {_removal(view, member)}, then 'coord member add'"
             yield Finding(names[member], "holds other keys than the others", remedy)
 
 

@@ -1,0 +1,83 @@
+"""Reads a join token from arguments or standard input, also after a chat or a mail has wrapped it."""
+
+from __future__ import annotations
+
+import re
+import sys
+import termios
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from itertools import accumulate, islice
+from typing import Final
+
+from coord.cli.passwords import read_password
+from coord.cli.stdio import show_message
+from coord.protocol.invites import TOKEN_PREFIX, Token, parse_token
+from coord.tools.errors import bad_arguments
+
+HINT: Final = "'coord invite' on a member prints one"
+_LINES_MAX: Final = 100
+_TOKEN_CHARACTERS_MAX: Final = 4096
+_MARKUP: Final = r"\\[nrt]|&#?\w+;|<w?br ?/?>|=[02][0ad]"
+"""Breaks and quoting marks with letters in them, as JSON, HTML and quoted-printable write them."""
+
+
+def read_token(words: Sequence[str], prompt: str) -> Token | None:
+    """Return the token in `words`, or that of standard input if there are none or only `-`. None means no text.
+
+    Raises `CommandError` if the text has no token.
+    """
+    if list(words) in ([], ["-"]):
+        text = _ask(prompt) if sys.stdin.isatty() else _read_up_to_token(is_typed=False)
+    else:
+        text, parts = " ".join(words), [word for word in words if re.search("[A-Za-z0-9]", word)]
+        # S42: a word that is no part of the token may be an address without its flag.
+        if find_token(" ".join(parts[1:])) or find_token(" ".join(parts[:-1])):
+            raise bad_arguments("coord join takes one token", "the address comes after --address")
+    token = find_token(text)
+    if token is None and text.strip():
+        hint = f"copy it again; if it has line breaks, run 'coord join -' and paste it there; {HINT}"
+        raise bad_arguments("the join token is not valid: it was cut or changed", hint)
+    return token
+
+
+def find_token(text: str) -> Token | None:
+    """Return the first token in a text. Only its letters and digits count, and its checksum tells where it ends."""
+    pieces = re.findall("[a-z0-9]+", re.sub(_MARKUP, " ", text.lower()))
+    joined, ends = "".join(pieces), list(accumulate(map(len, pieces)))
+    for found in re.finditer(f"(?=({TOKEN_PREFIX}[a-z2-7]{{64,{_TOKEN_CHARACTERS_MAX}}}))", joined):
+        start, limit = found.span(1)
+        for end in ends:
+            if start < end <= limit and (token := parse_token(joined[start:end])):
+                return token
+    return None
+
+
+def _read_up_to_token(*, is_typed: bool) -> str:
+    """Read standard input, which may stay open. With `ssh -t`, the messages of `coord invite` come before its token."""
+    text = ""
+    for line in islice(iter(read_password, None), _LINES_MAX):
+        text += f"{line}\n"
+        if find_token(text) or (is_typed and not line):
+            break
+        if is_typed and text.count("\n") == 1:
+            show_message("Reading the rest of the token. An empty line ends it.")
+    return text
+
+
+def _ask(prompt: str) -> str:
+    with _without_echo():
+        show_message(prompt)
+        return _read_up_to_token(is_typed=True)
+
+
+@contextmanager
+def _without_echo() -> Iterator[None]:
+    """Hide what is typed. `getpass` would drop all but the first line of a paste."""
+    before = termios.tcgetattr(sys.stdin)
+    termios.tcsetattr(sys.stdin, termios.TCSADRAIN, [*before[:3], before[3] & ~termios.ECHO, *before[4:]])
+    try:
+        yield
+    finally:
+        # What is left of a paste must not reach the shell.
+        termios.tcsetattr(sys.stdin, termios.TCSAFLUSH, before)

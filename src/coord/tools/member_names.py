@@ -1,0 +1,38 @@
+"""Finds the member that a word on a command line means: by its id, or else by its name."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from coord.protocol.entries import Member
+from coord.tools.errors import CommandError
+
+
+def members_called(members: Sequence[Member], word: str) -> list[Member]:
+    """Return the members that a word can mean. An id comes first, so no name can hide a member."""
+    by_id = [one for one in members if f"{one.id:x}" == word.lower().lstrip("0")]
+    return by_id or [one for one in members if word and one.name == word]
+
+
+def find_member(members: Sequence[Member], word: str) -> Member:
+    """Return the one member with this id or name. Raises `CommandError`."""
+    found = members_called(members, word)
+    if len(found) != 1:
+        hint = f"give the id of one: {_listed(found)}" if found else names_hint(members)
+        raise CommandError(f"{len(found) or 'no'} members are called {word}", hint=hint)
+    return found[0]
+
+
+def names_hint(members: Sequence[Member]) -> str:
+    """Return the hint for a word that means no member."""
+    return f"name one of: {_listed(members)}"
+
+
+def word_for(members: Sequence[Member], member: Member) -> str:
+    """Return what a hint calls a member: its name if a shell and `find_member` take that, or else its id."""
+    is_plain = member.name[:1].isalnum() and all(one.isalnum() or one in "-._" for one in member.name)
+    return member.name if is_plain and members_called(members, member.name) == [member] else f"{member.id:x}"
+
+
+def _listed(members: Sequence[Member]) -> str:
+    return ", ".join(sorted(f"{one.name} ({one.id:x})".lstrip() for one in members))
