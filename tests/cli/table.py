@@ -530,7 +530,11 @@ MEMBERS = rows(
     ),
     "member update",
     "member update {learner}",
-    "member update zz",
+    Row(
+        "member update zz",
+        differs="in coord that may be a name",
+        instead=Difference(128, error="Error: member peer urls not provided"),
+    ),
     "member update zz --peer-urls=http://127.0.0.1:3",
     "member update 1234 --peer-urls=http://127.0.0.1:3",
     "member update {learner} more --peer-urls=http://127.0.0.1:3",

@@ -198,7 +198,9 @@ def _of_alarm(name: str, alarm: AlarmType) -> Finding:
     return Finding(name, f"has the alarm {alarm.name}", "free space on it, or raise its quota")
 
 
-def _differing(view: ClusterView, names: Mapping[int, str], hashes: Mapping[int, HashKVResponse | str]) -> Iterator[Finding]:
+def _differing(
+    view: ClusterView, names: Mapping[int, str], hashes: Mapping[int, HashKVResponse | str]
+) -> Iterator[Finding]:
     """Compare the members' hashes, and name those that differ from the majority."""
     by_member = {}
     for member, hashed in hashes.items():
