@@ -357,6 +357,10 @@ USER_NAME_BYTES_MAX: Final = 256
 """Also for roles."""
 USERS_MAX: Final = 100_000
 """Also for roles. Members must agree on it, so it cannot be set."""
+USER_KEYS_MAX: Final = 1_000
+"""Registered certificates of one user."""
+FINGERPRINT_BYTES: Final = 32
+"""The SHA-256 of a public key."""
 PERMISSIONS_MAX: Final = 10_000
 """Of one role."""
 LOGINS_PENDING_MAX: Final = 4_096

@@ -11,13 +11,14 @@ from typing import Any, Final
 from coord import errors
 from coord.limits import ALLOWANCE_WRITE_BYTES
 from coord.mvcc.cluster import ClusterState
-from coord.protocol.features import ALLOWANCE, IMPORTS, REVERTS, USERS, Feature
+from coord.protocol.features import ALLOWANCE, IMPORTS, REGISTERED_KEYS, REVERTS, USERS, Feature
 from coord.protocol.intervals import each_operation
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op
 
 REQUIRED_FEATURE: Final[dict[int, tuple[Feature, str]]] = {
     **dict.fromkeys(AUTH_CHANGES, (USERS, "users")),
     **dict.fromkeys(IMPORTING, (IMPORTS, "imports of this size or with leases")),
+    Op.USER_KEY: (REGISTERED_KEYS, "registered keys"),
     Op.REVERT: (REVERTS, "reverts"),
 }
 """Older members would refuse these writes while the others apply them (S15)."""

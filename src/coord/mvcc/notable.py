@@ -18,7 +18,7 @@ LARGE_DELETE: Final = "client.keys.deleted"
 _SLICE_ITEMS: Final = 4 * 8_000
 _PREFIX_BYTES_MAX: Final = 128
 _USERS_MAX: Final = 64
-_OF_USER: Final = (Op.USER_ADD, Op.USER_DELETE, Op.USER_PASSWORD, Op.USER_GRANT, Op.USER_REVOKE)
+_OF_USER: Final = (Op.USER_ADD, Op.USER_DELETE, Op.USER_PASSWORD, Op.USER_GRANT, Op.USER_REVOKE, Op.USER_KEY)
 
 
 def large_delete(changes: Changes, op: int, arguments: list[Any]) -> Steps[Note | None]:
@@ -44,6 +44,7 @@ def access_change(auth: AuthStore, op: int, arguments: list[Any]) -> Note:
     if op in _OF_USER:
         users, role = arguments[:1], arguments[1] if op in (Op.USER_GRANT, Op.USER_REVOKE) else None
         is_loss |= op == Op.USER_PASSWORD and arguments[2:] != [OldPassword.STAYS]
+        is_loss |= op == Op.USER_KEY and not arguments[2]
     elif op not in (Op.AUTH_ENABLE, Op.AUTH_DISABLE):
         role, users = arguments[0], list(islice(auth.holders(arguments[0]), _USERS_MAX))
     if op in (Op.ROLE_GRANT, Op.ROLE_REVOKE):

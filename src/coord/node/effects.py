@@ -32,7 +32,7 @@ def on_applied(node: Node, applied: ApplyResult) -> None:
         node.membership.on_applied(applied)
     if applied.alarms_changed:
         node.quota.alarms_changed()
-    if applied.auth_changed:
+    if applied.auth_changed or applied.members_changed:
         node.watches.cancel_denied(node.logins.why_not_watch)
     if applied.hash_request is not None:
         node.hash_check.on_request(applied.hash_request)

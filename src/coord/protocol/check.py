@@ -12,7 +12,14 @@ from typing import Any, Final
 
 from coord import errors
 from coord.errors import ApiError, InvalidArgument, Unimplemented
-from coord.limits import IMPORT_PART_WRITES_MAX, LEASE_TTL_S_MAX, REVERT_KEYS_MAX, TXN_DEPTH_MAX, USER_NAME_BYTES_MAX
+from coord.limits import (
+    FINGERPRINT_BYTES,
+    IMPORT_PART_WRITES_MAX,
+    LEASE_TTL_S_MAX,
+    REVERT_KEYS_MAX,
+    TXN_DEPTH_MAX,
+    USER_NAME_BYTES_MAX,
+)
 from coord.protocol.fields import BYTES, INT, UINT, Field, check_fields, name_of
 from coord.protocol.intervals import check_intervals, interval
 from coord.protocol.ops import AUTH_CHANGES, IMPORTED, AlarmAction, OldPassword, Op
@@ -202,8 +209,16 @@ def _check_auth(op: int, arguments: Any) -> None:
             raise InvalidArgument("coord: a password must be hashed before it is sent")
         elif field.name == "type" and value > max(PermissionType):
             raise InvalidArgument(f"coord: unknown permission type {value}")
+        elif field.name == "fingerprint" and (value or arguments[2]):
+            check_fingerprint(value)
         elif field.name == "old" and value > max(OldPassword):
             raise InvalidArgument(f"coord: unknown order {value} for the old password")
+
+
+def check_fingerprint(key: bytes) -> None:
+    """Raise `InvalidArgument` unless this can be the SHA-256 of a public key."""
+    if len(key) != FINGERPRINT_BYTES:
+        raise InvalidArgument(f"coord: the fingerprint of a key has {FINGERPRINT_BYTES} bytes")
 
 
 def _check_name(what: str, name: str) -> None:

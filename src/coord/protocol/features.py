@@ -236,7 +236,21 @@ SHARED_TOKENS: Final = Feature("shared-tokens", 1, ("coord.cddl tokens-used",))
 FLUSH_TIMES: Final = Feature("flush-times", 1, ("coord.cddl member-report-result",))
 ALLOWANCE: Final = Feature("allowance-of-a-full-store", 4)
 REGISTERED_KEYS: Final = Feature(
-    "registered-keys", 4, ("coord.cddl member", "coord.cddl members-body", "peer.cddl member")
+    "registered-keys",
+    4,
+    (
+        "coord.cddl arguments",
+        "coord.cddl key-status",
+        "coord.cddl key-status-result",
+        "coord.cddl member",
+        "coord.cddl member-key",
+        "coord.cddl members-body",
+        "coord.cddl op-code",
+        "coord.cddl require-keys",
+        "coord.cddl result",
+        "coord.cddl user-key",
+        "peer.cddl member",
+    ),
 )
 
 FEATURES: Final = (

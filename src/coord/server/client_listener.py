@@ -44,7 +44,7 @@ from coord.server.listen_sockets import ListenSockets
 from coord.server.pages import Pages
 from coord.server.ui import ReadOnlyConnection, Ui
 from coord.transport.budget import BufferBudget
-from coord.transport.http import AllowedNames, Handler, PageLink, Router
+from coord.transport.http import AllowedNames, CheckKey, Handler, PageLink, Router
 from coord.transport.http2.server import Http2Server
 from coord.transport.link import CLOSE_INTERNAL, CLOSE_RESTART, CLOSE_TRY_LATER, Link, LinkClosed, LinkEnd
 from coord.transport.tcp import peer_name
@@ -89,6 +89,9 @@ class ClientListener:
     """True if the common name in a certificate is that of a user."""
     allowed_hosts: Iterable[str] = ()
     """The hosts whose certificates are allowed; if empty, all."""
+    check_key: CheckKey | None = None
+    own_key: bytes = b""
+    """That of this host. It never ends here."""
     ui: str = "on"
     """The value of `--ui`."""
     connected: ConnectedClients = field(factory=lambda: ConnectedClients(trio.current_time))
@@ -123,6 +126,10 @@ class ClientListener:
     def plain_count(self) -> int:
         """How many clients are connected without TLS."""
         return sum(not connection.link.is_encrypted for connection in self._connections)
+
+    def links(self) -> list[Link]:
+        """Return the links of all connections."""
+        return [connection.link for connection in self._connections]
 
     def listen(self, urls: Sequence[Url]) -> list[Url]:
         """Bind every URL. Return them with the ports that were chosen. Raises `ConfigError`."""
@@ -219,6 +226,7 @@ class ClientListener:
             waives_certificate=lambda: self.is_login_enough and self.node.is_auth_on,
             handlers=self.handlers,
             allowed=AllowedNames(self.allowed_hosts, flags="--client-cert-allowed"),
+            check_key=self.check_key,
             http2=ByteLink,
             api=JsonLink,
             is_api=is_api,
@@ -347,7 +355,8 @@ class ClientListener:
         node, metrics = self.node, self.metrics
         message_bytes_max = node.max_request_bytes + _GRPC_OVERHEAD_BYTES
         # The name in a certificate is that of a user, unless a password or a token comes.
-        login = Login(link.common_name if self.has_certificate_users else "", address=address_of(link.peer))
+        name, key = (link.common_name, link.key) if self.has_certificate_users else ("", b"")
+        login = Login(name, address=address_of(link.peer), key=b"" if key == self.own_key else key)
         if isinstance(link, JsonLink):
             server = JsonServer(message_bytes_max, link.plain)
             return JsonConnection(link, node, server, JsonEncoding(node), metrics, login)

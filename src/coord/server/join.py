@@ -1,4 +1,4 @@
-"""Answers `coord join`: anybody gets the CA's certificate, and the first host with a valid token gets its key."""
+"""Answers `coord join`: anybody gets the CA's certificate. The first host with a valid token becomes a learner."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import hmac
 import json
 import time
 from collections import OrderedDict
-from typing import Final
+from typing import Any, Final
 from urllib.parse import unquote
 
 import trio
@@ -14,13 +14,15 @@ from attrs import define, field
 
 from coord.config import ServeConfig, Url
 from coord.config.addresses import parse_url
-from coord.limits import JOIN_FAILURE_PAUSE_S, JOIN_FAILURES_FREE, LOGIN_FAILURES_KEPT
+from coord.errors import Code
+from coord.limits import FINGERPRINT_BYTES, JOIN_FAILURE_PAUSE_S, JOIN_FAILURES_FREE, LOGIN_FAILURES_KEPT
 from coord.node.node import Node
 from coord.observe.metrics import Metrics
+from coord.protocol.features import REGISTERED_KEYS
 from coord.protocol.invites import Token, claim_hash, parse_token
 from coord.protocol.ops import Method, Op
 from coord.server.admission import address_of
-from coord.server.own_requests import ask_own_node
+from coord.server.own_requests import ask_own_node, reply_of_own_node
 from coord.transport.http import HttpRequest, HttpResponse, RefusedError
 from coord.transport.tls.context import certificates_in, read_pem
 
@@ -82,9 +84,10 @@ class JoinService:
             token = parse_token(headers["authorization"].removeprefix("Bearer "))
             claim, name = claim_hash(headers["coord-claim"]), unquote(headers["coord-name"])
             url = parse_url(headers["coord-peer-url"]).plain
+            host_key = bytes.fromhex(headers.get("coord-key", ""))
         except (KeyError, ValueError):
             token = None
-        if token is None:
+        if token is None or len(host_key) not in (0, FINGERPRINT_BYTES):
             raise RefusedError(400, "this is no request of 'coord join'")
         # After a linearizable read, this member knows of each token that was made, used or revoked before.
         if error := await ask_own_node(node.service, self.metrics, Method.MEMBER_LIST, True):
@@ -99,8 +102,26 @@ class JoinService:
         error = await ask_own_node(node.service, self.metrics, Op.USER_ADD, token.record(node.cluster_id), claim)
         if not self._is_claimed(token, claim):
             raise RefusedError(503, "the token's use was not recorded" if error is None else error.text)
+        if host_key and REGISTERED_KEYS.is_on(node.machine.version):
+            await self._add_learner(token, url, host_key)
         node.log("cluster.token.used", name=name, url=str(url), peer=peer)
         return _json(ca_key=key)
+
+    async def _add_learner(self, token: Token, url: Url, host_key: bytes) -> None:
+        """S52: only this gives the new host any power. Each step can be repeated."""
+        members = self.node.machine.members
+        found = next((one.id for one in members.values() if str(url) in one.peer_urls and one.id != token.replaces), 0)
+        if token.replaces in members:
+            await self._change(Method.MEMBER_REMOVE, [token.replaces])
+        if not found:
+            (found, *_), _ = await self._change(Method.MEMBER_ADD, [f"https://{url.authority}"], True)
+        await self._change(Method.MEMBER_KEY, found, host_key)
+
+    async def _change(self, method: int, *arguments: Any) -> Any:
+        _, result, error = await reply_of_own_node(self.node.service, self.metrics, method, *arguments)
+        if error is not None:
+            raise RefusedError(409 if error.code is Code.FAILED_PRECONDITION else 503, error.text)
+        return result
 
     def _is_claimed(self, token: Token, claim: str) -> bool:
         """Return whether this claim has the token already. Raises `RefusedError` if it cannot get the token."""
@@ -115,7 +136,10 @@ class JoinService:
         return user is not None
 
     def _check_free(self, token: Token, name: str, url: Url) -> None:
-        for member in self.node.machine.members.values():
+        node = self.node
+        for member in node.machine.members.values():
+            if member.id == token.replaces and (member.id == node.member_id or node.peers.is_reachable(member.id)):
+                raise RefusedError(409, f"{member.name} is running, and only a dead member is replaced: stop it first")
             is_in_the_way = member.incarnation if str(url) in member.peer_urls else member.name == name
             if is_in_the_way and member.id != token.replaces:
                 remedy = f"choose another, or take a token from 'coord invite --replace {member.name}'"

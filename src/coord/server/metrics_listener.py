@@ -15,7 +15,7 @@ from coord.limits import METRICS_CONNECTIONS_MAX
 from coord.observe.log import Log
 from coord.protocol.ops import SUBPROTOCOL
 from coord.server.listen_sockets import ListenSockets
-from coord.transport.http import AllowedNames, HttpRequest, HttpResponse, Router
+from coord.transport.http import AllowedNames, CheckKey, HttpRequest, HttpResponse, Router
 from coord.transport.tcp import peer_name
 
 _PAGES: Final = ("livez", "readyz", "health", "metrics", "version")
@@ -44,6 +44,7 @@ class MetricsListener:
     hint: str = _HINT
     """For callers that ask for more than the pages."""
     accepts_http2: bool = True
+    check_key: CheckKey | None = None
     _listeners: ListenSockets = field(factory=ListenSockets)
     _connections: int = 0
 
@@ -56,7 +57,6 @@ class MetricsListener:
 
     async def serve(self) -> None:
         """Answer requests until cancelled."""
-        routers = {is_tls: self._router(is_tls) for is_tls in (False, True)}
         async with trio.open_nursery() as nursery:
 
             def on_accept(url: Url, sock: socket.socket) -> None:
@@ -65,7 +65,7 @@ class MetricsListener:
                     sock.close()
                 else:
                     self._connections += 1
-                    nursery.start_soon(self._serve_connection, sock, routers[url.is_tls], name="connection")
+                    nursery.start_soon(self._serve_connection, sock, self._router(url.is_tls), name="connection")
 
             self._listeners.accept(nursery, on_accept, self._on_pause)
 
@@ -87,6 +87,7 @@ class MetricsListener:
             allows_plain=not is_tls,
             requires_certificate=self.requires_certificate and is_tls,
             allowed=self.allowed,
+            check_key=self.check_key,
         )
 
     def _answer(self, request: HttpRequest) -> HttpResponse:

@@ -73,6 +73,7 @@ class HttpResponse:
 
 
 Handler = Callable[[HttpRequest, str], Awaitable[HttpResponse]]
+CheckKey = Callable[[str, bytes, str], Awaitable[None]]
 """Answers the request of a peer within a timeout of its own, or raises `RefusedError`."""
 AnswerPlain = Callable[[HttpRequest], HttpResponse | None]
 """Answers a request on a link, or returns None if it is a call of the API."""
@@ -194,6 +195,8 @@ class Router:
     handlers: Mapping[str, Handler] = field(factory=dict)
     """By path, for requests whose answers take time. They are served only by TLS, as a connection's first request."""
     allowed: AllowedNames = field(factory=AllowedNames)
+    check_key: CheckKey | None = None
+    """Gets the common name and the key of each certificate, and the peer. Whom it refuses gets not even a page."""
     why_full: Callable[[str, bool], str] = lambda peer, is_native: ""
     """Why a peer gets no link, or an empty string. `is_native` means `subprotocol`. Pages are still answered."""
     has_page: bool = False
@@ -244,6 +247,7 @@ class Router:
                 raise RefusedError(400, "this port takes only TLS: use https://")
             if head == _HTTP2_PREFACE or (isinstance(sock, TlsSocket) and sock.has_chosen_http2):
                 return await self._route_http2(sock, head + received)
+            await self._check_key(sock)
             request = _parse(head)
             self._check_request(request, sock)
             if self.api is not None and self.is_api(request.path):
@@ -281,23 +285,29 @@ class Router:
         """Make a link. A client that gets none may still ask for one page, as over HTTP/1.1."""
         if not self.accepts_http2:
             raise RefusedError(505, "this port takes only HTTP/1.1 now")
+        has_pages = False
         try:
+            await self._check_key(sock)
+            has_pages = True
             self._check_certificate(sock)
             if self.http2 is None:
                 raise RefusedError(505, "; ".join(filter(None, ("gRPC is not served at this port", self.hint))))
             self._check_capacity(sock, is_native=False)
         except RefusedError as error:
-            await self._answer_one_stream(sock, received, error)
+            await self._answer_one_stream(sock, received, error, has_pages)
             return None
         return self.http2(sock, received, partial(self._answer_later, sock))
 
-    async def _answer_one_stream(self, sock: socket.socket, received: bytes, refusal: RefusedError) -> None:
+    async def _answer_one_stream(
+        self, sock: socket.socket, received: bytes, refusal: RefusedError, has_pages: bool
+    ) -> None:
         # A request that is too large would get that error, in place of the refusal.
         server, is_answered = Http2Server(message_bytes_max=HTTP_HEAD_BYTES_MAX, streams_max=1), False
         while received:
             for event in server.receive(received):
                 if type(event) is Requested and server.is_open(event.stream):
-                    respond_on(server, event, self._answer_later(sock, request_of_stream(event)) or refusal.response)
+                    page = self._answer_later(sock, request_of_stream(event)) if has_pages else None
+                    respond_on(server, event, page or refusal.response)
                 elif type(event) is Called:
                     self.on_refused(peer_name(sock), refusal.response.status, str(refusal))
                     server.finish(event.stream, _UNAVAILABLE, str(refusal))
@@ -350,6 +360,10 @@ class Router:
     def _check_capacity(self, sock: socket.socket, *, is_native: bool) -> None:
         if why := self.why_full(peer_name(sock), is_native):
             raise RefusedError(503, why)
+
+    async def _check_key(self, sock: socket.socket) -> None:
+        if self.check_key is not None and isinstance(sock, TlsSocket) and sock.names() is not None:
+            await self.check_key(sock.common_name(), sock.key(), peer_name(sock))
 
     def _check_certificate(self, sock: socket.socket) -> None:
         if isinstance(sock, TlsSocket) and (names := sock.names()) is not None:

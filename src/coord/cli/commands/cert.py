@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from coord.cli.command import Command, Group
+from coord.cli.commands import cert_keys
 from coord.cli.flags import Flag, Parsed, days_value, text_value
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings
 from coord.cli.output.printer import Report, text_lines
@@ -62,6 +63,9 @@ def _client(line: Parsed, settings: Settings) -> None:
 
     now = datetime.now(UTC)
     _write(line, {name: make_client(read_ca(Path(line.text("dir")), now), name, now, days)})
+    if (Path(line.text("dir")) / "setup.json").exists():
+        path = Path(line.text("dir")) / f"{name}.crt"
+        show(text_lines([f"A cluster from 'coord init' accepts it after 'coord cert register {path}'."]))
 
 
 def _write(line: Parsed, pairs: dict[str, KeyPair]) -> None:
@@ -124,7 +128,7 @@ cert = Group(
 
     A CA signs the certificates of nodes and clients. Whoever has its file ca.crt can verify them.
 
-    A cluster from 'coord init' makes its certificates by itself.
+    A cluster from 'coord init' makes its certificates by itself, and accepts others once they are registered.
     """,
     commands=(
         Command(
@@ -214,5 +218,6 @@ cert = Group(
             flags=(_DIR, Flag("ca", "File with the CAs that may have signed them.", "", text_value, "FILE"), _FORMAT),
             has_global_flags=False,
         ),
+        *cert_keys.COMMANDS,
     ),
 )

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, list_value, plain_uint, refuse_extra_arguments
 from coord.cli.global_flags import Settings
-from coord.cli.stdio import show
+from coord.cli.stdio import show, show_message
 from coord.tools.errors import bad_arguments
 from coord.tools.member_names import find_member, members_called, names_hint
+from coord.tools.setup.keys import STAYS_OPEN, requires_keys
 
 if TYPE_CHECKING:
     from coord.protocol.entries import Member
@@ -60,7 +61,10 @@ def _add(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("member_add")
     with settings.client() as client:
         response = client.member_add(peer_urls, is_learner=line.on("learner"))
+        needs_token = requires_keys(client)
     show(printer.member_add(line.words[0], response))
+    if needs_token:
+        show_message("This cluster needs the new host's key: start it with 'coord join' and a token of 'coord invite'.")
 
 
 def _remove(line: Parsed, settings: Settings) -> None:
@@ -70,8 +74,12 @@ def _remove(line: Parsed, settings: Settings) -> None:
     with settings.client() as client:
         members = client.member_list().members
         ids = [member_id(members, word) for word in line.words]
+        # Afterwards, this command's own certificate may have ended.
+        stays_open = requires_keys(client) is False
         response = client.member_remove(*ids)
     show(printer.member_remove(ids, response))
+    if stays_open:
+        show_message(STAYS_OPEN)
 
 
 def _update(line: Parsed, settings: Settings) -> None:

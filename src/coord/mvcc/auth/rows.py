@@ -34,6 +34,8 @@ class User:
     old_generation: int = 0
     """That of the old password, which is valid beside the new one; or 0 if there is none."""
     old_password: str = ""
+    keys: frozenset[bytes] = frozenset()
+    """The registered keys of its certificates, as in `Member.key` (S52)."""
 
     @property
     def passwords(self) -> dict[int, str]:
@@ -64,8 +66,9 @@ class StoredAuth:
             if key == _STATE:
                 self.is_enabled, self.revision, self.token_key = value
             elif key.startswith(_USER):
-                generation, password, roles, *old = value
-                self.users[key.removeprefix(_USER).decode()] = User(generation, password, tuple(roles), *old)
+                generation, password, roles, *rest = value
+                rest[2:] = map(frozenset, rest[2:])
+                self.users[key.removeprefix(_USER).decode()] = User(generation, password, tuple(roles), *rest)
             else:
                 name = key.removeprefix(_ROLE).decode()
                 self.roles[name] = {(start, end): kind for start, end, kind in value}
@@ -144,8 +147,9 @@ def user_key(name: str) -> bytes:
 
 def user_row(user: User) -> bytes:
     """Return the row of a user."""
-    old = [user.old_generation, user.old_password] if user.old_generation else []
-    return encode([user.generation, user.password, list(user.roles), *old])
+    old = [user.old_generation, user.old_password] if user.old_generation or user.keys else []
+    keys = [sorted(user.keys)] if user.keys else []
+    return encode([user.generation, user.password, list(user.roles), *old, *keys])
 
 
 def role_key(name: str) -> bytes:

@@ -6,7 +6,7 @@ are merged from the rows when they are first needed, and follow each change that
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence, Sized
 from functools import partial
 from heapq import merge
 from typing import Any, Final
@@ -24,7 +24,7 @@ from coord.errors import (
     Unauthenticated,
     Unavailable,
 )
-from coord.limits import PERMISSIONS_MAX, USERS_MAX
+from coord.limits import PERMISSIONS_MAX, USER_KEYS_MAX, USERS_MAX
 from coord.mvcc.auth.permissions import MergedPermissions
 from coord.mvcc.auth.rows import (
     Permissions,
@@ -68,6 +68,8 @@ class Login:
     name: str = ""
     generation: int = 0
     address: str = ""
+    key: bytes = field(default=b"", eq=False)
+    """That of the certificate which vouches for the user. The login ends with it (S52)."""
 
 
 ANONYMOUS: Final = Login()
@@ -94,6 +96,14 @@ def invalid_token() -> ApiError:
     return Unauthenticated("etcdserver: invalid auth token: log in again, with the present password")
 
 
+def unregistered_key(name: str) -> ApiError:
+    """Return the error for a certificate whose key does not count. Clients know it by "takes no certificate"."""
+    return Unauthenticated(
+        f"coord: this cluster takes no certificate with an unregistered key, and that of {name!r} has one: "
+        "run 'coord cert register FILE' on a member; a removed host must join anew"
+    )
+
+
 def check_permission_range(key: bytes, range_end: bytes = b"") -> None:
     """Refuse a permission that allows nothing (S42). Apply does not, because old logs can have such grants."""
     start, end = interval(key, range_end)
@@ -108,6 +118,7 @@ class AuthStore:
     backend: Backend
     leases: LeaseTable
     budget: SliceBudget = field(factory=SliceBudget, kw_only=True)
+    accepts_key: Callable[[str, bytes], bool] = field(default=lambda name, key: True, kw_only=True)
     is_enabled: bool = False
     revision: int = 1
     """Rises with each change, as in etcd."""
@@ -166,6 +177,8 @@ class AuthStore:
             return
         if not login.name:
             raise user_empty()
+        if login.key and not self.accepts_key(login.name, login.key):
+            raise unregistered_key(login.name)
         if login.generation:
             if login.generation > self.revision:
                 raise Unavailable("etcdserver: this member has not heard of that login yet")
@@ -404,8 +417,26 @@ class AuthStore:
             # Some programs may still use the old password.
             remedy = f"end it with 'coord user passwd {name} --end-old'"
             raise FailedPrecondition(f"coord: user {name!r} has an old password already: {remedy}")
-        self._set_user(name, User(self.revision + 1, password, user.roles, *kept))
+        self._set_user(name, User(self.revision + 1, password, user.roles, *kept, user.keys))
         return True
+
+    def _set_key(self, name: str, key: bytes, is_registered: bool) -> bool:
+        user = self._user(name)
+        if key and (key in user.keys) == is_registered:
+            if is_registered:
+                return False
+            raise FailedPrecondition(f"coord: this certificate is not registered for user {name!r}")
+        if is_registered:
+            _check_limit(user.keys, USER_KEYS_MAX, "certificates of a user")
+        self._set_user(name, evolve(user, keys=user.keys ^ {key} if key else frozenset()))
+        return True
+
+    def forget_keys(self) -> Steps[None]:
+        """Drop the keys of all users, because an older release cannot read them."""
+        for name in [name for name, user in self.users.items() if user.keys]:
+            self._set_key(name, b"", False)
+            if self.budget.should_yield(1):
+                yield
 
     def _grant_role(self, name: str, role: str) -> bool:
         user = self._user(name)
@@ -499,7 +530,7 @@ class AuthStore:
     def _set_user(self, name: str, user: User) -> None:
         self.users[name] = user
         self._invalidate([name])
-        self.rows.put(user_key(name), len(user.roles), partial(user_row, user))
+        self.rows.put(user_key(name), len(user.roles) + len(user.keys), partial(user_row, user))
 
     def _save_role(self, name: str) -> None:
         role = self.roles[name]
@@ -525,6 +556,7 @@ _CHANGES: Final[dict[int, Callable[..., bool]]] = {
     Op.USER_PASSWORD: AuthStore._set_password,
     Op.USER_GRANT: AuthStore._grant_role,
     Op.USER_REVOKE: AuthStore._revoke_role,
+    Op.USER_KEY: AuthStore._set_key,
     Op.ROLE_ADD: AuthStore._add_role,
     Op.ROLE_GRANT: AuthStore._grant_permission,
     Op.ROLE_REVOKE: AuthStore._revoke_permission,
@@ -532,7 +564,7 @@ _CHANGES: Final[dict[int, Callable[..., bool]]] = {
 """Each returns whether it changed anything."""
 
 
-def _check_limit(rows: dict[Any, Any], limit: int, what: str) -> None:
+def _check_limit(rows: Sized, limit: int, what: str) -> None:
     if len(rows) >= limit:
         raise ResourceExhausted(f"coord: there can be {limit} {what}: delete some first")
 

@@ -44,7 +44,7 @@ class _Effect(Enum):
 
 _OF_FIRST_ARGUMENT: Final[dict[int, _Effect]] = {
     Op.LEASE_REVOKE: _Effect.ENDS_LEASE,
-    **dict.fromkeys((Op.USER_DELETE, Op.USER_PASSWORD, Op.USER_REVOKE), _Effect.RESTRICTS_USER),
+    **dict.fromkeys((Op.USER_DELETE, Op.USER_PASSWORD, Op.USER_REVOKE, Op.USER_KEY), _Effect.RESTRICTS_USER),
     # A new permission replaces that of the same keys.
     **dict.fromkeys((Op.ROLE_DELETE, Op.ROLE_GRANT, Op.ROLE_REVOKE), _Effect.RESTRICTS_ROLE),
 }

@@ -14,6 +14,7 @@ from attrs import evolve, frozen
 from coord.config.addresses import parse_url
 from coord.errors import ApiError, Code, FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from coord.limits import LEARNER_LAG_ENTRIES_MAX, LEARNERS_MAX, PEER_URLS_MAX
+from coord.protocol.check import check_fingerprint
 from coord.protocol.entries import Member, Membership
 
 Introduced = tuple[int, str, tuple[str, ...]]
@@ -166,6 +167,24 @@ def promote(view: View, member_id: int) -> Membership:
     return _replaced(view.membership, evolve(member, is_learner=False, becomes_voter=False))
 
 
+def register_key(view: View, member_id: int, key: bytes) -> Membership:
+    """Return the membership with a member's key. S52: once the member has joined, its key is never replaced."""
+    check_fingerprint(key)
+    member = view.get(member_id)
+    if member.incarnation and member.key not in (b"", key):
+        raise FailedPrecondition(f"coord: {_names([member])} has another key already")
+    if holders := [one for one in view.membership.members if one.key == key and one is not member]:
+        raise FailedPrecondition(f"coord: this is the key of {_names(holders)}: each host needs its own")
+    return _replaced(view.membership, evolve(member, key=key))
+
+
+def require_keys(membership: Membership) -> Membership:
+    """Return the membership in which only registered keys count. It must lock no member out."""
+    if missing := [one for one in membership.members if one.incarnation and not one.key]:
+        raise FailedPrecondition(f"coord: no key is registered yet for {_names(missing)}")
+    return evolve(membership, requires_keys=True)
+
+
 def next_voter(view: View) -> Membership | None:
     """Promote the next learner that was added as a voter. Return None if none has caught up."""
     for member in view.membership.members:
@@ -222,6 +241,8 @@ def replace(view: View, known: Member, empty: Member, new_id: Callable[[], int])
     if known.incarnation == empty.incarnation:
         return None
     published = evolve(known, name=empty.name, client_urls=empty.client_urls, incarnation=empty.incarnation)
+    if not membership.requires_keys:
+        published = evolve(published, key=b"")  # it may be another host, which will register its own
     if not known.incarnation:
         return _replaced(membership, published)
     # An entry that cannot be committed now would remove the member if its own directory returned to commit it.

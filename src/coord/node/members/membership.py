@@ -275,6 +275,10 @@ class MembershipManager(Part):
             return conf_change.remove(view, arguments[0]), self._members
         if method == Method.MEMBER_UPDATE:
             return conf_change.update(view, arguments[0], arguments[1]), self._members
+        if method == Method.MEMBER_KEY:
+            return conf_change.register_key(view, *arguments), lambda: None
+        if method == Method.REQUIRE_KEYS:
+            return conf_change.require_keys(view.membership), lambda: None
         return conf_change.promote(view, arguments[0]), self._members
 
     def _move_leader(self, view: View, to: int, done: Done) -> None:

@@ -250,6 +250,8 @@ def _subjects(op: int, arguments: list[Any]) -> list[str]:
         role, *keys = arguments
         access = [_name(PermissionType, keys.pop(0))] if op == Op.ROLE_GRANT else []
         return [role, *access, format_interval(*interval(keys[0], keys[1] if len(keys) > 1 else b""))]
+    if op == Op.USER_KEY:
+        return [arguments[0], "register" if arguments[2] else "unregister", arguments[1].hex() or "all"]
     if op in AUTH_CHANGES:
         # The second argument can be the hash of a password.
         return list(arguments[:1]) if op in (Op.USER_ADD, Op.USER_PASSWORD) else [str(one) for one in arguments[:2]]

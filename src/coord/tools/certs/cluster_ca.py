@@ -6,18 +6,28 @@ import os
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
+from hashlib import sha256
 from pathlib import Path
+
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from coord.atomic_file import write_atomically
 from coord.host_files import HostFiles
 from coord.tools.cert_subjects import CA_DAYS, LOOPBACK_HOSTS, read_host
 from coord.tools.certs.files import pair_paths, read_ca_files, read_key, write_all
-from coord.tools.certs.issue import KeyPair, make_ca, make_client, make_node
+from coord.tools.certs.issue import KeyPair, key_pem, make_ca, make_client, make_node, new_key
 
 
 def new_ca() -> tuple[str, str]:
     """Return the certificate and the key of a new CA."""
     return _texts(make_ca(datetime.now(UTC), CA_DAYS))
+
+
+def new_host_key() -> tuple[str, bytes]:
+    """Return a new private key, and the fingerprint by which a cluster registers it."""
+    key = new_key()
+    public = key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    return key_pem(key).decode(), sha256(public).digest()
 
 
 def sign_root(ca_file: Path, key_file: Path, host_key: Path | None = None) -> tuple[str, str]:

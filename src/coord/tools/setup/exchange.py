@@ -93,13 +93,17 @@ def find_members(token: Token, say: Callable[[str], None]) -> list[Contact]:
     return found
 
 
-def redeem(token: Token, members: Sequence[Contact], claim: str, name: str, peer_url: Url) -> str:
-    """Spend the token, and return the CA's key. The same `claim` gets the key again. Raises `CommandError`."""
+def redeem(token: Token, members: Sequence[Contact], claim: str, name: str, peer_url: Url, key: bytes = b"") -> str:
+    """Spend the token to register the host's `key`, and return the CA's key. Raises `CommandError`.
+
+    The same `claim` may do so again.
+    """
     headers = {
         "Authorization": f"Bearer {token.text()}",
         "Coord-Claim": claim,
         "Coord-Name": quote(name),
         "Coord-Peer-URL": str(peer_url),
+        "Coord-Key": key.hex(),
     }
     problems = []
     for member in members:

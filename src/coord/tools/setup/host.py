@@ -104,7 +104,9 @@ class Host:
 
     def root(self) -> Profile:
         """Return a profile of root that works on this host."""
-        return self.profile(read_file(str(self.layout.ca)), *sign_root(self.layout.ca, self.layout.ca_key))
+        host = self.config.host_files
+        key = host.key if host is not None and host.key.exists() else None  # release 0.4 made none
+        return self.profile(read_file(str(self.layout.ca)), *sign_root(self.layout.ca, self.layout.ca_key, key))
 
     def client(self, urls: Sequence[Url]) -> BlockingClient:
         """Return a client of root."""

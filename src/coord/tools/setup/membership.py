@@ -18,6 +18,7 @@ from coord.protocol.entries import Member
 from coord.protocol.invites import Token, ca_pin, parse_record
 from coord.tools.errors import CommandError
 from coord.tools.member_names import find_member
+from coord.tools.setup import keys
 from coord.tools.setup.exchange import Contact, NotYetError, contact
 
 if TYPE_CHECKING:
@@ -44,6 +45,15 @@ def enable_authentication(client: BlockingClient) -> None:
         client.user_add("root")
     client.user_grant("root", "root")
     client.auth_enable()
+
+
+def require_keys(client: BlockingClient) -> None:
+    """Let only registered keys count in a cluster that is being founded. Its node registers its key by itself."""
+    try:
+        client.set_cluster_version()
+        keys.require_keys(client)
+    except FailedPrecondition as error:
+        raise NotYetError(error.text) from None
 
 
 def invite(client: BlockingClient, context: ssl.SSLContext, ttl_s: float, replace: str = "") -> Token:
@@ -109,7 +119,10 @@ def revoke(client: BlockingClient, record: str) -> None:
 
 
 def add_learner(client: BlockingClient, peer_url: Url, replaces: int) -> None:
-    """Add this host without a vote, so that it costs no quorum if it never starts."""
+    """Add this host without a vote, so that it costs no quorum if it never starts.
+
+    From cluster version 4 on, the member that took the token has done so.
+    """
     members = client.member_list().members
     if any(one.id == replaces for one in members):
         client.member_remove(_find_dead(client, members, f"{replaces:x}").id)

@@ -16,7 +16,7 @@ from coord.client.profile import render_profile
 from coord.config import read_file
 from coord.members_file import MemberUrls, render_members
 from coord.protocol.invites import Token, ca_pin, parse_record
-from coord.tools.certs.cluster_ca import new_ca
+from coord.tools.certs.cluster_ca import new_ca, new_host_key
 from coord.tools.errors import CommandError
 from coord.tools.setup import checks, exchange, membership
 from coord.tools.setup.foreground import run_beside
@@ -53,12 +53,14 @@ class Setup(Host):
                 if self._progress.stage is Stage.BEGUN:
                     self._reach(Stage.BEGUN)
                     self._write_ca(*new_ca())
+                    self._write_host_key(new_host_key()[0])
                 self._write_files()
                 self._reach(Stage.WRITTEN)
             self.say("Founding the cluster, with TLS and authentication")
             # No file ever says "new", so only this process can found a cluster. Until authentication is enabled, the
             # node wants a certificate from each client.
-            founder = evolve(self.config, initial_cluster_state="new", members_file="")
+            sources = {**self.config.sources, "initial-cluster": "coord init"}  # so no members file counts
+            founder = evolve(self.config, initial_cluster_state="new", sources=sources)
             quiet = evolve(founder, backup_dir="", archive_dir="", audit=False, audit_strict=False, log_level="error")
             run_beside(lambda: self.run_node(quiet), self._secure, keeps_running=False)
             if self.systemd:
@@ -69,6 +71,8 @@ class Setup(Host):
     def _secure(self) -> None:
         self.retry(self.check_ready)
         with self.client([self.url]) as client:
+            if self.config.host_files is not None:
+                self.retry(lambda: membership.require_keys(client))
             self.retry(lambda: membership.enable_authentication(client))
 
     def _invite(self, show: Callable[[Sequence[Token]], None]) -> None:
@@ -126,9 +130,12 @@ class Setup(Host):
             self.say("Showing the token to the cluster")
             # The claim is on the disk first, because the answer may be lost.
             self._reach(Stage.BEGUN)
-            who = self._progress.claim, self.config.name, self.peer_url
+            # S52: the key is new, because copies of an earlier one must stay without power.
+            host_key, fingerprint = new_host_key()
+            who = self._progress.claim, self.config.name, self.peer_url, fingerprint
             key = self.retry(lambda: exchange.redeem(token, members, *who))
         self._write_ca(members[0].ca, key)
+        self._write_host_key(host_key)
         self._write_files()
         self._reach(Stage.WRITTEN)
 
@@ -197,12 +204,24 @@ class Setup(Host):
             write_atomically(self.layout.ca, certificate, 0o644)
             self.say(f"Wrote {self.layout.ca} and {self.layout.ca_key}")
 
-    def _write_files(self) -> None:
+    def _write_host_key(self, key: str) -> None:
+        """Replace the host's key, and what root has of it."""
+        if (host := self.config.host_files) is None:
+            return
+        self._make_places()
+        write_atomically(host.key, key, 0o600, self.owner())
+        root = self.root()
+        write_atomically(host.root, root.cert, 0o644, self.owner())
+
+    def _make_places(self) -> None:
         for place in checks.places_of(self.config):
             make_directory(place, 0o700)
             # A directory with the files of others stays theirs.
             if self.systemd and all(one.name == "lost+found" for one in place.iterdir()):
                 os.chown(place, *self.owner())
+
+    def _write_files(self) -> None:
+        self._make_places()
         for path, text in self.public_files().items():
             if not path.exists():
                 make_directory(path.parent, 0o755)

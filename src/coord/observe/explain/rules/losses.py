@@ -21,6 +21,7 @@ _DELETED_BY: Final = {"txn": " in a transaction", "revert": " by a revert", "imp
 _CHANGED: Final = {
     "user_delete": "deleted the user {user}",
     "user_password": "changed the password of {user}",
+    "user_key": "ended a certificate of {user}",
     "user_revoke": "revoked the role {role} from {user}",
     "role_delete": "deleted the role {role}, which {user} had",
     "role_revoke": "removed the permission for {keys} from the role {role}, which {user} had",

@@ -1,0 +1,170 @@
+"""`coord cert register`, `unregister` and `require`: which certificates a cluster from `coord init` accepts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from attrs import evolve
+
+from coord.cli.command import Command
+from coord.cli.flags import Flag, Parsed, refuse_extra_arguments, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import text_lines
+from coord.cli.stdio import show, show_message
+from coord.errors import FailedPrecondition, Kind
+from coord.printable import printable
+from coord.tools.errors import CommandError, bad_arguments, file_errors
+
+if TYPE_CHECKING:
+    from coord.client.responses import AuthResponse
+    from coord.client.sync.client import BlockingClient
+    from coord.protocol.entries import Member
+    from coord.tools.setup.keys import KeyStatus
+
+_NOT_FROM_INIT: Final = "this is for clusters from 'coord init', with coord 0.5 or later on all members"
+
+
+def _read(line: Parsed) -> tuple[str, bytes]:
+    """Return the user and the key of the certificate that the line names."""
+    if len(line.words) != 1:
+        raise bad_arguments("this command takes the file of one certificate", "for example: certs/alice.crt")
+    from coord.tools.certs.describe import common_name
+    from coord.tools.certs.files import is_ca, read_certificates
+    from coord.transport.tls.context import read_pem
+    from coord.transport.tls.der import key_in
+
+    path = Path(line.words[0])
+    certificate = read_certificates(path)[0]
+    if is_ca(certificate):
+        raise bad_arguments(f"{path} is the certificate of a CA", "name that of a user, from 'coord cert client'")
+    with file_errors():
+        return common_name(certificate.subject), key_in(read_pem(path))
+
+
+def _register(line: Parsed, settings: Settings) -> None:
+    from coord.tools.setup.keys import key_status, set_user_key
+
+    user, key = _read(line)
+
+    def register(client: BlockingClient) -> AuthResponse:
+        if key_status(client) is None:
+            raise CommandError(_NOT_FROM_INIT, hint="other clusters accept each certificate of their CA")
+        try:
+            return set_user_key(client, user, key, is_registered=True)
+        except FailedPrecondition as error:
+            if error.kind is not Kind.USER_NOT_FOUND:
+                raise
+            hint = f"'coord user add {user} --no-password' adds it"
+            raise CommandError(f"the certificate is for the user {user}, who does not exist", hint=hint) from None
+
+    settings.change_auth(register, f"The certificate is registered for user {user}")
+
+
+def _unregister(line: Parsed, settings: Settings) -> None:
+    from coord.tools.setup.keys import requires_keys, set_user_key
+
+    if line.text("all-of"):
+        refuse_extra_arguments(line)
+    user, key = (line.text("all-of"), b"") if line.text("all-of") else _read(line)
+    text = f"The certificate of user {user} is unregistered" if key else f"User {user} has no registered certificate"
+
+    def unregister(client: BlockingClient) -> AuthResponse:
+        if requires_keys(client) is False:
+            show_message("Warning: this cluster accepts unregistered certificates until 'coord cert require'.")
+        return set_user_key(client, user, key, is_registered=False)
+
+    settings.change_auth(unregister, text)
+
+
+def _require(line: Parsed, settings: Settings) -> None:
+    from coord.tools.setup.keys import key_status, require_keys
+
+    refuse_extra_arguments(line)
+    with settings.client() as client:
+        members, status = client.member_list().members, key_status(client)
+    if status is None:
+        raise CommandError(_NOT_FROM_INIT, hint="other clusters end a certificate with --client-crl-file")
+    if not status.requires_keys:
+        callers = [one for member in members if member.incarnation for one in _callers(member, _ask(settings, member))]
+        if callers and not line.on("force"):
+            show(text_lines(callers))
+            hint = (
+                "register each with 'coord cert register FILE', or give it a profile from 'coord user add'; "
+                "restart programs that use root's profile; --force locks them out"
+            )
+            raise CommandError("these clients have used unregistered certificates within an hour", hint=hint)
+        with settings.client() as client:
+            require_keys(client)
+    show(text_lines(["The cluster accepts only registered certificates. A removed host has no power."]))
+
+
+def _ask(settings: Settings, member: Member) -> KeyStatus:
+    """Return what a member says. Raises `CommandError` if the cluster would lock it out."""
+    from coord.tools.setup.keys import key_status
+
+    try:
+        with evolve(settings, endpoints=member.client_urls).client() as client:
+            status = key_status(client)
+    except CommandError as error:
+        raise CommandError(f"{member.name} does not answer: {error.text}", hint="start it, or remove it") from None
+    if status is None:
+        raise CommandError(f"{member.name} has no key of a host", hint=_NOT_FROM_INIT)
+    if not member.key:
+        hint = "it does so by itself, within seconds after 'coord upgrade finish'"
+        raise CommandError(f"{member.name} has not registered its key yet", hint=hint)
+    if member.key != status.key:
+        hint = f"stop it, and replace it with 'coord invite --replace {member.name}'"
+        raise CommandError(f"{member.name} has another key than the one that is registered for it", hint=hint)
+    return status
+
+
+def _callers(member: Member, status: KeyStatus) -> Iterator[str]:
+    for name, address, ago_s in status.unregistered:
+        yield printable(f"{name} from {address} at {member.name}" + f", {ago_s} s ago" * bool(ago_s))
+
+
+COMMANDS: Final = (
+    Command(
+        "register",
+        _register,
+        usage="FILE [flags]",
+        text="""
+        Let a certificate log in at a cluster from 'coord init'.
+
+        Each member of such a cluster has the CA's key. So a certificate counts only if its key is registered for the
+        user that it names. This needs the role root. Deleting the user ends its certificates.
+        """,
+        examples="coord cert register /etc/coord/alice.crt",
+    ),
+    Command(
+        "unregister",
+        _unregister,
+        usage="FILE | --all-of USER [flags]",
+        text="""
+        End a registered certificate, and close its connections.
+
+        The certificates of members end with 'coord member remove'.
+        """,
+        examples="""
+        coord cert unregister /etc/coord/alice.crt
+        coord cert unregister --all-of alice      # needs no file
+        """,
+        flags=(Flag("all-of", "End all certificates of this user.", "", text_value, "USER"),),
+    ),
+    Command(
+        "require",
+        _require,
+        usage="[flags]",
+        text="""
+        End all unregistered certificates of a cluster from 'coord init' of release 0.4.
+
+        Until then, a removed host can make itself root with the CA's key. The command first checks that each member
+        has registered its key. It refuses, and names them, if clients have lately used other certificates. No node
+        restarts. Logins from before cluster version 4 end too, so restart programs that cannot log in again.
+        """,
+        examples="coord cert require",
+        flags=(Flag("force", "Also if clients still use unregistered certificates."),),
+    ),
+)
