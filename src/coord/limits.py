@@ -377,6 +377,8 @@ PROGRAM_NAME_CHARACTERS_MAX: Final = 128
 TOKEN_TTL_S_DEFAULT: Final = 3_600.0
 TOKENS_PROLONGED_MAX: Final = 65_536
 """Tokens whose last use a node remembers: some 16 MB. Beyond this, the one that was idle longest is not prolonged."""
+TOKENS_RECORDED_MAX: Final = 16_384
+"""Tokens that outlive the key that signed them. Beyond this, those that expire first lose that."""
 TOKENS_SHARED_PER_S: Final = 1_000
 """Of the tokens that a node has prolonged, it names so many to the other members each second: some 120 kB."""
 LEASES_CACHED_MAX: Final = 10_000

@@ -12,6 +12,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
@@ -43,6 +44,8 @@ pytestmark = pytest.mark.slow
 WAIT_S = 120
 SOURCES = (f"127.0.9.{number}" for number in count(1))
 """Wrong tokens are counted by address."""
+PEER_PORTS = defaultdict(free_port)
+"""A claim fits only the peer URL that it first came with."""
 Capture = pytest.CaptureFixture[str]
 
 
@@ -95,13 +98,13 @@ class Host:
 
     def invite(self, ttl_s: float = 3600) -> Token:
         with self.client() as client:
-            return membership.invite(client, read_profile(self.profile).tls().context(), ttl_s)
+            return membership.invite(client, read_profile(self.profile).tls(), ttl_s)
 
     def redeem(self, token: Token, claim: str = "a", source: str = "", port: int = 0) -> str:
         """Return the answer to a token."""
         options = {"context": Tls(verify=False).context(), "source_address": (source or next(SOURCES), 0)}
         with (
-            socket.create_server(("127.0.0.1", 0)) as peer,
+            socket.create_server(("127.0.0.1", PEER_PORTS[token.secret, claim])) as peer,
             closing(HTTPSConnection("127.0.0.1", self.port, timeout=WAIT_S, **options)) as connection,
         ):
             headers = {"Authorization": f"Bearer {token.text()}", "Coord-Claim": claim, "Coord-Name": "new"}

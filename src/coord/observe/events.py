@@ -84,6 +84,10 @@ _warn("node.shutdown.forced", "The shutdown was cut short. No acknowledged write
 _info("node.shutdown.finished", "All acknowledged writes are on disk, and the process ends.", ms=FLOAT)
 _info("cluster.token.used", "A host has shown a valid join token, and gets the CA's key.",
       name=TEXT, url=TEXT, peer=TEXT)
+_info("cluster.key.replaced", "The cluster signs logins with a new key, as after a removal or a restore.", index=INT)
+_warn("cluster.learner.expired",
+      "A join was not finished before its token expired, and the host is silent. The leader removes its learner.",
+      member=ID, name=TEXT)
 _warn("cluster.members.unsaved",
       "The node cannot write --members-file, so a restore would take old members. Let it write to that directory.",
       file=TEXT, reason=TEXT)

@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 from coord.codec import array_head, bytes_head, decode, encode, uint
 from coord.errors import DecodeError
 from coord.protocol.features import GIVEN_PEER_URLS, REGISTERED_KEYS
-from coord.protocol.ops import ENTRY_FORMAT, NOOP_CHECK, NOOP_VERSION, EntryKind
+from coord.protocol.ops import ENTRY_FORMAT, NOOP_CHECK, NOOP_ISSUED, NOOP_KEY, NOOP_VERSION, EntryKind
 
 _PREFIX: Final = {kind: b"\x84" + encode(ENTRY_FORMAT) + encode(int(kind)) for kind in EntryKind}
 _FRAME_PREFIX: Final = b"\x85"
@@ -190,6 +190,16 @@ def encode_version(cluster_version: int, auth_revision: int = 0) -> bytes:
     """Return the entry that sets the cluster version. With `auth_revision`, authentication starts over from that."""
     more = [auth_revision] if auth_revision else []
     return encode_entry(EntryKind.NOOP, [NOOP_VERSION, cluster_version, *more], b"")
+
+
+def encode_issued_tokens(issued: Sequence[Any]) -> bytes:
+    """Return the entry that records tokens of logins, each as `[hash, expiry]`."""
+    return encode_entry(EntryKind.NOOP, [NOOP_ISSUED, issued], b"")
+
+
+def encode_token_key(term: int, removed_count: int, token_key: bytes) -> bytes:
+    """Return the entry by which the leader of a term sets a missing key for tokens."""
+    return encode_entry(EntryKind.NOOP, [NOOP_KEY, term, removed_count, token_key], b"")
 
 
 def encode_import_step(lease: int, number: int, time_ms: int) -> bytes:

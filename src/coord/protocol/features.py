@@ -252,6 +252,11 @@ REGISTERED_KEYS: Final = Feature(
         "peer.cddl member",
     ),
 )
+ISSUED_TOKENS: Final = Feature(
+    "issued-tokens",
+    4,
+    ("coord.cddl issued-header", "coord.cddl key-header", "coord.cddl issued-token", "coord.cddl tokens-used"),
+)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -295,6 +300,7 @@ FEATURES: Final = (
     SUCCESSORS,
     FLUSH_TIMES,
     SHARED_TOKENS,
+    ISSUED_TOKENS,
     ALLOWANCE,
     REGISTERED_KEYS,
 )

@@ -82,7 +82,7 @@ class JoinService:
         node = self.node
         try:
             token = parse_token(headers["authorization"].removeprefix("Bearer "))
-            claim, name = claim_hash(headers["coord-claim"]), unquote(headers["coord-name"])
+            claim, name = headers["coord-claim"], unquote(headers["coord-name"])
             url = parse_url(headers["coord-peer-url"]).plain
             host_key = bytes.fromhex(headers.get("coord-key", ""))
         except (KeyError, ValueError):
@@ -93,6 +93,7 @@ class JoinService:
         if error := await ask_own_node(node.service, self.metrics, Method.MEMBER_LIST, True):
             self._attempts.refund(address_of(peer))
             raise RefusedError(503, error.text)
+        claim = claim_hash(claim, str(url) if REGISTERED_KEYS.is_on(node.machine.version) else "", token.replaces)
         self._is_claimed(token, claim)
         self._attempts.refund(address_of(peer))
         self._check_free(token, name, url)
@@ -130,9 +131,14 @@ class JoinService:
             raise RefusedError(403, "join tokens need authentication: run 'coord auth enable' on a member")
         if token.expires_at <= time.time():
             raise RefusedError(403, f"the join token has expired: {_ANOTHER}")
-        user = auth.users.get(record)
+        user, removed = auth.users.get(record), self.node.machine.removed
+        if record not in auth.roles and token.maker in removed:
+            text = f"the join token has ended, because the member that made it ({token.maker:x}) was removed"
+            raise RefusedError(403, f"{text}: {_ANOTHER}")
         if record not in auth.roles or (user is not None and not hmac.compare_digest(user.password, claim)):
-            raise RefusedError(403, f"the join token was used already, revoked, or never made: {_ANOTHER}")
+            more = "; a token that was made without a member's profile also ends with any removal"
+            text = f"the join token was used already, revoked, or never made: {_ANOTHER}"
+            raise RefusedError(403, text + more * bool(removed and not token.maker))
         return user is not None
 
     def _check_free(self, token: Token, name: str, url: Url) -> None:

@@ -26,7 +26,6 @@ from coord.tools.setup.exchange import members_in
 from coord.tools.setup.layout import Layout, render_settings
 from coord.tools.setup.progress import Stage, read_progress
 from coord.tools.setup.systemd import Systemd
-from coord.transport.tls.context import Tls
 
 if TYPE_CHECKING:
     from coord.tools.setup.steps import Setup
@@ -69,7 +68,7 @@ def _invite(line: Parsed, settings: Settings) -> None:
     if "replace" in line.given and not replace:
         raise bad_arguments("--replace needs the name of a member", "'coord member list' has the names")
     with settings.client(exactly_once=True) as client:
-        token = membership.invite(client, (settings.tls or Tls()).context(), ttl_s, replace)
+        token = membership.invite(client, settings.tls, ttl_s, replace)
     if settings.is_json:
         show(json.dumps({"name": token.name, "token": token.text(), "expires_at": token.expires_at}).encode() + b"\n")
         return
@@ -267,7 +266,7 @@ invite = Command(
     Print the command by which one more host joins the cluster.
 
     It needs the role root, and a majority of the members. The token works once. Whoever has it can become a member, and
-    so read and change everything.
+    so read and change everything. An unused token ends when the member whose profile made it is removed.
     """,
     examples="""
     coord invite

@@ -18,6 +18,7 @@ Row = tuple[bytes, bytes]
 _STATE: Final = b"state"
 _USER: Final = b"user/"
 _ROLE: Final = b"role/"
+_ISSUED: Final = b"issued/"
 _FEW_ITEMS: Final = 16
 _DEFERRED_ITEMS_MAX: Final = 64_000
 """A flush encodes this many permissions in about 80 ms."""
@@ -53,6 +54,7 @@ class StoredAuth:
     token_key: bytes = field(default=b"", repr=False)
     users: dict[str, User] = field(factory=dict)
     roles: dict[str, Permissions] = field(factory=dict)
+    issued: dict[bytes, int] = field(factory=dict)
 
     @property
     def is_empty(self) -> bool:
@@ -65,6 +67,8 @@ class StoredAuth:
             value = decode_trusted(row)
             if key == _STATE:
                 self.is_enabled, self.revision, self.token_key = value
+            elif key.startswith(_ISSUED):
+                self.issued[key.removeprefix(_ISSUED)] = value
             elif key.startswith(_USER):
                 generation, password, roles, *rest = value
                 rest[2:] = map(frozenset, rest[2:])
@@ -74,13 +78,13 @@ class StoredAuth:
                 self.roles[name] = {(start, end): kind for start, end, kind in value}
 
     def rows(self) -> list[Row]:
-        """Return all rows in key order."""
+        """Return the rows in key order, without those of tokens."""
         users = [(user_key(name), user_row(user)) for name, user in self.users.items()]
         roles = [(role_key(name), role_row(role)) for name, role in self.roles.items()]
         return sorted([state_row(self.is_enabled, self.revision, self.token_key), *users, *roles])
 
     def parts(self) -> Iterator[bytes]:
-        """Yield all state in parts. Together they are one CBOR array, which is equal on all members."""
+        """Yield all state in parts. Together they are equal on all members."""
         yield array_head(5) + b"".join(map(encode, (self.is_enabled, self.revision, self.token_key)))
         yield array_head(len(self.users))
         for name in sorted(self.users):
@@ -88,6 +92,8 @@ class StoredAuth:
         yield array_head(len(self.roles))
         for name in sorted(self.roles):
             yield encode([name, permission_list(self.roles[name])])
+        if self.issued:
+            yield encode(sorted(self.issued.items()))
 
 
 @define
@@ -138,6 +144,11 @@ class RowWriter:
 def state_row(is_enabled: bool, revision: int, token_key: bytes) -> Row:
     """Return the key and the row of the global auth state."""
     return _STATE, encode([is_enabled, revision, token_key])
+
+
+def issued_key(digest: bytes) -> bytes:
+    """Return the key of the row with the expiry of a token."""
+    return _ISSUED + digest
 
 
 def user_key(name: str) -> bytes:

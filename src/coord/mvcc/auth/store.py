@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from attrs import define, evolve, field, frozen
 
+from coord.codec import encode
 from coord.errors import (
     ApiError,
     Code,
@@ -24,13 +25,14 @@ from coord.errors import (
     Unauthenticated,
     Unavailable,
 )
-from coord.limits import PERMISSIONS_MAX, USER_KEYS_MAX, USERS_MAX
+from coord.limits import PERMISSIONS_MAX, TOKENS_RECORDED_MAX, USER_KEYS_MAX, USERS_MAX
 from coord.mvcc.auth.permissions import MergedPermissions
 from coord.mvcc.auth.rows import (
     Permissions,
     RowWriter,
     StoredAuth,
     User,
+    issued_key,
     permission_list,
     role_key,
     role_row,
@@ -126,6 +128,8 @@ class AuthStore:
     """Signs the tokens of logins. Each member can check them."""
     users: dict[str, User] = field(factory=dict)
     roles: dict[str, Permissions] = field(factory=dict)
+    issued: dict[bytes, int] = field(factory=dict)
+    """By hash, the expiries of tokens that members have issued. These are valid whichever key has signed them."""
     last_valid_login: Login | None = None
     """The last login that has passed `check_login`. Requests come in frames, so most are of this one."""
     gets: dict[str, tuple[bytes, bytes]] = field(factory=dict)
@@ -147,7 +151,7 @@ class AuthStore:
 
     def load(self) -> None:
         """Load the stored rows."""
-        stored = StoredAuth(self.is_enabled, self.revision, self.token_key, self.users, self.roles)
+        stored = StoredAuth(self.is_enabled, self.revision, self.token_key, self.users, self.roles, self.issued)
         stored.load(self.backend.rows(Table.AUTH))
         self.is_enabled, self.revision, self.token_key = stored.is_enabled, stored.revision, stored.token_key
         for name, user in self.users.items():
@@ -165,7 +169,7 @@ class AuthStore:
     def stored(self) -> StoredAuth:
         """Return a copy of all state."""
         roles = {name: role.copy() for name, role in self.roles.items()}
-        return StoredAuth(self.is_enabled, self.revision, self.token_key, self.users.copy(), roles)
+        return StoredAuth(self.is_enabled, self.revision, self.token_key, self.users.copy(), roles, self.issued.copy())
 
     # Checks.
 
@@ -360,6 +364,7 @@ class AuthStore:
         elif op == Op.AUTH_DISABLE:
             self.revision += self.is_enabled
             self.is_enabled = False
+            self.forget_tokens()
         elif op == Op.ROLE_DELETE:
             yield from self._delete_role(*arguments)
             self.revision += 1
@@ -374,8 +379,29 @@ class AuthStore:
 
     def reset(self, revision: int) -> None:
         """Reset the state that deleted users have left. Logins name a revision, so this must be above all earlier."""
-        self.revision, self.token_key = revision, b""
+        self.revision = revision
+        self.set_token_key(b"")
+
+    def set_token_key(self, token_key: bytes) -> None:
+        """Replace the key for tokens. An empty one signs nothing."""
+        self.token_key = token_key
         self.backend.put_row(Table.AUTH, *state_row(self.is_enabled, self.revision, self.token_key))
+
+    def record_tokens(self, issued: Iterable[tuple[bytes, int]]) -> None:
+        """Record the hashes and the expiries of tokens."""
+        for digest, expires_at in issued:
+            if self.issued.get(digest, 0) < expires_at:
+                self.issued[digest] = expires_at
+                self.backend.put_row(Table.AUTH, issued_key(digest), encode(expires_at))
+        if len(self.issued) > TOKENS_RECORDED_MAX:
+            # Many go at once, because this sorts all.
+            self.forget_tokens(kept=TOKENS_RECORDED_MAX * 7 // 8)
+
+    def forget_tokens(self, kept: int = 0) -> None:
+        """Drop the records of tokens, except for so many that expire last."""
+        for _, digest in sorted(zip(self.issued.values(), self.issued, strict=True), reverse=True)[kept:]:
+            del self.issued[digest]
+            self.backend.put_row(Table.AUTH, issued_key(digest), None)
 
     def _enable(self, token_key: bytes) -> None:
         root = self.users.get(ROOT)

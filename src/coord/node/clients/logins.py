@@ -30,6 +30,7 @@ from coord.limits import (
 from coord.mvcc.auth.store import SYSTEM, Login, check_permission_range, invalid_token
 from coord.node.clients import tokens
 from coord.node.clients.connected import ConnectedClients
+from coord.node.clients.issued_tokens import IssuedTokens
 from coord.node.clients.login_throttle import LoginThrottle
 from coord.node.clients.replies import reply_ok
 from coord.node.context import Part
@@ -74,6 +75,7 @@ class Logins(Part):
     is_replaying: Callable[[], bool]
     """Returns True while this member's users may be those of long ago (S44)."""
     token_life_s: float
+    issued: IssuedTokens
     connected: ConnectedClients = field(init=False)
     _secret: bytes = field(default=b"", repr=False)
     """The key of these digests. It is drawn when the first password comes."""
@@ -158,7 +160,8 @@ class Logins(Part):
             if login.name != name:  # or authentication is disabled, and the token proves nothing
                 raise self._refused(name, sink.login.address, invalid_token())
             sink.login = login
-            self.reader.responder.answer(request, self._token(login))
+            # S52: a token that may be forged must not give one that outlives the key.
+            self.reader.responder.answer(request, self._token(login, is_proven=self.issued.expires_at(token) > 0))
             return
         self._check_backoff((name, sink.login.address))
         digest = self._digest(password)
@@ -337,12 +340,13 @@ class Logins(Part):
 
     # ---- tokens
 
-    def _token(self, login: Login) -> str:
-        auth = self.machine.auth
+    def _token(self, login: Login, *, is_proven: bool = True) -> str:
+        auth, content = self.machine.auth, [self.machine.cluster_id, login.name, login.generation]
+        if auth.is_enabled and is_proven and self.issued.is_on:
+            return self.issued.issue(content, self.token_life_s, self.random)
         if not auth.is_enabled or not auth.token_key:
             return ""
-        expires_at = int(self.wall_clock() + self.token_life_s)
-        return tokens.sign(auth.token_key, [self.machine.cluster_id, login.name, login.generation, expires_at])
+        return tokens.sign(auth.token_key, [*content, int(self.wall_clock() + self.token_life_s)])
 
     def verify_token(self, token: str, address: str) -> Login:
         """Return whom a token belongs to, and prolong it. Raises `ApiError`."""
@@ -352,8 +356,11 @@ class Logins(Part):
             return Login(address=address)
         name = ""
         try:
-            cluster, name, generation, expires_at = tokens.read(auth.token_key, token)
-            if cluster != self.machine.cluster_id or self._has_expired(token, expires_at):
+            recorded = self.issued.expires_at(token)
+            cluster, name, generation, expires_at = (
+                tokens.content_of(token) if recorded else tokens.read(auth.token_key, token)
+            )
+            if cluster != self.machine.cluster_id or self._has_expired(token, recorded or expires_at):
                 raise invalid_token()
             login = Login(name, generation, address)
             auth.check_login(login)
@@ -361,7 +368,9 @@ class Logins(Part):
             self._refused(name, address, error)
             raise
         self._prolong(token)
-        if expires_at - self.wall_clock() < self.token_life_s / 2 and len(self._unshared) < TOKENS_PROLONGED_MAX:
+        if recorded:
+            self.issued.prolong(token, self.token_life_s)
+        elif expires_at - self.wall_clock() < self.token_life_s / 2 and len(self._unshared) < TOKENS_PROLONGED_MAX:
             self._unshared[token] = None
         return login
 
@@ -372,13 +381,14 @@ class Logins(Part):
         """
         if some := list(islice(self._unshared, TOKENS_SHARED_PER_S)):
             with suppress(ApiError):
-                others = self.machine.members.keys() - {self.member_id}
+                others = self.machine.members.keys() - {self.member_id, *self.machine.removed}
                 fan_out.ask(SYSTEM, Method.TOKENS_USED, [some], lambda _: None, members=others)
                 for token in some:
                     del self._unshared[token]
 
-    def prolong_tokens(self, request: Request, used: list[Any]) -> None:
+    def prolong_tokens(self, request: Request, used: list[Any], issued: list[Any] | None = None) -> None:
         """Handle `tokens-used`."""
+        self.issued.record(issued or [])
         for token in used[:TOKENS_SHARED_PER_S]:
             with suppress(ApiError):
                 tokens.read(self.machine.auth.token_key, str(token))

@@ -1,6 +1,6 @@
 """Tokens of logins. Each member can check them without asking another, also after a restart.
 
-A token is `content.signature`, both in base64. The key is part of the replicated state.
+A token is `content.signature` or `content.nonce.signature`, each in base64. The key is part of the replicated state.
 """
 
 from __future__ import annotations
@@ -14,20 +14,25 @@ from coord.errors import DecodeError
 from coord.mvcc.auth.store import invalid_token
 
 
-def sign(key: bytes, content: list[Any]) -> str:
+def sign(key: bytes, content: list[Any], nonce: bytes = b"") -> str:
     """Return a token with `content`."""
-    signed = urlsafe_b64encode(encode(content))
+    signed = b".".join(urlsafe_b64encode(part) for part in (encode(content), nonce) if part)
     return f"{signed.decode()}.{urlsafe_b64encode(hmac.digest(key, signed, 'sha256')).decode()}"
 
 
 def read(key: bytes, token: str) -> list[Any]:
     """Return the content of a token. Raises `Unauthenticated` if it is not signed with this key."""
-    signed, _, signature = token.partition(".")
+    signed, _, signature = token.rpartition(".")
     expected = urlsafe_b64encode(hmac.digest(key, signed.encode(), "sha256"))
     if not key or not hmac.compare_digest(signature.encode(), expected):
         raise invalid_token()
+    return content_of(token)
+
+
+def content_of(token: str) -> list[Any]:
+    """Return the content of a token that is known to be a member's."""
     try:
-        content: list[Any] = decode(urlsafe_b64decode(signed))
+        content: list[Any] = decode(urlsafe_b64decode(token.partition(".")[0]))
     except (ValueError, DecodeError):
         raise invalid_token() from None
     return content

@@ -123,7 +123,8 @@ class FanOut(Part):
         if isinstance(message, Call):
             if message.method not in self.methods:
                 return False
-            self._calls.append(message)
+            if message.sender not in self.machine.removed:  # S52: its link stays for a moment
+                self._calls.append(message)
         elif message.id in self._rounds:
             self._replies.append(message)
         else:

@@ -193,6 +193,9 @@ class Snapshotter(Part):
         await file.is_made.wait()
         if file.failure is not None:
             raise SnapshotRejectedError(str(file.failure))
+        if member in self.machine.removed - self.machine.members.keys():
+            # S52: the file may be from after the removal, and have the new key for tokens.
+            raise SnapshotRejectedError("the member was removed")
         link = await self.links.open_snapshot_link(member)
         source = _FileReader(self.disk, file.path)
         try:

@@ -20,6 +20,9 @@ from coord.tools.errors import CommandError
 from coord.tools.member_names import find_member
 from coord.tools.setup import keys
 from coord.tools.setup.exchange import Contact, NotYetError, contact
+from coord.transport.tls.context import Tls, read_pem
+from coord.transport.tls.der import key_in
+from coord.transport.tls.inline import InlineTls
 
 if TYPE_CHECKING:
     from coord.client.sync.client import BlockingClient
@@ -56,21 +59,26 @@ def require_keys(client: BlockingClient) -> None:
         raise NotYetError(error.text) from None
 
 
-def invite(client: BlockingClient, context: ssl.SSLContext, ttl_s: float, replace: str = "") -> Token:
-    """Make a token. `replace` is the name or the id of a dead member. `context` verifies the members."""
+def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str = "") -> Token:
+    """Make a token. `replace` is the name or the id of a dead member. `tls` is that of the client."""
     if not client.auth_status().enabled:
         hint = "they are for clusters from 'coord init', with 'coord auth enable'; others use 'coord member add'"
         raise CommandError("join tokens need authentication", hint=hint)
+    tls = tls or Tls()
     roles, listed = client.role_list().names, client.member_list()
     dead = _find_dead(client, listed.members, replace) if replace else None
     # The member that has just answered comes first.
     members = sorted(listed.members, key=lambda one: one.id != listed.header.member_id)
     urls = [parse_url(one.client_urls[0]) for one in members if one.client_urls and one is not dead]
-    member = _first_contact(urls, context)
+    member = _first_contact(urls, tls.context())
+    maker = _own_member(members, tls)
     now, taken = time.time() - member.ahead_s, {one.name for one in members}
-    for record in {*roles, *client.user_list().names}:
+    users = set(client.user_list().names)
+    # By the user of an expired token, the leader knows the learner of an abandoned join.
+    kept = users if any(one.is_learner for one in members) else ()
+    for record in {*roles, *users}:
         if (found := parse_record(record)) is not None:
-            if found[1] <= now:
+            if found[1] <= now and record not in kept:
                 revoke(client, record)
             else:
                 taken.add(found[0])
@@ -78,7 +86,7 @@ def invite(client: BlockingClient, context: ssl.SSLContext, ttl_s: float, replac
     while True:
         name = (dead and dead.name) or next(f"n{number}" for number in count(1) if f"n{number}" not in taken)
         secret = secrets.token_bytes(_SECRET_BYTES)
-        token = Token(name, int(now + ttl_s), secret, pin, endpoints, dead.id if dead else 0)
+        token = Token(name, int(now + ttl_s), secret, pin, endpoints, dead.id if dead else 0, maker)
         client.role_add(record := token.record(listed.header.cluster_id))
         # Of two commands that choose one name at once, at least the later one sees the other's role.
         if (dead and dead.name) or _invited(client).count(name) == 1:
@@ -86,6 +94,15 @@ def invite(client: BlockingClient, context: ssl.SSLContext, ttl_s: float, replac
         revoke(client, record)
         time.sleep(random.uniform(0, _BACKOFF_S_MAX))
         taken.update(_invited(client))
+
+
+def _own_member(members: Sequence[Member], tls: Tls) -> int:
+    """Return the member whose key is in a client's certificate, or 0."""
+    if not tls.cert_file:
+        return 0
+    text = dict(tls.texts).get(tls.cert_file) if isinstance(tls, InlineTls) else None
+    key = key_in(text.encode() if text else read_pem(tls.cert_file))
+    return next((one.id for one in members if one.key == key), 0)
 
 
 def _invited(client: BlockingClient) -> list[str]:

@@ -81,7 +81,7 @@ class Setup(Host):
             for record in filter(parse_record, client.role_list().names):
                 membership.revoke(client, record)
             missing = _VOTERS - len(client.member_list().members)
-            return [membership.invite(client, self.context(), membership.TOKEN_TTL_S) for _ in range(missing)]
+            return [membership.invite(client, self.root().tls(), membership.TOKEN_TTL_S) for _ in range(missing)]
 
         with self.client([self.url]) as client:
             tokens = self.retry(make)

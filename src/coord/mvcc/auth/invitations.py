@@ -1,0 +1,27 @@
+"""Which join tokens end with a member (S52), and which member a used one has added."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from coord.mvcc.auth.store import AuthStore
+from coord.mvcc.slicing import run
+from coord.protocol.entries import Member
+from coord.protocol.invites import is_claim_of, maker_of, parse_record
+from coord.protocol.ops import Op
+
+
+def used_by(auth: AuthStore, member: Member) -> Iterator[str]:
+    """Yield the records of the tokens by which a member has begun to join. A finished join has deleted its record."""
+    return (name for name, user in auth.users.items() if parse_record(name) and is_claim_of(user.password, member))
+
+
+def end_invitations(auth: AuthStore, removed: Collection[Member], staying: Collection[int]) -> None:
+    """Delete the tokens that a host without a member may know. A used one needs the claim, which one host has."""
+    used = {record for member in removed for record in used_by(auth, member)}
+    unused = {name for name in auth.roles.keys() - auth.users.keys() if parse_record(name)}
+    for record in sorted(used | {name for name in unused if maker_of(name) not in staying}):
+        if record in auth.roles:
+            run(auth.change(Op.ROLE_DELETE, [record]))
+        if record in auth.users:
+            run(auth.change(Op.USER_DELETE, [record]))
