@@ -30,6 +30,7 @@ REPORTS = (
 OTHERS = {
     "add", "ca", "client", "cluster", "compaction", "completion", "del", "delete", "dev", "disable", "disarm", "elect",
     "enable", "etcd", "export", "finish", "grant", "grant-permission", "grant-role", "help", "import", "keep-alive",
+    "refresh",
     "once", "lock", "lower", "mirror", "move-leader", "node", "passwd", "promote", "put", "register", "remove",
     "reset-root", "init", "invite", "join",
     "restore", "revert", "revoke", "revoke-permission", "revoke-role", "save", "serve", "txn", "update", "version",

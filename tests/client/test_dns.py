@@ -173,7 +173,7 @@ def test_two_addresses_of_one_member_are_no_standby_for_each_other() -> None:
     rotation.resolved(name, {("10.0.0.1", 1), ("fd00::1", 1), ("10.0.0.2", 1)})
     for target, member_id in zip(rotation.targets, (7, 7, 8), strict=True):
         rotation.reached(target, member_id)
-    assert rotation.same_member(rotation.targets[0]) == rotation.targets[:2]
+    assert rotation.same_member(rotation.targets[0], rotation.member_at(rotation.targets[0])) == rotation.targets[:2]
 
 
 def test_a_wrong_certificate_fails_a_client_at_once_though_another_address_is_down(

@@ -17,7 +17,8 @@ from coord.cli.commands import mirror
 from coord.cli.flags import parse
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings, settings_of
 from coord.client.core.credentials import Credentials
-from coord.client.profile import Profile, pem_of, read_profile, render_profile, with_profile
+from coord.client.profile import Profile, pem_of, read_profile, render_profile
+from coord.client.profile_file import with_profile
 from tests.cli.runners import clean_environ, run_here
 from tests.integration.certificates import Files
 
@@ -66,7 +67,7 @@ def test_flags_arguments_and_variables_win(tmp_path: Path, monkeypatch: pytest.M
     assert settings("--cert=a --key=b", COORD_PROFILE=path).profile == Profile(ROOT.endpoints, "/ca", "a", "b")
     assert settings("--profile=", COORD_PROFILE=path) == settings()
     monkeypatch.setenv("COORD_ENDPOINTS", "n3")
-    (endpoint,), tls, login = with_profile(path, None, coord.Tls(ca_file="own"), Credentials("alice"))
+    (endpoint,), tls, login, _ = with_profile(path, None, coord.Tls(ca_file="own"), Credentials("alice"))
     assert (endpoint.host, login.arguments()) == ("n3", ["alice", ""])
     assert tls == coord.Tls(ca_file="own", cert_file="/cert", key_file="/key")
 

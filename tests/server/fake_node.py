@@ -62,7 +62,7 @@ class FakeNode:
     def has_other_keys(self, prefix: bytes) -> bool:
         return False
 
-    def announce_to(self, sink: Sink, send: object) -> None:
+    def announce_to(self, sink: Sink, send: object, wants_members: bool) -> None:
         pass
 
     def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:

@@ -38,7 +38,7 @@ def connected(settings: Settings, *, waits: bool) -> AbstractAsyncContextManager
     """Return a client to enter. If it `waits`, entering outlasts an outage, and says so (S45)."""
     # A prompt for the password must come before the event loop runs.
     with cluster_errors():
-        options = {"timeout": settings.command_timeout_s, "exactly_once": False, **settings.access}
+        options = {"timeout": settings.command_timeout_s, "exactly_once": False, **settings.lasting_access}
 
     @asynccontextmanager
     async def connect() -> AsyncIterator[Client]:

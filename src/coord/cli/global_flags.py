@@ -9,13 +9,14 @@ from contextlib import contextmanager, suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
 from coord.cli.passwords import ask_password, clean_password
 from coord.cli.stdio import show, show_message
 from coord.client.endpoints import parse_endpoints
 from coord.client.profile import HOST_PROFILE, Profile, read_profile
+from coord.client.profile_file import ProfileFile
 from coord.errors import ApiError, ClientError, Kind, PermissionDenied
 from coord.redaction import HIDDEN, hide_login
 from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError, describe_error
@@ -42,6 +43,7 @@ GLOBAL_FLAGS: Final = (
         text_value,
         "FILE",
     ),
+    Flag("follow-members", "With a profile, commands that keep running also use members that it does not list.", True),
     Flag(
         "command-timeout",
         "How long a command may take; with a long output, each page of it.",
@@ -120,6 +122,9 @@ class Settings:
     """How long connecting may take if every endpoint refuses."""
     profile: Profile = field(default=Profile(()), kw_only=True)
     """The profile in effect, with the flags and variables that override it."""
+    given: Profile = field(default=Profile(()), kw_only=True)
+    """Only these flags and variables."""
+    follows_members: bool = field(default=True, kw_only=True)
     _asked: dict[str, str] = field(factory=dict, repr=False, eq=False, alias="asked")
     """Copies of the settings share this, so that a command asks for a password once."""
 
@@ -164,18 +169,32 @@ class Settings:
         user, password = self.credentials
         return {"tls": self.tls, "user": user, "password": password, "profile": ""}
 
+    def profile_file(self) -> ProfileFile | None:
+        """Return the profile for a client that follows it. Asks for a password that was not given."""
+        if not self.profile.path:
+            return None
+        password = self.credentials[1]
+        given = self.given if self.password is not None else evolve(self.given, password=password)
+        verify, follows = self.tls is None or self.tls.verify, self.follows_members and not given.endpoints
+        return ProfileFile(evolve(self.profile, password=password), given, verify, follows)
+
+    @property
+    def lasting_access(self) -> dict[str, Any]:
+        """The same as `access`, for a command that keeps running. Its client follows the profile and the members."""
+        return self.access | {"profile": self.profile_file() or ""}
+
     @property
     def is_json(self) -> bool:
         """True if the output is for programs."""
         return self.format in ("json", "jsonl")
 
     @contextmanager
-    def client(self, *, exactly_once: bool = False) -> Iterator[BlockingClient]:
+    def client(self, *, exactly_once: bool = False, is_lasting: bool = False) -> Iterator[BlockingClient]:
         """Open a client and close it afterwards. It connects with its first request.
 
         Most commands make one write. A client record for each would evict those of programs, so none is kept unless
         `exactly_once`. Errors of the cluster and of the connection end the command with status 1, and an unknown format
-        with status 4.
+        with status 4. `is_lasting` is for commands that keep running: see `lasting_access`.
         """
         import coord
 
@@ -186,7 +205,7 @@ class Settings:
                 timeout=self.command_timeout_s,
                 connect_timeout=self.dial_timeout_s,
                 exactly_once=exactly_once,
-                **self.access,
+                **(self.lasting_access if is_lasting else self.access),
             )
             client._driver.refused_timeout = self.refused_timeout_s
             with client:
@@ -277,6 +296,8 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None, *, has_p
         password if colon else profile.password or None,
         math.inf if has_dial_timeout else _REFUSED_TIMEOUT_S,
         profile=profile,
+        given=given,
+        follows_members=values["follow-members"],
     )
 
 

@@ -51,6 +51,7 @@ COMMANDS: Final = {
     "mirror": ("coord.cli.commands.mirror:mirror", "Copy keys to another cluster, and keep them equal."),
     "move-leader": ("coord.cli.commands.move_leader:move_leader", "Make another member the leader."),
     "once": ("coord.cli.commands.once:once", "Run a command on one host of many, once for a period or an id."),
+    "profile": ("coord.cli.commands.profile:profile", "Keep a profile current."),
     "put": ("coord.cli.commands.put:put", "Put a key."),
     "queue": ("coord.cli.commands.queues:queue", "List the items that a queue has set aside, or put them back."),
     "queues": ("coord.cli.commands.queues:queues", "Count the items of queues."),
@@ -79,7 +80,7 @@ root = Group(
     locks, leader election, service discovery and configuration.
     """,
     lazy=COMMANDS,
-    newer=("dns", "init", "invite", "join", "once", "queue", "queues", "render", "runs", "services"),
+    newer=("dns", "init", "invite", "join", "once", "profile", "queue", "queues", "render", "runs", "services"),
     epilog="""
 Try it:
   coord dev                         # three nodes in this terminal, with keys to kill and pause them

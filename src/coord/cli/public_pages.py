@@ -45,9 +45,9 @@ def public_status(settings: Settings, endpoint: str) -> PublicStatus | None:
     """Read the pages of a node. Return None if they cannot be had, as behind a proxy that passes only WebSockets."""
     started = time.monotonic()
     try:
-        page = json.loads(_get(settings, endpoint, "/health"))
+        page = json.loads(get_page(settings, endpoint, "/health")[1])
         took_s = time.monotonic() - started
-        samples = _SAMPLE.findall(_get(settings, endpoint, "/metrics"))
+        samples = _SAMPLE.findall(get_page(settings, endpoint, "/metrics")[1])
         values = {name: float(value) for name, _, value in samples}
         labels = {name: label for name, label, _ in samples}
         errors = [] if page["health"] == "true" else [str(page["reason"])]
@@ -60,7 +60,8 @@ def public_status(settings: Settings, endpoint: str) -> PublicStatus | None:
     return PublicStatus(Health(endpoint, not error, took_s, error), row)
 
 
-def _get(settings: Settings, endpoint: str, path: str) -> str:
+def get_page(settings: Settings, endpoint: str, path: str) -> tuple[int, str]:
+    """Return the status and the text of a page. Raises `OSError`, `HTTPException`, `ValueError`."""
     where, timeout_s = parse_endpoint(endpoint), settings.command_timeout_s
     with closing(HTTPConnection(where.host, where.port)) as connection:
         connection.sock = socket.create_connection(where.address or (where.host, where.port), timeout_s)
@@ -68,4 +69,5 @@ def _get(settings: Settings, endpoint: str, path: str) -> str:
             context = (settings.tls or Tls()).context()
             connection.sock = context.wrap_socket(connection.sock, server_hostname=where.host)
         connection.request("GET", path)
-        return connection.getresponse().read(_PAGE_BYTES_MAX).decode()
+        response = connection.getresponse()
+        return response.status, response.read(_PAGE_BYTES_MAX).decode()

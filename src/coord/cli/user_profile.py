@@ -1,4 +1,4 @@
-"""`coord user add --prefix --save-profile`: a user, its role and its profile in one command."""
+"""`--save-profile` of `coord user add` and `passwd`: a user or a new password, and the profile, in one command."""
 
 from __future__ import annotations
 
@@ -7,14 +7,18 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from attrs import evolve
+
 from coord.atomic_file import write_atomically
+from coord.cli.current_profile import cas_of, changes, current_profile, settings_for
 from coord.cli.global_flags import Settings
-from coord.client.profile import Profile, pem_of, read_profile, render_profile
+from coord.cli.recent_logins import recent_logins
+from coord.client.profile import Profile, read_profile, render_profile
 from coord.client.responses import AuthResponse
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.errors import InvalidArgument
 from coord.tools.errors import CommandError, bad_arguments, file_errors
-from coord.transport.tls.context import certificates_in
+from coord.tools.profile_file import update_profile
 
 
 def add_user(
@@ -31,16 +35,16 @@ def add_user(
     if is_resumed and not has_user:
         # It may be for another cluster, or have the leaked password for which the user was deleted.
         raise CommandError(f"{file} exists, but this cluster has no user {name}", hint="delete it, or name another")
-    if is_resumed:
-        password = _saved_password(file, name, password)
-    if has_user and not (is_resumed and _can_log_in(settings, name, password)):
+    saved = _saved(file, name, password) if is_resumed else None
+    password = saved.password if saved else password
+    if has_user and not (saved and _can_log_in(settings, name, password)):
         raise CommandError(f"the user {name} exists already", hint=f"choose another, or 'coord user delete {name}'")
     if grants and has_role and not has_user:
         # It may allow more than was asked for, and its other users would get the new permissions.
         raise CommandError(f"the role {name} exists already", hint=f"choose another, or 'coord role delete {name}'")
-    if file and not is_resumed:
+    if file:
         password = password or secrets.token_hex(24)
-        _save(client, settings, name, password, Path(file))
+        _save(Path(file), saved, _current(settings, saved), name, password)
     response = AuthResponse(client.auth_status().header) if has_user else client.user_add(name, password)
     if grants and not has_role:
         client.role_add(name)
@@ -49,27 +53,80 @@ def add_user(
     return client.user_grant(name, name) if grants else response
 
 
-def _save(client: BlockingClient, settings: Settings, name: str, password: str, path: Path) -> None:
-    endpoints = tuple(sorted(url for member in client.member_list().members for url in member.client_urls))
+def renew_password(client: BlockingClient, settings: Settings, name: str, given: str, file: str) -> bool:
+    """Give a user a new password beside its old one, and then save its profile. Return False if it had both already.
+
+    A program must not read the password before it is valid, and a crash must not lose it. So it waits in another file.
+    """
+    client.user_get(name)
+    path = Path(file).resolve()
+    pending = path.with_name(f".{path.name}.new")
+    saved = _saved(file, name) if path.exists() else None
+    waiting = _saved(str(pending), name).password if pending.exists() else ""
+    if saved and not (waiting or _shares_ca(saved, settings.profile) or _can_log_in(settings, name, saved.password)):
+        raise CommandError(f"{file} may be the profile of another cluster", hint="delete it, or name another file")
+    current = _current(settings, saved)
+    has_old = client.client_list(user=name).has_old_password
+    password = given or waiting or (saved.password if saved and has_old else secrets.token_hex(24))
+    # With an old password, the cluster takes no other. Only a repeat of this command can go on then.
+    if has_old and not ((given or waiting or saved) and _is_newest(settings, name, password)):
+        hint = f"when 'coord user get {name}' shows nobody who uses it, run 'coord user passwd {name} --end-old'"
+        raise CommandError(f"the user {name} has an old password already", hint=hint)
     with file_errors():
-        profile = Profile(endpoints, certificates_in(pem_of(settings.profile.cacert)), user=name, password=password)
-        write_atomically(path, render_profile(profile), 0o600)
+        if not has_old:
+            _save(pending, None, current, name, password)
+            client.user_password(name, password, keep_old=True)
+        _save(path, saved, current, name, password)
+        pending.unlink(missing_ok=True)
+    return not has_old or saved is None or saved.password != password
 
 
-def _saved_password(file: str, name: str, given: str) -> str:
+def _current(settings: Settings, saved: Profile | None) -> Profile:
+    """A saved profile may reach the cluster in another way than this command, so its own view counts first."""
+    if saved is None:
+        return current_profile(settings)
+    with suppress(CommandError):
+        return current_profile(settings_for(saved, settings), saved.endpoints)
+    return current_profile(settings, saved.endpoints)
+
+
+def _save(path: Path, saved: Profile | None, current: Profile, name: str, password: str) -> None:
+    with file_errors():
+        if saved is None:
+            write_atomically(path, render_profile(evolve(current, user=name, password=password)), 0o600)
+        else:
+            update_profile(path, changes(saved, current) | {"password": password})
+
+
+def _saved(file: str, name: str, password: str = "") -> Profile:
     with suppress(ValueError):
         if Path(file).is_file():
             saved = read_profile(file)
-            if saved.user == name and saved.password and given in ("", saved.password):
-                return saved.password
+            if saved.user == name and saved.password and password in ("", saved.password):
+                return saved
     raise CommandError(f"{file} exists, and is not this user's profile", hint="name another file")
 
 
-def _can_log_in(settings: Settings, name: str, password: str) -> bool:
-    access = {**settings.access, "user": name, "password": password}
+def _shares_ca(one: Profile, other: Profile) -> bool:
+    with suppress(OSError):
+        return not set(cas_of(one)).isdisjoint(cas_of(other))
+    return False
+
+
+def _can_log_in(settings: Settings, name: str, password: str, program: str = "") -> bool:
+    access = {**settings.access, "user": name, "password": password, "name": program}
     try:
         with connect_sync(settings.endpoints, timeout=settings.command_timeout_s, **access) as client:
             client.user_get(name)
     except InvalidArgument:
         return False
     return True
+
+
+def _is_newest(settings: Settings, name: str, password: str) -> bool:
+    """Both passwords log in. Only the list of a member's clients tells which of them a login had."""
+    program = f"coord user passwd {secrets.token_hex(4)}"
+    if not _can_log_in(settings, name, password, program):
+        return False
+    logins = [one.client for one in recent_logins(settings, name)[1] if one.client.program == program]
+    return bool(logins) and not any(login.is_password_old for login in logins)

@@ -21,7 +21,7 @@ from coord.client.endpoints import Rotation
 from coord.client.methods import Methods
 from coord.client.misuse import EnteredAsync
 from coord.client.pages import Cursor, Pages
-from coord.client.profile import with_profile
+from coord.client.profile_file import ProfileFile, with_profile
 from coord.client.recipes.barrier.aio import Barrier
 from coord.client.recipes.discovery.aio import Discovery
 from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT, KeepAlive
@@ -35,7 +35,7 @@ from coord.client.recipes.settings.aio import Settings
 from coord.client.recipes.settings.state import Model
 from coord.client.recipes.supervisor.aio import Supervisor
 from coord.client.recipes.supervisor.slots import GRACE_S
-from coord.client.reconnect import Dial, Reconnector, dial_websocket
+from coord.client.reconnect import Dial, Reconnector, dial_websocket, dial_with
 from coord.client.requests import RangeOptions
 from coord.client.txn import Key, interval
 from coord.client.watch import Watch
@@ -62,6 +62,9 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
     - `user` and `password`: who this client is, if [authentication](../users.md) is enabled.
     - `profile`: the path of a [profile](../users.md#profiles), a file with endpoints, CA and credentials. By default it
       is the one in `COORD_PROFILE`; `""` means none. The other arguments and `COORD_ENDPOINTS` win over it.
+      The client [follows](../client.md#the-client-follows-its-cluster) changes of that file.
+    - `follow_members`: if False, a client with a profile learns no endpoints from the cluster. By default it is
+      `COORD_FOLLOW_MEMBERS`, or True.
     - `lazy`: if True, entering the block does not wait for a connection. So a program can start during an outage.
     - `random`, `dial` and `clock`: for tests.
 
@@ -86,8 +89,10 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         password: str = "",
         profile: str | PathLike[str] | None = None,
         lazy: bool = False,
+        follow_members: bool | None = None,
     ) -> None:
-        parsed, tls, credentials = with_profile(profile, endpoints, tls, Credentials(user, password))
+        given = Credentials(user, password)
+        parsed, tls, credentials, self._profile = with_profile(profile, endpoints, tls, given, follow_members)
         self._core = ClientCore(Rotation(parsed, random or Random()), exactly_once, credentials=credentials)
         self._timeout = self._connect_timeout = timeout
         self._name = name
@@ -112,7 +117,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         except BaseException:
             await self._stop()
             raise
-        return Client(self._driver, nursery, self._keepalive, self._name, self._dial, self._clock)
+        return Client(self._driver, nursery, self._keepalive, self._name, self._dial, self._clock, self._profile)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -135,7 +140,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         """
         with self._serving:
             async with self._driver.loop.nursery() as nursery:
-                Reconnector(self._driver, nursery, self._name, self._dial, connected).start()
+                Reconnector(self._driver, nursery, self._name, self._dial, connected, self._profile).start()
                 self._keepalive = KeepAlive(self._driver, nursery, self._clock)
                 started.set()
 
@@ -164,7 +169,14 @@ class Client(Methods):
     """
 
     def __init__(
-        self, driver: Driver, nursery: Nursery, keepalive: KeepAlive, name: str, dial: Dial, clock: Clock
+        self,
+        driver: Driver,
+        nursery: Nursery,
+        keepalive: KeepAlive,
+        name: str,
+        dial: Dial,
+        clock: Clock,
+        profile: ProfileFile | None = None,
     ) -> None:
         super().__init__(driver)
         self._core = driver.core
@@ -172,7 +184,7 @@ class Client(Methods):
         self._keepalive = keepalive
         self._key_watchers = KeyWatchers(driver.loop, nursery)
         self._name = name
-        self._dial = dial
+        self._dial, self._profile = dial, profile
         self.clock = clock
         """The clock of sessions; it goes on while the machine is suspended (S24)."""
 
@@ -302,7 +314,7 @@ class Client(Methods):
         return await run(self._driver, last_runs(name, timeout))
 
     def _probe(self, endpoint: str, timeout: float | None) -> connect:
-        seconds = self._driver.seconds(timeout)
-        opened = connect(endpoint, timeout=seconds, name=self._name, dial=self._dial, clock=self.clock, profile="")
+        seconds, dial = self._driver.seconds(timeout), dial_with(self._profile, self._dial)
+        opened = connect(endpoint, timeout=seconds, name=self._name, dial=dial, clock=self.clock, profile="")
         opened._core.credentials = self._core.credentials
         return opened

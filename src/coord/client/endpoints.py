@@ -55,6 +55,11 @@ class Endpoint:
         return self if self.address is None else evolve(self, address=None)
 
     @property
+    def text(self) -> str:
+        """The endpoint as `parse_endpoint` takes it."""
+        return "https://" * self.is_tls + self.description
+
+    @property
     def description(self) -> str:
         """The endpoint with its address, for the log."""
         return str(self) if self.address is None else f"{self} at {self.address[0]}"
@@ -165,7 +170,7 @@ class Rotation:
     """
 
     endpoints: list[Endpoint]
-    """As the program gave them."""
+    """As the program gave them, or as they follow from its profile."""
     random: Random
     targets: list[Endpoint] = field(init=False)
     """What is dialed: the endpoints, with each name that was looked up replaced by its addresses."""
@@ -176,6 +181,8 @@ class Rotation:
     """The client ends its connections itself."""
     was_reached: bool = False
     """An endpoint has served this client, so its settings were right once."""
+    follows_members: bool = False
+    """The client learns endpoints, so two of them may well reach one member."""
     _not_ready: dict[Endpoint, str] = field(factory=dict)
     _members: dict[Endpoint, int] = field(factory=dict)
     _next: int = 0
@@ -196,14 +203,26 @@ class Rotation:
         new = [evolve(given, address=address) for address in self.random.sample(sorted(addresses), len(addresses))]
         own = list(dict.fromkeys((*known, *new)))
         self.targets = [target for one in self.endpoints for target in (own if one == given else self.targets_of(one))]
+        self._prune()
+
+    def replace(self, endpoints: list[Endpoint]) -> None:
+        """Go on with other endpoints. A new one is tried next, and without a pause."""
+        new = [one for one in endpoints if one not in self.endpoints]
+        self.targets = [target for one in endpoints for target in self.targets_of(one) or [one]]
+        self.endpoints = endpoints
+        if new:
+            self._next, self._failed_in_row = self.random.choice(list(map(self.targets.index, new))), 0
+        self._prune()
+
+    def _prune(self) -> None:
         for table in (self.failures, self._not_ready, self._members):
             for gone in table.keys() - self.targets:
                 del table[gone]
 
-    def same_member(self, endpoint: Endpoint) -> list[Endpoint]:
-        """Return the addresses of an endpoint's name that reach its member, such as those of both families."""
-        member_id = self._members.get(endpoint)
-        return [one for one in self.targets_of(endpoint.given) if member_id and self._members.get(one) == member_id]
+    def same_member(self, endpoint: Endpoint, member_id: int) -> list[Endpoint]:
+        """Return the addresses that reach the member at an endpoint too, such as those of its name in both families."""
+        others = self._members if self.follows_members else self.targets_of(endpoint.given)
+        return [one for one in others if member_id and self._members.get(one) == member_id]
 
     def member_at(self, endpoint: Endpoint) -> int:
         """Return the member that last answered at `endpoint`, or 0."""
@@ -336,6 +355,8 @@ class Rotation:
             if len(distinct := set(reasons.values())) == 1:
                 reasons = {str(given): distinct.pop()}
             parts += [f"{where}: {why}" for where, why in reasons.items()]
+        if self.follows_members:
+            parts += [f"{one} (learned): {self._why(one)}" for one in self.failures if one not in self.targets]
         return "; ".join(parts)
 
     def _why(self, endpoint: Endpoint) -> str:

@@ -9,9 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from attrs import evolve, field, frozen
 
-from coord.client.core.credentials import Credentials
-from coord.client.endpoints import VARIABLE as ENDPOINTS_VARIABLE
-from coord.client.endpoints import Endpoint, parse_endpoints
+from coord.client.endpoints import parse_endpoints
 from coord.redaction import hide_login, redact, redacted_repr, refuse_secret
 
 if TYPE_CHECKING:
@@ -156,10 +154,15 @@ def render_profile(profile: Profile) -> str:
     """Return the text of a profile's file. It has secrets, so only its owner should be able to read the file."""
     lines = [
         "# A profile of coord: name this file in COORD_PROFILE. Whoever can read it has its user's permissions.",
-        f"endpoints = [{', '.join(map(_quoted, profile.endpoints))}]",
+        f"endpoints = {render_value(profile.endpoints)}",
         *(f"{key} = {_quoted(text)}" for key in _TEXT_KEYS if (text := getattr(profile, key.replace("-", "_")))),
     ]
     return "\n".join(lines) + "\n"
+
+
+def render_value(value: str | Sequence[str]) -> str:
+    """Return the value of a key in TOML."""
+    return _quoted(value) if isinstance(value, str) else f"[{', '.join(map(_quoted, value))}]"
 
 
 def _quoted(text: str) -> str:
@@ -173,22 +176,3 @@ def pem_of(value: str) -> str:
     from coord.transport.tls.context import read_pem
 
     return value if not value or _PEM_MARK in value else read_pem(value).decode("ascii", "ignore")
-
-
-def with_profile(
-    path: str | os.PathLike[str] | None,
-    endpoints: str | Sequence[str] | None,
-    tls: Tls | None,
-    credentials: Credentials,
-) -> tuple[list[Endpoint], Tls | None, Credentials]:
-    """Return the arguments of a client, completed by the profile that it or `COORD_PROFILE` names."""
-    path = os.environ.get(VARIABLE, "").strip() if path is None else path
-    if not path:
-        return parse_endpoints(endpoints), tls, credentials
-    files = ("", "", "") if tls is None else (tls.ca_file, tls.cert_file, tls.key_file)
-    cacert, cert, key = (os.fspath(file or "") for file in files)
-    profile = read_profile(path).overridden_by(Profile((), cacert, cert, key, credentials.user, credentials.password))
-    if endpoints is None and not os.environ.get(ENDPOINTS_VARIABLE, "").strip():
-        endpoints = profile.endpoints
-    tls = profile.tls(verify=tls is None or tls.verify) or tls
-    return parse_endpoints(endpoints), tls, Credentials(profile.user, profile.password)

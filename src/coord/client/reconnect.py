@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from attrs import define, evolve, field
@@ -20,6 +21,7 @@ from coord.client.core.retry import (
 from coord.client.driver import Driver
 from coord.client.endpoints import STAGGER_S, Endpoint, backoff_s
 from coord.client.name import client_name
+from coord.client.profile_file import ProfileFile
 from coord.errors import (
     ApiError,
     ConnectionCause,
@@ -31,7 +33,7 @@ from coord.errors import (
 )
 from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_TTL_S_DEFAULT
 from coord.protocol import client_protocol as protocol
-from coord.protocol.ops import NOTICES_VERSION, SUBPROTOCOL, Method
+from coord.protocol.ops import MEMBERS_VERSION, NOTICES_VERSION, SUBPROTOCOL, Method
 from coord.runtime.loop import Event, Nursery
 from coord.transport.link import CLOSE_TRY_LATER, Link, LinkClosed, LinkFailed
 from coord.transport.resolver import address_of, numeric
@@ -39,7 +41,8 @@ from coord.transport.tcp import resolve
 from coord.transport.websocket.dial import open_link
 
 if TYPE_CHECKING:
-    from coord.transport.tls.context import Tls
+    from coord.client.profile_tracker import ProfileTracker
+    from coord.transport.tls.context import ReloadingContext, Tls
 
 Dial = Callable[[Endpoint, float], Awaitable[Link]]
 """Opens a link to an endpoint within this many seconds. Raises `LinkFailed`."""
@@ -52,7 +55,7 @@ _OTHER_SCHEME_TIMEOUT_S: Final = 1.0
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 
 
-async def dial_websocket(endpoint: Endpoint, timeout: float, tls: Tls | None = None) -> Link:
+async def dial_websocket(endpoint: Endpoint, timeout: float, tls: Tls | ReloadingContext | None = None) -> Link:
     """Open a WebSocket to a node. Raises `LinkFailed`."""
     if endpoint.is_tls and tls is None:
         from coord.transport.tls.context import Tls  # imported late, because it loads OpenSSL
@@ -67,6 +70,12 @@ async def dial_websocket(endpoint: Endpoint, timeout: float, tls: Tls | None = N
         tls=tls,
         address=endpoint.address,
     )
+
+
+def dial_with(profile: ProfileFile | None, dial: Dial) -> Dial:
+    """Return `dial`, or what takes its place for the TLS settings that a profile has now."""
+    context = None if profile is None else profile.tls_context()
+    return dial if context is None else partial(dial_websocket, tls=context)
 
 
 async def _after_other_scheme(error: LinkFailed, endpoint: Endpoint, *, had_tls: bool) -> LinkFailed:
@@ -114,6 +123,8 @@ class Reconnector:
     dial: Dial
     connected: Event
     """Set by the first connection, or when it is refused."""
+    profile: ProfileFile | None = None
+    _tracker: ProfileTracker | None = None
     _refreshing: set[Endpoint] = field(factory=set)
     """The names whose addresses are being looked up again."""
     _has_standby_task: bool = False
@@ -122,6 +133,12 @@ class Reconnector:
     def start(self) -> None:
         """Start all tasks of the client."""
         self.driver.dial_readers = self._start_readers
+        if self.profile is not None:
+            from coord.client.profile_tracker import ProfileTracker  # only here: other clients start faster
+
+            spare = partial(self._open, timeout=HANDSHAKE_TIMEOUT_S, is_standby=True)
+            self._tracker = ProfileTracker(self.driver, self.nursery, self.profile, spare, self._start_standby)
+            self._tracker.start()
         self.nursery.start_soon(self.driver.pump)
         self.nursery.start_soon(self.driver.run_timer)
         self.nursery.start_soon(self._keep_active)
@@ -206,6 +223,8 @@ class Reconnector:
                     await self._pause_while_connected(backoff_s(tries, rotation.random) if tries else 0.0)
                 else:
                     await driver.loop.sleep(rotation.pause_s())
+                if self._tracker is not None:
+                    self._tracker.reload()
                 used = {one.endpoint for one in driver.core.connections if one.is_leaving or not tries}
                 endpoint = rotation.next_endpoint(dialing | used if set(rotation.targets) - dialing - used else dialing)
                 if endpoint not in dialing and driver.needs_connection:
@@ -229,7 +248,7 @@ class Reconnector:
                 await driver.changed.park()
                 continue
             used = {core.active.endpoint} if standby is None else {core.active.endpoint, standby.endpoint}
-            used.update(core.rotation.same_member(core.active.endpoint))
+            used.update(core.rotation.same_member(core.active.endpoint, core.active.member_id))
             endpoint = leading or core.rotation.next_endpoint(used)
             target = None
             if endpoint not in used:
@@ -255,7 +274,7 @@ class Reconnector:
         try:
             with self.driver.loop.within(timeout):
                 await self._look_up(given)
-                return rotation.targets_of(given)[0]
+                return next(iter(rotation.targets_of(given)), None)  # the profile may have changed meanwhile
         except OSError as error:
             why, cause = error.strerror or str(error), ConnectionCause.UNREACHABLE
         rotation.failed(given, why, cause, is_standby=is_standby)
@@ -277,13 +296,15 @@ class Reconnector:
             core.refusal = None  # the files may be new, so later calls wait for this try
         began = self.driver.now()
         try:
-            link = await self.dial(endpoint, timeout)
+            link = await dial_with(self.profile, self.dial)(endpoint, timeout)
         except LinkFailed as error:
             failure = error
             if error.has_hung_up and not rotation.was_reached:
                 had_tls = endpoint.is_tls or "tls" in getattr(self.dial, "keywords", ())
                 failure = await _after_other_scheme(error, endpoint, had_tls=had_tls)
             rotation.failed(endpoint, str(failure).removeprefix(f"{endpoint}: "), failure.cause, is_standby=is_standby)
+            if self._tracker is not None:
+                self._tracker.unreachable(endpoint)
             # A new client fails at once if waiting cannot help.
             if not self.connected.is_set() and rotation.is_hopeless:
                 self._refuse(rotation.error("no endpoint reached"))
@@ -299,7 +320,7 @@ class Reconnector:
             rotation.failed(endpoint, refused.error.text, _cause_of(refused.error), is_standby=is_standby)
             if is_clear_refusal(refused.error):
                 rotation.not_ready(endpoint, refused.error.text)
-            elif not is_standby:
+            elif not is_standby and not (self._tracker and self._tracker.is_patient and rotation.was_reached):
                 self._refuse(refused.error)
         finally:
             if not is_kept:
@@ -314,8 +335,9 @@ class Reconnector:
 
     async def _handshake(self, connection: Connection, link: Link, timeout: float, began: float) -> bool:
         """Exchange hellos; return whether the connection is used. Raises `LinkClosed`, `ProtocolViolation`."""
-        core = self.driver.core
-        link.send(protocol.hello(client_name(self.name), core.cluster_id, NOTICES_VERSION))
+        core, tracker = self.driver.core, self._tracker
+        version = MEMBERS_VERSION if core.rotation.follows_members else NOTICES_VERSION
+        link.send(protocol.hello(client_name(self.name), core.cluster_id, version))
         messages: list[bytes] = []
         with self.driver.loop.within(timeout):
             messages = await link.recv_many()
@@ -324,7 +346,7 @@ class Reconnector:
         hello = protocol.decode_message(messages[0])
         if not isinstance(hello, protocol.ServerHello):
             raise ProtocolViolation("the first message is not a hello")
-        if core.follow(hello):
+        if core.follow(hello, is_chosen=tracker is not None and tracker.is_chosen(connection.endpoint)):
             # S17, S38: the node has refused this connection, as that of another cluster. On the next one, writes with
             # the old client's id are refused too, and the client registers again.
             self.driver.abort_links()  # S49: not one more write goes to the former cluster
@@ -346,6 +368,8 @@ class Reconnector:
         channel = self.driver.opened(connection, link)
         self.nursery.start_soon(self.driver.read, channel, messages[1:])
         if not self._is_redundant(connection) and self.driver.assign_role(connection):
+            if tracker is not None:
+                tracker.opened(connection)
             self.connected.set()
         else:
             connection.is_leaving = connection.is_standby = True
@@ -357,25 +381,27 @@ class Reconnector:
         active, rotation = self.driver.core.active, self.driver.core.rotation
         if active is None or active.is_degraded or active.endpoint == connection.endpoint:
             return False
-        return connection.endpoint in rotation.same_member(active.endpoint)
+        return connection.endpoint in rotation.same_member(active.endpoint, active.member_id)
 
     async def _log_in(self, link: Link, hello: protocol.ServerHello, timeout: float) -> list[bytes]:
         """Authenticate, and return the messages that came beside the answer.
 
         Raises `LoginRefused`, `LinkClosed`, `ProtocolViolation`.
         """
-        core, credentials = self.driver.core, self.driver.core.credentials
+        core, credentials, tracker = self.driver.core, self.driver.core.credentials, self._tracker
         others: list[bytes] = []
         while True:
-            token, timeout_ms = credentials.token, protocol.milliseconds(timeout)
-            request = (core.next_id(), _AUTHENTICATE, timeout_ms, credentials.arguments())
+            if tracker is not None and not credentials.token and (refusal := tracker.why_not_log_in()):
+                raise LoginRefused(refusal)
+            token, arguments = credentials.token, credentials.arguments()
+            request = (core.next_id(), _AUTHENTICATE, protocol.milliseconds(timeout), arguments)
             link.send(protocol.requests_frame([request]))
             answer = None
             with self.driver.loop.within(timeout):
                 while answer is None:
                     for data in await link.recv_many():
                         message = protocol.decode_message(data) if answer is None else None
-                        if answer is None and not isinstance(message, protocol.LeaderNotice):
+                        if answer is None and not isinstance(message, protocol.LeaderNotice | protocol.MembersNotice):
                             answer = message
                         else:
                             others.append(data)
@@ -385,7 +411,11 @@ class Reconnector:
                 raise ProtocolViolation("the node stops")
             reply = answer.items[0]
             error = error_of(reply, hello) if len(reply) > 3 and reply[3] is not None else None
+            if tracker is not None:
+                tracker.note_login(arguments, error)
             if token and isinstance(error, Unauthenticated):
+                if tracker is not None:
+                    tracker.token_refused()
                 credentials.token = ""
                 continue
             # The first release has no authentication.

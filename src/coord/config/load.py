@@ -42,6 +42,7 @@ _CLIENT_VARIABLES: Final = frozenset(
     for name in (
         "ENDPOINTS",
         "PROFILE",
+        "FOLLOW_MEMBERS",
         "COMMAND_TIMEOUT",
         "DIAL_TIMEOUT",
         "WRITE_OUT",

@@ -185,8 +185,8 @@ class NodePort(Protocol):
     def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:
         """Go on with a `lock-wait` for a write that the node is answering just now. One or two replies follow."""
 
-    def announce_to(self, sink: Sink, send: Callable[[bytes], None]) -> None:
-        """Call `send` with each leader notice, until `sink` is forgotten."""
+    def announce_to(self, sink: Sink, send: Callable[[bytes], None], wants_members: bool) -> None:
+        """Call `send` with each notice, until `sink` is forgotten."""
 
     def verify_token(self, token: str, address: str) -> Login:
         """Return whom a token belongs to, and prolong it. Raises `ApiError`."""

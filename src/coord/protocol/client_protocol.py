@@ -38,6 +38,7 @@ _REPLIES: Final = int(ServerMessage.REPLIES)
 _NOTIFICATIONS: Final = int(ServerMessage.NOTIFICATIONS)
 _SHUTDOWN: Final = int(ServerMessage.SHUTDOWN)
 _LEADER: Final = int(ServerMessage.LEADER)
+_MEMBERS: Final = int(ServerMessage.MEMBERS)
 
 _NOTIFICATIONS_KIND: Final = encode(_NOTIFICATIONS)
 _REQUESTS_HEAD: Final = b"\x82" + encode(int(ClientMessage.REQUESTS))
@@ -92,6 +93,13 @@ class LeaderNotice:
     leader_id: int
     spread_from: int
     """Unless it is 0, a client with so many open calls should read from other members too."""
+
+
+@frozen
+class MembersNotice:
+    """The members after a change, as `member-list` has them."""
+
+    members: list[Any]
 
 
 def bad_timeout(timeout: object) -> TypeError:
@@ -175,7 +183,7 @@ def is_notifications(data: bytes) -> bool:
     return data[1:2] == _NOTIFICATIONS_KIND
 
 
-def decode_message(data: bytes) -> ServerHello | Frame | ShutdownNotice | LeaderNotice | None:
+def decode_message(data: bytes) -> ServerHello | Frame | ShutdownNotice | LeaderNotice | MembersNotice | None:
     """Decode a node's message. Return None for a kind that this client does not know.
 
     Raises `ProtocolViolation` if the bytes are not a message of coord.v1.
@@ -192,6 +200,8 @@ def decode_message(data: bytes) -> ServerHello | Frame | ShutdownNotice | Leader
             return ServerHello(*message[1:9], len(message) > 9 and message[9] is True, choices)  # type: ignore[call-arg]
         if kind == _LEADER:
             return LeaderNotice(*message[1:4])
+        if kind == _MEMBERS:
+            return MembersNotice(message[1])
         return ShutdownNotice(message[1]) if kind == _SHUTDOWN else None
     except (TypeError, ValueError, IndexError, KeyError) as error:
         raise ProtocolViolation(f"not a message of coord.v1: {error}") from error

@@ -234,6 +234,7 @@ SUCCESSORS: Final = Feature(
 )
 SHARED_TOKENS: Final = Feature("shared-tokens", 1, ("coord.cddl tokens-used",))
 FLUSH_TIMES: Final = Feature("flush-times", 1, ("coord.cddl member-report-result",))
+MEMBERS_NOTICES: Final = Feature("members-notices", 1, ("coord.cddl members-notice", "coord.cddl server-message"))
 ALLOWANCE: Final = Feature("allowance-of-a-full-store", 4)
 REGISTERED_KEYS: Final = Feature(
     "registered-keys",
@@ -301,6 +302,7 @@ FEATURES: Final = (
     FLUSH_TIMES,
     SHARED_TOKENS,
     ISSUED_TOKENS,
+    MEMBERS_NOTICES,
     ALLOWANCE,
     REGISTERED_KEYS,
 )

@@ -288,6 +288,11 @@ def leader_notice(term: int, leader: int, spread_from: int) -> bytes:
     return encode([int(ServerMessage.LEADER), term, leader, spread_from])
 
 
+def members_notice(members: list[Any]) -> bytes:
+    """Return the message that lists the members after a change."""
+    return encode([int(ServerMessage.MEMBERS), members])
+
+
 def shutdown_notice(reason: str) -> bytes:
     """Return the last message of a node that shuts down."""
     return encode([int(ServerMessage.SHUTDOWN), reason])

@@ -28,7 +28,7 @@ def _discover(line: Parsed, settings: Settings) -> None:
     service = os.fsencode(line.words[0])
     printer = settings.printer("instances")
     try:
-        with interruptible(), settings.client() as client, client.discover(service) as view:
+        with interruptible(), settings.client(is_lasting=True) as client, client.discover(service) as view:
             if line.on("watch"):
                 exit_when_reader_closes()
                 _follow(view, lambda update: show(printer.changes(update)))

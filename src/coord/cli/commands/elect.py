@@ -43,7 +43,7 @@ def _elect(line: Parsed, settings: Settings) -> None:
 
 def _campaign(name: bytes, proposal: bytes, command: Sequence[str], ttl_s: int, settings: Settings) -> None:
     printer = settings.printer("get")
-    with interruptible(), settings.client(exactly_once=True) as client:
+    with interruptible(), settings.client(exactly_once=True, is_lasting=True) as client:
         is_elected = False
         try:
             with holding(client, ttl_s, lambda session, _: session.lead(name, proposal)) as (session, leadership):
@@ -65,7 +65,7 @@ def _listen(name: bytes, settings: Settings) -> None:
     printer = settings.printer("get")
     exit_when_reader_closes()
     try:
-        with interruptible(), settings.client() as client:
+        with interruptible(), settings.client(is_lasting=True) as client:
             _show_owners(client, name + b"/", printer)
     except Interrupted:
         return

@@ -81,7 +81,7 @@ def _list(line: Parsed, settings: Settings) -> None:
 def _keep_alive(line: Parsed, settings: Settings) -> None:
     lease = _lease_of(line, "lease keep-alive command needs lease ID as argument")
     printer = settings.printer("keep_alive")
-    with settings.client() as client:
+    with settings.client(is_lasting=True) as client:
         if line.on("once"):
             with cluster_errors(EXIT_CONNECTION):
                 show(printer.keep_alive(client.lease_keep_alive_once(lease)))

@@ -32,7 +32,7 @@ def _lock(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("get")
     if command:
         check_executable(command)
-    with interruptible(), settings.client(exactly_once=True) as client:
+    with interruptible(), settings.client(exactly_once=True, is_lasting=True) as client:
         is_held = False
         try:
             with holding(client, ttl_s, lambda one, left_s: one.lock(key, wait=left_s), wait_s) as (session, lock):

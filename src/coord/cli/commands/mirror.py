@@ -118,7 +118,8 @@ def cluster_of(role: str, endpoints: str, settings: Settings, flag_prefix: str =
     except ValueError as error:
         raise bad_arguments(str(error)) from None
     limits = settings.command_timeout_s, settings.dial_timeout_s
-    return Cluster(role, parsed, *limits, settings.tls, *settings.credentials, flag_prefix=flag_prefix)
+    profile = settings.profile_file()
+    return Cluster(role, parsed, *limits, settings.tls, *settings.credentials, flag_prefix=flag_prefix, profile=profile)
 
 
 def _finish(mirror: Mirror, printer: Printer) -> None:

@@ -55,7 +55,7 @@ def _once(line: Parsed, settings: Settings) -> None:
         return BlockingWorkContext(session, BlockingRun, caller_of(session.lease_deadline, job, _describe), left_s)
 
     # A signal that comes after the command's end must not undo its success.
-    with interruptible(), ExitStack() as signals, settings.client(exactly_once=True) as client:
+    with interruptible(), ExitStack() as signals, settings.client(exactly_once=True, is_lasting=True) as client:
         try:
             with holding(client, ttl_s, begin, wait_s) as (session, run):
                 os.environ["COORD_ONCE_ID"] = run.id

@@ -44,7 +44,7 @@ def _register(line: Parsed, settings: Settings) -> None:
     def show_as_message(update: RegistrationUpdate) -> None:
         show_message(os.fsdecode(printer.registration(update)).rstrip())
 
-    with interruptible(), settings.client(exactly_once=True) as client:
+    with interruptible(), settings.client(exactly_once=True, is_lasting=True) as client:
         has_begun, ended = False, threading.Event()
         try:
             with holding(client, ttl_s, registering) as (session, registration):

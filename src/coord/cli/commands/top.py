@@ -49,7 +49,7 @@ def _top(line: Parsed, settings: Settings) -> None:
     view = View()
     with cluster_errors():
         try:
-            trio.run(_run, settings, settings.access, view, is_live)
+            trio.run(_run, settings, settings.lasting_access, view, is_live)
         except BaseExceptionGroup as group:
             raise group.exceptions[0] from None
     if settings.is_json:

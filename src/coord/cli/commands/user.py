@@ -9,7 +9,8 @@ from coord.cli.output.printer import text_lines
 from coord.cli.passwords import ask_password, clean_password, read_password
 from coord.cli.recent_logins import recent_logins
 from coord.cli.stdio import show
-from coord.cli.user_profile import add_user
+from coord.cli.user_profile import add_user, renew_password
+from coord.client.responses import AuthResponse
 from coord.client.sync.client import BlockingClient
 from coord.errors import Unimplemented
 from coord.tools.errors import bad_arguments
@@ -73,11 +74,27 @@ def _password(line: Parsed, settings: Settings) -> None:
     keeps, ends = line.on("keep-old"), line.on("end-old")
     if keeps and ends:
         raise bad_arguments("`--keep-old` and `--end-old` flags are mutually exclusive")
+    if "save-profile" in line.given:
+        _password_with_profile(line, settings, name)
+        return
     password = "" if ends else new_password(line, name)
     if ends:
         settings.change_auth(lambda client: client.user_end_old_password(name), "Old password ended")
     else:
         settings.change_auth(lambda client: client.user_password(name, password, keep_old=keeps), "Password updated")
+
+
+def _password_with_profile(line: Parsed, settings: Settings, name: str) -> None:
+    if not (file := line.text("save-profile")):
+        raise bad_arguments("--save-profile is empty", f"for example: --save-profile {name}.toml")
+    if line.on("end-old") or line.given.get("keep-old") is False:
+        raise bad_arguments("--save-profile keeps the old password", "end it with --end-old alone, afterwards")
+    password, printer = "" if line.on("interactive") else new_password(line, name), settings.printer("auth_change")
+    with settings.client() as client:
+        is_new = renew_password(client, settings, name, password, file)
+        response = AuthResponse(client.auth_status().header)
+    text = f"Password updated, with the profile in {file}" if is_new else f"{file} has the newest password already"
+    show(printer.auth_change(f"{text}. The old one is valid until 'coord user passwd {name} --end-old'", response))
 
 
 def _delete(line: Parsed, settings: Settings) -> None:
@@ -183,6 +200,7 @@ user = Group(
             """,
             examples="""
             coord user passwd alice
+            coord user passwd shop --save-profile shop.toml
             coord user passwd alice --keep-old
             coord user passwd alice --end-old
             """,
@@ -190,6 +208,9 @@ user = Group(
                 INTERACTIVE,
                 Flag("keep-old", "Both passwords are valid, until you end the old one."),
                 Flag("end-old", "End the old password, and set no new one."),
+                Flag(
+                    "save-profile", "Write its profile, with a random password. Keeps the old.", "", text_value, "FILE"
+                ),
             ),
         ),
         Command(

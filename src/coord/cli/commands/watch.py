@@ -191,12 +191,12 @@ def _watch(line: Parsed, settings: Settings) -> None:
         report_ignored(
             f"--{flag.name} is ignored with -i: add it to a line" for flag in FLAGS if flag.name in line.given
         )
-        with settings.client() as client:
+        with settings.client(is_lasting=True) as client:
             _InteractiveWatches(client, printer).run()
         return
     arguments = parse_watch(line, os.environ)
     exit_when_reader_closes()
-    with settings.client() as client:
+    with settings.client(is_lasting=True) as client:
         _WatchPrinter(client, arguments, printer, threading.Lock()).follow()
 
 

@@ -150,6 +150,8 @@ class Connection:
     """Calls that were sent again elsewhere, by the ids under which this node may still answer them."""
     control_requests: list[protocol.Request] = field(factory=list)
     """Requests to send without waiting for their replies."""
+    own_requests: dict[int, tuple[int, Callable[[protocol.Frame, Any], None]]] = field(factory=dict)
+    """Control requests whose replies matter: the method of each, and what takes its reply."""
     subscriptions: dict[int, Subscription] = field(factory=dict)
     refusals: int = 0
     """The number of clear refusals since the last other answer."""

@@ -18,6 +18,7 @@ from coord.client.core.calls import NEVER, Call, Connection, Subscription
 from coord.client.core.counters import Counters
 from coord.client.core.credentials import Credentials
 from coord.client.core.exactly_once import Sequencer
+from coord.client.core.frames import requests_frame, single_call_frame, writes_frame
 from coord.client.core.retry import (
     Verdict,
     classify,
@@ -47,7 +48,7 @@ from coord.limits import (
     SPREAD_MEMBERS_MAX,
 )
 from coord.protocol import client_protocol as protocol
-from coord.protocol.cluster_ids import is_successor, replaces
+from coord.protocol.cluster_ids import is_related, is_successor, replaces
 from coord.protocol.locks import LockState
 from coord.protocol.ops import UNNUMBERED, Method, Op, ServerMessage
 
@@ -58,6 +59,8 @@ _KEEP_ALIVE: Final = int(Method.LEASE_KEEP_ALIVE)
 _CANCEL: Final = int(Method.CANCEL)
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 _LOGIN_TRIES: Final = 5
+_PROFILE_LOGIN_TRIES: Final = 100
+"""About 20 s. The creation of a watch has no deadline."""
 _REGISTER: Final = int(Op.REGISTER)
 _QUEUED: Final = int(LockState.QUEUED)
 _REPLIES: Final = int(ServerMessage.REPLIES)
@@ -92,6 +95,10 @@ class ClientCore:
     """Why the last login, or the first connection, was refused."""
     on_restored: Callable[[], None] = lambda: None
     """Called when the client goes on with another cluster, after a restore or a recovery."""
+    on_members: Callable[[Any], None] = lambda _: None
+    """Called with the members in a notice."""
+    log_in: Callable[[Connection], bool] | None = None
+    """With a profile: logs in again on a connection, and returns whether calls should wait for that."""
     choices: dict[int, int] = field(factory=dict)
     """The clusters over which this client's was chosen: see `cluster_ids.replaces`."""
     watches: Subscriptions = field(init=False)
@@ -192,7 +199,7 @@ class ClientCore:
         if call.is_write and self.exactly_once and not self.sequencer.try_number(call):
             return None
         try:
-            frame = _single_call_frame(call, connection)
+            frame = single_call_frame(call, connection)
         except Exception:
             call.close()
             raise
@@ -214,7 +221,7 @@ class ClientCore:
             connection.pending[call.id] = call
         self._note_due(reads[0])
         self.outbox = [call for call in self.outbox if call.connection is not connection]
-        return connection, self._frames(reads, _requests_frame)
+        return connection, self._frames(reads, requests_frame)
 
     def update_spreading(self) -> None:
         """Spread reads for as long as the active connection goes to a leader that is busy, but serves."""
@@ -255,13 +262,13 @@ class ClientCore:
                 if not call.is_write:
                     reads.append(call)
                 elif call.code == _REGISTER:
-                    frames += self._frames([call], _writes_frame)
+                    frames += self._frames([call], writes_frame)
                 else:
                     writes.setdefault(call.sequence, []).append(call)
         if reads:
-            frames += self._frames(reads, _requests_frame)
+            frames += self._frames(reads, requests_frame)
         for of_one_client in writes.values():
-            frames += self._frames(of_one_client, _writes_frame)
+            frames += self._frames(of_one_client, writes_frame)
         return frames
 
     def _frames(self, calls: list[Call], build: Callable[[list[Call], int], bytes]) -> list[bytes]:
@@ -584,22 +591,30 @@ class ClientCore:
                 connection.spread_from = int(message.spread_from) if len(self.rotation.targets) > 1 else 0
                 if (message.leader_id, message.raft_term) != (self.rotation.leader_id, self._leader_term):
                     self._note_leader(message.leader_id, message.raft_term, now, is_news=True)
+            elif type(message) is protocol.MembersNotice:
+                self.on_members(message.members)
             elif type(message) is protocol.ShutdownNotice:
                 connection.is_leaving = True
         except (TypeError, ValueError, IndexError, KeyError, AttributeError) as error:
             raise ProtocolViolation(f"not a message of coord.v1: {error}") from error
 
-    def follow(self, hello: protocol.ServerHello) -> bool:
-        """Go on with the cluster of a hello if it replaces this client's, and return whether it does (S38, S49)."""
+    def follow(self, hello: protocol.ServerHello, *, is_chosen: bool = False) -> bool:
+        """Go on with the cluster of a hello if it replaces this client's, and return whether it does (S38, S49).
+
+        Ids do not order two clusters that come from one older backup. With `is_chosen`, an operator has decided.
+        """
         choices = dict(hello.choices)
         if hello.cluster_id == self.cluster_id or not self.cluster_id:
             self.choices |= {other: number for other, number in choices.items() if number > self.choices.get(other, 0)}
             return False
+        if is_chosen and is_related(hello.cluster_id, self.cluster_id):
+            choices.setdefault(self.cluster_id, 1)
         if not replaces(hello.cluster_id, choices, self.cluster_id, self.choices):
             return False
         if not is_successor(self.cluster_id, hello.cluster_id):
             self.revision = 0  # S29: reads would wait for a revision that this cluster never had
         self.cluster_id, self.choices = hello.cluster_id, choices
+        self.sequencer.forget_id()
         self.on_restored()
         return True
 
@@ -668,6 +683,9 @@ class ClientCore:
     def _handle_other_reply(self, connection: Connection, frame: protocol.Frame, reply: Any) -> int:
         """Handle a reply to no pending call. Return its revision if a caller gets it, or else 0."""
         call, is_error = connection.queued.get(reply[0]), len(reply) > 3 and reply[3] is not None
+        if (own := connection.own_requests.pop(reply[0], None)) is not None:
+            own[1](frame, reply)
+            return 0
         if not is_error:
             connection.refusals = 0
         if call is None:
@@ -706,12 +724,8 @@ class ClientCore:
             connection.rests_until = now + _REST_AFTER_ERROR_S
             self._send_again(call, now, error.text)
             return
-        if needs_login(error) and self.credentials.user and call.code != _AUTHENTICATE and call.attempts < _LOGIN_TRIES:
+        if needs_login(error) and call.code != _AUTHENTICATE and self._log_in_again(connection, call):
             # Nothing was done, so the call may come again.
-            if not needs_login(call.refusal):
-                self.credentials.token = ""
-                login = self.credentials.arguments()
-                connection.control_requests.append((self.next_id(), _AUTHENTICATE, call.timeout_ms, login))
             call.refusal = error
             self.retry_later(call, now)
             return
@@ -729,6 +743,18 @@ class ClientCore:
                 call.doubt = error.text
             call.refusal = error
             self.retry_later(call, now)
+
+    def _log_in_again(self, connection: Connection, call: Call) -> bool:
+        """Log in for a call that was refused, and return whether it should wait for that."""
+        if self.log_in is not None:
+            return self.log_in(connection) and call.attempts < _PROFILE_LOGIN_TRIES
+        if not self.credentials.user or call.attempts >= _LOGIN_TRIES:
+            return False
+        if not needs_login(call.refusal):
+            self.credentials.token = ""
+            login = self.credentials.arguments()
+            connection.control_requests.append((self.next_id(), _AUTHENTICATE, call.timeout_ms, login))
+        return True
 
     def _handle_expired(self, call: Call) -> None:
         if call.is_in_doubt:
@@ -748,30 +774,3 @@ def _is_queued(call: Call, reply: Any) -> bool:
 
 def _shorten(call: Call, now: float) -> None:
     call.timeout_ms = min(call.timeout_ms, protocol.milliseconds(call.deadline - now))
-
-
-def _single_call_frame(call: Call, connection: Connection) -> bytes:
-    """Do the same as the two functions below, without lists of one item."""
-    bytes_max = connection.frame_bytes_max
-    if not call.is_write:
-        return protocol.requests_frame(((call.id, call.code, call.timeout_ms, call.arguments),), bytes_max)
-    sequence = call.sequence
-    client, low = (sequence.client_id, sequence.low) if sequence is not None else (0, 0)
-    write = (call.number, call.code, call.guard, call.arguments)
-    waits = [[0, *call.lock_wait]] if call.lock_wait and connection.has_lock_wait else ()
-    return protocol.writes_frame(((call.id, call.timeout_ms),), (write,), client, low, bytes_max, waits)
-
-
-def _requests_frame(calls: list[Call], bytes_max: int) -> bytes:
-    return protocol.requests_frame([(call.id, call.code, call.timeout_ms, call.arguments) for call in calls], bytes_max)
-
-
-def _writes_frame(calls: list[Call], bytes_max: int) -> bytes:
-    sequence = calls[0].sequence
-    client, low = (sequence.client_id, sequence.low) if sequence is not None else (0, 0)
-    ids = [(call.id, call.timeout_ms) for call in calls]
-    writes = [(call.number, call.code, call.guard, call.arguments) for call in calls]
-    waits = [[position, *call.lock_wait] for position, call in enumerate(calls) if call.lock_wait]
-    # An older node gets the same write without the wait, so that a repeat is recognized on either kind (S18).
-    is_known = waits and calls[0].connection is not None and calls[0].connection.has_lock_wait
-    return protocol.writes_frame(ids, writes, client, low, bytes_max, waits if is_known else ())

@@ -16,6 +16,8 @@ from coord.protocol.ops import Op
 
 _REGISTER: Final = int(Op.REGISTER)
 _DELETE: Final = int(Op.DELETE_RANGE)
+_NO_CLIENT: Final = (1 << 63) - 1
+"""An id is an index of the log, and no log reaches this one."""
 
 
 @define(eq=False)
@@ -91,6 +93,11 @@ class Sequencer:
             self.sequence = SequenceNumbers()
         call.sequence, call.number, call.connection = None, 0, None
         self.submit(call)
+
+    def forget_id(self) -> None:
+        """S17: have the cluster refuse all writes under the present id. In a new cluster it may be another client's."""
+        if self.sequence.client_id:
+            self.sequence.client_id = _NO_CLIENT
 
     def prune(self) -> None:
         """Drop the writes that ended while they waited."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, Protocol
 
 from attrs import define
@@ -34,6 +34,7 @@ class Core(Protocol):
 
     wakes: list[Any]
     counters: Counters
+    log_in: Callable[[Connection], bool] | None
 
     def next_id(self) -> int:
         """Return an unused id."""
@@ -170,6 +171,10 @@ class Subscriptions:
             elif kind_of(reason) in _RESUMABLE:
                 # S30: the watch continues, on another connection if there is one.
                 connection.refusals = max(connection.refusals + 1, REFUSALS_BEFORE_MOVING)
+                self.core.counters.watches_resumed += 1
+                self.core.retry_later(self._create(subscription), now)
+                self._wake(subscription)
+            elif kind_of(reason) is Kind.LOGIN_ENDED and self.core.log_in and self.core.log_in(connection):
                 self.core.counters.watches_resumed += 1
                 self.core.retry_later(self._create(subscription), now)
                 self._wake(subscription)

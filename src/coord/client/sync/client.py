@@ -12,7 +12,7 @@ from functools import partial
 from os import PathLike
 from random import Random
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, Unpack
+from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from coord.client import responses as r
 from coord.client.clock import Clock, boot_time
@@ -21,7 +21,7 @@ from coord.client.core.retry import TIMEOUT_DEFAULT_S
 from coord.client.core.watch_state import WatchState
 from coord.client.endpoints import Endpoint, Rotation, parse_endpoints
 from coord.client.pages import PAGE_KEYS_MAX, Cursor, pages
-from coord.client.profile import with_profile
+from coord.client.profile_file import ProfileFile, with_profile
 from coord.client.requests import RangeOptions
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.methods import BlockingMethods
@@ -56,6 +56,7 @@ def connect_sync(
     user: str = "",
     password: str = "",
     profile: str | PathLike[str] | None = None,
+    follow_members: bool | None = None,
 ) -> BlockingClient:
     """Return a blocking client, which connects at its first call. Use it in a `with` block, or `close()` it.
 
@@ -72,13 +73,22 @@ def connect_sync(
     - `user` and `password`: who this client is, if [authentication](../users.md) is enabled.
     - `profile`: the path of a [profile](../users.md#profiles), a file with endpoints, CA and credentials. By default it
       is the one in `COORD_PROFILE`; `""` means none. The other arguments and `COORD_ENDPOINTS` win over it.
+      The client [follows](../client.md#the-client-follows-its-cluster) changes of that file.
+    - `follow_members`: if False, a client with a profile learns no endpoints from the cluster. By default it is
+      `COORD_FOLLOW_MEMBERS`, or True.
     - `random` and `clock`: for tests.
 
     Raises `ValueError` if an endpoint or the profile is malformed.
     """
-    parsed, tls, credentials = with_profile(profile, endpoints, tls, Credentials(user, password))
+    parsed, tls, credentials, file = with_profile(profile, endpoints, tls, Credentials(user, password), follow_members)
     random = random or Random()
-    return BlockingClient(parsed, timeout, connect_timeout, name, exactly_once, random, clock, tls, credentials)
+    return BlockingClient(parsed, timeout, connect_timeout, name, exactly_once, random, clock, tls, credentials, file)
+
+
+def _copy(first: tuple[Any, ...], last: tuple[Any, ...]) -> BlockingClient:
+    """Each copy of a pickled client needs random numbers of its own."""
+    arguments: tuple[Any, ...] = *first, Random(), *last
+    return BlockingClient(*arguments)
 
 
 class BlockingClient(BlockingMethods):
@@ -110,19 +120,21 @@ class BlockingClient(BlockingMethods):
         clock: Clock,
         tls: Tls | None = None,
         credentials: Credentials | None = None,
+        profile: ProfileFile | None = None,
     ) -> None:
-        rotation, credentials = Rotation(endpoints, random), credentials or Credentials()
-        driver = BlockingDriver(rotation, timeout, connect_timeout, name, clock, exactly_once, tls, credentials)
+        rotation = Rotation(endpoints, random)
+        credentials = profile.credentials if profile else credentials or Credentials()
+        driver = BlockingDriver(
+            rotation, timeout, connect_timeout, name, clock, exactly_once, tls, credentials, profile
+        )
         super().__init__(driver)
 
     def __reduce__(self) -> tuple[Callable[[], BlockingClient], tuple[()]]:
         """Make a client like this one in another process, such as a worker of `multiprocessing`."""
         driver = self._driver
-        endpoints = [f"https://{one}" if one.is_tls else str(one) for one in driver.rotation.endpoints]
-        like_this = partial(connect_sync, endpoints, timeout=driver.timeout, connect_timeout=driver.connect_timeout)
-        user, password = driver.credentials.user, driver.credentials.password
-        like_this = partial(like_this, name=driver.name, exactly_once=driver.exactly_once, clock=driver.clock)
-        return partial(like_this, tls=driver.tls, user=user, password=password, profile=""), ()
+        first = driver.rotation.endpoints, driver.timeout, driver.connect_timeout, driver.name, driver.exactly_once
+        credentials = Credentials(driver.credentials.user, driver.credentials.password)
+        return partial(_copy, first, (driver.clock, driver.tls, credentials, driver.profile)), ()
 
     def __enter__(self) -> Self:
         return self
@@ -295,8 +307,7 @@ class BlockingClient(BlockingMethods):
     def _probe(self, endpoint: str, timeout: float | None) -> BlockingClient:
         driver, parsed = self._driver, parse_endpoints(endpoint)
         limits = driver.seconds(timeout), driver.connect_timeout
-        probe = BlockingClient(
-            parsed, *limits, driver.name, True, Random(), driver.clock, driver.tls, driver.credentials
-        )
+        tls = (driver.profile and driver.profile.tls) or driver.tls
+        probe = BlockingClient(parsed, *limits, driver.name, True, Random(), driver.clock, tls, driver.credentials)
         probe._driver.refused_timeout = driver.refused_timeout
         return probe

@@ -23,6 +23,7 @@ from coord.client.core.retry import unreachable
 from coord.client.driver import CLEANUP_TIMEOUT_S_MIN, Driver
 from coord.client.endpoints import Rotation
 from coord.client.fence import Fence, guard_of
+from coord.client.profile_file import ProfileFile
 from coord.client.reconnect import dial_websocket
 from coord.client.requests import Answer, Request
 from coord.client.sync import threads
@@ -55,6 +56,7 @@ class BlockingDriver(forks.Unpicklable):
     """Writes have sequence numbers, so that they may be sent again (S18)."""
     tls: Tls | None = None
     credentials: Credentials = field(factory=Credentials)
+    profile: ProfileFile | None = None
     counters: Counters = field(factory=Counters, init=False)
     refused_timeout: float = field(default=NEVER, init=False)
     """Takes the place of a longer `connect_timeout` if every endpoint has failed by then."""
@@ -84,7 +86,8 @@ class BlockingDriver(forks.Unpicklable):
 
     def _new_core(self, cluster_id: int, revision: int) -> ClientCore:
         random = self.rotation.random
-        rotation = Rotation(self.rotation.endpoints, Random(random.random()), was_reached=bool(cluster_id))
+        endpoints = self.rotation.endpoints if self.profile is None else self.profile.endpoints.in_use
+        rotation = Rotation(endpoints, Random(random.random()), was_reached=bool(cluster_id))
         return ClientCore(
             rotation, self.exactly_once, cluster_id, revision, counters=self.counters, credentials=self.credentials
         )
@@ -92,7 +95,7 @@ class BlockingDriver(forks.Unpicklable):
     def _new_portal(self, *, has_thread: bool) -> Portal:
         core = self._new_core(self.core.cluster_id, self.core.revision)
         dial = dial_websocket if self.tls is None else partial(dial_websocket, tls=self.tls)
-        return Portal(core, self.timeout, self.name, dial, has_thread=has_thread)
+        return Portal(core, self.timeout, self.name, dial, self.profile, has_thread=has_thread)
 
     @property
     def portal(self) -> Portal:

@@ -19,6 +19,7 @@ from coord.client.core.client_core import ClientCore
 from coord.client.core.retry import attempt_timeout_s
 from coord.client.driver import Driver
 from coord.client.fence import Guard
+from coord.client.profile_file import ProfileFile
 from coord.client.reconnect import Dial, Reconnector
 from coord.client.sync import threads
 from coord.errors import ClientClosed
@@ -74,13 +75,22 @@ class Portal:
     With `has_thread=False`, the event loop runs only during `run`, in the thread that calls it.
     """
 
-    def __init__(self, core: ClientCore, timeout: float, name: str, dial: Dial, *, has_thread: bool = True) -> None:
+    def __init__(
+        self,
+        core: ClientCore,
+        timeout: float,
+        name: str,
+        dial: Dial,
+        profile: ProfileFile | None = None,
+        *,
+        has_thread: bool = True,
+    ) -> None:
         self.core = core
         self._has_thread = has_thread
         self._owner = threading.Lock()
         """Taken for good by the thread of the event loop."""
         self._name = name
-        self._dial = dial
+        self._dial, self._profile = dial, profile
         self._scheduler = Scheduler()
         self._loop = evolve(loop_of(self._scheduler), wake=self._wake)
         with serving(self._loop):
@@ -267,7 +277,7 @@ class Portal:
 
     async def _serve(self) -> None:
         async with self.nursery as nursery:
-            Reconnector(self.driver, nursery, self._name, self._dial, self._loop.event()).start()
+            Reconnector(self.driver, nursery, self._name, self._dial, self._loop.event(), self._profile).start()
             await self._closing.wait()
             nursery.cancel_scope.cancel()
 

@@ -1,19 +1,23 @@
 """Tells clients who leads, and whether this member is a leader with too many reads (S30).
 
 A client that only waits hears nothing from a hung leader. So its standby connection brings the news.
+Clients with a profile hear of each change of the members too, so that they outlast the hosts that they knew.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from attrs import define, field
 
+from coord.errors import ApiError
 from coord.node.context import Part
 from coord.node.ports import Sink
 from coord.node.reads.reader import Reader
-from coord.protocol.server_protocol import leader_notice
+from coord.protocol.entries import Member
+from coord.protocol.server_protocol import leader_notice, members_notice
 
 _PERIOD_S: Final = 0.2
 """A single burst of reads does not fill it."""
@@ -36,6 +40,9 @@ class Announcer(Part):
     _clients: dict[Sink, Callable[[bytes], None]] = field(factory=dict)
     _due: list[Sink] = field(factory=list)
     _announced: tuple[int, int, int] = (0, 0, 0)
+    _wanting_members: dict[Sink, None] = field(factory=dict)
+    _members_due: list[Sink] = field(factory=list)
+    _members: dict[int, Member] | None = None
     _counted: int = 0
     _counted_at: float = 0.0
     _busy_until: float = 0.0
@@ -44,15 +51,18 @@ class Announcer(Part):
     def __attrs_post_init__(self) -> None:
         self.schedule.tick.add(self._tick)
 
-    def subscribe(self, sink: Sink, send: Callable[[bytes], None]) -> None:
+    def subscribe(self, sink: Sink, send: Callable[[bytes], None], wants_members: bool) -> None:
         """Add a client that understands notices."""
         self._clients[sink] = send
+        if wants_members:
+            self._wanting_members[sink] = None
         if self._announced[2]:
             send(leader_notice(*self._announced))
 
     def forget(self, sink: Sink) -> None:
         """Drop a client that has gone."""
         self._clients.pop(sink, None)
+        self._wanting_members.pop(sink, None)
 
     def turn(self) -> bool:
         """Tell some clients. Return True if others are left."""
@@ -62,7 +72,23 @@ class Announcer(Part):
                 if (send := self._clients.get(sink)) is not None:
                     send(notice)
             del self._due[-_NOTICES_PER_TURN:]
-        return bool(self._due)
+        # Not at the next tick: this member may have been removed by then.
+        if self.machine.members is not self._members:
+            self._members, self._members_due = self.machine.members, list(self._wanting_members)
+        if self._members_due:
+            self._tell_members()
+        return bool(self._due or self._members_due)
+
+    def _tell_members(self) -> None:
+        auth, members = self.machine.auth, self.machine.members
+        notice = members_notice([self.options.listing.to_wire(members[one]) for one in sorted(members)])
+        for sink in self._members_due[-_NOTICES_PER_TURN:]:
+            if (send := self._clients.get(sink)) is not None:
+                with suppress(ApiError):
+                    if auth.is_enabled:
+                        auth.check_login(sink.login)
+                    send(notice)
+        del self._members_due[-_NOTICES_PER_TURN:]
 
     def _tick(self) -> None:
         now, leader = self.clock(), self.raft.leader_id

@@ -89,8 +89,8 @@ class Service:
     def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:
         self.node.locks.add(sink, request_id, wait)
 
-    def announce_to(self, sink: Sink, send: Callable[[bytes], None]) -> None:
-        self.node.announcer.subscribe(sink, send)
+    def announce_to(self, sink: Sink, send: Callable[[bytes], None], wants_members: bool) -> None:
+        self.node.announcer.subscribe(sink, send, wants_members)
 
     def verify_token(self, token: str, address: str) -> Login:
         return self.logins.verify_token(token, address)

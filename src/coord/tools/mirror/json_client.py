@@ -22,6 +22,7 @@ from typing import Any, Final, Protocol, TypeVar
 from attrs import define, field, frozen
 
 from coord.client.endpoints import Endpoint
+from coord.client.profile_file import ProfileFile
 from coord.client.recipes.outages import TRANSIENT_LIMITS
 from coord.errors import ApiError, Code, Compacted, Kind, ResourceExhausted, kind_of
 from coord.limits import MIB
@@ -152,6 +153,8 @@ class Cluster:
     """What the flags for this side begin with, if they are not the global ones."""
     id: int = 0
     """The cluster's id, known after the first answer."""
+    profile: ProfileFile | None = None
+    """Its CA and its credentials are read again for each connection and login."""
     _next: int = 0
     _connection: tuple[socket.socket, Connection] | None = None
     _lacks_gateway: bool = False
@@ -281,7 +284,13 @@ class Cluster:
         self._login()
         return call()
 
+    def _reload(self) -> None:
+        if (file := self.profile) is not None:
+            file.reload()
+            self.tls, self.user, self.password = file.tls, file.credentials.user, file.credentials.password
+
     def _login(self) -> None:
+        self._reload()
         self._token = ""
         try:
             self._token = self._request("auth/authenticate", {"name": self.user, "password": self.password})["token"]
@@ -338,6 +347,7 @@ class Cluster:
         return self._exchange(path, body, bytes_max)
 
     def _connect(self) -> tuple[socket.socket, Connection]:
+        self._reload()
         endpoint, is_grpc = self.endpoint, self._lacks_gateway
         context = (self.tls or Tls()).context() if endpoint.is_tls or self.tls is not None else None
         sock = socket.create_connection(endpoint.address or (endpoint.host, endpoint.port), self.connect_timeout_s)

@@ -1,0 +1,109 @@
+"""Finds the endpoints and the CA that a profile should have now."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from http import HTTPStatus
+from http.client import HTTPException
+
+from attrs import evolve
+
+from coord.cli.global_flags import Settings
+from coord.cli.public_pages import get_page
+from coord.cli.stdio import show_message
+from coord.client.endpoints import Endpoint, over_tcp, parse_endpoint, parse_endpoints
+from coord.client.profile import Profile, pem_of
+from coord.protocol.invites import JOIN_PATH
+from coord.tools.errors import CommandError, file_errors
+from coord.transport.tls.context import certificates_in
+
+
+def settings_for(profile: Profile, settings: Settings) -> Settings:
+    """Return the settings with the endpoints, the CA and the permissions of a profile."""
+    login = {"user": profile.user, "password": profile.password or None}
+    return evolve(settings, endpoints=profile.endpoints, tls=profile.tls(), profile=profile, **login)  # type: ignore[arg-type]
+
+
+def cas_of(profile: Profile) -> list[str]:
+    """Return each certificate in the `cacert` of a profile. Raises `OSError`."""
+    return re.findall(r"(?s).*?-----END [^\n]*\n", certificates_in(pem_of(profile.cacert)))
+
+
+def current_profile(settings: Settings, known: Sequence[str] = ()) -> Profile:
+    """Ask the cluster for its members and its CAs.
+
+    Of the `known` endpoints, those stay that still lead to the cluster, such as a balancer. If only they answer, the
+    members are left out: as endpoints of the profile, they would delay each failover.
+    """
+    with settings.client() as client:
+        listed, active = client.member_list(), client._driver.core.active
+    asked = [active.endpoint] if active else parse_endpoints(settings.endpoints)[:1]
+    urls = sorted(url for member in listed.members for url in over_tcp(member.client_urls))
+    members = list(map(parse_endpoint, urls))
+    others = [one for one in map(parse_endpoint, known) if str(one) not in map(str, members)]
+    cluster_id = listed.header.cluster_id
+    kept = _answering(settings, list(dict.fromkeys(others)), cluster_id)
+    if not settings.follows_members and known:
+        endpoints = list(known)
+    else:
+        for endpoint in others:
+            if endpoint not in kept:
+                show_message(f"{endpoint} is no member and does not answer for this cluster, so it is left out")
+        endpoints = [evolve(one, is_tls=one.is_tls or settings.tls is not None).text for one in kept]
+        endpoints += urls if not kept or _answering(settings, members, cluster_id) else []
+    return Profile(tuple(endpoints), "".join(_current_cas(settings, [*asked, *kept], cluster_id)))
+
+
+def changes(saved: Profile, current: Profile) -> dict[str, str | Sequence[str]]:
+    """Return the keys that make a saved profile current. A path stays if its file has the right CAs."""
+    is_same = not current.cacert
+    with suppress(OSError):
+        # With a members file, the CA that was read may be the host's, and not the one in the text.
+        is_same |= set(cas_of(saved)) == set(cas_of(current)) and not saved.members_file
+    return {"endpoints": current.endpoints} | ({} if is_same else {"cacert": current.cacert})
+
+
+def _current_cas(settings: Settings, endpoints: list[Endpoint], cluster_id: int) -> list[str]:
+    """A cluster of `coord init` tells its CAs. Only a server that the present CA vouches for is believed."""
+    with file_errors():
+        own = cas_of(settings.profile)
+    if not own or settings.tls is None or not settings.tls.verify:
+        return own
+    offered = Profile((), _offered_cas(settings, endpoints[0]))
+    new = cas_of(offered)
+    if set(new) == set(own) or not new:
+        return own
+    trusting = evolve(settings, tls=evolve(settings.profile, cacert=offered.cacert).tls())
+    # A balancer may have a certificate of another CA.
+    return new if _answering(trusting, endpoints, cluster_id) == endpoints else list(dict.fromkeys(own + new))
+
+
+def _offered_cas(settings: Settings, endpoint: Endpoint) -> str:
+    try:
+        status, text = get_page(settings, endpoint.text, JOIN_PATH)
+        if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise HTTPException(f"status {status}")
+        return certificates_in(json.loads(text)["ca"])
+    except (OSError, HTTPException) as error:
+        raise CommandError(f"{endpoint} has not told its CAs: {error}", hint="try again") from None
+    except (ValueError, TypeError, KeyError):
+        return ""
+
+
+def _answering(settings: Settings, endpoints: list[Endpoint], cluster_id: int) -> list[Endpoint]:
+    """Return the endpoints at which this cluster answers. All are asked at once.
+
+    The read is linearizable, so a removed member that runs on fails it.
+    """
+
+    def answers(endpoint: Endpoint) -> bool:
+        with suppress(CommandError), evolve(settings, endpoints=(endpoint.text,)).client() as client:
+            return client.member_list().header.cluster_id == cluster_id
+        return False
+
+    with ThreadPoolExecutor(len(endpoints) or 1) as threads:
+        return [one for one, has in zip(endpoints, threads.map(answers, endpoints), strict=True) if has]

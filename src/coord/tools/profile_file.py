@@ -1,0 +1,46 @@
+"""Changes keys in the file of a profile, and keeps all else: comments, other keys, mode, owner and symbolic links."""
+
+from __future__ import annotations
+
+import os
+import stat
+import tomllib
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from coord.atomic_file import write_atomically
+from coord.client.profile import render_value
+
+
+def update_profile(path: Path, values: Mapping[str, str | Sequence[str]]) -> None:
+    """Set these keys in a valid profile, in one step. Raises `OSError`."""
+    path, left, lines = path.resolve(), dict(values), []
+    for text, table in _statements(path.read_text(encoding="utf-8-sig")):
+        key = next(iter(table), "")
+        new = f"{key} = {render_value(left.pop(key))}" if key in left else text
+        lines.append(text if tomllib.loads(new) == table else f"{new}{_comment_of(text, table)}\n")
+    lines += [f"{key} = {render_value(value)}\n" for key, value in left.items()]
+    found = path.stat()
+    write_atomically(path, "".join(lines), stat.S_IMODE(found.st_mode), (found.st_uid, found.st_gid), str(os.getpid()))
+
+
+def _statements(text: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield each key with all its lines, and each other line. Only the parser knows where a value ends."""
+    statement = ""
+    for line in text.removesuffix("\n").split("\n"):
+        is_first, statement = not statement, f"{statement}{line}\n"
+        if is_first or any(mark in line for mark in "\"']"):
+            with suppress(tomllib.TOMLDecodeError):
+                yield statement, tomllib.loads(statement)
+                statement = ""
+
+
+def _comment_of(statement: str, table: dict[str, Any]) -> str:
+    """Return the comment that follows a value, with the spaces before it."""
+    for position in range(statement.rfind("\n", 0, -1) + 1, len(statement)):
+        with suppress(tomllib.TOMLDecodeError):
+            if statement[position] == "#" and tomllib.loads(statement[:position]) == table:
+                return statement[len(statement[:position].rstrip()) : -1]
+    return ""
