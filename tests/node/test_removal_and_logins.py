@@ -203,10 +203,12 @@ def test_only_the_silent_learner_of_an_expired_token_is_removed():
         await found(cluster, ("n1",), requires_keys=False)
         node = cluster.nodes["n1"]
         client, now = root(node), int(node.env.wall_clock())
-        for name, life_s in (("abandoned", 10), ("running", 10), ("early", 900), ("by-hand", 0)):
-            if life_s:
-                record = Token(name, now + life_s, b"", b"", [], 0).record(1)
-                await client.write(Op.USER_ADD, [record, claim_hash("claim", peer_url(name))])
+        for name, life_s in (("abandoned", 10), ("running", 10), ("early", 900), ("by-hand", 10)):
+            record = Token(name, now + life_s, b"", b"", [], 0).record(1)
+            await client.write(Op.ROLE_ADD, [record])
+            await client.write(Op.USER_ADD, [record, claim_hash("claim", peer_url(name))])
+            if name != "by-hand":  # its join has failed before it added a learner
+                await client.write(Op.USER_GRANT, [record, record])
             await client.request(Method.MEMBER_ADD, [[peer_url(name)], True])
         cluster.add_host("running", ("n1", "running"), is_existing=True)
         await cluster.start("running")

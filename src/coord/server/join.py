@@ -117,6 +117,9 @@ class JoinService:
         if not found:
             (found, *_), _ = await self._change(Method.MEMBER_ADD, [f"https://{url.authority}"], True)
         await self._change(Method.MEMBER_KEY, found, host_key)
+        # By this grant the leader tells the learner from one that an operator has added after a failed join.
+        record = token.record(self.node.cluster_id)
+        await self._change(Op.USER_GRANT, record, record)
 
     async def _change(self, method: int, *arguments: Any) -> Any:
         _, result, error = await reply_of_own_node(self.node.service, self.metrics, method, *arguments)
@@ -133,7 +136,7 @@ class JoinService:
             raise RefusedError(403, f"the join token has expired: {_ANOTHER}")
         user, removed = auth.users.get(record), self.node.machine.removed
         if record not in auth.roles and token.maker in removed:
-            text = f"the join token has ended, because the member that made it ({token.maker:x}) was removed"
+            text = f"the join token was used already, or has ended when its maker, member {token.maker:x}, was removed"
             raise RefusedError(403, f"{text}: {_ANOTHER}")
         if record not in auth.roles or (user is not None and not hmac.compare_digest(user.password, claim)):
             more = "; a token that was made without a member's profile also ends with any removal"

@@ -38,7 +38,10 @@ class AbandonedJoins(Part):
                 self._remove_if_expired(learner)
 
     def _remove_if_expired(self, learner: Member) -> None:
-        tokens = list(filter(None, map(parse_record, used_by(self.machine.auth, learner))))
-        if tokens and all(expires_at <= self.env.wall_clock() for _, expires_at in tokens):
+        auth = self.machine.auth
+        records = list(used_by(auth, learner))
+        tokens = list(filter(None, map(parse_record, records)))
+        is_of_join = any(record in auth.users[record].roles for record in records)
+        if is_of_join and all(expires_at <= self.env.wall_clock() for _, expires_at in tokens):
             self.log("cluster.learner.expired", member=learner.id, name=learner.name or tokens[0][0])
             self.change(Method.MEMBER_REMOVE, [[learner.id]], lambda _: None)
