@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from contextlib import closing
 from http.client import HTTPSConnection
 
@@ -12,6 +13,8 @@ import pytest
 from bench.launcher import until
 from coord.cli.main import main
 from coord.node.clients import tokens
+from coord.protocol.invites import parse_token
+from coord.tools.setup.steps import Setup
 from coord.transport.tls.context import Tls
 from tests.integration.test_init_and_join import WAIT_S, hosts  # noqa: F401
 
@@ -63,3 +66,23 @@ def test_a_client_that_logs_in_once_outlasts_its_member_whose_files_and_tokens_e
     two.start("join")
     two.wait_for("node.service.ready")
     assert until(lambda: accepts(two, real) and accepts(four, real), WAIT_S)
+
+
+@pytest.mark.parametrize("step", ["_add", "start"])
+def test_a_join_whose_learner_was_removed_asks_for_a_new_token(hosts, step, monkeypatch, capsys):  # noqa: F811
+    one, two, *_ = hosts
+    one.start("init")
+    token = one.tokens()[0]
+    monkeypatch.setattr(Setup, step, lambda *_: sys.exit(1))
+    for _ in range(2):
+        with pytest.raises(SystemExit):
+            main(["join", token, *two.flags])
+    with one.client() as client:
+        [record] = set(client.user_list().names) - {"root"}
+        assert client.user_get(record).roles == [record]
+        client.member_remove(*(member.id for member in client.member_list().members if member.is_learner))
+    assert "used already" in one.redeem(parse_token(token))
+    assert main(["join", token, *two.flags]) == 1
+    assert "join with a new token" in capsys.readouterr().err
+    two.start("join", one.invite().text())
+    two.wait_for("one of 2 voters")

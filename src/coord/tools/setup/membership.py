@@ -143,13 +143,13 @@ def add_learner(client: BlockingClient, peer_url: Url, replaces: int) -> None:
     members = client.member_list().members
     if any(one.id == replaces for one in members):
         client.member_remove(_find_dead(client, members, f"{replaces:x}").id)
-    if _member_at(client, peer_url) is None:
+    if member_at(client, peer_url) is None:
         client.member_add([f"https://{peer_url.authority}"], is_learner=True)
 
 
 def promote(client: BlockingClient, peer_url: Url) -> None:
     """Give this host its vote."""
-    member = _member_at(client, peer_url)
+    member = member_at(client, peer_url)
     if member is None:
         raise CommandError("the cluster has removed this member", hint="empty its data-dir, and join with a new token")
     if member.is_learner:
@@ -159,6 +159,7 @@ def promote(client: BlockingClient, peer_url: Url) -> None:
             raise NotYetError(error.text) from None
 
 
-def _member_at(client: BlockingClient, peer_url: Url) -> Member | None:
+def member_at(client: BlockingClient, peer_url: Url) -> Member | None:
+    """Return the member with this peer URL."""
     members = client.member_list().members
     return next((one for one in members if any(parse_url(url).plain == peer_url for url in one.peer_urls)), None)

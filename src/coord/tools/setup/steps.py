@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -14,7 +14,9 @@ from attrs import define, evolve, field
 from coord.atomic_file import write_atomically
 from coord.client.profile import render_profile
 from coord.config import read_file
-from coord.members_file import MemberUrls, render_members
+from coord.config.addresses import parse_url
+from coord.errors import ConnectionCause, ConnectionFailed, DeadlineExceeded, Unavailable
+from coord.members_file import MemberUrls, read_members, render_members
 from coord.protocol.invites import Token, ca_pin, parse_record
 from coord.tools.certs.cluster_ca import new_ca, new_host_key
 from coord.tools.errors import CommandError
@@ -97,6 +99,9 @@ class Setup(Host):
         with self._begin("join"):
             if token is not None:
                 self._take(token)
+            if self._progress.stage in (Stage.WRITTEN, Stage.MEMBER):
+                self._check_not_removed(token)
+            if token is not None:
                 if self._progress.stage is Stage.BEGUN:
                     self._redeem(token)
                 if self._progress.stage is Stage.WRITTEN:
@@ -120,6 +125,29 @@ class Setup(Host):
             command = self._progress.command
             hint = f"'coord {command}' without a token starts it; to join anew, stop the node, and move its data away"
             raise CommandError(f"this host is {self.config.name}, with data in {self.config.data_dir}", hint=hint)
+
+    def _check_not_removed(self, token: Token | None) -> None:
+        """Refuse to go on with a join whose learner has expired. If nobody can tell, the quorum may need this node."""
+        urls = exchange.members_in(token) if token else []
+        with suppress(ValueError):
+            urls += (
+                parse_url(url)
+                for one in read_members(Path(self.config.members_file)).values()
+                for url in one.client_urls
+            )
+        try:
+            with self.client(urls or [self.url]) as client:
+                is_removed = (
+                    membership.member_at(client, self.peer_url) is None and self._progress.stage is Stage.MEMBER
+                )
+        except (Unavailable, DeadlineExceeded):
+            return
+        except ConnectionFailed as error:
+            is_removed = ConnectionCause.FORBIDDEN in error.causes.values()
+        if is_removed:
+            first = f"move {self.config.data_dir} away, and " * checks.has_data(self.config)
+            text = "the cluster has removed this member, as it does if a join is not finished before its token expires"
+            raise CommandError(text, hint=f"{first}join with a new token of 'coord invite'")
 
     def _redeem(self, token: Token) -> None:
         with self._checked():
