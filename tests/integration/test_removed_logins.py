@@ -79,7 +79,7 @@ def test_a_join_whose_learner_was_removed_asks_for_a_new_token(hosts, step, monk
             main(["join", token, *two.flags])
     with one.client() as client:
         [record] = set(client.user_list().names) - {"root"}
-        assert client.user_get(record).roles == [record]
+        assert client.user_get(record).names == [record]
         client.member_remove(*(member.id for member in client.member_list().members if member.is_learner))
     assert "used already" in one.redeem(parse_token(token))
     assert main(["join", token, *two.flags]) == 1
