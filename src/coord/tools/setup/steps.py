@@ -143,10 +143,10 @@ class Setup(Host):
         except (Unavailable, DeadlineExceeded):
             return
         except ConnectionFailed as error:
-            is_removed = ConnectionCause.FORBIDDEN in error.causes.values()
+            is_removed = ConnectionCause.CERTIFICATE_REFUSED in error.causes.values()
         if is_removed:
             first = f"move {self.config.data_dir} away, and " * checks.has_data(self.config)
-            text = "the cluster has removed this member, as it does if a join is not finished before its token expires"
+            text = "the cluster no longer accepts this host: it removes the learner of a join that is not finished in time"
             raise CommandError(text, hint=f"{first}join with a new token of 'coord invite'")
 
     def _redeem(self, token: Token) -> None:
