@@ -146,7 +146,9 @@ class Setup(Host):
             is_removed = ConnectionCause.CERTIFICATE_REFUSED in error.causes.values()
         if is_removed:
             first = f"move {self.config.data_dir} away, and " * checks.has_data(self.config)
-            text = "the cluster no longer accepts this host: it removes the learner of a join that is not finished in time"
+            text = (
+                "the cluster no longer accepts this host: it removes the learner of a join that is not finished in time"
+            )
             raise CommandError(text, hint=f"{first}join with a new token of 'coord invite'")
 
     def _redeem(self, token: Token) -> None:
