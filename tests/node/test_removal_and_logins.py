@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from hashlib import sha256
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -11,7 +12,8 @@ from attrs import evolve
 from coord.errors import Unauthenticated
 from coord.mvcc.auth.store import SYSTEM, Login
 from coord.node.clients import tokens
-from coord.node.members.abandoned_joins import SILENCE_S
+from coord.node.members.abandoned_joins import SILENCE_S, AbandonedJoins
+from coord.node.snapshots.receiver import SnapshotRejectedError
 from coord.protocol.invites import Token, claim_hash
 from coord.protocol.ops import Method, Op
 from coord.protocol.peer.messages import Call
@@ -218,5 +220,51 @@ def test_only_the_silent_learner_of_an_expired_token_is_removed():
         left = {one.peer_urls[0] for one in node.machine.members.values()}
         assert left == set(map(peer_url, ("n1", "running", "early", "by-hand")))
         assert not any("abandoned" in name for name in node.machine.auth.users)
+
+    play(scenario)
+
+
+def test_a_learner_gets_time_for_a_restart_and_a_voter_never_expires():
+    async def scenario(cluster):
+        await found(cluster, ("n1",))
+        node, asked = cluster.nodes["n1"], []
+        client = root(node)
+        for name in ("n1", "n2"):
+            record = Token(name, 0, b"", b"", [], 0).record(1)
+            await client.write(Op.ROLE_ADD, [record])
+            await client.write(Op.USER_ADD, [record, claim_hash("claim", peer_url(name))])
+            await client.write(Op.USER_GRANT, [record, record])
+        (learner, *_), _ = await client.request(Method.MEMBER_ADD, [[peer_url("n2")], True])
+        joins = AbandonedJoins(node.context, lambda _, arguments, done: asked.extend(arguments[0]), lambda _: False)
+        for now, expected in ((0, []), (SILENCE_S - 1, []), (SILENCE_S, [learner]), (SILENCE_S + 1, [learner])):
+            joins.clock = lambda now=now: now
+            joins.check()
+            assert asked == expected
+
+    play(scenario)
+
+
+def test_a_snapshot_that_is_finished_after_a_removal_is_not_sent():
+    async def scenario(cluster):
+        await found(cluster)
+        leader, gone = cluster.nodes[await cluster.leader()], cluster.nodes[cluster.followers()[0]]
+        await remove(cluster, gone.name)
+        await until(lambda: leader.machine.removed)
+        file = SimpleNamespace(is_made=trio.Event(), failure=None)
+        file.is_made.set()
+        with pytest.raises(SnapshotRejectedError, match="the member was removed"):
+            await leader.snapshotter._deliver(gone.member_id, file)
+
+    play(scenario)
+
+
+def test_a_missing_key_is_set_at_cluster_version_3_too():
+    async def scenario(cluster):
+        await found(cluster, ("n1",))
+        node = cluster.nodes["n1"]
+        await root(node).request(Method.CLUSTER_VERSION, [3])
+        node.machine.auth.set_token_key(b"")
+        await until(lambda: node.machine.auth.token_key)
+        assert (node.machine.version, (await log_in(node)).count(".")) == (3, 1)
 
     play(scenario)
