@@ -51,6 +51,9 @@ def _register(line: Parsed, settings: Settings) -> None:
     def register(client: BlockingClient) -> AuthResponse:
         if key_status(client) is None:
             raise CommandError(_NOT_FROM_INIT, hint="other clusters accept each certificate of their CA")
+        for member in client.member_list().members:
+            if member.key == key:  # as a user's key, it would outlast the removal
+                raise CommandError(f"this is the key of the member {member.name}", hint="it counts until its removal")
         try:
             return set_user_key(client, user, key, is_registered=True)
         except FailedPrecondition as error:

@@ -101,8 +101,8 @@ def invalid_token() -> ApiError:
 def unregistered_key(name: str) -> ApiError:
     """Return the error for a certificate whose key does not count. Clients know it by "takes no certificate"."""
     return Unauthenticated(
-        f"coord: this cluster takes no certificate with an unregistered key, and that of {name!r} has one: "
-        "run 'coord cert register FILE' on a member; a removed host must join anew"
+        f"coord: the cluster takes no certificate with an unregistered key, like this of {name!r}: "
+        "run 'coord cert register FILE'; a removed host must join anew"
     )
 
 
