@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 import trio
 
-from coord.errors import FailedPrecondition, InvalidArgument
+from coord.errors import FailedPrecondition, InvalidArgument, Unavailable
+from coord.mvcc.auth.store import Login
 from coord.protocol.features import REGISTERED_KEYS
 from coord.protocol.ops import SUBPROTOCOL, Method, Op
 from coord.server.client_keys import ClientKeys
@@ -129,6 +130,27 @@ def test_a_member_that_was_down_learns_of_an_ended_key_before_it_judges() -> Non
     play(scenario)
 
 
+def test_a_member_that_is_cut_off_keeps_no_change_of_another_host_for_later() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        leader, (cut_off, other) = await cluster.leader(), cluster.followers()
+        for write in ((Op.USER_ADD, ["root", ""]), (Op.USER_GRANT, ["root", "root"]), (Op.AUTH_ENABLE, [True])):
+            await cluster.client(leader).write(*write)
+        await cluster.agree()
+        client = cluster.client(cut_off)
+        client.login = Login("root", key=key_of(other))
+        await client.put(b"a", b"1")
+        for name in (leader, other):
+            cluster.network.cut(name, cut_off)
+        await trio.sleep(3)
+        with trio.fail_after(0.1):
+            with pytest.raises(Unavailable):
+                await client.put(b"a", b"2")
+            with pytest.raises(Unavailable):
+                await client.request(Method.MEMBER_ADD, [[peer_url("n4")], True])
+
+    play(scenario)
+
+
 def test_a_removal_closes_the_connections_of_that_host_alone() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader, (gone, stays) = await cluster.leader(), cluster.followers()
@@ -159,8 +181,9 @@ def test_the_status_names_who_came_with_an_unregistered_key_within_an_hour(monke
         assert (requires_keys, own) == (False, key_of(keys.node.name))
         assert [one[:2] for one in callers] == [["root", "10.0.0.9"]]
         cluster.network.keys["job"] = STRANGER
-        await cluster.network.dial("job", client_url(keys.node.name), SUBPROTOCOL)
         await trio.sleep(6)
+        await cluster.network.dial("job", client_url(keys.node.name), SUBPROTOCOL)
+        await until(lambda: keys.listener.connections == 1)
         assert (await client.request(Method.KEY_STATUS, []))[2] == [["", "job", 0]]
 
     monkeypatch.setattr("coord.server.client_keys.RECENT_S", 5)

@@ -350,6 +350,7 @@ class Dispatcher(Part):
                 self.machine.auth.check(request.sink.login.name, request.method, request.arguments)
             self.changes.submit(request)
         else:
+            self.logins.check_host(request.sink.login)
             self.leader_proxy.forward(request)
 
     def _status(self, request: Request) -> None:

@@ -64,7 +64,7 @@ def _add(line: Parsed, settings: Settings) -> None:
         needs_token = requires_keys(client)
     show(printer.member_add(line.words[0], response))
     if needs_token:
-        show_message("This cluster needs the new host's key: start it with 'coord join' and a token of 'coord invite'.")
+        show_message("This cluster is from 'coord init': start the new host with 'coord join', after 'coord invite'.")
 
 
 def _remove(line: Parsed, settings: Settings) -> None:

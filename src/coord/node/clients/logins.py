@@ -105,6 +105,8 @@ class Logins(Part):
         try:
             self._check_current()
             self.machine.auth.check_login(sink.login)
+            if sink.login.key:
+                self.check_host(sink.login)
         except ApiError as error:
             if not isinstance(error, errors.Unavailable):
                 login, code = sink.login, error.code.name.lower()
@@ -134,6 +136,12 @@ class Logins(Part):
         self.admit(login)
         if self.machine.auth.is_enabled:
             self.machine.auth.check_root(login.name, what)
+
+    def check_host(self, login: Login) -> None:
+        """Refuse a change by another member's host while this member may have missed its removal (S52)."""
+        is_host = login.key and any(one.key == login.key for one in self.machine.members.values())
+        if is_host and self.machine.requires_keys and (error := self.reader.readiness.why_not_ready()):
+            raise error
 
     def _check_current(self) -> None:
         if self.is_replaying():
