@@ -32,7 +32,7 @@ OTHERS = {
     "enable", "etcd", "export", "finish", "grant", "grant-permission", "grant-role", "help", "import", "keep-alive",
     "refresh",
     "once", "lock", "lower", "mirror", "move-leader", "node", "passwd", "promote", "put", "register", "remove",
-    "reset-root", "init", "invite", "join",
+    "reset-root", "require", "unregister", "init", "invite", "join",
     "restore", "revert", "revoke", "revoke-permission", "revoke-role", "save", "serve", "txn", "update", "version",
     "watch", "dns", "render", "put-back",
 }  # fmt: skip

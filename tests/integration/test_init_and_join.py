@@ -195,6 +195,7 @@ def test_three_hosts_join_lose_the_first_and_restore_a_backup(hosts: list[Host],
     until(lambda: two.run("invite", "--replace=n3") == 0, WAIT_S)
     three.start("join", capsys.readouterr().out.split()[-1])
     three.wait_for("one of 3 voters")
+    assert (three.dir / "members.host.key").read_text() in three.profile.read_text()
 
 
 @pytest.mark.nightly

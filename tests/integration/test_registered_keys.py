@@ -108,6 +108,7 @@ def test_one_command_ends_the_unregistered_certificates_of_an_older_cluster(
     until(lambda: one.run("member", "remove", "n3") == 0, WAIT_S)
     assert "'coord cert require' ends that" in capsys.readouterr().err
 
+    put(one, copy)  # as the operator's commands did before their host was upgraded
     put(two, ann)
     until(lambda: one.run("cert", "require") == 1 and "ann from 127.0.0.1 at n2" in capsys.readouterr().out, WAIT_S)
     assert one.run("cert", "register", ann.cert_file) == 0

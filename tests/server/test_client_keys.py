@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from unittest.mock import ANY
 
 import pytest
 import trio
@@ -179,12 +180,13 @@ def test_the_status_names_who_came_with_an_unregistered_key_within_an_hour(monke
         await client.write(Op.USER_KEY, ["ann", ANN, True])
         requires_keys, own, callers = await client.request(Method.KEY_STATUS, [])
         assert (requires_keys, own) == (False, key_of(keys.node.name))
-        assert [one[:2] for one in callers] == [["root", "10.0.0.9"]]
+        assert callers == [["root", "10.0.0.9", ANY]]
+        assert callers[0][2] > 0
         cluster.network.keys["job"] = STRANGER
         await trio.sleep(6)
         await cluster.network.dial("job", client_url(keys.node.name), SUBPROTOCOL)
         await until(lambda: keys.listener.connections == 1)
-        assert (await client.request(Method.KEY_STATUS, []))[2] == [["", "job", 0]]
+        assert (await client.request(Method.KEY_STATUS, []))[2] == [["", "", 0]]
 
     monkeypatch.setattr("coord.server.client_keys.RECENT_S", 5)
     play(scenario, requires_keys=False)

@@ -47,7 +47,7 @@ class ClientKeys:
         if not is_accepted:
             raise RefusedError(403, Reason(unregistered_key(name).text, ReasonCode.OWN_CERTIFICATE))
         if not node.machine.requires_keys:
-            self._note(name, key, peer)
+            self._note(name, key, address_of(peer))
 
     async def _catch_up(self) -> bool:
         is_applied = trio.Event()
@@ -57,9 +57,9 @@ class ClientKeys:
             await is_applied.wait()
         return is_applied.is_set()
 
-    def _note(self, name: str, key: bytes, peer: str) -> None:
+    def _note(self, name: str, key: bytes, address: str) -> None:
         if key and key != self.node.options.key and not self.node.machine.has_key(name, key):
-            who = name, key, address_of(peer)
+            who = name, key, address
             self._seen_at[who] = self.node.clock()
             self._seen_at.move_to_end(who)
             if len(self._seen_at) > RECENT_CLIENTS_KEPT:
@@ -68,11 +68,12 @@ class ClientKeys:
     def status(self, request: Request) -> None:
         """Handle `key-status`."""
         node = self.node
-        for link in self.listener.links():
-            self._note(link.common_name, link.key, link.peer)
+        connected = {(link.common_name, link.key, address_of(link.peer)) for link in self.listener.links()}
+        for who in connected:
+            self._note(*who)
         now = node.clock()
         unregistered = [
-            [name, address, int(now - seen_at)]
+            [name, address, 0 if (name, key, address) in connected else max(int(now - seen_at), 1)]
             for (name, key, address), seen_at in self._seen_at.items()
             if now - seen_at < RECENT_S and not node.machine.has_key(name, key)
         ]

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -90,7 +91,8 @@ def _require(line: Parsed, settings: Settings) -> None:
     if status is None:
         raise CommandError(_NOT_FROM_INIT, hint="other clusters end a certificate with --client-crl-file")
     if not status.requires_keys:
-        callers = [one for member in members if member.incarnation for one in _callers(member, _ask(settings, member))]
+        hosts, joined = _addresses(members), [member for member in members if member.incarnation]
+        callers = [one for member in joined for one in _callers(member, _ask(settings, member), hosts)]
         if callers and not line.on("force"):
             show(text_lines(callers))
             hint = (
@@ -123,8 +125,23 @@ def _ask(settings: Settings, member: Member) -> KeyStatus:
     return status
 
 
-def _callers(member: Member, status: KeyStatus) -> Iterator[str]:
+def _addresses(members: Iterable[Member]) -> set[str]:
+    """Return the addresses from which the hosts of members call."""
+    import socket
+    from urllib.parse import urlsplit
+
+    found = {"127.0.0.1", "::1"}
+    for url in (url for member in members for url in (*member.peer_urls, *member.client_urls)):
+        with suppress(OSError, ValueError):
+            found |= {str(one[4][0]) for one in socket.getaddrinfo(urlsplit(url).hostname, None)}
+    return found
+
+
+def _callers(member: Member, status: KeyStatus, hosts: set[str]) -> Iterator[str]:
     for name, address, ago_s in status.unregistered:
+        # Such commands ran before their host was upgraded. Its profile has the host's key by now.
+        if name == "root" and ago_s and address.strip("[]") in hosts:
+            continue
         yield printable(f"{name} from {address} at {member.name}" + f", {ago_s} s ago" * bool(ago_s))
 
 

@@ -20,6 +20,7 @@ from coord.members_file import MemberUrls, read_members, render_members
 from coord.protocol.invites import Token, ca_pin, parse_record
 from coord.tools.certs.cluster_ca import new_ca, new_host_key
 from coord.tools.errors import CommandError
+from coord.tools.profile_file import update_profile
 from coord.tools.setup import checks, exchange, membership
 from coord.tools.setup.foreground import run_beside
 from coord.tools.setup.host import Host, give, make_directory
@@ -242,6 +243,8 @@ class Setup(Host):
         write_atomically(host.key, key, 0o600, self.owner())
         root = self.root()
         write_atomically(host.root, root.cert, 0o644, self.owner())
+        if self.layout.profile.exists():
+            update_profile(self.layout.profile, {"cert": root.cert, "key": root.key})
 
     def _make_places(self) -> None:
         for place in checks.places_of(self.config):
