@@ -67,6 +67,7 @@ RUNNING_NODES = {
     "tools.setup.layout",
     "tools.setup.membership",
     "tools.setup.host",
+    "tools.setup.process",
     "tools.setup.steps",
     "tools.setup.systemd",
     "tools.mirror.grpc_client",

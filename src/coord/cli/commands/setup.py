@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from coord.cli.command import Command
 from coord.cli.commands.serve import run_node
@@ -28,8 +28,10 @@ from coord.tools.setup.progress import Stage, read_progress
 from coord.tools.setup.systemd import Systemd
 
 if TYPE_CHECKING:
+    from coord.tools.setup.host import Host
     from coord.tools.setup.steps import Setup
 
+Kind = TypeVar("Kind", bound="Host")
 SYSTEMD: Final = Systemd(Path("/"))
 _TTL_S_MAX: Final = 86_400
 _PORT_MAX: Final = 65_534
@@ -95,7 +97,7 @@ def _show_files(setup: Setup) -> None:
 
 def _token(line: Parsed) -> Token | None:
     """Return the token of the line or of standard input. A host that has joined needs none."""
-    layout = _layout(line)
+    layout = layout_of(line)
     has_joined = not line.words and _has_joined(layout)
     if has_joined and _has_data(layout):
         show_message("This host has joined before, so no token is read. 'coord join -' reads one.")
@@ -119,7 +121,8 @@ def _has_data(layout: Layout) -> bool:
     return checks.has_data(_load(layout, read_file(str(layout.settings))))
 
 
-def _layout(line: Parsed) -> Layout:
+def layout_of(line: Parsed) -> Layout:
+    """Return the places of `--dir`, or else those of the service."""
     if "dir" not in line.given:
         return Layout.of_system(SYSTEMD.root)
     if not line.text("dir"):
@@ -139,18 +142,36 @@ def _load(layout: Layout, text: str, flags: dict[str, str] | None = None) -> Ser
 def _setup(line: Parsed, name: str, members: Sequence[Url]) -> Setup:
     from coord.tools.setup.steps import Setup  # only here: it loads `cryptography`
 
-    layout, systemd = _layout(line), None if "dir" in line.given else SYSTEMD
+    layout = layout_of(line)
     text = _kept_settings(line, layout) if _has_settings(layout) else _new_settings(line, layout, name, members)
-    config = _load(layout, text)
-    if systemd and not line.on("dry-run"):
-        systemd.check(checks.places_of(config))
+    setup = host_of(line, Setup, text)
+    if setup.systemd and not line.on("dry-run"):
+        setup.systemd.check(checks.places_of(setup.config))
     ignored = [option for option in OPTIONS if os.environ.get(option.variable)]
     report_ignored(f"{option.variable} has no effect here: use --set {option.name}=VALUE" for option in ignored)
+    return setup
+
+
+def existing_host(line: Parsed, kind: type[Kind]) -> Kind:
+    """Return the host that `coord init` or `coord join` has set up. The command has `HOST_FLAGS`."""
+    layout = layout_of(line)
+    if not _has_settings(layout):
+        hint = "if they had --dir, give the same here"
+        raise CommandError(f"neither 'coord init' nor 'coord join' has set up a node in {layout.home}", hint=hint)
+    host = host_of(line, kind, read_file(str(layout.settings)))
+    if host.systemd:
+        host.systemd.check(checks.places_of(host.config))
+    return host
+
+
+def host_of(line: Parsed, kind: type[Kind], text: str) -> Kind:
+    """Return the host with the settings `text`, and check nothing."""
+    layout, systemd = layout_of(line), None if "dir" in line.given else SYSTEMD
 
     def run(node: ServeConfig) -> None:
         run_node(node, (), lambda: load({"config-file": str(layout.settings)}, {}, read_file))
 
-    return Setup(layout, text, config, systemd, line.seconds("wait"), run, show_message)
+    return kind(layout, text, _load(layout, text), systemd, line.seconds("wait"), run, show_message)
 
 
 def _new_settings(line: Parsed, layout: Layout, name: str, members: Sequence[Url]) -> str:
@@ -204,6 +225,11 @@ def _more(line: Parsed) -> dict[str, str]:
     return found
 
 
+_WAIT: Final = Flag(
+    "wait", "How long each step may wait for the node or the cluster.", 300.0, duration_value, "DURATION"
+)
+HOST_FLAGS: Final = (Flag("dir", "The --dir that 'coord init' or 'coord join' had.", "", text_value, "DIR"), _WAIT)
+"""The flags of each command for a host that is set up."""
 _FLAGS: Final = (
     Flag("address", "Where the other hosts reach this one. Needed if that is not clear.", "", text_value, "HOST"),
     Flag("port", "The port for clients.", CLIENT_URL_DEFAULT.port, int_value, "PORT"),
@@ -217,7 +243,7 @@ _FLAGS: Final = (
         "DIR",
     ),
     Flag("set", "A setting of 'coord serve' for this host. Repeat it for several.", (), list_value, "NAME=VALUE"),
-    Flag("wait", "How long each step may wait for the node or the cluster.", 300.0, duration_value, "DURATION"),
+    _WAIT,
     Flag("dry-run", "Print the files, and change nothing."),
 )
 

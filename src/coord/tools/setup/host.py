@@ -7,7 +7,7 @@ import os
 import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -19,7 +19,7 @@ from coord.config import ServeConfig, Url, read_file
 from coord.errors import ConnectionFailed, DeadlineExceeded, Unavailable
 from coord.tools.certs.cluster_ca import sign_root
 from coord.tools.errors import CommandError
-from coord.tools.setup import exchange
+from coord.tools.setup import exchange, process
 from coord.tools.setup.foreground import run_beside
 from coord.tools.setup.layout import Layout
 from coord.tools.setup.systemd import Systemd
@@ -56,11 +56,34 @@ class Host:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                text = f"another 'coord init' or 'coord join' runs in {self.layout.home}"
-                raise CommandError(text, hint="let it run, or stop it; 'coord invite' makes more tokens") from None
+                text = f"another 'coord init', 'coord join' or such a command runs in {self.layout.home}"
+                hint = "let it run, or stop it; 'coord invite' makes more tokens"
+                raise exchange.NotYetError(text, hint=hint) from None
             yield
         finally:
             os.close(lock)
+
+    @contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Stop the node, and keep other commands out. With `--dir`, this ends the command that runs the node."""
+
+        def check_stopped() -> None:
+            if self.is_running():
+                raise exchange.NotYetError(f"a process still uses {self.config.data_dir}: stop it")
+
+        with ExitStack() as held:
+            if self.systemd:
+                held.enter_context(self.locked())
+                self.systemd.stop()
+            else:
+                process.ask_to_stop(Path(self.config.data_dir))
+                self.retry(lambda: held.enter_context(self.locked()))
+            self.retry(check_stopped)
+            yield
+
+    def is_running(self) -> bool:
+        """Return whether a process has the node's data directory."""
+        return process.is_in_use(Path(self.config.data_dir))
 
     def start(self, then: Callable[[], None]) -> None:
         """Start the node, and call `then` when it is ready. Without systemd, return only when the node has stopped."""
