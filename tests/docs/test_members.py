@@ -100,7 +100,7 @@ def test_the_commands_of_the_page_work_as_described(hosts: Hosts) -> None:
     shell.run("node n3 127.0.0.13; until coord member list | grep -q 127.0.0.13:7379; do sleep 0.5; done")
     assert shell.run("coord endpoint health --cluster").count("is healthy") == 5
 
-    removed = hosts.run("Remove members", {"8e9e05c52164694d": "fd422379fda50e48"})
+    removed = hosts.run("Remove members", {"n4 n5": "n2 n3"})
     assert removed.count(" removed from cluster ") == 2
     shell.run("wait $(cat n2.pid) $(cat n3.pid)")
     for name in ("n2", "n3"):

@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -40,6 +41,7 @@ from tests.transport.helpers import cancelled_at
 
 DIRECTORY = Path("/data/snapshots")
 CHUNK_BYTES = 4 * KIB
+NO_REMOVALS = SimpleNamespace(removed=set(), members={})
 
 
 @pytest.fixture(autouse=True)
@@ -96,7 +98,7 @@ class SnapshotMember:
         member.worker = SimWorker(random.Random(number))
         store_worker = SimWorker(random.Random(number + 100))
         member.snapshotter = Snapshotter(
-            fake_context(store=store, clock=trio.current_time, log=rig.log),
+            fake_context(store=store, machine=NO_REMOVALS, clock=trio.current_time, log=rig.log),
             node=member,
             links=rig.peers,
             disk=disk,
