@@ -102,6 +102,11 @@ def members_in(rows: Iterable[tuple[bytes, bytes]]) -> list[Member]:
     return [Member.from_wire(decode_trusted(row)) for key, row in rows if key != _IDS_KEY]
 
 
+def requires_keys_in(rows: Iterable[tuple[bytes, bytes]]) -> bool:
+    """Return whether rows of the members' table say that only registered keys count."""
+    return any(Membership.from_wire([(), *decode_trusted(row)]).requires_keys for key, row in rows if key == _IDS_KEY)
+
+
 def membership_rows(membership: Membership) -> list[tuple[bytes, bytes]]:
     """Return the rows of all members, in key order."""
     _, *ids = membership.to_wire()

@@ -8,7 +8,6 @@ from attrs import frozen
 
 from coord.codec import decode_trusted, encode
 from coord.limits import CLIENT_RECORDS_MAX
-from coord.protocol.cluster_ids import restored_id
 from coord.types import NEVER_COMPACTED
 
 JUMP: Final = 10**9
@@ -40,14 +39,13 @@ def foreign_meta(meta: Meta) -> bytes:
     return encode([1, 1, meta.revision, meta.revision, meta.cluster_id, meta.cluster_version, CLIENT_RECORDS_MAX])
 
 
-def restored_meta(row: bytes, randomness: int | None, jump: int = JUMP) -> bytes:
-    """Return the row for the new cluster, whose id follows from `randomness`. With None, it has no id yet.
+def restored_meta(row: bytes, cluster_id: int, jump: int = JUMP, version_min: int = 0) -> bytes:
+    """Return the row for the new cluster. With a `cluster_id` of 0, it has none yet.
 
     S27: the revision goes ahead by `jump`, and all before it counts as compacted.
     """
-    index, term, revision, _, cluster_id, *rest = decode_trusted(row)
-    cluster_id = 0 if randomness is None else restored_id(cluster_id, randomness)
-    return encode([index + JUMP, term, revision + jump, revision + jump, cluster_id, *rest])
+    index, term, revision, _, _, version, *rest = decode_trusted(row)
+    return encode([index + JUMP, term, revision + jump, revision + jump, cluster_id, max(version, version_min), *rest])
 
 
 def restored_lease(row: bytes) -> bytes:

@@ -15,12 +15,13 @@ _STEP_MAX: Final = 1 << 23
 """The first id of a cluster is below 2⁶³. So there is room for 256 restores and more."""
 
 
-def restored_id(cluster_id: int, random: int) -> int:
+def restored_id(cluster_id: int, random: int, skipped: int = 0) -> int:
     """Return the id of a cluster that is restored from a backup of `cluster_id`.
 
-    `random` is a random number. Two restores of one backup are two clusters.
+    `random` is a random number. Two restores of one backup are two clusters. The id is above those that
+    `skipped` restores in a row can have got.
     """
-    generation = (cluster_id >> _FAMILY_BITS) + 1 + random % _STEP_MAX
+    generation = (cluster_id >> _FAMILY_BITS) + skipped * _STEP_MAX + 1 + random % _STEP_MAX
     return (generation & _FAMILY) << _FAMILY_BITS | cluster_id & _FAMILY
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -42,11 +42,12 @@ def make_directory(
     uncommitted: int = 2,
     more: int = 0,
     members: tuple[Member, ...] = (OWN, *OTHERS),
+    then: Callable[[Rig], object] = id,
 ) -> Rig:
     """Make the directory of `OWN`, in a cluster with `members`, and return the machine whose state is in it.
 
     The store lacks the last `unflushed` entries of the log, and the last `uncommitted` ones are not known to be
-    committed. `more` entries are added at the end.
+    committed. `more` entries are added at the end, and those that `then` makes.
     """
     rig = Rig()
     rig.apply(encode_members(Membership(members)))
@@ -56,6 +57,7 @@ def make_directory(
     rig.term = 2
     for number in range(5 + more):
         rig.put(b"key%d" % number, b"%d" % number)
+    then(rig)
     disk = RealDisk()
     directory = open_data_directory(disk, path, member=OWN.id, token=TOKEN, random64=random64)
     directory.decide(JoinMode.BOOTSTRAPPED)

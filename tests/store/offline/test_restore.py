@@ -51,6 +51,11 @@ def make_snapshot(path: Path, version: int = NEWEST) -> tuple[Path, Rig]:
     )
     for op, *arguments in users:
         rig.entry([0, int(op), None, arguments], resolved={0: (int(Resolved.TOKEN_KEY), TOKEN_KEY)}, user="root")
+    return snapshot_of(rig, path), rig
+
+
+def snapshot_of(rig: Rig, path: Path) -> Path:
+    """Return a backup in `path` of a machine."""
     rig.machine.flush_rows()
     store = open_store(RealDisk(), path / "store", reserve_bytes=0)
     machine, store_machine = rig.machine, StateMachine(store)
@@ -65,7 +70,7 @@ def make_snapshot(path: Path, version: int = NEWEST) -> tuple[Path, Rig]:
     backup = store.snapshot_job(path / "backups", is_backup=True)
     backup.run()
     store.close()
-    return backup.path.rename(path / "file"), rig
+    return backup.path.rename(path / "file")
 
 
 @pytest.fixture(scope="module")
@@ -178,7 +183,7 @@ def test_a_killed_restore_leaves_nothing_or_a_whole_directory(made: tuple[Path, 
     close()
     assert outcomes == sorted(outcomes), "one step decides"
     assert set(outcomes) == {False, True}
-    assert sorted(each.name for each in path.iterdir()) == ["identity", "lock", "store", "wal"]
+    assert sorted(each.name for each in path.iterdir()) == ["identity", "lineage", "lock", "store", "wal"]
 
 
 def test_a_backup_of_the_previous_release_is_restored(tmp_path: Path) -> None:

@@ -21,6 +21,7 @@ from coord.mvcc.backend import Table
 from coord.mvcc.machine import META_KEY
 from coord.mvcc.restore import Meta, foreign_meta
 from coord.protocol.features import OLDEST, USERS
+from coord.protocol.invites import parse_record
 from coord.protocol.passwords import is_hash
 from coord.store.layout import RECORDS, seal_value, stored_records
 from coord.store.snapshot.contents import Contents
@@ -132,7 +133,9 @@ class EtcdView:
             for _, value in self._rows(b"authRoles"):
                 name, permissions = read("Role", value)
                 auth.roles[self._name(name)] = permissions_of(permissions)
-        self.counts.users, self.counts.roles = len(auth.users), len(auth.roles)
+        # A restore ends the join tokens in a file that coord has written.
+        self.counts.users = sum(parse_record(name) is None for name in auth.users)
+        self.counts.roles = sum(parse_record(name) is None for name in auth.roles)
         return auth
 
     def _name(self, name: bytes) -> str:

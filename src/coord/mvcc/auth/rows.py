@@ -10,6 +10,7 @@ from attrs import define, field, frozen
 from coord.codec import array_head, decode_trusted, encode
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.slicing import SliceBudget
+from coord.protocol.invites import parse_record
 
 Permissions = dict[tuple[bytes, bytes], int]
 """The type of each permission of a role, by `(key, range_end)`."""
@@ -176,6 +177,12 @@ def role_row(role: Permissions) -> bytes:
 def permission_list(role: Permissions) -> list[list[Any]]:
     """Return the permissions of a role, as `[key, range_end, type]`, by key."""
     return [[key, range_end, kind] for (key, range_end), kind in sorted(role.items())]
+
+
+def outlasts_restore(key: bytes) -> bool:
+    """Return False for the rows of logins and of join tokens. S52: hosts that are lost may know these."""
+    name = key.partition(b"/")[2].decode(errors="replace")
+    return not key.startswith(_ISSUED) and parse_record(name) is None
 
 
 def with_token_key(key: bytes, row: bytes, token_key: bytes) -> bytes:

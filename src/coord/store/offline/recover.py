@@ -105,14 +105,21 @@ def resume_cluster(disk: Disk, path: Path) -> tuple[Replacement, ...]:
 
 
 def _membership(survivor: Survivor, keeps_others: bool) -> Membership:
-    """Return the members. S1: no incarnation is known, so that the others can come with empty data directories."""
+    """Return the members.
+
+    S1: no incarnation is known, so that the others can come with empty data directories. S52: their keys end.
+    """
     members = [evolve(member, incarnation=0) for member in survivor.machine.members.values()]
     return Membership(
         tuple(
             evolve(member, is_learner=False, becomes_voter=False)
             if member.id == survivor.identity.member
             else evolve(
-                member, client_urls=(), is_learner=True, becomes_voter=member.becomes_voter or not member.is_learner
+                member,
+                client_urls=(),
+                is_learner=True,
+                becomes_voter=member.becomes_voter or not member.is_learner,
+                key=b"",
             )
             for member in members
             if keeps_others or member.id == survivor.identity.member

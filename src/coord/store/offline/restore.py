@@ -18,12 +18,13 @@ from attrs import define, evolve, field, frozen
 
 from coord.disk import Disk
 from coord.errors import DataDirError
-from coord.mvcc.auth.rows import with_token_key
+from coord.mvcc.auth.rows import outlasts_restore, with_token_key
 from coord.mvcc.backend import Table
-from coord.mvcc.cluster import members_in, membership_rows
+from coord.mvcc.cluster import members_in, membership_rows, requires_keys_in
 from coord.mvcc.restore import JUMP, read_meta, restored_lease, restored_meta
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.entries import Member, Membership
+from coord.protocol.features import REGISTERED_KEYS
 from coord.raft.types import HardState
 from coord.store.data_directory import (
     IDENTITY_NAME,
@@ -69,6 +70,10 @@ class NewCluster:
     jump: int = JUMP
     is_restored_by_each: bool = False
     """All members must then get the same store. So the first leader chooses the cluster's id, and its token key."""
+    requires_keys: bool | None = None
+    """Whether only registered keys count (S52). With None, that stays as in the backup."""
+    skipped: int = 0
+    """How many restores or recoveries may have happened since the backup. The new id is above theirs."""
 
     def membership(self, incarnation: int) -> Membership:
         """Return the members. Only `own` votes at first. The others get a vote when they have caught up (S1)."""
@@ -83,6 +88,7 @@ class NewClusterWriter:
     """Passes pairs to a new store, as those of a new cluster. Tables that it does not know stay.
 
     The id of the new cluster follows from the number `random`, if there is one. `token_key` signs its auth tokens.
+    `NewCluster` explains the other fields.
     """
 
     stage: Stage
@@ -90,7 +96,11 @@ class NewClusterWriter:
     token_key: bytes
     jump: int = JUMP
     imports: UnfinishedImports = field(factory=UnfinishedImports)
-    _old_id: int = 0
+    requires_keys: bool | None = None
+    skipped: int = 0
+    _old_id: int = field(default=0, init=False)
+    _version: int = field(default=0, init=False)
+    _required_keys: bool = field(default=False, init=False)
     _old_urls: list[str] = field(factory=list)
 
     @classmethod
@@ -101,17 +111,22 @@ class NewClusterWriter:
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """See `PairConsumer`."""
         if name == Table.MEMBERS:
-            members = members_in(zip(keys, (value[CHECKSUM_BYTES:] for value in values), strict=True))
-            self._old_urls += (url for member in members for url in member.peer_urls)
+            rows = [(key, value[CHECKSUM_BYTES:]) for key, value in zip(keys, values, strict=True)]
+            self._old_urls += (url for member in members_in(rows) for url in member.peer_urls)
+            self._required_keys |= requires_keys_in(rows)
         if name in _LEFT_OUT:
             return
         if name == Table.META:
-            self._old_id = read_meta(values[0][CHECKSUM_BYTES:]).cluster_id
-            values = [restored_meta(value[CHECKSUM_BYTES:], self.random, self.jump) for value in values]
+            meta = read_meta(values[0][CHECKSUM_BYTES:])
+            # To raise the version after the start would let each certificate of the CA in until then.
+            self._version = max(meta.cluster_version, REGISTERED_KEYS.since if self.requires_keys else 0)
+            self._old_id = meta.cluster_id
+            values = [restored_meta(value[CHECKSUM_BYTES:], self._new_id, self.jump, self._version) for value in values]
         elif name == Table.LEASES:
             values = [restored_lease(value[CHECKSUM_BYTES:]) for value in values]
         elif name == Table.AUTH:
-            rows = zip(keys, values, strict=True)
+            rows = [(key, value) for key, value in zip(keys, values, strict=True) if outlasts_restore(key)]
+            keys = [key for key, _ in rows]
             values = [with_token_key(key, value[CHECKSUM_BYTES:], self.token_key) for key, value in rows]
         else:
             if name == Table.IMPORTS:
@@ -123,14 +138,26 @@ class NewClusterWriter:
 
     def finish(self, membership: Membership, index: int, term: int) -> int:
         """Add the members, and end the store. Return its index, which follows from the one in the old cluster."""
+        requires_keys = self._required_keys if self.requires_keys is None else self.requires_keys
+        membership = evolve(membership, requires_keys=requires_keys).at_version(self._version)
         self._put_rows(Table.MEMBERS, membership_rows(membership))
         self.stage.finish(index + JUMP, term)
         return index + JUMP
 
     def lineage(self, old: Lineage, now_s: float) -> Lineage:
         """Return which clusters the new one replaces (S49). `old` is the lineage of the one that it is made from."""
-        new_id = 0 if self.random is None else restored_id(self._old_id, self.random)
-        return old.continued(self._old_id, new_id, round(now_s * 1000), self._old_urls) if self._old_id else Lineage()
+        if not self._old_id:
+            return Lineage()
+        return old.continued(self._old_id, self._new_id, round(now_s * 1000), self._old_urls)
+
+    @property
+    def version(self) -> int:
+        """The cluster version of the new cluster."""
+        return self._version
+
+    @property
+    def _new_id(self) -> int:
+        return 0 if self.random is None else restored_id(self._old_id, self.random, self.skipped)
 
     def _put_rows(self, name: str, rows: Sequence[tuple[bytes, bytes]]) -> None:
         self.stage.put(name, [key for key, _ in rows], [seal_value(key, value) for key, value in rows])
@@ -222,6 +249,7 @@ def _fill(
         stage = engine.stage()
         try:
             writer = NewClusterWriter.begin(stage, random64, cluster.jump)
+            writer = evolve(writer, requires_keys=cluster.requires_keys, skipped=cluster.skipped)
             if cluster.is_restored_by_each:
                 writer = evolve(writer, random=None, token_key=b"" if cluster.others else writer.token_key)
             collector = ContentsCollector(name, writer)
@@ -241,7 +269,7 @@ def _fill(
         wal.close()
     directory.adopt(cluster.own.id)
     directory.decide(JoinMode.BOOTSTRAPPED)
-    directory.need(contents.meta.cluster_version)
+    directory.need(writer.version)
     return contents, writer
 
 

@@ -11,7 +11,9 @@ from attrs import define, field, frozen
 from coord._version import __version__
 from coord.codec import decode_trusted
 from coord.errors import DataDirError
+from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.backend import Table
+from coord.mvcc.cluster import requires_keys_in
 from coord.mvcc.restore import Meta, read_meta
 from coord.protocol.features import NEWEST
 from coord.store.layout import CHECKSUM_BYTES, RECORDS
@@ -27,6 +29,8 @@ class Contents:
     keys: int
     notes: Sequence[str] = ()
     """What a restore or an export has to tell the operator."""
+    auth: StoredAuth = field(factory=StoredAuth, repr=False)
+    requires_keys: bool = False
 
     @property
     def hash(self) -> int:
@@ -82,6 +86,8 @@ class ContentsCollector:
     consumer: PairConsumer | None = None
     meta: Meta | None = None
     _keys: KeyCount = field(factory=KeyCount)
+    _auth: StoredAuth = field(factory=StoredAuth)
+    _requires_keys: bool = False
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """See `PairConsumer`. Raises `DataDirError` if only a later release can read the data."""
@@ -94,6 +100,10 @@ class ContentsCollector:
                     f"{self.name} is of a cluster with version {self.meta.cluster_version}, but coord "
                     f"{__version__} only knows {NEWEST}"
                 )
+        elif name == Table.AUTH:
+            self._auth.load(_rows(keys, values))
+        elif name == Table.MEMBERS:
+            self._requires_keys |= requires_keys_in(_rows(keys, values))
         if self.consumer is not None:
             self.consumer.put(name, keys, values)
 
@@ -106,7 +116,11 @@ class ContentsCollector:
         """Return the facts about a snapshot that was read to its end."""
         if self.meta is None:
             raise DataDirError(f"{self.name} is the snapshot of a node without a cluster: it holds nothing")
-        return Contents(head, self.meta, self._keys.total())
+        return Contents(head, self.meta, self._keys.total(), (), self._auth, self._requires_keys)
+
+
+def _rows(keys: Sequence[bytes], values: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
+    return [(key, value[CHECKSUM_BYTES:]) for key, value in zip(keys, values, strict=True)]
 
 
 def inspect(read: Read, name: str) -> Contents:

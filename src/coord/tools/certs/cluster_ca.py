@@ -30,6 +30,13 @@ def new_host_key() -> tuple[str, bytes]:
     return key_pem(key).decode(), sha256(public).digest()
 
 
+def fingerprint_of(host_key: Path) -> bytes:
+    """Return the fingerprint of the private key in a file."""
+    return sha256(
+        read_key(host_key).public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    ).digest()
+
+
 def sign_root(ca_file: Path, key_file: Path, host_key: Path | None = None) -> tuple[str, str]:
     """Return a certificate for the user root, and its key. It lies beside the CA's key, so it may last as long."""
     now, key = datetime.now(UTC), read_key(host_key) if host_key else None

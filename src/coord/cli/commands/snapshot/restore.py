@@ -20,7 +20,7 @@ from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message, show_progress
-from coord.config import load, read_file
+from coord.config import ServeConfig, load, read_file
 from coord.config.quantities import size_bytes
 from coord.disk import RealDisk
 from coord.errors import NodeError
@@ -29,6 +29,7 @@ from coord.mvcc.restore import JUMP
 from coord.store.offline.replay import RestorePoint, replay, time_text
 from coord.store.offline.restore import NewCluster, check_free
 from coord.store.offline.restore import restore as restore_snapshot
+from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.file import Read
 from coord.tools.errors import bad_arguments, file_errors
 
@@ -139,11 +140,58 @@ def _work_beside(disk: RealDisk, path: Path) -> Iterator[Path]:
         lock.release()
 
 
-def _restore(line: Parsed, settings: Settings) -> None:
-    printer = settings.printer("report")
-    jump = max(line.number("bump-revision"), JUMP)
+def jump_of(line: Parsed, least: int = JUMP) -> int:
+    """Return how far the revision jumps."""
+    jump = max(line.number("bump-revision"), least)
     if jump > _JUMP_MAX:
         raise bad_arguments(f"--bump-revision={jump}", f"it takes at most {_JUMP_MAX}")
+    return jump
+
+
+def founders_of(config: ServeConfig, jump: int) -> NewCluster:
+    """Return the cluster that a node with these settings would found."""
+    from coord.server.main import flags_of
+
+    flags = flags_of(config)
+    own = next(member for member in flags.members if member.id == flags.member_id)
+    others = [member for member in flags.members if member.id != own.id]
+    if (host := config.host_files) is not None and host.key.exists():
+        from coord.tools.certs.cluster_ca import fingerprint_of
+
+        own = evolve(own, key=fingerprint_of(host.key))
+    return NewCluster(flags.token, evolve(own, client_urls=flags.client_urls), others, jump)
+
+
+def restore_file(line: Parsed, file: str, path: Path, founders: NewCluster) -> tuple[Contents, list[str]]:
+    """Make the data directory `path`. Return what the backup holds, and what to tell the operator."""
+    rng = random.SystemRandom()
+    with (
+        file_errors(),
+        open_snapshot(file, is_checked=not line.on("skip-hash-check")) as backup,
+        replayed(line, *backup, path) as (read, name, notes),
+    ):
+        contents = restore_snapshot(RealDisk(), read, name, path, founders, lambda: rng.randrange(1, 2**64))
+        compared = compare(read, path)
+    done = f"Restored {contents.keys} keys into {path}. The revision is now {contents.meta.revision + founders.jump}."
+    return contents, [done, *notes, *compared, *contents.notes]
+
+
+def _access_warnings(contents: Contents, config: ServeConfig, founders: NewCluster) -> Iterator[str]:
+    """Yield where the backup or the settings let in more than the other did."""
+    is_from_init = config.host_files is not None
+    if contents.requires_keys and founders.requires_keys is False:
+        yield (
+            "Warning: the backup's cluster accepted only registered certificates. These settings are not from "
+            "'coord init', so the new cluster accepts each certificate of its CA."
+        )
+    if is_from_init and not contents.requires_keys:
+        yield "Warning: the backup accepts each certificate of the CA. 'coord cert require' ends that."
+    if config.client_cert_optional and not contents.auth.is_enabled:
+        yield "Warning: authentication is off in the backup. Until 'coord auth enable', clients need certificates."
+
+
+def _restore(line: Parsed, settings: Settings) -> None:
+    printer, jump = settings.printer("report"), jump_of(line)
     if line.text("wal-dir"):
         raise bad_arguments("coord keeps its log in the data directory", "leave out --wal-dir")
     given = {name: line.given[name] for name in _OPTIONS if name in line.given}
@@ -151,24 +199,14 @@ def _restore(line: Parsed, settings: Settings) -> None:
         # The same options as of `coord serve`, so that both agree on who this member is.
         options = {**given, "initial-cluster-state": "new"}
         config = load(options, os.environ, read_file)
-    from coord.server.main import flags_of
-
-    flags = flags_of(config)
-    own = next(member for member in flags.members if member.id == flags.member_id)
-    others = [member for member in flags.members if member.id != own.id]
-    founders = NewCluster(flags.token, evolve(own, client_urls=flags.client_urls), others, jump)
-    rng = random.SystemRandom()
-    path = Path(config.data_dir)
-    with (
-        file_errors(),
-        open_snapshot(file_of(line), is_checked=not line.on("skip-hash-check")) as backup,
-        replayed(line, *backup, path) as (read, name, notes),
-    ):
-        contents = restore_snapshot(RealDisk(), read, name, path, founders, lambda: rng.randrange(1, 2**64))
-        compared = compare(read, path)
+        founders = founders_of(config, jump)
+    # S52: flags alone do not show which certificates the node will have, so they never open the cluster.
+    if config.host_files is None and (config.peer_cert_file or config.cert_file):
+        founders = evolve(founders, requires_keys=False)
+    path, others = Path(config.data_dir), founders.others
+    contents, words = restore_file(line, file_of(line), path, founders)
     revision = contents.meta.revision + jump
-    words = [f"Restored {contents.keys} keys into {path}. The revision is now {revision}.", *notes, *compared]
-    words += contents.notes
+    words += _access_warnings(contents, config, founders)
     if others:
         names = ", ".join(member.name for member in others)
         words.append(f"Start {config.name}. When it is ready, start {names} with empty data directories.")
