@@ -68,6 +68,8 @@ RUNNING_NODES = {
     "tools.setup.membership",
     "tools.setup.host",
     "tools.setup.process",
+    "tools.setup.renumber",
+    "cli.commands.renumber",
     "tools.setup.steps",
     "tools.setup.systemd",
     "tools.mirror.grpc_client",
@@ -156,6 +158,7 @@ CLASSIFIERS = {
     "store.lmdb.env.translate": "the errors of LMDB",
     "testing.async_fixtures": "the errors of libraries that need asyncio",
     "tools.logs.journal": "the messages of systemd",
+    "tools.setup.renumber._lacks_quorum": "the page /readyz",
     "transport.tls.context._load_certificate": "the reasons of OpenSSL",
     "transport.tls.socket": "the reasons of OpenSSL",
 }

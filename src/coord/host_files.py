@@ -6,8 +6,11 @@ A node cannot write its settings' directory, and its data directory may be wiped
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
 from attrs import frozen
+
+SEEDS_MAX: Final = 16
 
 
 @frozen
@@ -35,6 +38,18 @@ class HostFiles:
     def ca_key(self) -> Path:
         """The key of the current CA. It exists only after a rotation."""
         return self._beside("ca.key")
+
+    @property
+    def seeds(self) -> Path:
+        """The peer URLs of `coord renumber --member`, one in each line."""
+        return self._beside("seeds")
+
+    def read_seeds(self) -> tuple[str, ...]:
+        """Return the URLs in `seeds`. They are only hints, so a node starts without them."""
+        try:
+            return tuple(self.seeds.read_text(encoding="utf-8", errors="replace").split()[:SEEDS_MAX])
+        except OSError:
+            return ()
 
     def _beside(self, name: str) -> Path:
         return self.members_file.with_name(f"{self.members_file.stem}.{name}")

@@ -96,7 +96,7 @@ def test_the_commands_of_the_page_work_as_described(hosts: Hosts) -> None:
     assert hosts.run("Move the leader").startswith("Leadership transferred from ")
 
     shell.run("stop n3")
-    hosts.run("Change an address")
+    hosts.run("Change an address by hand")
     shell.run("node n3 127.0.0.13; until coord member list | grep -q 127.0.0.13:7379; do sleep 0.5; done")
     assert shell.run("coord endpoint health --cluster").count("is healthy") == 5
 

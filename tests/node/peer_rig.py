@@ -199,6 +199,9 @@ class Rig:
     def standing(self) -> None:
         return None
 
+    def on_hello(self, hello, key) -> None:
+        return None
+
     def on_other_cluster(self, urls) -> None:
         return None
 

@@ -58,6 +58,7 @@ COMMANDS: Final = {
     "recover": ("coord.cli.commands.recover:recover", "Make a cluster of one when most members are lost."),
     "register": ("coord.cli.commands.register:register", "Register an instance of a service while this runs."),
     "render": ("coord.cli.commands.render:render", "Keep a file current with keys and services."),
+    "renumber": ("coord.cli.commands.renumber:renumber", "Give this host's node a new address."),
     "revert": ("coord.cli.commands.past.revert:revert", "Put keys back as they were at a revision or a time."),
     "role": ("coord.cli.commands.role:role", "Manage roles and their permissions."),
     "runs": ("coord.cli.commands.runs:runs", "Show the last runs of 'coord once'."),
@@ -80,7 +81,20 @@ root = Group(
     locks, leader election, service discovery and configuration.
     """,
     lazy=COMMANDS,
-    newer=("dns", "init", "invite", "join", "once", "profile", "queue", "queues", "render", "runs", "services"),
+    newer=(
+        "dns",
+        "init",
+        "invite",
+        "join",
+        "once",
+        "profile",
+        "queue",
+        "queues",
+        "render",
+        "renumber",
+        "runs",
+        "services",
+    ),
     epilog="""
 Try it:
   coord dev                         # three nodes in this terminal, with keys to kill and pause them

@@ -84,6 +84,8 @@ class Options:
     """Peer links need a certificate of the cluster's CA."""
     key: bytes = b""
     """That of this host, as in `Member.key`. Only a node with `HostFiles` has one."""
+    seed_urls: tuple[str, ...] = ()
+    """Where to ask for members that are not at their peer URLs, from `coord renumber --member`."""
     token_life_s: float = TOKEN_TTL_S_DEFAULT
     """How long a login lasts for connections that begin later."""
     is_audited: bool = False

@@ -314,6 +314,9 @@ class PeerHandler(Protocol):
     def standing(self) -> Standing | None:
         """Return what the answer to a probe says of this node's cluster (S49)."""
 
+    def on_hello(self, hello: Hello, key: bytes) -> None:
+        """Note a hello before it is checked. `key` is that of the dialer's certificate."""
+
     def on_other_cluster(self, urls: Sequence[str]) -> None:
         """Note that a member of another cluster has called. `urls` are its peer URLs, by its own word."""
 

@@ -290,6 +290,10 @@ _error("peer.link.refused", "A member refused the connection of this node. `reas
        member=ID, name=TEXT, code=TEXT, reason=TEXT)
 _warn("peer.hello.refused", "This node refused a connection at its peer port.",
       peer=TEXT, member=ID, name=TEXT, code=TEXT, reason=TEXT)
+_info("peer.member.moved",
+      "A member has answered with its registered key at a new address, and no longer at the known one. This node dials "
+      "it there, and the leader puts the address into the log.",
+      member=ID, name=TEXT, url=TEXT)
 _warn("peer.member.copied",
       "Another process runs on a copy of this member's data directory, perhaps in a cloned virtual machine. This "
       "node refused it. Stop that process.",

@@ -16,14 +16,24 @@ from coord.client.profile import render_value
 
 def update_profile(path: Path, values: Mapping[str, str | Sequence[str]]) -> None:
     """Set these keys in a valid profile, in one step. Raises `OSError`."""
-    path, left, lines = path.resolve(), dict(values), []
-    for text, table in _statements(path.read_text(encoding="utf-8-sig")):
+    replace_text(path, with_values(path.read_text(encoding="utf-8-sig"), values))
+
+
+def with_values(toml: str, values: Mapping[str, str | Sequence[str]]) -> str:
+    """Return valid TOML without tables, with these keys set."""
+    left, lines = dict(values), []
+    for text, table in _statements(toml):
         key = next(iter(table), "")
         new = f"{key} = {render_value(left.pop(key))}" if key in left else text
         lines.append(text if tomllib.loads(new) == table else f"{new}{_comment_of(text, table)}\n")
     lines += [f"{key} = {render_value(value)}\n" for key, value in left.items()]
-    found = path.stat()
-    write_atomically(path, "".join(lines), stat.S_IMODE(found.st_mode), (found.st_uid, found.st_gid), str(os.getpid()))
+    return "".join(lines)
+
+
+def replace_text(path: Path, text: str) -> None:
+    """Give a file another text, in one step. Raises `OSError`."""
+    path, found = path.resolve(), path.stat()
+    write_atomically(path, text, stat.S_IMODE(found.st_mode), (found.st_uid, found.st_gid), str(os.getpid()))
 
 
 def _statements(text: str) -> Iterator[tuple[str, dict[str, Any]]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import time
 from functools import partial
+from ipaddress import IPv4Interface
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -182,7 +183,7 @@ async def test_a_host_joins_while_a_voter_is_down_and_costs_no_quorum(coord_clus
 
 def test_the_address_may_be_left_out_if_there_is_one(monkeypatch: pytest.MonkeyPatch) -> None:
     addresses = ["10.0.0.1"]
-    monkeypatch.setattr(checks, "_interface_addresses", lambda: addresses)
+    monkeypatch.setattr(checks, "_interfaces", lambda: map(IPv4Interface, addresses))
     assert checks.own_address([]) == "10.0.0.1"
     addresses.append("10.1.0.1")
     with pytest.raises(CommandError, match="several addresses"):

@@ -175,11 +175,11 @@ def host_of(line: Parsed, kind: type[Kind], text: str) -> Kind:
 
 
 def _new_settings(line: Parsed, layout: Layout, name: str, members: Sequence[Url]) -> str:
-    host, port = _address(line) or checks.own_address(members), line.number("port")
+    host, port = address_of(line) or checks.own_address(members), line.number("port")
     if not 1 <= port <= _PORT_MAX:
         raise bad_arguments(f"--port takes 1 to {_PORT_MAX}")
-    listen = [checks.resolve(host)]
-    if "dir" not in line.given and not Url(host, port).is_loopback:
+    listen = [checks.listen_host(host, show_message)]
+    if "dir" not in line.given and not Url(host, port).is_loopback and listen != [checks.ALL_INTERFACES]:
         listen.append(CLIENT_URL_DEFAULT.host)
     url, peer_port = Url(host, port, is_tls=True), line.number("peer-port") or port + 1
     text = render_settings(layout, line.text("name") or name, url, peer_port, listen, _more(line))
@@ -195,11 +195,11 @@ def _kept_settings(line: Parsed, layout: Layout) -> str:
     text = read_file(str(layout.settings))
     config = _load(layout, text)
     url, peer = config.advertise_client_urls[0], config.initial_advertise_peer_urls[0]
-    given = {**line.given, "address": _address(line)}
+    given = {**line.given, "address": address_of(line)}
     for flag, value in (("address", url.host), ("port", url.port), ("peer-port", peer.port), ("name", config.name)):
         if (given.get(flag) or value) != value:
             hint = (
-                f"leave out --{flag}; 'coord member update' moves a member; to begin anew, remove the member if it "
+                f"leave out --{flag}; 'coord renumber' changes the address; to begin anew, remove the member if it "
                 f"has joined, stop it, and move {layout.home} and {config.data_dir} away"
             )
             raise CommandError(f"{layout.settings} has the {flag} {value}, and is never overwritten", hint=hint)
@@ -208,7 +208,8 @@ def _kept_settings(line: Parsed, layout: Layout) -> str:
     return text
 
 
-def _address(line: Parsed) -> str:
+def address_of(line: Parsed) -> str:
+    """Return the host of `--address`, or an empty string."""
     return line.text("address") and str(read_host(line.text("address"))).lower()
 
 

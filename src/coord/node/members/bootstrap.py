@@ -222,6 +222,9 @@ class _ProbeHandler:
     def standing(self) -> None:
         """Not called."""
 
+    def on_hello(self, hello: Hello, key: bytes) -> None:
+        """Not called."""
+
     def on_other_cluster(self, urls: Sequence[str]) -> None:
         """Not called."""
 

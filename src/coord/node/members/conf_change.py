@@ -6,8 +6,9 @@ raises an `ApiError`.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from attrs import evolve, frozen
 
@@ -21,6 +22,13 @@ Introduced = tuple[int, str, tuple[str, ...]]
 """`(incarnation, name, client URLs)`, from a member's hello."""
 
 _IN_SYNC_PERCENT: Final = 90
+
+
+class Move(NamedTuple):
+    """The peer URLs of a member in the log, and those at which it was found."""
+
+    old: tuple[str, ...]
+    new: tuple[str, ...]
 
 
 class NotLeader(FailedPrecondition):
@@ -153,6 +161,24 @@ def update(view: View, member_id: int, peer_urls: Sequence[Any]) -> Membership:
     urls, given = _checked_urls(peer_urls)
     _check_unused(view.membership, urls, member_id)
     return _replaced(view.membership, evolve(member, peer_urls=urls, given_urls=given))
+
+
+def move(membership: Membership, moves: Mapping[int, Move]) -> Membership | None:
+    """Return the membership with the URLs at which members were found, or None if nothing can change.
+
+    All change in one entry, because two hosts may have swapped their addresses. A member waits while another one
+    keeps its new URL in the log.
+    """
+    rows = membership.members
+    moving = {row.id: moves[row.id].new for row in rows if row.id in moves and moves[row.id].old == row.peer_urls}
+    while moving:
+        uses = Counter(url for row in rows for url in moving.get(row.id, row.peer_urls))
+        free = {member: urls for member, urls in moving.items() if all(uses[url] == 1 for url in urls)}
+        if free == moving:
+            changed = (evolve(row, peer_urls=free[row.id], given_urls=()) if row.id in free else row for row in rows)
+            return evolve(membership, members=tuple(changed))
+        moving = free
+    return None
 
 
 def promote(view: View, member_id: int) -> Membership:

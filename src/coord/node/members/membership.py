@@ -18,7 +18,7 @@ from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.node.context import Part
 from coord.node.members import conf_change
-from coord.node.members.conf_change import Introduced, View
+from coord.node.members.conf_change import Introduced, Move, View
 from coord.node.members.listing import Listing
 from coord.node.members.stuck_followers import StuckFollowers
 from coord.protocol.entries import Member, Membership, encode_members, initial_member_id
@@ -111,6 +111,8 @@ class MembershipManager(Part):
     """By rolled-back member: its published incarnation, and the new one."""
     _empty: dict[int, tuple[Member, Member]] = field(factory=dict)
     """By member: the arguments of `on_empty` that this leader has not judged yet."""
+    _moved: dict[int, Move] = field(factory=dict)
+    """The argument of `on_moved`, until this leader has judged it."""
     _queue: deque[tuple[int, list[Any], Done]] = field(factory=deque)
     _pending: _Pending | None = None
     _transfer: _Transfer | None = None
@@ -160,6 +162,11 @@ class MembershipManager(Part):
             self._is_dirty = True
             self.wake()
 
+    def on_moved(self, moves: dict[int, Move]) -> None:
+        """Note where this leader reaches members that have left the URLs in the log."""
+        self._moved, self._is_dirty = moves, True
+        self.wake()
+
     def founders(self, members: Sequence[Member]) -> list[Member]:
         """Return the first members of a new cluster, as the flags name them. Those that said hello have joined (S1)."""
         membership = Membership(tuple(members))
@@ -203,8 +210,8 @@ class MembershipManager(Part):
         self._expire()
         raft = self.raft
         if raft.role is not Role.LEADER:
-            if self._empty:
-                self._empty.clear()
+            if self._empty or self._moved:
+                self._empty, self._moved = {}, {}
             while self._queue:
                 self._queue.popleft()[2](conf_change.NotLeader())
             return False
@@ -222,13 +229,15 @@ class MembershipManager(Part):
 
     def _step(self) -> None:
         """Propose one change. Requests wait until the last change is complete and members are published."""
-        membership = self.machine.membership
+        membership, moves, self._moved = self.machine.membership, self._moved, {}
         if membership.outgoing:
             self._propose(conf_change.leave_joint(membership))
         elif (published := conf_change.publish(membership, self._introduced)) is not None:
             self._propose(published)
         elif (readmitted := conf_change.readmit(membership, self._rejoining)) is not None:
             self._propose(readmitted)
+        elif (moved := conf_change.move(membership, moves)) is not None:
+            self._propose(moved)
         elif self._queue:
             self._serve(membership)
         elif self._empty:

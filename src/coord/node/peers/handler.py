@@ -63,12 +63,11 @@ class NodePeerHandler:
     def hello(self, to: int, purpose: Purpose) -> Hello:
         node = self.node
         options = node.options
-        own = node.members.by_id().get(options.member_id)
         return Hello(
             bootstrap_id=options.bootstrap_id,
             cluster_id=node.machine.cluster_id,
             member=options.member_id,
-            peer_urls=own.peer_urls if own is not None else options.peer_urls,
+            peer_urls=node.moves.own_urls(),
             incarnation=options.incarnation,
             boot=options.boot,
             nonce=options.nonce,
@@ -132,6 +131,9 @@ class NodePeerHandler:
 
     def standing(self) -> Standing:
         return self.node.succession.standing()
+
+    def on_hello(self, hello: Hello, key: bytes) -> None:
+        self.node.moves.on_hello(hello, key)
 
     def on_other_cluster(self, urls: Sequence[str]) -> None:
         self.node.succession.on_other_cluster(urls)

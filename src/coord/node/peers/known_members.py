@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.limits import PEER_LINKS_MAX
 from coord.node.context import Part
 from coord.node.identity.clone_check import unheard_warning
+from coord.node.members.conf_change import Move
 from coord.node.peers.links import Peers
 from coord.protocol.entries import Member
 
@@ -21,6 +22,8 @@ class KnownMembers(Part):
     """Tells `peers` whom to keep links to."""
 
     peers: Peers
+    moved: dict[int, Move] = field(factory=dict)
+    """Members that are dialed at other URLs than the log has: see `Moves`."""
     _discovered: dict[int, Member] = field(factory=dict)
     """Members that hellos named and that no applied entry knows yet, oldest first."""
     _dialed: dict[int, Member] = field(factory=dict)
@@ -32,7 +35,11 @@ class KnownMembers(Part):
     def by_id(self) -> dict[int, Member]:
         """Return the members by id. Before there is a cluster, they come from the flags and from other members."""
         if self.machine.cluster_id:
-            return self.machine.members
+            rows = self.machine.members
+            moved = {
+                other: evolve(rows[other], peer_urls=one.new) for other, one in self.moved.items() if other in rows
+            }
+            return rows | moved if moved else rows
         return {**{member.id: member for member in self.options.members}, **self._discovered}
 
     def discover(self, member: Member) -> None:
@@ -43,6 +50,11 @@ class KnownMembers(Part):
                 # Drop the oldest, because the newest may lead.
                 del self._discovered[next(iter(self._discovered))]
             self.dial()
+
+    def move(self, member: int, urls: tuple[str, ...]) -> None:
+        """Dial an applied member at these URLs, until its URLs change in the log."""
+        self.moved[member] = Move(self.machine.members[member].peer_urls, urls)
+        self.on_change()
 
     def dial(self, departing: Mapping[int, Member] | None = None) -> None:
         """Keep links to all other members, and for another `REMOVED_LINK_GRACE_S` to those in `departing`."""
@@ -69,6 +81,8 @@ class KnownMembers(Part):
 
     def on_change(self) -> None:
         """Follow the applied members."""
+        logged = {row.id: row.peer_urls for row in self.machine.members.values()}
+        self.moved = {other: one for other, one in self.moved.items() if logged.get(other) == one.old != one.new}
         # A removed member may have asked for that itself, and must still get the answer. So its links stay for a while.
         self._disconnect_at = self.env.clock() + REMOVED_LINK_GRACE_S + self.options.peer_timeouts.slack_s
         self.dial(self._dialed)

@@ -175,6 +175,10 @@ class Peers:
         replicator = self._replicators.get(member)
         return replicator is not None and replicator.link is not None
 
+    def is_dialed_by(self, member: int) -> bool:
+        """Return whether the link that `member` dialed is up."""
+        return member in self._inbound
+
     def buffered_bytes(self, member: int) -> int:
         """Return how much waits to be sent on this node's link to `member`."""
         replicator = self._replicators.get(member)
@@ -390,12 +394,14 @@ class Peers:
             link.close(CLOSE_INVALID_DATA, why[:100])
             return None
         self._log_clones(link, hello)
+        self.handler.on_hello(hello, link.key)
         answer, responder = check_hello(hello, view := self.handler.local_view()), None
         if needs_probe(hello, answer, view):
             responder = await self.find_responder(hello.member, (claimant_of(hello, link.peer),))
             hello = refreshed(hello, responder)
             answer = recheck_hello(hello, view, self.handler.local_view(), responder)
-        if isinstance(answer, Welcome):
+        row = self.handler.local_view().members.get(hello.member)
+        if isinstance(answer, Welcome) and not (row is not None and row.key == link.key != b""):
             answer = check_certificate_names(link.names, hello, self.handler.local_view().members) or answer
         if isinstance(answer, Welcome) and not self._admit(hello.member):
             answer = Refusal(RefusalCode.NOT_READY, _TOO_MANY)

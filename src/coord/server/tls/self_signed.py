@@ -79,4 +79,6 @@ class SelfSignedCertificate:
         """Return by which hosts clients and members call this node."""
         config = self.config
         urls = (*config.listen_client_urls, *config.advertise_client_urls, *config.initial_advertise_peer_urls)
-        return frozenset(normalize_host(url.host) for url in urls if not url.is_unspecified)
+        # A host with a name or behind NAT listens on all interfaces, and its own commands call it at 127.0.0.1.
+        local = ["127.0.0.1"] if config.ca_key_file and any(url.is_unspecified for url in urls) else []
+        return frozenset([*local, *(normalize_host(url.host) for url in urls if not url.is_unspecified)])

@@ -108,12 +108,14 @@ class SimSettings:
     on_node: Callable[[str, Node], None] = lambda name, node: None
     location: str = field(default=Factory(lambda settings: settings.name, takes_self=True))
     auto_rejoin: bool = False
+    moved_to: str = ""
+    """Its peer URL after `coord renumber`."""
 
     @property
     def flags(self) -> Flags:
         """The flags that `coord serve` would get."""
-        initial_cluster = tuple((name, (peer_url(name),)) for name in self.names)
-        own, clients = (peer_url(self.name),), (client_url(self.name),)
+        own, clients = (self.moved_to or peer_url(self.name),), (client_url(self.name),)
+        initial_cluster = tuple((name, own if name == self.name else (peer_url(name),)) for name in self.names)
         return Flags(self.name, own, clients, self.token, initial_cluster, self.is_existing, self.auto_rejoin)
 
 
@@ -274,7 +276,9 @@ class SimHost:
             name, at = settings.location, settings.network
             nursery.start_soon(node.succession.run)
             if at is not None:
-                nursery.start_soon(self._accept, node.peers.accept, at.listen(name, peer_url(name)))
+                nursery.start_soon(
+                    self._accept, node.peers.accept, at.listen(name, settings.moved_to or peer_url(name))
+                )
                 # Clients wait in the backlog meanwhile.
                 clients = at.listen(name, client_url(name))
                 # A node that has decided nothing yet cannot be a clone.
@@ -289,7 +293,7 @@ class SimHost:
 
     async def _arrive(self) -> None:
         settings, directory, network = self.settings, self.directory, self._network()
-        flags, at, url = settings.flags, settings.network, peer_url(settings.location)
+        flags, at, url = settings.flags, settings.network, settings.moved_to or peer_url(settings.location)
         timeouts = options_of(flags, directory.identity, (), **settings.options).peer_timeouts
         waiting: StoppedMember | EmptyMember
         if at is not None and directory.lineage.stopped:

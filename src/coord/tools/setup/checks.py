@@ -9,8 +9,9 @@ import shutil
 import socket
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from ipaddress import IPv4Interface, ip_address
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +20,8 @@ from coord.limits import MIB, SPACE_RESERVE_BYTES, WAL_SEGMENT_BYTES
 from coord.store.data_directory import IDENTITY_NAME, LOCK_NAME, LOST_AND_FOUND, OF_EVENTS
 from coord.tools.errors import CommandError, bad_arguments
 
+ALL_INTERFACES: Final = "0.0.0.0"
+"""A node then takes IPv6 too."""
 _FREE_BYTES_MIN: Final = 3 * WAL_SEGMENT_BYTES + SPACE_RESERVE_BYTES
 _OF_WAITING_NODE: Final = frozenset((IDENTITY_NAME, LOCK_NAME, LOST_AND_FOUND, "certificates", *OF_EVENTS))
 _CLOCK_SKEW_S_MAX: Final = 60.0
@@ -26,6 +29,7 @@ _CLOCK_SKEW_S_MAX: Final = 60.0
 _YEAR_MIN: Final = 2025
 _DIAL_S: Final = 5.0
 _SIOCGIFADDR: Final = 0x8915
+_SIOCGIFNETMASK: Final = 0x891B
 _LOCAL_INTERFACES: Final = ("lo", "docker", "br-", "virbr", "cni", "podman", "lxcbr", "lxdbr")
 
 
@@ -64,18 +68,33 @@ def check_clock(ahead_s: float = 0.0) -> None:
         raise CommandError(f"the clock of this host is {abs(ahead_s):.0f} s {how} the cluster's", hint=hint)
 
 
+def listen_urls(config: ServeConfig) -> tuple[Url, ...]:
+    """Return where a node listens."""
+    return *config.listen_client_urls, *config.listen_peer_urls, *config.listen_metrics_urls
+
+
 @contextmanager
-def holding_ports(config: ServeConfig) -> Iterator[None]:
-    """Listen where the node will. So the ports are free, and a member can try to reach them."""
+def holding_ports(config: ServeConfig, held: Sequence[Url] = ()) -> Iterator[None]:
+    """Listen where the node will. So the ports are free, and a member can try to reach them.
+
+    `held` is where the node listens now.
+    """
     with ExitStack() as sockets:
-        for url in (*config.listen_client_urls, *config.listen_peer_urls, *config.listen_metrics_urls):
+        for url in listen_urls(config):
+            hosts = {one.host for one in held if one.port == url.port}
+            if hosts and (url.is_unspecified or url.host in hosts):
+                continue
+            is_dual = url.host == ALL_INTERFACES and socket.has_dualstack_ipv6()
             family = socket.AF_INET6 if ":" in url.host else socket.AF_INET
             try:
-                sockets.enter_context(socket.create_server((url.host, url.port), family=family))
+                if is_dual:  # a name may lead to an IPv6 address
+                    server = socket.create_server(("::", url.port), family=socket.AF_INET6, dualstack_ipv6=True)
+                else:
+                    server = socket.create_server((url.host, url.port), family=family)
+                sockets.enter_context(server)
             except OSError as error:
                 if error.errno == errno.EADDRNOTAVAIL:
-                    hint = "give --address one that 'ip address' lists"
-                    raise CommandError(f"{url.host} is no address of this host", hint=hint) from None
+                    check_local(url.host)
                 text = f"cannot listen on port {url.port} of {url.host}: {os.strerror(error.errno or 0)}"
                 raise CommandError(text, hint="stop what uses it ('ss -ltnp'), or choose another --port") from None
         yield
@@ -90,23 +109,59 @@ def check_reachable(url: Url) -> None:
         raise CommandError(text, hint="open that port in the firewall") from None
 
 
-def resolve(host: str) -> str:
-    """Return the IP address to listen on."""
+def listen_host(host: str, say: Callable[[str], None]) -> str:
+    """Return where a node listens that others reach at `host`.
+
+    The IP address of a name may change, and that of a NAT is not this host's. Then it listens on all interfaces.
+    """
+    address = _resolve(host)
+    if _is_local(address):
+        return address if Url(host, 0).is_bindable else ALL_INTERFACES
+    if _is_neighbor(address):
+        return address  # `check_local` refuses it, unless the operator sets other addresses to listen at
+    say(
+        f"Warning: {host if host == address else f'{host} is {address}, which'} is no address of this host. That is "
+        "right only behind NAT, so the node listens on all interfaces. If it is a typo, 'coord renumber' corrects it."
+    )
+    return ALL_INTERFACES
+
+
+def check_local(address: str) -> None:
+    """Check that this host can listen at an address."""
+    if not _is_local(address):
+        raise CommandError(f"{address} is no address of this host", hint="give --address one that 'ip address' lists")
+
+
+def _resolve(host: str) -> str:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError as error:
         raise CommandError(f"{host} has no address: {error.strerror}", hint="give --address an IP address") from None
     addresses = [str(one[4][0]) for one in sorted(found)]
-    address = min(addresses, key=lambda one: Url(one, 0).is_loopback)
+    address = min(addresses, key=lambda one: (Url(one, 0).is_loopback, not _is_local(one)))
     if Url(address, 0).is_loopback and not Url(host, 0).is_loopback:
         hint = "give --address an IP address, or correct /etc/hosts"
         raise CommandError(f"{host} is {address} here, which no other host can reach", hint=hint)
     return address
 
 
+def _is_local(address: str) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as sock:
+            sock.bind((address, 0))
+    except OSError:
+        return False
+    return True
+
+
+def _is_neighbor(address: str) -> bool:
+    """Return whether an address is in a subnet of this host. No NAT lies in between, so it is a typo."""
+    return Url(address, 0).is_loopback or any(ip_address(address) in one.network for one in _interfaces())
+
+
 def own_address(members: Sequence[Url]) -> str:
     """Return the address with the route to these members. Without members, return the host's only address."""
-    found = sorted(set(_sources_for(members) if members else _interface_addresses()))
+    found = sorted(set(_sources_for(members) if members else (str(one.ip) for one in _interfaces())))
     if len(found) != 1:
         text = f"this host has several addresses: {', '.join(found)}" if found else "this host's address is not clear"
         raise bad_arguments(text, "say with --address where the other hosts reach this one")
@@ -122,8 +177,10 @@ def _sources_for(members: Sequence[Url]) -> Iterator[str]:
                 yield sock.getsockname()[0]
 
 
-def _interface_addresses() -> Iterator[str]:
+def _interfaces() -> Iterator[IPv4Interface]:
     for _, name in socket.if_nameindex() if sys.platform == "linux" else ():
         if not name.startswith(_LOCAL_INTERFACES):
             with suppress(OSError), socket.socket() as sock:
-                yield socket.inet_ntoa(fcntl.ioctl(sock, _SIOCGIFADDR, name.encode().ljust(40, b"\0"))[20:24])
+                request = name.encode().ljust(40, b"\0")
+                address, mask = (fcntl.ioctl(sock, call, request)[20:24] for call in (_SIOCGIFADDR, _SIOCGIFNETMASK))
+                yield IPv4Interface(f"{socket.inet_ntoa(address)}/{socket.inet_ntoa(mask)}")

@@ -21,7 +21,7 @@ from coord.tools.certs.cluster_ca import sign_root
 from coord.tools.errors import CommandError
 from coord.tools.setup import exchange, process
 from coord.tools.setup.foreground import run_beside
-from coord.tools.setup.layout import Layout
+from coord.tools.setup.layout import LOOPBACK, Layout
 from coord.tools.setup.systemd import Systemd
 from coord.transport.tls.context import Tls
 
@@ -45,7 +45,7 @@ class Host:
 
     def profile(self, ca: str, certificate: str, key: str) -> Profile:
         """Return the profile of root."""
-        return Profile((str(self.url),), ca, certificate, key, members_file=self.config.members_file)
+        return Profile(self.endpoints, ca, certificate, key, members_file=self.config.members_file)
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -106,7 +106,7 @@ class Host:
 
     def check_ready(self) -> None:
         """Raise `NotYetError` unless this host's node serves."""
-        exchange.request(self.url, self.context(), "/readyz?exclude=non_learner")
+        exchange.request(self.local_url, self.context(), "/readyz?exclude=non_learner")
 
     def retry(self, step: Callable[[], Result]) -> Result:
         """Repeat a step while its failure may pass, and say what it waits for."""
@@ -147,6 +147,18 @@ class Host:
     def url(self) -> Url:
         """Where clients reach this host."""
         return self.config.advertise_client_urls[0]
+
+    @property
+    def local_url(self) -> Url:
+        """Where this host's commands reach its node. A NAT may not pass their connections back."""
+        wildcards = (url for url in self.config.listen_client_urls if url.is_unspecified)
+        is_own = self.config.has_own_client_certificate  # then it names the loopback address
+        return next((Url(LOOPBACK, url.port, is_tls=True) for url in wildcards if is_own), self.url)
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """Those of root's profile."""
+        return tuple(dict.fromkeys(map(str, (self.local_url, self.url))))
 
     @property
     def peer_url(self) -> Url:

@@ -5,10 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Final
 
 from attrs import frozen
 
 from coord.config import Url
+
+LOOPBACK: Final = "127.0.0.1"
 
 
 @frozen

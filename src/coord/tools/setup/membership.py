@@ -70,7 +70,9 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
     # The member that has just answered comes first.
     members = sorted(listed.members, key=lambda one: one.id != listed.header.member_id)
     urls = [parse_url(one.client_urls[0]) for one in members if one.client_urls and one is not dead]
-    member = _first_contact(urls, tls.context())
+    # Behind NAT, a host may not reach its own advertised address.
+    local = [url for url in map(parse_url, _https(client.endpoints)) if url.is_loopback and url not in urls]
+    member = _first_contact([*local, *urls], tls.context())
     maker = _own_member(members, tls)
     now, taken = time.time() - member.ahead_s, {one.name for one in members}
     users = set(client.user_list().names)
@@ -94,6 +96,10 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
         revoke(client, record)
         time.sleep(random.uniform(0, _BACKOFF_S_MAX))
         taken.update(_invited(client))
+
+
+def _https(endpoints: Sequence[str]) -> list[str]:
+    return [one for one in endpoints if one.startswith(("https://", "wss://"))]
 
 
 def _own_member(members: Sequence[Member], tls: Tls) -> int:

@@ -73,7 +73,7 @@ class Setup(Host):
 
     def _secure(self) -> None:
         self.retry(self.check_ready)
-        with self.client([self.url]) as client:
+        with self.client([self.local_url]) as client:
             if self.config.host_files is not None:
                 self.retry(lambda: membership.require_keys(client))
             self.retry(lambda: membership.enable_authentication(client))
@@ -86,7 +86,7 @@ class Setup(Host):
             missing = _VOTERS - len(client.member_list().members)
             return [membership.invite(client, self.root().tls(), membership.TOKEN_TTL_S) for _ in range(missing)]
 
-        with self.client([self.url]) as client:
+        with self.client([self.local_url]) as client:
             tokens = self.retry(make)
         self.say(f"{self.config.name} serves at {self.url}. {self.how_to_use}")
         self.say("Run one of these lines on each other host. Each works once, within an hour:")
@@ -137,7 +137,7 @@ class Setup(Host):
                 for url in one.client_urls
             )
         try:
-            with self.client(urls or [self.url]) as client:
+            with self.client(urls or [self.local_url]) as client:
                 is_removed = (
                     membership.member_at(client, self.peer_url) is None and self._progress.stage is Stage.MEMBER
                 )
@@ -181,7 +181,7 @@ class Setup(Host):
         self._reach(Stage.MEMBER)
 
     def _promote(self) -> None:
-        with self.client([self.url]) as client:
+        with self.client([self.local_url]) as client:
             self.retry(lambda: membership.promote(client, self.peer_url))
             if self._progress.record:
                 self.retry(lambda: membership.revoke(client, self._progress.record))

@@ -1,0 +1,202 @@
+"""The steps of `coord renumber`. The nodes do the rest by themselves: see `node/members/moves.py`."""
+
+from __future__ import annotations
+
+import socket
+import time
+import tomllib
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from attrs import define, evolve
+
+from coord.atomic_file import write_atomically
+from coord.client.sync.client import BlockingClient
+from coord.config import ServeConfig, Url, read_file
+from coord.config.addresses import parse_url
+from coord.errors import ConnectionFailed, DeadlineExceeded, FailedPrecondition, Unavailable
+from coord.protocol.entries import Member
+from coord.tools.errors import CommandError
+from coord.tools.profile_file import replace_text, update_profile
+from coord.tools.setup import checks, exchange
+from coord.tools.setup.host import Host
+from coord.tools.setup.layout import LOOPBACK
+from coord.tools.setup.progress import Stage, read_progress
+from coord.transport.tls.der import key_in, key_of
+
+QUORUM_WAIT_S: Final = 10.0
+"""After this time, the other hosts are taken to be down or not renumbered yet."""
+_NO_QUORUM: Final = " waits for "
+"""In the answer of `/readyz`, if the node reaches too few voters."""
+_POLL_S: Final = 0.25
+_OLD_ADDRESS_S: Final = 2.0
+_WITHOUT_KEY: Final = (
+    "this host has no registered key, so it needs a quorum of the other members at their known addresses: "
+    "renumber one host at a time, or run 'coord recover'"
+)
+
+
+def moved_urls(config: ServeConfig, address: str, listen: str, *, is_service: bool) -> dict[str, list[str]]:
+    """Return the settings that change with the address. Ports stay, and so do URLs with other hosts."""
+
+    def moved(urls: Sequence[Url], old: str, new: str) -> list[Url]:
+        return [evolve(url, host=new) if url.host == old and not url.path else url for url in urls]
+
+    def listening(urls: Sequence[Url]) -> list[Url]:
+        old = config.listen_peer_urls[0]
+        return list(urls) if old.is_unspecified else moved(urls, old.host, listen)
+
+    def distinct(urls: Sequence[Url]) -> list[str]:
+        covered = {url.port for url in urls if url.host == checks.ALL_INTERFACES}
+        return list(dict.fromkeys(str(url) for url in urls if url.is_unspecified or url.port not in covered))
+
+    old = config.initial_advertise_peer_urls[0].host
+    local = [url for url in config.listen_client_urls if url.host == LOOPBACK and is_service]
+    peers = [parse_url(url.given) if url.given else url for url in config.initial_advertise_peer_urls]
+    changes = {
+        "listen-client-urls": (config.listen_client_urls, [*listening(config.listen_client_urls), *local]),
+        "listen-peer-urls": (config.listen_peer_urls, listening(config.listen_peer_urls)),
+        "listen-metrics-urls": (config.listen_metrics_urls, listening(config.listen_metrics_urls)),
+        "advertise-client-urls": (config.advertise_client_urls, moved(config.advertise_client_urls, old, address)),
+        "initial-advertise-peer-urls": (peers, moved(peers, old, address)),
+    }
+    return {key: distinct(new) for key, (before, new) in changes.items() if set(new) != set(before)}
+
+
+@define(eq=False)
+class Renumbering(Host):
+    """One run of `coord renumber`. Its settings are the new ones."""
+
+    def run(self, old: Host, seeds: Sequence[Url]) -> None:
+        """Move the node from the settings of `old`. Other members may answer at the peer URLs `seeds`."""
+        self.say(f"Checking ports and clock for {self.config.name} at {self.peer_url.host}")
+        self._check(old)
+        with self.stopped():
+            if old.peer_url != self.peer_url:
+                self._check_not_a_copy(old.url)
+            self._write(old, seeds)
+            self.start(self._finish)
+
+    def check_ready(self) -> None:
+        """Raise `NotYetError` unless the node answers. It may have no quorum for long."""
+        exchange.request(self.local_url, self.context(), "/livez")
+
+    def _check(self, old: Host) -> None:
+        found, config = read_progress(self.layout.progress), self.config
+        if found is not None and found.stage is not Stage.DONE:
+            hint = "repeat it at the old address, or begin anew after 'coord leave'"
+            raise CommandError(f"'coord {found.command}' has not finished on this host", hint=hint)
+        if not checks.has_data(config):
+            hint = f"mount its disk, or run 'coord leave' and join with 'coord invite --replace {config.name}'"
+            raise CommandError(f"{config.data_dir} is empty, so this host is no member", hint=hint)
+        checks.check_clock()
+        with checks.holding_ports(config, checks.listen_urls(old.config) if self.is_running() else ()):
+            pass
+
+    def _check_not_a_copy(self, url: Url) -> None:
+        """S1: the node here has stopped, so a node with its key is the original. Both must never vote."""
+        with (
+            suppress(OSError),
+            socket.create_connection((url.host, url.port), _OLD_ADDRESS_S) as plain,
+            self.context().wrap_socket(plain, server_hostname=url.host) as sock,
+        ):
+            if key_of(sock.getpeercert(binary_form=True) or b"") == key_in(self.root().cert.encode()):
+                text = f"{self.config.name} still runs at {url.host}, and this host is a copy of it"
+                raise CommandError(text, hint="stop that node for good, and then repeat this command")
+
+    def _write(self, old: Host, seeds: Sequence[Url]) -> None:
+        """The settings come last, because a repetition finds the old address in them."""
+        layout, files = self.layout, self.config.host_files
+        if seeds and files is not None:
+            write_atomically(files.seeds, "".join(f"{url}\n" for url in seeds), 0o644, self.owner())
+        if layout.profile.exists():
+            self._write_profile(old)
+        if self.settings != old.settings:
+            replace_text(layout.settings, self.settings)
+            self.say(f"Wrote {layout.settings}")
+
+    def _write_profile(self, old: Host) -> None:
+        path = self.layout.profile
+        try:
+            before = tomllib.loads(read_file(str(path))).get("endpoints", [])
+        except ValueError as error:
+            self.say(f"Warning: {path} stays as it is, because it is no TOML: {error}")
+            return
+        given = before.split(",") if isinstance(before, str) else before
+        endpoints = list(dict.fromkeys((*self.endpoints, *(one for one in given if one not in old.endpoints))))
+        if endpoints != given:
+            update_profile(path, {"endpoints": endpoints})
+            self.say(f"Wrote {path}")
+
+    def _finish(self) -> None:
+        with self.client([self.local_url]) as client:
+            own, others = self.retry(lambda: _members(client, is_linearizable=False))
+            if others and not own.key:
+                self._update_without_key(own, others)
+            elif not self._wait_for_quorum():
+                return
+            self.retry(super().check_ready)
+            self.retry(lambda: self._update(client))
+        if (files := self.config.host_files) is not None:
+            files.seeds.unlink(missing_ok=True)
+        self.say(f"{self.config.name} serves at {self.url}, and the cluster has its new address. {self.how_to_use}")
+
+    def _wait_for_quorum(self) -> bool:
+        """Return False if the service is left to wait for the other hosts. Without systemd, wait for them here."""
+        deadline = time.monotonic() + min(QUORUM_WAIT_S, self.wait_s)
+        while self._lacks_quorum():
+            if time.monotonic() >= deadline:
+                self.say(
+                    f"{self.config.name} runs at {self.peer_url.host}, and waits for a quorum. Start the other members."
+                    f" If they have new addresses too, run 'coord renumber --member {self.peer_url.authority}' on each."
+                    " This node then finishes by itself."
+                )
+                if self.systemd:
+                    return False
+                deadline = float("inf")
+            time.sleep(_POLL_S)
+        return True
+
+    def _lacks_quorum(self) -> bool:
+        try:
+            super().check_ready()
+        except exchange.NotYetError as error:
+            return _NO_QUORUM in error.text
+        return False
+
+    def _update(self, client: BlockingClient) -> None:
+        """A leader publishes what others have found. But nobody finds a single member, or one without a key."""
+        own, _ = _members(client, is_linearizable=True)
+        self._set_peer_urls(client, own)
+        if own.client_urls != tuple(map(str, self.config.advertise_client_urls)):
+            raise exchange.NotYetError("the leader has not published the new client URL yet")
+
+    def _update_without_key(self, own: Member, others: Sequence[Member]) -> None:
+        def update() -> None:
+            try:
+                self._set_peer_urls(client, own)
+            except (Unavailable, DeadlineExceeded, ConnectionFailed) as error:
+                raise exchange.NotYetError(f"{_WITHOUT_KEY} ({error})") from None
+
+        urls = [parse_url(url) for one in others for url in one.client_urls]
+        with self.client(urls or [self.local_url]) as client:
+            self.retry(update)
+
+    def _set_peer_urls(self, client: BlockingClient, own: Member) -> None:
+        urls = self.config.initial_advertise_peer_urls
+        if tuple(parse_url(url).plain for url in own.peer_urls) != urls:
+            try:
+                client.member_update(own.id, [f"https://{url.authority}" for url in urls])
+            except FailedPrecondition as error:
+                text = f"the log still has another member at {self.peer_url.authority}: renumber or remove it"
+                raise exchange.NotYetError(f"{text} ({error.text})") from None
+
+
+def _members(client: BlockingClient, *, is_linearizable: bool) -> tuple[Member, list[Member]]:
+    """Return the member that answers, and the others."""
+    listed = client.member_list(linearizable=is_linearizable)
+    own = next((one for one in listed.members if one.id == listed.header.member_id), None)
+    if own is None:
+        raise exchange.NotYetError("the node has not found itself among the members yet")
+    return own, [one for one in listed.members if one is not own]
