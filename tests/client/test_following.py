@@ -87,6 +87,20 @@ def refused_logins(cluster):
     return sum(count for name in cluster.names for count, _ in cluster.node(name).logins._failures.values())
 
 
+def test_a_new_namespace_in_the_profile_moves_no_running_program(scene, caplog):
+    async def scenario(cluster, root, app):
+        app.save(namespace="app/a/")
+        async with app.connect() as client:
+            for namespace in ("app/b/", None):
+                app.save(namespace=namespace, user="nobody")
+                await trio.sleep(2 * profile_tracker.POLL_S)
+                await client.put("key", b"")
+        assert [kv.key async for kv in root.range("app/", prefix=True)] == [b"app/a/key"]
+
+    scene(scenario, "n1")
+    assert caplog.text.count("its namespace has changed; if that is meant, restart") == 1
+
+
 @pytest.mark.parametrize("has_notices", [True, False])
 def test_an_idle_client_keeps_its_lock_while_all_hosts_are_replaced(scene, monkeypatch, has_notices):
     if not has_notices:

@@ -67,7 +67,7 @@ def test_flags_arguments_and_variables_win(tmp_path: Path, monkeypatch: pytest.M
     assert settings("--cert=a --key=b", COORD_PROFILE=path).profile == Profile(ROOT.endpoints, "/ca", "a", "b")
     assert settings("--profile=", COORD_PROFILE=path) == settings()
     monkeypatch.setenv("COORD_ENDPOINTS", "n3")
-    (endpoint,), tls, login, _ = with_profile(path, None, coord.Tls(ca_file="own"), Credentials("alice"))
+    (endpoint,), tls, login, *_ = with_profile(path, None, coord.Tls(ca_file="own"), Credentials("alice"))
     assert (endpoint.host, login.arguments()) == ("n3", ["alice", ""])
     assert tls == coord.Tls(ca_file="own", cert_file="/cert", key_file="/key")
 

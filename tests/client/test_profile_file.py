@@ -26,7 +26,7 @@ ANN = Profile(("n1",), user="ann", password="old")
 
 def opened(path, profile=ANN, password=""):
     path.write_text(render_profile(profile))
-    return with_profile(path, None, None, Credentials("", password))[3]
+    return with_profile(path, None, None, Credentials("", password))[-1]
 
 
 def members(*numbers, learner=0):
@@ -108,7 +108,7 @@ def test_a_pipe_is_read_once(caplog):
     read, write = os.pipe()
     os.write(write, render_profile(ANN).encode())
     os.close(write)
-    file = with_profile(f"/dev/fd/{read}", None, None, Credentials())[3]
+    file = with_profile(f"/dev/fd/{read}", None, None, Credentials())[-1]
     file.reload()
     os.close(read)
     assert (file.profile, caplog.records) == (ANN, [])

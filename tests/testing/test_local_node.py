@@ -49,3 +49,32 @@ def test_the_node_ends_when_its_tests_are_killed() -> None:
                 return
         assert time.monotonic() < give_up
         time.sleep(0.05)
+
+
+def test_the_developers_variables_reach_only_tests_without_a_node(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("PROFILE", "NAMESPACE", "ENDPOINTS", "USER"):
+        monkeypatch.setenv(f"COORD_{name}", "mine")
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    pytester.makepyfile("""
+        import os, coord, pytest
+
+        @pytest.fixture(scope="session")
+        def shared(coord_node):
+            with coord.connect_sync(coord_node) as client:
+                yield client
+
+        def test_with(shared, coord_endpoints):
+            with coord.connect_sync() as client:
+                client.put("k", b"")
+                assert shared.get("k") and not client.namespace
+
+        def test_without():
+            assert os.environ["COORD_PROFILE"] == os.environ["COORD_ENDPOINTS"] == "mine"
+            os.environ["COORD_USER"] = "of the tests"
+
+        def test_with_again(coord_node):
+            assert os.environ["COORD_USER"] == "of the tests"
+    """)
+    pytester.runpytest_inprocess("-p", "coord.testing.pytest_plugin").assert_outcomes(passed=3)

@@ -15,11 +15,19 @@ from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
 from coord.cli.passwords import ask_password, clean_password
 from coord.cli.stdio import show, show_message
 from coord.client.endpoints import parse_endpoints
-from coord.client.profile import HOST_PROFILE, Profile, read_profile
+from coord.client.profile import HOST_PROFILE, Profile, check_namespace, read_profile
 from coord.client.profile_file import ProfileFile
 from coord.errors import ApiError, ClientError, Kind, PermissionDenied
 from coord.redaction import HIDDEN, hide_login
-from coord.tools.errors import EXIT_ARGUMENTS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, CommandError, describe_error
+from coord.tools.errors import (
+    EXIT_ARGUMENTS,
+    EXIT_CONNECTION,
+    EXIT_ERROR,
+    EXIT_FEATURE,
+    CommandError,
+    bad_arguments,
+    describe_error,
+)
 
 if TYPE_CHECKING:
     from coord.cli.output.printer import Printer
@@ -42,6 +50,13 @@ GLOBAL_FLAGS: Final = (
         "",
         text_value,
         "FILE",
+    ),
+    Flag(
+        "namespace",
+        "Goes before every key and name, and is taken off every answer. By default that of the profile.",
+        "",
+        check_namespace,
+        "PREFIX",
     ),
     Flag("follow-members", "With a profile, commands that keep running also use members that it does not list.", True),
     Flag(
@@ -155,6 +170,21 @@ class Settings:
             )
 
     @property
+    def namespace(self) -> str:
+        """What goes before the keys of the command; empty if nothing does."""
+        return self.profile.namespace or ""
+
+    @property
+    def whole_cluster(self) -> Settings:
+        """These settings without a namespace."""
+        return evolve(self, profile=evolve(self.profile, namespace=""), given=evolve(self.given, namespace=""))
+
+    def refuse_namespace(self, why: str, hint: str = "--namespace= means none") -> None:
+        """Raise `CommandError` if there is a namespace. It is for a command that could not keep within one."""
+        if self.namespace:
+            raise bad_arguments(f"{why}, and the namespace is {self.namespace}", hint)
+
+    @property
     def credentials(self) -> tuple[str, str]:
         """The user and the password. Asks for a password that was not given."""
         if self.user and self.password is None:
@@ -165,9 +195,9 @@ class Settings:
 
     @property
     def access(self) -> dict[str, Any]:
-        """What a client needs for TLS and its login. Asks for a password that was not given."""
+        """What a client needs for TLS, its login and its namespace. Asks for a password that was not given."""
         user, password = self.credentials
-        return {"tls": self.tls, "user": user, "password": password, "profile": ""}
+        return {"tls": self.tls, "user": user, "password": password, "profile": "", "namespace": self.namespace}
 
     def profile_file(self) -> ProfileFile | None:
         """Return the profile for a client that follows it. Asks for a password that was not given."""
@@ -274,7 +304,8 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None, *, has_p
     password = clean_password(password if colon else values["password"])
     has_endpoints = "endpoints" in line.given or environ.get("COORD_ENDPOINTS", "").strip()
     endpoints = values["endpoints"] if has_endpoints else ()
-    given = Profile(endpoints, values["cacert"], values["cert"], values["key"], user, password)
+    namespace = values["namespace"] if "namespace" in line.given else values["namespace"] or None
+    given = Profile(endpoints, values["cacert"], values["cert"], values["key"], user, password, namespace=namespace)
     verify = not values["insecure-skip-tls-verify"]
     found = None
     if has_profile and values["profile"]:
@@ -283,7 +314,8 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None, *, has_p
         found = _host_profile_for(given)
     profile = (found or Profile(GLOBAL_FLAGS[0].default)).overridden_by(given)
     if values["debug"]:
-        _show_values(values | {"endpoints": profile.endpoints, "profile": profile.path})
+        in_effect = {"endpoints": profile.endpoints, "profile": profile.path, "namespace": profile.namespace or ""}
+        _show_values(values | in_effect)
     has_dial_timeout = "dial-timeout" in line.given or environ.get("COORD_DIAL_TIMEOUT")
     return Settings(
         profile.endpoints,

@@ -22,7 +22,13 @@ from coord.tools.profile_file import update_profile
 
 
 def add_user(
-    client: BlockingClient, settings: Settings, name: str, password: str, grants: Sequence[tuple[str, str]], file: str
+    client: BlockingClient,
+    settings: Settings,
+    name: str,
+    password: str,
+    grants: Sequence[tuple[str, str]],
+    file: str,
+    namespace: str = "",
 ) -> AuthResponse:
     """Add a user, and a role of its name with `grants`: each is a kind of permission and a prefix.
 
@@ -36,7 +42,9 @@ def add_user(
         # It may be for another cluster, or have the leaked password for which the user was deleted.
         raise CommandError(f"{file} exists, but this cluster has no user {name}", hint="delete it, or name another")
     saved = _saved(file, name, password) if is_resumed else None
-    password = saved.password if saved else password
+    if saved:
+        _check_namespace(saved, namespace)
+        password = saved.password
     if has_user and not (saved and _can_log_in(settings, name, password)):
         raise CommandError(f"the user {name} exists already", hint=f"choose another, or 'coord user delete {name}'")
     if grants and has_role and not has_user:
@@ -44,7 +52,7 @@ def add_user(
         raise CommandError(f"the role {name} exists already", hint=f"choose another, or 'coord role delete {name}'")
     if file:
         password = password or secrets.token_hex(24)
-        _save(Path(file), saved, _current(settings, saved), name, password)
+        _save(Path(file), saved, _current(settings, saved, namespace), name, password)
     response = AuthResponse(client.auth_status().header) if has_user else client.user_add(name, password)
     if grants and not has_role:
         client.role_add(name)
@@ -53,7 +61,9 @@ def add_user(
     return client.user_grant(name, name) if grants else response
 
 
-def renew_password(client: BlockingClient, settings: Settings, name: str, given: str, file: str) -> bool:
+def renew_password(
+    client: BlockingClient, settings: Settings, name: str, given: str, file: str, namespace: str = ""
+) -> bool:
     """Give a user a new password beside its old one, and then save its profile. Return False if it had both already.
 
     A program must not read the password before it is valid, and a crash must not lose it. So it waits in another file.
@@ -65,7 +75,9 @@ def renew_password(client: BlockingClient, settings: Settings, name: str, given:
     waiting = _saved(str(pending), name).password if pending.exists() else ""
     if saved and not (waiting or _shares_ca(saved, settings.profile) or _can_log_in(settings, name, saved.password)):
         raise CommandError(f"{file} may be the profile of another cluster", hint="delete it, or name another file")
-    current = _current(settings, saved)
+    if saved and namespace:
+        _check_namespace(saved, namespace)
+    current = _current(settings, saved, namespace)
     has_old = client.client_list(user=name).has_old_password
     password = given or waiting or (saved.password if saved and has_old else secrets.token_hex(24))
     # With an old password, the cluster takes no other. Only a repeat of this command can go on then.
@@ -81,10 +93,17 @@ def renew_password(client: BlockingClient, settings: Settings, name: str, given:
     return not has_old or saved is None or saved.password != password
 
 
-def _current(settings: Settings, saved: Profile | None) -> Profile:
+def _check_namespace(saved: Profile, namespace: str) -> None:
+    """Programs that run with a profile must not be moved to other keys."""
+    if (saved.namespace or "") != namespace:
+        has = f"the namespace {saved.namespace}" if saved.namespace else "no namespace"
+        raise CommandError(f"{saved.path} exists, and has {has}", hint="repeat that, or name another file")
+
+
+def _current(settings: Settings, saved: Profile | None, namespace: str) -> Profile:
     """A saved profile may reach the cluster in another way than this command, so its own view counts first."""
     if saved is None:
-        return current_profile(settings)
+        return evolve(current_profile(settings), namespace=namespace)
     with suppress(CommandError):
         return current_profile(settings_for(saved, settings), saved.endpoints)
     return current_profile(settings, saved.endpoints)

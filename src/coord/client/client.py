@@ -14,6 +14,7 @@ from coord.client import responses as r
 from coord.client.clock import Clock, boot_time
 from coord.client.core.client_core import ClientCore
 from coord.client.core.credentials import Credentials
+from coord.client.core.namespace import Namespace
 from coord.client.core.retry import TIMEOUT_DEFAULT_S, unreachable
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
@@ -63,13 +64,16 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
     - `profile`: the path of a [profile](../users.md#profiles), a file with endpoints, CA and credentials. By default it
       is the one in `COORD_PROFILE`; `""` means none. The other arguments and `COORD_ENDPOINTS` win over it.
       The client [follows](../client.md#the-client-follows-its-cluster) changes of that file.
+    - `namespace`: goes before [every key and name](../teams.md#namespace), and is taken off every answer. By default
+      it is `COORD_NAMESPACE`, or that of the profile; `""` means none.
     - `follow_members`: if False, a client with a profile learns no endpoints from the cluster. By default it is
       `COORD_FOLLOW_MEMBERS`, or True.
     - `lazy`: if True, entering the block does not wait for a connection. So a program can start during an outage.
     - `random`, `dial` and `clock`: for tests.
 
-    Raises `ValueError` if an endpoint or the profile is malformed. Entering the block raises `ConnectionFailed` if no
-    endpoint can be reached. An exception in the block comes out as it is, not in an exception group.
+    Raises `ValueError` if an endpoint, the namespace or the profile is malformed. Entering the block raises
+    `ConnectionFailed` if no endpoint can be reached. An exception in the block comes out as it is, not in an exception
+    group.
     """
 
     usage = "async with coord.connect(…) as client:"
@@ -90,10 +94,13 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         profile: str | PathLike[str] | None = None,
         lazy: bool = False,
         follow_members: bool | None = None,
+        namespace: str | None = None,
     ) -> None:
-        given = Credentials(user, password)
-        parsed, tls, credentials, self._profile = with_profile(profile, endpoints, tls, given, follow_members)
+        parsed, tls, credentials, namespace, self._profile = with_profile(
+            profile, endpoints, tls, Credentials(user, password), follow_members, namespace
+        )
         self._core = ClientCore(Rotation(parsed, random or Random()), exactly_once, credentials=credentials)
+        self._core.namespace = Namespace(namespace) if namespace else None
         self._timeout = self._connect_timeout = timeout
         self._name = name
         self._dial = dial if tls is None else partial(dial_websocket, tls=tls)
@@ -315,6 +322,8 @@ class Client(Methods):
 
     def _probe(self, endpoint: str, timeout: float | None) -> connect:
         seconds, dial = self._driver.seconds(timeout), dial_with(self._profile, self._dial)
-        opened = connect(endpoint, timeout=seconds, name=self._name, dial=dial, clock=self.clock, profile="")
-        opened._core.credentials = self._core.credentials
+        opened = connect(
+            endpoint, timeout=seconds, name=self._name, dial=dial, clock=self.clock, profile="", namespace=""
+        )
+        opened._core.credentials, opened._core.namespace = self._core.credentials, self._core.namespace
         return opened

@@ -20,9 +20,11 @@ if TYPE_CHECKING:
 VARIABLE: Final = "COORD_PROFILE"
 HOST_PROFILE: Final = "/etc/coord/client.toml"
 """The profile of root on a member. Only commands look for it: a program must not become root unasked."""
+NAMESPACE_BYTES_MAX: Final = 128
 _FILE_BYTES_MAX: Final = 1 << 20
 _PEM_KEYS: Final = ("cacert", "cert", "key")
-_TEXT_KEYS: Final = ("user", "password", "members-file", *_PEM_KEYS)
+_TEXT_KEYS: Final = ("namespace", "user", "password", "members-file", *_PEM_KEYS)
+"""In the order of a file. One that is cut short must not have a login without its namespace."""
 _PEM_MARK: Final = "-----BEGIN "
 
 
@@ -38,6 +40,8 @@ class Profile:
     password: str = field(default="", repr=False)
     members_file: str = ""
     """The `--members-file` of a node on this host. `read_profile` adds its members, and prefers `HostFiles`."""
+    namespace: str | None = field(default=None, kw_only=True)
+    """None if it is not set. An empty one overrides that of a file."""
     path: str = field(default="", eq=False)
     """The file that it was read from, if any."""
     requires_tls: bool = field(default=False, eq=False)
@@ -56,6 +60,7 @@ class Profile:
             key=given.key if has_certificate else self.key,
             user=user,
             password=given.password or (self.password if user == self.user else ""),
+            namespace=self.namespace if given.namespace is None else given.namespace,
         )
 
     def tls(self, *, verify: bool = True) -> Tls | None:
@@ -108,7 +113,20 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
         # A copy may lie on a host of another cluster, and must not become root there.
         if file.resolve().with_name("coord.toml").exists():
             texts |= _texts_of_host(file.parent / members_file, has_certificate=bool(texts["cert"]))
-    return Profile(endpoints, **texts, members_file=members_file, path=str(file), requires_tls=requires_tls)
+    given: dict[str, Any] = texts | {"namespace": texts["namespace"] or None}
+    return Profile(endpoints, **given, members_file=members_file, path=str(file), requires_tls=requires_tls)
+
+
+def check_namespace(namespace: str) -> str:
+    """Return a namespace, which may be empty. Raises `TypeError` or `ValueError`."""
+    if not isinstance(namespace, str):
+        raise TypeError(f"a namespace is str, not {type(namespace).__name__}")
+    if not namespace.isprintable() or namespace != namespace.strip() or len(namespace.encode()) > NAMESPACE_BYTES_MAX:
+        raise ValueError(
+            f"a namespace is printable text of at most {NAMESPACE_BYTES_MAX} bytes without a space at either end, "
+            "such as shop/"
+        )
+    return namespace
 
 
 def _texts_of_host(members_file: Path, *, has_certificate: bool) -> dict[str, str]:
@@ -136,6 +154,7 @@ def _texts_in(table: Mapping[str, Any]) -> dict[str, str]:
         # A damaged key must not be taken for a path, which messages repeat.
         if key in _PEM_KEYS and _PEM_MARK not in text and not text.isprintable():
             raise ValueError(f"{key} must be a path, or a text that begins with {_PEM_MARK.strip()}")
+    check_namespace(texts["namespace"])
     for key, needed in (("cert", "key"), ("key", "cert"), ("password", "user")):
         if texts[key] and not texts[needed]:
             raise ValueError(f"it has {key}, so it needs {needed} too")

@@ -14,12 +14,13 @@ from coord.client.core.known_endpoints import KnownEndpoints
 from coord.client.endpoints import VARIABLE as ENDPOINTS_VARIABLE
 from coord.client.endpoints import Endpoint, parse_endpoints
 from coord.client.log import LOG
-from coord.client.profile import VARIABLE, Profile, read_profile
+from coord.client.profile import VARIABLE, Profile, check_namespace, read_profile
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import ReloadingContext, Tls
 
 FOLLOW_VARIABLE: Final = "COORD_FOLLOW_MEMBERS"
+NAMESPACE_VARIABLE: Final = "COORD_NAMESPACE"
 _BOOLEANS: Final = {"": True, "true": True, "t": True, "1": True, "false": False, "f": False, "0": False}
 _KEPT: Final = "the client keeps its last good profile: %s"
 
@@ -86,6 +87,9 @@ class ProfileFile:
             return
         if lost := _lost_part(old, new):
             raise ValueError(f"profile {new.path}: it has no {lost} any more; if that is meant, restart this program")
+        if new.namespace != old.namespace:
+            # Its locks and watches are in the old one, and the new login may have no permission there.
+            raise ValueError(f"profile {new.path}: its namespace has changed; if that is meant, restart this program")
         endpoints = parse_endpoints(new.endpoints)
         if (tls := new.tls(verify=self.verify)) != self.tls:
             self._context = _context_of(tls)
@@ -127,22 +131,27 @@ def with_profile(
     tls: Tls | None,
     credentials: Credentials,
     follow_members: bool | None = None,
-) -> tuple[list[Endpoint], Tls | None, Credentials, ProfileFile | None]:
+    namespace: str | None = None,
+) -> tuple[list[Endpoint], Tls | None, Credentials, str, ProfileFile | None]:
     """Return the arguments of a client, completed by the profile that it or `COORD_PROFILE` names, and that profile."""
     if isinstance(path, ProfileFile):  # a command has applied its own rules
-        return path.endpoints.in_use, path.tls, path.credentials, path
+        return path.endpoints.in_use, path.tls, path.credentials, path.profile.namespace or "", path
+    if namespace is None:
+        namespace = os.environ.get(NAMESPACE_VARIABLE, "").strip() or None
+    if namespace is not None:
+        check_namespace(namespace)
     path = os.environ.get(VARIABLE, "").strip() if path is None else path
     if not path:
-        return parse_endpoints(endpoints), tls, credentials, None
+        return parse_endpoints(endpoints), tls, credentials, namespace or "", None
     found, texts = read_profile(path), []
     if endpoints is not None or os.environ.get(ENDPOINTS_VARIABLE, "").strip():
         texts = [endpoint.text for endpoint in parse_endpoints(endpoints)]
     files = ("", "", "") if tls is None else (tls.ca_file, tls.cert_file, tls.key_file)
     cacert, cert, key = (os.fspath(file or "") for file in files)
-    given = Profile(tuple(texts), cacert, cert, key, credentials.user, credentials.password)
+    given = Profile(tuple(texts), cacert, cert, key, credentials.user, credentials.password, namespace=namespace)
     follows = not texts and (_follows_by_default() if follow_members is None else follow_members)
     file = ProfileFile(found.overridden_by(given), given, tls is None or tls.verify, follows)
-    return file.endpoints.in_use, file.tls or tls, file.credentials, file
+    return file.endpoints.in_use, file.tls or tls, file.credentials, file.profile.namespace or "", file
 
 
 def _follows_by_default() -> bool:

@@ -43,6 +43,7 @@ _CLIENT_VARIABLES: Final = frozenset(
         "ENDPOINTS",
         "PROFILE",
         "FOLLOW_MEMBERS",
+        "NAMESPACE",
         "COMMAND_TIMEOUT",
         "DIAL_TIMEOUT",
         "WRITE_OUT",

@@ -59,7 +59,7 @@ def _endpoint(process: subprocess.Popen[bytes], log: Path) -> str:
 
 def empty(endpoint: str) -> None:
     """Delete all keys and leases, so that a test finds nothing of the one before."""
-    with connect_sync(endpoint, profile="") as client:
+    with connect_sync(endpoint, profile="", namespace="") as client:
         for lease in client.leases():
             with suppress(NotFound):
                 client.lease_revoke(lease)

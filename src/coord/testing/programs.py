@@ -107,5 +107,5 @@ class Programs:
             raise LinkFailed(f"{to}: no answer within {timeout:g} s")
 
         clock = options.pop("clock", trio.current_time)
-        options.setdefault("profile", "")
+        options = {"profile": "", "namespace": "", **options}
         return connect(endpoints, name=name or program, random=fork(self.randomness), dial=dial, clock=clock, **options)

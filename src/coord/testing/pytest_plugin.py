@@ -7,13 +7,15 @@
         await coord_cluster.kill("first")
         ...
 
-`coord_endpoints` is the address of a real node, for programs that do not run on Trio.
+`coord_endpoints` is the address of a real node, for programs that do not run on Trio. A test with one of these
+fixtures does not see the developer's profile, namespace or login.
 
 The plugin is there wherever coord and pytest are installed. It loads nothing of coord until a test asks for a cluster.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Generator, Iterator
 from functools import partial
 from inspect import iscoroutinefunction, ismethod
@@ -26,6 +28,8 @@ if TYPE_CHECKING:
 
 LASTS_S_MAX: Final = 600.0
 """In virtual time. A cluster is never idle, so a test that hangs would never end."""
+_OF_OTHER_CLUSTERS: Final = ("PROFILE", "NAMESPACE", "USER", "PASSWORD", "CACERT", "CERT", "KEY")
+_INHERITED: Final = pytest.StashKey[dict[str, str | None]]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -35,7 +39,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the marker `coord_cluster`."""
+    """Register the marker `coord_cluster`, and note the developer's variables."""
+    config.stash[_INHERITED] = {f"COORD_{name}": os.environ.get(f"COORD_{name}") for name in _OF_OTHER_CLUSTERS}
     config.addinivalue_line(
         "markers",
         "coord_cluster(size=3, seed=0, lasts_s=600, **options): the cluster of the fixture coord_cluster: number of "
@@ -71,14 +76,26 @@ def coord_node() -> Iterator[str]:
 
 
 @pytest.fixture
-def coord_endpoints(coord_node: str, request: pytest.FixtureRequest) -> str:
-    """The endpoint of a real node, without the keys and leases of earlier tests."""
+def coord_endpoints(coord_node: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """The endpoint of a real node, without the keys and leases of earlier tests. It is in `COORD_ENDPOINTS` too."""
     from coord.testing.local_node import empty
 
     if "coord_cluster" in request.fixturenames:
         pytest.fail("use coord_cluster or coord_endpoints: simulated time does not wait for a real node", pytrace=False)
     empty(coord_node)
+    monkeypatch.setenv("COORD_ENDPOINTS", coord_node)
     return coord_node
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Hide the developer's variables from a test with a node or a cluster, and from its fixtures of every scope."""
+    with pytest.MonkeyPatch.context() as patch:
+        if {"coord_node", "coord_cluster"} & set(getattr(item, "fixturenames", ())):
+            for name, value in item.config.stash[_INHERITED].items():
+                if value is not None and os.environ.get(name) == value:  # what the tests have set stays
+                    patch.delenv(name)
+        return (yield)
 
 
 # Other plugins run async tests and fixtures too, and in some modes all of them. The hooks below come before theirs.

@@ -42,8 +42,11 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     if line.number("max-txn-ops") < 2:
         raise bad_arguments(f"--max-txn-ops={line.number('max-txn-ops')}", "it takes 2 or more")
-    source = cluster_of("source", line.words[0], _source_settings(line))
-    there = settings_with("dest-", line, settings)
+    here, there = _source_settings(line), settings_with("dest-", line, settings)
+    # Its checkpoint lies outside any namespace, and --replace must not reach further than the line shows.
+    here.refuse_namespace("a mirror copies whole keys", f"give --namespace= and --prefix={here.namespace}")
+    there.refuse_namespace("a mirror copies whole keys", "give a --dest-profile without one, and --dest-prefix")
+    source = cluster_of("source", line.words[0], here)
     target = cluster_of("target", line.words[1], there, "dest-")
     there = evolve(there, endpoints=tuple(line.words[1].split(",")), password=target.password)
     prefix = line.text("prefix").encode("utf-8", "surrogateescape")

@@ -47,9 +47,14 @@ def _add(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("<name>:<password>, --new-user-password and --no-password exclude each other")
     file = line.text("save-profile")
     grants = [(allows, prefix) for flag, allows in _GRANTS.items() for prefix in line.texts(flag)]
-    for flag in ("save-profile", *_GRANTS):
+    # The flag names the new user's namespace. This command itself takes whole keys.
+    namespace, settings = line.text("namespace"), settings.whole_cluster
+    if namespace[-1:].isalnum():
+        raise bad_arguments(f"the namespace {namespace} would include those that begin so", f"write {namespace}/")
+    grants = [("readwrite", namespace)] * bool(namespace) + grants
+    for flag in ("save-profile", "namespace", *_GRANTS):
         if flag in line.given and not (line.given[flag] and all(line.given[flag])):
-            raise bad_arguments(f"--{flag} is empty", "for example: --prefix app/ --save-profile app.toml")
+            raise bad_arguments(f"--{flag} is empty", "for example: --namespace app/ --save-profile app.toml")
     if file and line.on("no-password"):
         raise bad_arguments("a profile needs a password", "leave out --no-password, and the user gets a random one")
     if line.on("no-password"):
@@ -64,7 +69,7 @@ def _add(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("empty user name is not allowed")
     text = f"User {name} created" + f", with its profile in {file}" * bool(file)
     if file or grants:
-        settings.change_auth(lambda client: add_user(client, settings, name, password, grants, file), text)
+        settings.change_auth(lambda client: add_user(client, settings, name, password, grants, file, namespace), text)
     else:
         settings.change_auth(lambda client: client.user_add(name, password), text)
 
@@ -90,8 +95,9 @@ def _password_with_profile(line: Parsed, settings: Settings, name: str) -> None:
     if line.on("end-old") or line.given.get("keep-old") is False:
         raise bad_arguments("--save-profile keeps the old password", "end it with --end-old alone, afterwards")
     password, printer = "" if line.on("interactive") else new_password(line, name), settings.printer("auth_change")
+    namespace, settings = line.text("namespace"), settings.whole_cluster
     with settings.client() as client:
-        is_new = renew_password(client, settings, name, password, file)
+        is_new = renew_password(client, settings, name, password, file, namespace)
         response = AuthResponse(client.auth_status().header)
     text = f"Password updated, with the profile in {file}" if is_new else f"{file} has the newest password already"
     show(printer.auth_change(f"{text}. The old one is valid until 'coord user passwd {name} --end-old'", response))
@@ -156,11 +162,14 @@ user = Group(
             text="""
             Add a user. It may do nothing until it has a role.
 
+            With --namespace, it may read and write the keys below that prefix, by a role of its name. Its profile puts
+            the prefix before every key, so its programs need not know it.
+
             Without a password, the user can only log in with a certificate of this name.
             """,
             examples="""
             coord user add alice
-            coord user add shop --prefix shop/ --save-profile shop.toml
+            coord user add shop --namespace shop/ --save-profile shop.toml
             echo "$SECRET" | coord user add alice --interactive=false
             coord user add alice --no-password           # by certificate
             """,

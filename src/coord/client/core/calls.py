@@ -68,6 +68,8 @@ class Call:
     """The connection and the id of an earlier attempt whose answer would still serve (S45)."""
     is_spread: bool = False
     """Its first attempt went to a follower, because the leader was busy."""
+    has_namespace: bool = False
+    """The client's namespace is before the keys in `arguments` and `guard`."""
 
     @property
     def is_in_doubt(self) -> bool:

@@ -19,6 +19,7 @@ from coord.client.core.counters import Counters
 from coord.client.core.credentials import Credentials
 from coord.client.core.exactly_once import Sequencer
 from coord.client.core.frames import requests_frame, single_call_frame, writes_frame
+from coord.client.core.namespace import Namespace
 from coord.client.core.retry import (
     Verdict,
     classify,
@@ -91,6 +92,7 @@ class ClientCore:
     counters: Counters = field(factory=Counters)
     credentials: Credentials = field(factory=Credentials)
     """Each connection begins with these."""
+    namespace: Namespace | None = field(default=None, kw_only=True)
     refusal: Exception | None = None
     """Why the last login, or the first connection, was refused."""
     on_restored: Callable[[], None] = lambda: None
@@ -199,6 +201,8 @@ class ClientCore:
         if call.is_write and self.exactly_once and not self.sequencer.try_number(call):
             return None
         try:
+            if self.namespace is not None:
+                self.namespace.add_to(call)
             frame = single_call_frame(call, connection)
         except Exception:
             call.close()
@@ -275,6 +279,9 @@ class ClientCore:
         connection = calls[0].connection
         assert connection is not None
         try:
+            if self.namespace is not None:
+                for call in calls:
+                    self.namespace.add_to(call)
             frame = build(calls, connection.frame_bytes_max)
             if len(frame) <= protocol.FRAME_BYTES_AIM or len(calls) == 1:
                 return [frame]
@@ -580,6 +587,8 @@ class ClientCore:
                     self._note_cluster(message.cluster_id)
                 if message.leader_id not in (0, self.rotation.leader_id):
                     self._note_leader(message.leader_id, message.raft_term, now)
+                if self.namespace is not None:
+                    self.namespace.remove_from(message, connection)
                 if message.kind == _REPLIES:
                     self._handle_replies(connection, message, now)
                     if self.spreading is not None:

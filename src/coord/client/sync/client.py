@@ -57,6 +57,7 @@ def connect_sync(
     password: str = "",
     profile: str | PathLike[str] | None = None,
     follow_members: bool | None = None,
+    namespace: str | None = None,
 ) -> BlockingClient:
     """Return a blocking client, which connects at its first call. Use it in a `with` block, or `close()` it.
 
@@ -74,15 +75,19 @@ def connect_sync(
     - `profile`: the path of a [profile](../users.md#profiles), a file with endpoints, CA and credentials. By default it
       is the one in `COORD_PROFILE`; `""` means none. The other arguments and `COORD_ENDPOINTS` win over it.
       The client [follows](../client.md#the-client-follows-its-cluster) changes of that file.
+    - `namespace`: goes before [every key and name](../teams.md#namespace), and is taken off every answer. By default
+      it is `COORD_NAMESPACE`, or that of the profile; `""` means none.
     - `follow_members`: if False, a client with a profile learns no endpoints from the cluster. By default it is
       `COORD_FOLLOW_MEMBERS`, or True.
     - `random` and `clock`: for tests.
 
-    Raises `ValueError` if an endpoint or the profile is malformed.
+    Raises `ValueError` if an endpoint, the namespace or the profile is malformed.
     """
-    parsed, tls, credentials, file = with_profile(profile, endpoints, tls, Credentials(user, password), follow_members)
-    random = random or Random()
-    return BlockingClient(parsed, timeout, connect_timeout, name, exactly_once, random, clock, tls, credentials, file)
+    given, random = Credentials(user, password), random or Random()
+    parsed, tls, credentials, namespace, file = with_profile(profile, endpoints, tls, given, follow_members, namespace)
+    return BlockingClient(
+        parsed, timeout, connect_timeout, name, exactly_once, random, clock, tls, credentials, file, namespace
+    )
 
 
 def _copy(first: tuple[Any, ...], last: tuple[Any, ...]) -> BlockingClient:
@@ -121,11 +126,12 @@ class BlockingClient(BlockingMethods):
         tls: Tls | None = None,
         credentials: Credentials | None = None,
         profile: ProfileFile | None = None,
+        namespace: str = "",
     ) -> None:
         rotation = Rotation(endpoints, random)
         credentials = profile.credentials if profile else credentials or Credentials()
         driver = BlockingDriver(
-            rotation, timeout, connect_timeout, name, clock, exactly_once, tls, credentials, profile
+            rotation, timeout, connect_timeout, name, clock, exactly_once, tls, credentials, profile, namespace
         )
         super().__init__(driver)
 
@@ -134,7 +140,7 @@ class BlockingClient(BlockingMethods):
         driver = self._driver
         first = driver.rotation.endpoints, driver.timeout, driver.connect_timeout, driver.name, driver.exactly_once
         credentials = Credentials(driver.credentials.user, driver.credentials.password)
-        return partial(_copy, first, (driver.clock, driver.tls, credentials, driver.profile)), ()
+        return partial(_copy, first, (driver.clock, driver.tls, credentials, driver.profile, driver.namespace)), ()
 
     def __enter__(self) -> Self:
         return self
@@ -308,6 +314,7 @@ class BlockingClient(BlockingMethods):
         driver, parsed = self._driver, parse_endpoints(endpoint)
         limits = driver.seconds(timeout), driver.connect_timeout
         tls = (driver.profile and driver.profile.tls) or driver.tls
-        probe = BlockingClient(parsed, *limits, driver.name, True, Random(), driver.clock, tls, driver.credentials)
+        access = tls, driver.credentials, None, driver.namespace
+        probe = BlockingClient(parsed, *limits, driver.name, True, Random(), driver.clock, *access)
         probe._driver.refused_timeout = driver.refused_timeout
         return probe

@@ -19,6 +19,7 @@ from coord.client.core.calls import NEVER, Call
 from coord.client.core.client_core import ClientCore
 from coord.client.core.counters import Counters
 from coord.client.core.credentials import Credentials
+from coord.client.core.namespace import Namespace
 from coord.client.core.retry import unreachable
 from coord.client.driver import CLEANUP_TIMEOUT_S_MIN, Driver
 from coord.client.endpoints import Rotation
@@ -57,6 +58,7 @@ class BlockingDriver(forks.Unpicklable):
     tls: Tls | None = None
     credentials: Credentials = field(factory=Credentials)
     profile: ProfileFile | None = None
+    namespace: str = ""
     counters: Counters = field(factory=Counters, init=False)
     refused_timeout: float = field(default=NEVER, init=False)
     """Takes the place of a longer `connect_timeout` if every endpoint has failed by then."""
@@ -88,9 +90,11 @@ class BlockingDriver(forks.Unpicklable):
         random = self.rotation.random
         endpoints = self.rotation.endpoints if self.profile is None else self.profile.endpoints.in_use
         rotation = Rotation(endpoints, Random(random.random()), was_reached=bool(cluster_id))
-        return ClientCore(
+        core = ClientCore(
             rotation, self.exactly_once, cluster_id, revision, counters=self.counters, credentials=self.credentials
         )
+        core.namespace = Namespace(self.namespace) if self.namespace else None
+        return core
 
     def _new_portal(self, *, has_thread: bool) -> Portal:
         core = self._new_core(self.core.cluster_id, self.core.revision)

@@ -53,6 +53,12 @@ class BlockingMethods:
         return [str(endpoint) for endpoint in self._driver.core.rotation.endpoints]
 
     @property
+    def namespace(self) -> str:
+        """What goes before every key and name of this client; empty if it has no namespace."""
+        namespace = self._driver.core.namespace
+        return "" if namespace is None else namespace.name
+
+    @property
     def counters(self) -> Counters:
         """What has happened to this client, in numbers for the metrics of your program."""
         return self._driver.core.counters

@@ -60,7 +60,7 @@ class Batch:
 
     def put(self, item: Item) -> None:
         """Put a key."""
-        size_bytes = len(item[0]) + len(item[1])
+        size_bytes = len(self._client.namespace.encode()) + len(item[0]) + len(item[1])
         if len(self._puts) == _WHOLE or self._size_bytes + size_bytes > _WHOLE_BYTES:
             self.store()
         self._puts.append(item)

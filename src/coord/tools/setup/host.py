@@ -133,7 +133,7 @@ class Host:
 
     def client(self, urls: Sequence[Url]) -> BlockingClient:
         """Return a client of root."""
-        return connect_sync(list(map(str, urls)), timeout=_REQUEST_S, tls=self.root().tls(), profile="")
+        return connect_sync(list(map(str, urls)), timeout=_REQUEST_S, tls=self.root().tls(), profile="", namespace="")
 
     def context(self) -> ssl.SSLContext:
         """Return a context that verifies members, and shows no certificate."""

@@ -20,6 +20,7 @@ def _export(line: Parsed, settings: Settings) -> None:
             raise bad_arguments("a file of etcd always holds everything", "coord export --etcd=etcd.snapshot")
         if file == "-":
             raise bad_arguments("a file of etcd cannot go to a pipe", "coord export --etcd=etcd.snapshot")
+        settings.refuse_namespace("a file of etcd always holds everything")
         from coord.cli.commands.import_export.to_etcd_file import export_etcd  # it loads parts of a node
 
         export_etcd(Path(file), settings)

@@ -28,6 +28,7 @@ def import_running(line: Parsed, settings: Settings) -> None:
     """Follow the cluster that the line names, or end that with `--finish`."""
     if line.on("dry-run"):
         raise bad_arguments("--dry-run takes a file", "save one with 'etcdctl snapshot save', and import that")
+    settings.refuse_namespace("a running etcd is imported into the whole cluster")
     printer = settings.printer("report")
     # The password is asked for once, though several connections need it.
     settings = evolve(settings, password=settings.credentials[1])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from attrs import define, field
@@ -65,8 +66,9 @@ def _diff(line: Parsed, settings: Settings) -> None:
             raise bad_arguments("diff takes one or two files", "coord snapshot diff old.snapshot new.snapshot")
         printer = settings.printer("report")
         prefix = line.text("prefix").encode("utf-8", "surrogateescape")
-        before = _in_file(line.words[0], prefix)
-        after = _in_file(line.words[1], prefix) if len(line.words) == 2 else _in_cluster(settings, prefix)
+        in_file = partial(_in_file, namespace=settings.namespace.encode(), prefix=prefix)
+        before = in_file(line.words[0])
+        after = in_file(line.words[1]) if len(line.words) == 2 else _in_cluster(settings, prefix)
     except CommandError as failure:
         failure.status = _FAILED
         raise
@@ -80,12 +82,12 @@ def _diff(line: Parsed, settings: Settings) -> None:
         raise CommandError("", status=_DIFFERENT)
 
 
-def _in_file(name: str, prefix: bytes) -> Values:
+def _in_file(name: str, namespace: bytes, prefix: bytes) -> Values:
     with file_errors(), open_snapshot(name) as (read, shown):
-        live_keys = _LiveKeys(prefix)
+        live_keys = _LiveKeys(namespace + prefix)
         counter = ContentsCollector(shown, live_keys)
         counter.result(scan_snapshot(read, shown, counter))
-    return live_keys.values
+    return {key[len(namespace) :]: value for key, value in live_keys.values.items() if key != namespace}
 
 
 def _in_cluster(settings: Settings, prefix: bytes) -> Values:

@@ -1,0 +1,244 @@
+"""A client's namespace: it goes before each key that is sent, and is taken off each key that arrives. Pure.
+
+This happens at the wire, so no recipe or command knows of it. The keys are those of Go's `clientv3/namespace`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from attrs import define, field
+
+from coord.client.core.calls import Call, Connection
+from coord.codec import decode
+from coord.errors import FenceLost, Kind, empty_key, kind_of
+from coord.protocol.client_protocol import Frame
+from coord.protocol.intervals import FROM_KEY, interval
+from coord.protocol.ops import Method, Notification, Op, ServerMessage
+from coord.types import prefix_end
+
+_FIRST_KEY: Final = b"\0"
+
+
+@define(eq=False)
+class Namespace:
+    """Translates the calls and the messages of a client. `name` is not empty."""
+
+    name: str
+    prefix: bytes = field(init=False)
+    end: bytes = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.prefix = self.name.encode()
+        self.end = prefix_end(self.prefix)
+
+    def add_to(self, call: Call) -> None:
+        """Put the namespace before the keys of a call, once. Raises what a node would, and then changes nothing."""
+        if not call.has_namespace:
+            # The steps of a lock encode their transaction themselves.
+            arguments = decode(call.arguments) if type(call.arguments) is bytes else call.arguments
+            guard = call.guard and _with_key(self, call.guard)
+            call.arguments, call.guard, call.has_namespace = _added(self, call.code, arguments), guard, True
+
+    def remove_from(self, frame: Frame, connection: Connection) -> None:
+        """Take the namespace off the keys of a message, in place."""
+        if frame.kind != ServerMessage.REPLIES:
+            for notification in frame.items:
+                if notification[0] == Notification.EVENTS:
+                    _strip_each(self, [pair for event in notification[3] for pair in event[1:3]])
+                elif notification[0] == Notification.CANCELED:
+                    notification[3] = self._explained(notification[3])
+            return
+        for reply in frame.items:
+            if len(reply) > 3 and (error := reply[3]) is not None:
+                error[1] = self._explained(error[1])
+                if error[2][:1] == [FenceLost.outcome] and len(error[2]) > 1:
+                    error[2][1] = error[2][1].removeprefix(self.prefix)
+                continue
+            call = connection.pending.get(reply[0]) or connection.late.get(reply[0])
+            # A put that waits for a lock is answered with where it stands, and that has no key.
+            if call is not None and call.lock_wait is None:
+                _remove(self, call.code, reply[2])
+
+    def _explained(self, text: str) -> str:
+        """A refusal names whole keys, because a role needs those. The program has never seen their beginning."""
+        return f"{text} (the client's namespace is {self.name!r})" if kind_of(text) is Kind.PERMISSION_DENIED else text
+
+
+# ---- requests. Each function returns a new list, because a caller may use its own again.
+
+
+def _added(space: Namespace, code: int, arguments: Sequence[Any]) -> Sequence[Any]:
+    # An unknown code raises. To send it as it is could write outside the namespace.
+    return arguments if code in WITHOUT_KEYS else RULES[code].add(space, arguments)
+
+
+def _as_they_are(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
+    return list(arguments)
+
+
+def _with_key(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
+    if not arguments[0]:
+        raise empty_key()  # with the namespace before it, a node would take it
+    return [space.prefix + arguments[0], *arguments[1:]]
+
+
+def _with_interval(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
+    added = _with_key(space, arguments)
+    if len(added) > 1 and added[1]:
+        added[1] = space.end if added[1] == FROM_KEY else space.prefix + added[1]
+    return added
+
+
+def _with_prefix(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
+    return [space.prefix + (arguments[0] if arguments else b""), *arguments[1:]]
+
+
+def _watch(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
+    return _with_interval(space, [arguments[0] or _FIRST_KEY, *arguments[1:]])
+
+
+def _txn(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
+    compares = []
+    for target, result, key, operand, *end in arguments[0]:
+        key, *end = _with_interval(space, [key, *end])
+        compares.append([target, result, key, operand, *end])
+    return [compares, *(_operations(space, branch) for branch in arguments[1:])]
+
+
+def _operations(space: Namespace, operations: Iterable[Sequence[Any]]) -> list[Any]:
+    return [[code, _added(space, code, arguments)] for code, arguments in operations]
+
+
+def _revert(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
+    return [*_with_interval(space, arguments[:3]), [_with_key(space, change) for change in arguments[3]]]
+
+
+def _import_part(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
+    lease, number, puts, others = arguments
+    return [lease, number, [_with_key(space, put) for put in puts], _operations(space, others)]
+
+
+def _key_list(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
+    # The key that is the namespace itself has no name in it.
+    return [space.prefix + arguments[0], space.prefix + (arguments[1] or _FIRST_KEY), *arguments[2:]]
+
+
+def _permission(before: int) -> Callable[[Namespace, Sequence[Any]], list[Any]]:
+    def add(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
+        keys = list(arguments[before:])
+        # All keys are the very permission that `coord user add --namespace` grants, so that it can be revoked.
+        keys = [space.prefix, space.end] if keys == [_FIRST_KEY, FROM_KEY] else _with_interval(space, keys)
+        return [*arguments[:before], *keys]
+
+    return add
+
+
+# ---- answers. They were decoded for this client alone, so they are changed in place.
+
+
+def _remove(space: Namespace, code: int, result: Any) -> None:
+    if result is not None and (rule := RULES.get(code)) is not None:
+        rule.remove(space, result)
+
+
+def _strip_each(space: Namespace, rows: Iterable[list[Any] | None], position: int = 0) -> None:
+    size = len(space.prefix)
+    for row in rows:
+        if row is not None:
+            row[position] = row[position][size:]
+
+
+def _has_no_keys(space: Namespace, result: Any) -> None:
+    pass
+
+
+def _rows_at(position: int) -> Callable[[Namespace, Any], None]:
+    return lambda space, result: _strip_each(space, result[position])
+
+
+def _txn_result(space: Namespace, result: Any) -> None:
+    for code, _, inner, *_ in result[1]:
+        _remove(space, code, inner)
+
+
+def _lease_keys(space: Namespace, result: Any) -> None:
+    result[3] = [key[len(space.prefix) :] for key in result[3] if space.prefix < key < space.end]
+
+
+def _locks_result(space: Namespace, result: Any) -> None:
+    _strip_each(space, result[0])
+    contenders = [one for lock in result[0] for one in (*lock[3], *lock[4])]
+    _strip_each(space, contenders)
+    _strip_each(space, [one for one in contenders if len(one) > 6], 6)
+
+
+def _key_list_result(space: Namespace, result: Any) -> None:
+    _strip_each(space, result[0])
+    _strip_each(space, [result], 1)
+
+
+def _diff_result(space: Namespace, result: Any) -> None:
+    _strip_each(space, [pair for change in result[0] for pair in change[:2]])
+    _strip_each(space, [result], 2)
+
+
+def _permissions(space: Namespace, result: Any) -> None:
+    """Keep what each permission allows within the namespace."""
+    size, within = len(space.prefix), []
+    for key, range_end, *rest in result:
+        start, end = interval(key, range_end)
+        start, end = max(start, space.prefix + _FIRST_KEY), min(end or space.end, space.end)
+        if start < end:
+            within.append([start[size:], range_end and (FROM_KEY if end == space.end else end[size:]), *rest])
+    result[:] = within
+
+
+class Rule(NamedTuple):
+    """Where a request and its answer have keys."""
+
+    add: Callable[[Namespace, Sequence[Any]], list[Any]]
+    remove: Callable[[Namespace, Any], None] = _has_no_keys
+
+
+RULES: Final[Mapping[int, Rule]] = {
+    Op.PUT: Rule(_with_key, lambda space, result: _strip_each(space, [result])),
+    Op.DELETE_RANGE: Rule(_with_interval, _rows_at(1)),
+    Op.TXN: Rule(_txn, _txn_result),
+    Op.REVERT: Rule(_revert),
+    Op.IMPORT_PART: Rule(_import_part),
+    Op.ROLE_GRANT: Rule(_permission(2)),
+    Op.ROLE_REVOKE: Rule(_permission(1)),
+    Method.ROLE_GET: Rule(_as_they_are, _permissions),
+    Method.RANGE: Rule(_with_interval, _rows_at(0)),
+    Method.RANGE_PAGE: Rule(_with_interval, _rows_at(0)),
+    Method.TXN: Rule(_txn, _txn_result),
+    Method.WATCH_CREATE: Rule(_watch),
+    Method.LOCK_WAIT: Rule(_with_key),
+    Method.LEASE_TIME_TO_LIVE: Rule(_as_they_are, _lease_keys),
+    Method.LOCKS: Rule(_with_prefix, _locks_result),
+    Method.SERVICES: Rule(_with_prefix, _rows_at(0)),
+    Method.DISK_USAGE: Rule(_with_prefix, lambda space, result: _strip_each(space, [result[0], *result[1]])),
+    Method.KEY_LIST: Rule(_key_list, _key_list_result),
+    Method.HISTORY: Rule(_with_key, lambda space, result: _strip_each(space, [one[0] for one in result[0]])),
+    Method.DIFF: Rule(_with_interval, _diff_result),
+}
+"""By `Op` or `Method`. Each of these is either here or in `WITHOUT_KEYS`."""
+
+WITHOUT_KEYS: Final = frozenset(
+    (
+        *(Op.COMPACT, Op.REGISTER, Op.ALARM, Op.IMPORT_COMMIT, Method.REVISION_AT),
+        *(Op.LEASE_GRANT, Op.LEASE_REVOKE, Method.LEASE_LEASES, Method.LEASE_KEEP_ALIVE),
+        *(Method.WATCH_CANCEL, Method.WATCH_PROGRESS, Method.CANCEL),
+        *(Op.AUTH_ENABLE, Op.AUTH_DISABLE, Method.AUTH_STATUS, Method.AUTHENTICATE, Method.TOKENS_USED),
+        *(Op.USER_ADD, Op.USER_DELETE, Op.USER_PASSWORD, Op.USER_GRANT, Op.USER_REVOKE, Op.USER_KEY),
+        *(Op.ROLE_ADD, Op.ROLE_DELETE, Method.USER_LIST, Method.USER_GET, Method.ROLE_LIST, Method.PASSWORD_HASH),
+        *(Method.MEMBER_LIST, Method.MEMBER_ADD, Method.MEMBER_REMOVE, Method.MEMBER_UPDATE, Method.MEMBER_PROMOTE),
+        *(Method.MOVE_LEADER, Method.CLUSTER_VERSION, Method.MEMBER_KEY, Method.REQUIRE_KEYS, Method.KEY_STATUS),
+        *(Method.STATUS, Method.ALARM_LIST, Method.OVERVIEW, Method.MEMBER_REPORT),
+        *(Method.CLIENT_LIST, Method.CONNECTIONS, Method.MEMBER_CONNECTIONS),
+        # These describe the whole cluster. A key in a backup or in a sentence stays whole.
+        *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS, Method.INCIDENTS),
+    )
+)
