@@ -314,7 +314,8 @@ class BlockingClient(BlockingMethods):
         driver, parsed = self._driver, parse_endpoints(endpoint)
         limits = driver.seconds(timeout), driver.connect_timeout
         tls = (driver.profile and driver.profile.tls) or driver.tls
-        access = tls, driver.credentials, None, driver.namespace
-        probe = BlockingClient(parsed, *limits, driver.name, True, Random(), driver.clock, *access)
+        probe = BlockingClient(
+            parsed, *limits, driver.name, True, Random(), driver.clock, tls, driver.credentials, None, driver.namespace
+        )
         probe._driver.refused_timeout = driver.refused_timeout
         return probe
