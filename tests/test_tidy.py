@@ -70,6 +70,9 @@ RUNNING_NODES = {
     "tools.setup.process",
     "tools.setup.renumber",
     "cli.commands.renumber",
+    "tools.setup.leaving",
+    "tools.setup.removal",
+    "cli.commands.leave",
     "tools.setup.steps",
     "tools.setup.systemd",
     "tools.mirror.grpc_client",
@@ -159,6 +162,7 @@ CLASSIFIERS = {
     "testing.async_fixtures": "the errors of libraries that need asyncio",
     "tools.logs.journal": "the messages of systemd",
     "tools.setup.renumber._lacks_quorum": "the page /readyz",
+    "tools.setup.keys.is_key_refused": "the refusal of a handshake",
     "transport.tls.context._load_certificate": "the reasons of OpenSSL",
     "transport.tls.socket": "the reasons of OpenSSL",
 }

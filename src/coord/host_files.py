@@ -11,6 +11,7 @@ from typing import Final
 from attrs import frozen
 
 SEEDS_MAX: Final = 16
+_SUFFIXES: Final = (".crt", ".key", ".keys", ".seeds")
 
 
 @frozen
@@ -50,6 +51,11 @@ class HostFiles:
             return tuple(self.seeds.read_text(encoding="utf-8", errors="replace").split()[:SEEDS_MAX])
         except OSError:
             return ()
+
+    def existing(self) -> list[Path]:
+        """Return all of these files that are there."""
+        beside = self.members_file.parent.glob("*")
+        return sorted(one for one in beside if one.name.startswith(self._beside("").name) and one.suffix in _SUFFIXES)
 
     def _beside(self, name: str) -> Path:
         return self.members_file.with_name(f"{self.members_file.stem}.{name}")

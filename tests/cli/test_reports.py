@@ -32,7 +32,7 @@ OTHERS = {
     "enable", "etcd", "export", "finish", "grant", "grant-permission", "grant-role", "help", "import", "keep-alive",
     "refresh",
     "once", "lock", "lower", "mirror", "move-leader", "node", "passwd", "promote", "put", "register", "remove",
-    "reset-root", "require", "unregister", "init", "invite", "join",
+    "reset-root", "require", "unregister", "init", "invite", "join", "leave",
     "restore", "revert", "revoke", "revoke-permission", "revoke-role", "save", "serve", "txn", "update", "version",
     "watch", "dns", "render", "renumber", "put-back",
 }  # fmt: skip

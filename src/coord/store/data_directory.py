@@ -45,7 +45,9 @@ _PART: Final = ".part"
 LOCK_NAME: Final = "lock"
 LOST_AND_FOUND: Final = "lost+found"
 """Exists in the root of some file systems. One may be mounted here for this member alone."""
-OF_OTHERS: Final = frozenset((LOST_AND_FOUND, "config", "name", "member_id", "new_member_envs"))
+LEFT_NAME: Final = "left"
+"""Holds the data of earlier members, which `coord leave` has kept."""
+OF_OTHERS: Final = frozenset((LOST_AND_FOUND, LEFT_NAME, "config", "name", "member_id", "new_member_envs"))
 """What a directory may hold and still count as empty. k3s and Bitnami write these files before they start a member."""
 LOG_NAME: Final = "wal"
 STORE_NAME: Final = "store"

@@ -24,7 +24,7 @@ from coord.tools.errors import CommandError, bad_arguments, file_errors
 from coord.tools.setup import checks, membership
 from coord.tools.setup.exchange import members_in
 from coord.tools.setup.layout import Layout, render_settings
-from coord.tools.setup.progress import Stage, read_progress
+from coord.tools.setup.progress import Stage, read_progress, refuse_while_leaving
 from coord.tools.setup.systemd import Systemd
 
 if TYPE_CHECKING:
@@ -147,6 +147,8 @@ def _setup(line: Parsed, name: str, members: Sequence[Url]) -> Setup:
     setup = host_of(line, Setup, text)
     if setup.systemd and not line.on("dry-run"):
         setup.systemd.check(checks.places_of(setup.config))
+    if not line.on("dry-run"):
+        refuse_while_leaving(layout.progress)
     ignored = [option for option in OPTIONS if os.environ.get(option.variable)]
     report_ignored(f"{option.variable} has no effect here: use --set {option.name}=VALUE" for option in ignored)
     return setup
@@ -161,6 +163,7 @@ def existing_host(line: Parsed, kind: type[Kind]) -> Kind:
     host = host_of(line, kind, read_file(str(layout.settings)))
     if host.systemd:
         host.systemd.check(checks.places_of(host.config))
+    refuse_while_leaving(layout.progress)
     return host
 
 

@@ -131,9 +131,9 @@ class Host:
         key = host.key if host is not None and host.key.exists() else None  # release 0.4 made none
         return self.profile(read_file(str(self.layout.ca)), *sign_root(self.layout.ca, self.layout.ca_key, key))
 
-    def client(self, urls: Sequence[Url]) -> BlockingClient:
+    def client(self, urls: Sequence[Url], timeout_s: float = _REQUEST_S) -> BlockingClient:
         """Return a client of root."""
-        return connect_sync(list(map(str, urls)), timeout=_REQUEST_S, tls=self.root().tls(), profile="", namespace="")
+        return connect_sync(list(map(str, urls)), timeout=timeout_s, tls=self.root().tls(), profile="", namespace="")
 
     def context(self) -> ssl.SSLContext:
         """Return a context that verifies members, and shows no certificate."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import frozen
 
 from coord.client.requests import Request, auth_change
-from coord.errors import ApiError, ClientError, Unimplemented
+from coord.errors import ApiError, ClientError, ConnectionFailed, Unimplemented
 from coord.protocol.ops import Method, Op
 
 if TYPE_CHECKING:
@@ -45,6 +45,14 @@ def requires_keys(client: BlockingClient) -> bool | None:
     except (ApiError, ClientError):
         return None
     return None if status is None else status.requires_keys
+
+
+def is_key_refused(error: Exception) -> bool:
+    """Return True if a member has said, after a ReadIndex round, that the client's key is not registered.
+
+    The error's causes do not tell: a certificate is also refused for a wrong clock, or for another CA.
+    """
+    return isinstance(error, ConnectionFailed) and "no certificate with an unregistered key" in str(error)
 
 
 def require_keys(client: BlockingClient) -> None:

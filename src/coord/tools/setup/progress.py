@@ -6,11 +6,15 @@ import json
 import secrets
 from enum import StrEnum
 from pathlib import Path
+from typing import Final
 
 from attrs import asdict, field, frozen
 
 from coord.atomic_file import write_atomically
 from coord.tools.errors import CommandError
+
+LEAVE: Final = "leave"
+"""The `command` once the cluster has let this host go. `record` then names the directory of the kept data."""
 
 
 class Stage(StrEnum):
@@ -49,3 +53,9 @@ def read_progress(path: Path) -> Progress | None:
     except (ValueError, TypeError):
         hint = "restore it; a node that is set up already runs without it"
         raise CommandError(f"{path} is damaged", hint=hint) from None
+
+
+def refuse_while_leaving(path: Path) -> None:
+    """Raise `CommandError` if `coord leave` has begun to take the host's files away."""
+    if (found := read_progress(path)) is not None and found.command == LEAVE:
+        raise CommandError("this host has begun to leave its cluster", hint="'coord leave' finishes that")

@@ -118,13 +118,13 @@ class Setup(Host):
         if digest == self._progress.token_sha256:
             return
         if layout.ca.exists() and ca_pin(certificates_in(read_file(str(layout.ca)))) != token.ca_pin:
-            hint = f"to leave that cluster, stop the node, and move {layout.home} and {self.config.data_dir} away"
+            hint = "'coord leave' takes this host out of that cluster"
             raise CommandError(f"{layout.ca} is the CA of another cluster than the token's", hint=hint)
         if not checks.has_data(self.config):
             self._progress = Progress("join", token_sha256=digest, claim=self._progress.claim)
         elif self._progress.stage is not Stage.MEMBER or self._progress.command != "join":
             command = self._progress.command
-            hint = f"'coord {command}' without a token starts it; to join anew, stop the node, and move its data away"
+            hint = f"'coord {command}' without a token starts it; to join anew, first run 'coord leave'"
             raise CommandError(f"this host is {self.config.name}, with data in {self.config.data_dir}", hint=hint)
 
     def _check_not_removed(self, token: Token | None) -> None:
@@ -146,7 +146,7 @@ class Setup(Host):
         except ConnectionFailed as error:
             is_removed = ConnectionCause.CERTIFICATE_REFUSED in error.causes.values()
         if is_removed:
-            first = f"move {self.config.data_dir} away, and " * checks.has_data(self.config)
+            first = "run 'coord leave', and " * checks.has_data(self.config)
             text = (
                 "the cluster no longer accepts this host: it removes the learner of a join that is not finished in time"
             )

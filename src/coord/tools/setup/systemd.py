@@ -8,6 +8,7 @@ import subprocess
 import sys
 import sysconfig
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
 from typing import Final
@@ -62,8 +63,12 @@ class Systemd:
             f"[Service]\nExecStart=\nExecStart={command} serve --config-file {_quoted(settings)}\n"
             f"DynamicUser=no\nReadWritePaths={paths}\n"
         )
+        return dict(zip(self.paths(), (_shipped_unit(), drop_in), strict=True))
+
+    def paths(self) -> tuple[Path, Path]:
+        """Return where the unit and its drop-in are."""
         units = self.root / "etc/systemd/system"
-        return {units / UNIT: _shipped_unit(), units / f"{UNIT}.d/10-init.conf": drop_in}
+        return units / UNIT, units / f"{UNIT}.d/10-init.conf"
 
     def owner(self) -> tuple[int, int]:
         """Return the ids of the node's user and group. Add them if they are missing."""
@@ -82,8 +87,21 @@ class Systemd:
 
     def stop(self) -> None:
         """Stop the node, if it has a unit."""
-        if (self.root / "etc/systemd/system" / UNIT).exists():
+        if self.paths()[0].exists():
             _run("systemctl", "stop", UNIT)
+
+    def remove(self) -> None:
+        """Disable the stopped unit, and delete it. Drop-ins of the operator stay, and so does the user."""
+        unit, drop_in = self.paths()
+        if unit.exists():
+            with suppress(CommandError):  # systemd has unloaded a unit that has not failed
+                _run("systemctl", "reset-failed", UNIT)
+            _run("systemctl", "disable", UNIT)
+        unit.unlink(missing_ok=True)
+        drop_in.unlink(missing_ok=True)
+        with suppress(OSError):
+            drop_in.parent.rmdir()
+        _run("systemctl", "daemon-reload")
 
     def check_running(self) -> None:
         """Raise `CommandError` if systemd has given the node up."""

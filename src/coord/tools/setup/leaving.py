@@ -1,0 +1,151 @@
+"""The steps of `coord leave`, in their order. `setup.json` goes last, so the same command finishes them."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from attrs import define
+
+from coord.atomic_file import write_atomically
+from coord.config import read_file
+from coord.disk import RealDisk
+from coord.host_files import HostFiles
+from coord.store.data_directory import EVENTS_NAME, IDENTITY_NAME, LEFT_NAME, LOST_AND_FOUND, OWN_NAMES
+from coord.tools.errors import CommandError
+from coord.tools.setup import checks
+from coord.tools.setup.host import Host, make_directory
+from coord.tools.setup.layout import Layout
+from coord.tools.setup.progress import LEAVE, Progress, Stage
+from coord.tools.setup.removal import Outcome, Removal
+
+_OWN_END_S: Final = 10.0
+"""A removed node ends by itself, when it has sent its clients elsewhere. A signal would cut that short."""
+_POLL_S: Final = 0.05
+_CERTIFICATES: Final = "certificates"
+"""It has a copy of the host's key."""
+_OF_NODE: Final = OWN_NAMES | {EVENTS_NAME, "backups"}
+"""Other files are the operator's, who may have named a wrong directory."""
+_SAVED: Final = "setup"
+"""The directory beside the kept data that has the settings, and the CA if it may be the only copy."""
+
+
+@define(eq=False)
+class Leaving(Host):
+    """One run of `coord leave`, on a host that has its settings."""
+
+    def leave(self, progress: Progress, *, deletes_data: bool, force: bool) -> None:
+        """Have the member removed, stop its node, and make the host free for another `init` or `join`."""
+        data = Path(self.config.data_dir)
+        if progress.command != LEAVE:
+            if self.systemd:
+                with self.locked():
+                    pass  # a join that still runs would get a vote again
+            is_removed = self._remove_member(progress, force=force)
+            progress = Progress(LEAVE, Stage.DONE, record=time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
+            if not deletes_data and (checks.has_data(self.config) or not is_removed):
+                self._save_setup(data / LEFT_NAME / progress.record / _SAVED, with_ca=not is_removed)
+            progress.save(self.layout.progress)
+        self.say("Stopping the node")
+        with self.stopped():
+            if self.systemd:
+                self.systemd.remove()
+            kept = data / LEFT_NAME / progress.record
+            if deletes_data:
+                _delete(data / LEFT_NAME)
+            elif checks.has_data(self.config):
+                make_directory(kept, 0o700)
+            _clear_data(data, kept if kept.exists() else None)
+            members = Path(self.config.members_file or self.layout.members)
+            remove_files(self.layout, members, self.layout.settings)
+            if self.systemd:
+                _remove_if_empty([self.layout.home, self.layout.members.parent])
+        self.say(f"{self.config.name} has left, and its keys and settings are gone from {self.layout.home}.")
+        report_kept(data, [self.config.backup_dir, self.config.archive_dir], self.say)
+
+    def _remove_member(self, progress: Progress, *, force: bool) -> bool:
+        """Return True if other hosts go on with the cluster, and so have its CA."""
+        name = self.config.name
+        try:
+            outcome = Removal(self, progress).run()
+        except (CommandError, OSError) as error:
+            if not force:
+                raise
+            self.say(f"Warning: {error}")
+            self.say(f"Warning: {name} may still count as a member. Run 'coord member remove {name}' on another one.")
+            return False
+        if outcome is Outcome.LAST:
+            self.say(f"{name} is the last member, so the cluster ends with it")
+        elif outcome is Outcome.NOT_JOINED:
+            self.say(f"{name} has not joined. If it was added as a learner, that expires with its token")
+        else:
+            self.say(f"{name} is no member any more")
+            deadline = time.monotonic() + _OWN_END_S
+            while self.is_running() and time.monotonic() < deadline:
+                time.sleep(_POLL_S)
+        return outcome is not Outcome.LAST
+
+    def _save_setup(self, directory: Path, *, with_ca: bool) -> None:
+        """Copy what the operator may have edited, and a CA that no other host may have."""
+        files = {path.name: path for path in (self.layout.settings, *(self.systemd.paths() if self.systemd else ()))}
+        if with_ca:
+            host = self.config.host_files
+            is_rotated = host is not None and host.ca_key.exists()
+            source = host if host is not None and is_rotated else self.layout
+            files |= {self.layout.ca.name: source.ca, self.layout.ca_key.name: source.ca_key}
+        make_directory(Path(self.config.data_dir), 0o700)
+        make_directory(directory, 0o700)
+        for name, path in files.items():
+            if path.exists():
+                write_atomically(directory / name, read_file(str(path)), 0o600)
+
+
+def _clear_data(data: Path, kept: Path | None) -> None:
+    """Move a node's files into `kept`, or delete them. Its directory stays, because it may be a mount point."""
+    _delete(data / _CERTIFICATES)
+    # Without its identity, no node starts on a part of the data.
+    for path in sorted(data.glob("*"), key=lambda one: one.name != IDENTITY_NAME):
+        if path.name in _OF_NODE or path.stem in _OF_NODE:
+            if kept is None:
+                _delete(path)
+            else:
+                path.rename(kept / path.name)
+
+
+def remove_files(layout: Layout, members: Path, *more: Path) -> None:
+    """Delete the host's keys and its list of members, then `more`, and last of all the record of its progress."""
+    host = HostFiles(members)
+    own = (*host.existing(), members, layout.profile, layout.ca_key, layout.ca, *more, layout.progress)
+    for path in own:
+        path.with_name(f".{path.name}.part").unlink(missing_ok=True)
+        path.unlink(missing_ok=True)
+        if path.parent.exists():
+            RealDisk().sync_directory(path.parent)
+
+
+def report_kept(data: Path, backups: Iterable[str | Path], say: Callable[[str], None]) -> None:
+    """Say what is still on this host's disks."""
+    for kept in sorted((data / LEFT_NAME).glob("*")):
+        say(f"Data of the cluster is kept in {kept}. Delete it when nobody needs it.")
+        if (kept / _SAVED / "ca.key").exists():
+            say(f"The CA's key is kept in {kept / _SAVED}, because it may be the only copy.")
+    for place in map(Path, filter(None, backups)):
+        if any(one.name != LOST_AND_FOUND for one in place.glob("*")):
+            say(f"Backups stay in {place}.")
+
+
+def _delete(path: Path) -> None:
+    if path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink(missing_ok=True)
+
+
+def _remove_if_empty(directories: Iterable[Path]) -> None:
+    for directory in directories:
+        with suppress(OSError):
+            directory.rmdir()

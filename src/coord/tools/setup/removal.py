@@ -1,0 +1,155 @@
+"""How a host has its own member removed. Its key ends with the removal, so the answer may be lost."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from attrs import define
+
+from coord.config import Url
+from coord.config.addresses import parse_url
+from coord.disk import RealDisk
+from coord.errors import ApiError, ClientError, ConnectionFailed, Kind, NodeError
+from coord.members_file import read_members
+from coord.protocol.entries import Member
+from coord.store.data_directory import read_data_directory
+from coord.tools.errors import CommandError, describe_error
+from coord.tools.setup import keys
+from coord.tools.setup.exchange import NotYetError
+from coord.tools.setup.host import Host
+from coord.tools.setup.progress import Progress, Stage
+from coord.transport.tls.der import key_in
+
+if TYPE_CHECKING:
+    from coord.client.sync.client import BlockingClient
+
+_CHECK_TIMEOUT_S: Final = 10.0
+"""An election passes in less. A member that is down does not, so the operator should hear of it soon."""
+_REQUEST_S: Final = 5.0
+_PAUSE_S: Final = 0.5
+_VOTERS_MIN: Final = 3
+
+
+class Outcome(Enum):
+    """Why the cluster does not count on this host any more."""
+
+    REMOVED = auto()
+    LAST = auto()
+    """It is the only voter, so the cluster ends with it."""
+    NOT_JOINED = auto()
+
+
+@define(eq=False)
+class Removal:
+    """One attempt to remove the member of a host."""
+
+    host: Host
+    progress: Progress
+    _is_open: bool = False
+    """True while a removal that was sent may still happen."""
+
+    def run(self) -> Outcome:
+        """Remove the member, unless that costs the quorum. Raises `CommandError` if it may still be a member."""
+        host, is_member = self.host, self.progress.stage in (Stage.MEMBER, Stage.DONE)
+        if self.progress.command == "init" and not is_member:
+            return Outcome.LAST  # no token was made yet
+        listed = self._listed()
+        others = [url for url in listed if url not in host.config.advertise_client_urls]
+        if not others and not host.is_running():
+            if not is_member:
+                return Outcome.NOT_JOINED
+            if listed or self.progress.command == "init":
+                return Outcome.LAST
+        host.say(f"Checking that the cluster can do without {host.config.name}")
+        began = time.monotonic()
+        while True:
+            try:
+                return self._try(others)
+            except NotYetError:
+                # A removal that was sent may happen at any time, so it is worth the whole wait.
+                if time.monotonic() - began >= (host.wait_s if self._is_open else min(host.wait_s, _CHECK_TIMEOUT_S)):
+                    raise
+            time.sleep(_PAUSE_S)
+
+    def _try(self, others: Sequence[Url]) -> Outcome:
+        """Ask the other members first: the own node ends with the removal, and a removed one may not know of it."""
+        host, problems = self.host, []
+        for urls in filter(None, (others, [host.local_url] * host.is_running())):
+            try:
+                return self._ask(urls)
+            except (ApiError, ClientError) as error:
+                if keys.is_key_refused(error) and self._has_key():
+                    return Outcome.REMOVED
+                problems.append(describe_error(error)[0])
+                if isinstance(error, ApiError) and error.kind is Kind.UNHEALTHY:
+                    self._is_open = False
+                    raise self._costs_quorum(problems[-1]) from None
+                if self._is_open and not isinstance(error, ConnectionFailed):
+                    break
+        state = "may not have removed" if self._is_open else "cannot be asked to remove"
+        text = f"the cluster {state} {host.config.name}: {'; '.join(problems) or 'this host knows no other member'}"
+        hint = "repeat this when a majority runs; --force leaves without the cluster's answer"
+        raise (NotYetError if problems else CommandError)(text, hint=hint)
+
+    def _costs_quorum(self, why: str) -> NotYetError:
+        hint = "start the members that are down, or remove them first; --force leaves in spite of it"
+        return NotYetError(f"the cluster would lose its quorum without {self.host.config.name}: {why}", hint=hint)
+
+    def _ask(self, urls: Sequence[Url]) -> Outcome:
+        with self.host.client(urls, _REQUEST_S) as client:
+            members = client.member_list().members
+            running = {one.id for one in client.overview().members if one.is_reachable}
+            if (own := self._own(members, running)) is None:
+                return Outcome.REMOVED
+            if voters := [one for one in members if not one.is_learner and one is not own]:
+                # The leader checks this too, but still counts a member that has died within an election timeout.
+                down = [one.name for one in voters if one.id not in running]
+                if 2 * len(down) >= len(voters) and not own.is_learner:
+                    raise self._costs_quorum(f"{', '.join(down)} cannot be reached")
+                self._remove(client, own, len(voters))
+                return Outcome.REMOVED
+        if learners := [one.name for one in members if one is not own and one.id in running]:
+            hint = "let the learners finish their join, or leave first; --force leaves in spite of it"
+            raise CommandError(f"{own.name} is the only voter, and {', '.join(learners)} would have none", hint=hint)
+        return Outcome.LAST
+
+    def _remove(self, client: BlockingClient, own: Member, voters: int) -> None:
+        stays_open = keys.requires_keys(client) is False
+        if not self._is_open:
+            self.host.say(f"Removing {self.host.config.name} from the cluster")
+        self._is_open = True
+        # A leader hands its leadership over before it is removed.
+        client.member_remove(own.id)
+        if voters < _VOTERS_MIN and not own.is_learner:
+            self.host.say("Warning: the cluster now survives the loss of no voter. 'coord invite' adds a host.")
+        if stays_open:
+            self.host.say(keys.STAYS_OPEN)
+
+    def _own(self, members: Sequence[Member], running: set[int]) -> Member | None:
+        """Return this host's member. Its address alone proves little: its successor may have the same."""
+        host, member_id = self.host, 0
+        key = key_in(host.root().cert.encode())
+        with suppress(NodeError):
+            member_id = read_data_directory(RealDisk(), Path(host.config.data_dir))[0].member
+        for one in members:
+            is_here = any(parse_url(url).plain == host.peer_url.plain for url in one.peer_urls)
+            if one.key == key or one.id == member_id or (is_here and not one.key and one.id not in running):
+                return one
+        return None
+
+    def _has_key(self) -> bool:
+        """Return False if root's certificate is for a new key, whose refusal says nothing about the member."""
+        files = self.host.config.host_files
+        return files is not None and files.key.exists()
+
+    def _listed(self) -> list[Url]:
+        """Return the client URLs of the members that the node knew last."""
+        with suppress(ValueError):
+            members = read_members(Path(self.host.config.members_file))
+            return [parse_url(url) for one in members.values() for url in one.client_urls]
+        return []

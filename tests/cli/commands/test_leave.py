@@ -1,0 +1,266 @@
+"""`coord leave`, with a fake cluster and a fake systemd."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import subprocess
+import sys
+from contextlib import nullcontext
+from itertools import count
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from attrs import define, evolve, field
+
+from coord.cli.commands import setup
+from coord.cli.main import main
+from coord.config import Url
+from coord.errors import ConnectionFailed, OutcomeUnknown, Unavailable
+from coord.members_file import MemberUrls, render_members
+from coord.mvcc.auth.store import unregistered_key
+from coord.protocol.entries import Member
+from coord.tools.certs.cluster_ca import new_ca, new_host_key
+from coord.tools.setup import keys, process, removal, systemd
+from coord.tools.setup.host import Host
+from coord.tools.setup.layout import Layout, render_settings
+from coord.tools.setup.progress import Progress, Stage
+
+Capture = pytest.CaptureFixture[str]
+CA, (KEY, FINGERPRINT) = new_ca(), new_host_key()
+ENDED = ConnectionFailed(unregistered_key("root").text)
+
+
+def member(number: int) -> Member:
+    urls = (f"http://127.0.0.{number}:2",), (f"https://127.0.0.{number}:1",)
+    return Member(number, f"n{number}", *urls, key=FINGERPRINT if number == 1 else bytes([number]))
+
+
+@define
+class World:
+    """The host of n1, its systemd, and its cluster."""
+
+    root: Path
+    layout: Layout
+    members: list[Member] = field(factory=lambda: [member(1), member(2), member(3)])
+    down: set[int] = field(factory=set)
+    failure: Exception | None = None
+    answer: Exception | None = None
+    calls: list[str] = field(factory=list)
+
+    def member_list(self) -> SimpleNamespace:
+        if self.failure:
+            raise self.failure
+        return SimpleNamespace(members=self.members)
+
+    def overview(self) -> SimpleNamespace:
+        rows = [SimpleNamespace(id=one.id, is_reachable=one.id not in self.down) for one in self.members]
+        return SimpleNamespace(members=rows)
+
+    def member_remove(self, member_id: int) -> None:
+        if not isinstance(self.answer, Unavailable) or isinstance(self.answer, OutcomeUnknown):
+            self.members, self.failure = [one for one in self.members if one.id != member_id], ENDED
+        if self.answer:
+            raise self.answer
+
+    def set_up(self, command: str = "join", stage: Stage = Stage.DONE, known: int = 3) -> None:
+        layout = self.layout
+        listed = {one.name: MemberUrls(one.peer_urls, one.client_urls) for one in self.members[:known]}
+        for path, text in {
+            layout.settings: render_settings(layout, "n1", Url("127.0.0.1", 1, is_tls=True), 2, ["127.0.0.1"], {}),
+            layout.ca: CA[0],
+            layout.ca_key: CA[1],
+            layout.profile: KEY,
+            layout.members: render_members(listed),
+            layout.members.with_suffix(".host.key"): KEY,
+            layout.members.with_suffix(".root.crt"): "",
+            layout.data / "certificates/node.key": KEY,
+            layout.data / "store/data.mdb": "data",
+            layout.data / "peers": "",
+            layout.backups / "n1.snapshot": "backup",
+            **dict.fromkeys(setup.SYSTEMD.paths(), "unit"),
+        }.items():
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
+        Progress(command, stage).save(layout.progress)
+
+    def files(self) -> set[str]:
+        """Return all files, without the time in the name of the kept data."""
+        found = (path.relative_to(self.root).parts for path in self.root.rglob("*") if path.is_file())
+        return {"/".join(part for part in parts if not part.endswith("Z")) for parts in found}
+
+    @property
+    def ids(self) -> list[int]:
+        return [one.id for one in self.members]
+
+
+BACKUP = {"var/lib/coord-backups/n1.snapshot"}
+KEPT = BACKUP | {
+    f"var/lib/coord/left/{name}"
+    for name in ("store/data.mdb", "peers", "setup/coord.toml", "setup/coord.service", "setup/10-init.conf")
+}
+WITH_CA = KEPT | {"var/lib/coord/left/setup/ca.crt", "var/lib/coord/left/setup/ca.key"}
+
+
+@pytest.fixture
+def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
+    made, now = World(tmp_path, Layout.of_system(tmp_path)), count()
+    monkeypatch.setattr(setup, "SYSTEMD", systemd.Systemd(tmp_path))
+    monkeypatch.setattr(systemd.Systemd, "check", lambda *_: None)
+    monkeypatch.setattr(systemd, "_run", lambda *words: made.calls.append(words[1]))
+    monkeypatch.setattr(Host, "client", lambda *_: nullcontext(made))
+    monkeypatch.setattr(keys, "requires_keys", lambda _: True)
+    monkeypatch.setattr(removal, "time", SimpleNamespace(monotonic=lambda: 4 * next(now), sleep=lambda _: None))
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+    return made
+
+
+@pytest.mark.parametrize("answer", [None, OutcomeUnknown("lost")])
+def test_only_data_and_backups_stay(world: World, answer: Exception | None, capsys: Capture) -> None:
+    world.set_up()
+    world.answer = answer
+    assert main(["leave"]) == 0
+    assert (world.ids, world.files()) == ([2, 3], KEPT)
+    assert world.calls == ["stop", "reset-failed", "disable", "daemon-reload"]
+    assert not world.layout.home.exists()
+    assert "only copy" not in capsys.readouterr().err
+    assert main(["leave"]) == 0
+    said = capsys.readouterr().err
+    assert f"kept in {world.layout.data}/left/" in said
+    assert f"stay in {world.layout.backups}" in said
+    assert main(["leave", "--delete-data"]) == 0
+    assert world.files() == BACKUP
+
+
+def test_files_of_the_operator_are_never_deleted(world: World) -> None:
+    world.set_up()
+    mine = {"var/lib/coord/mine", "etc/coord/shop.toml", "etc/systemd/system/coord.service.d/mine.conf"}
+    for name in (*mine, "var/lib/coord/identity.part", "etc/coord/.ca.key.part"):
+        (world.root / name).touch()
+    assert main(["leave", "--delete-data"]) == 0
+    assert world.files() == BACKUP | mine
+
+
+@pytest.mark.parametrize(
+    ("state", "said"),
+    [
+        ({"down": {3}}, "lose its quorum without n1: n3 cannot be reached"),
+        ({"answer": Unavailable("etcdserver: unhealthy cluster: n2 is full")}, "lose its quorum without n1"),
+        ({"failure": Unavailable("no leader")}, "cannot be asked to remove n1: no leader"),
+        ({"failure": ConnectionFailed("certificate has expired")}, "cannot be asked"),
+        ({"members": [member(1), evolve(member(2), is_learner=True)]}, "the only voter, and n2"),
+    ],
+)
+def test_nothing_changes_unless_the_cluster_agrees(world: World, state: dict, said: str, capsys: Capture) -> None:
+    for name, value in state.items():
+        setattr(world, name, value)
+    world.set_up()
+    before = world.files()
+    assert main(["leave"]) == 1
+    assert said in capsys.readouterr().err
+    assert (world.files(), world.calls) == (before, [])
+    assert main(["leave", "--force"]) == 0
+    assert "'coord member remove n1'" in capsys.readouterr().err
+    assert (world.ids[0], world.files()) == (1, WITH_CA)
+
+
+def test_a_learner_leaves_while_a_voter_is_down(world: World) -> None:
+    world.members[0], world.down = evolve(member(1), is_learner=True), {3}
+    world.set_up(stage=Stage.MEMBER)
+    assert main(["leave"]) == 0
+    assert world.ids == [2, 3]
+
+
+def test_the_refusal_of_a_new_key_proves_no_removal(world: World) -> None:
+    world.set_up()
+    world.layout.members.with_suffix(".host.key").unlink()
+    world.failure = ENDED
+    assert main(["leave"]) == 1
+
+
+@pytest.mark.parametrize(("key", "down", "ids"), [(b"", {1}, [2, 3]), (b"", set(), [1, 2, 3]), (b"x", {1}, [1, 2, 3])])
+def test_a_successor_at_the_same_address_stays(world: World, key: bytes, down: set[int], ids: list[int]) -> None:
+    world.members[0], world.down = evolve(member(1), key=key), down
+    world.set_up()
+    assert main(["leave"]) == 0
+    assert world.ids == ids
+
+
+@pytest.mark.parametrize(
+    ("command", "stage", "known", "left"),
+    [
+        ("init", Stage.WRITTEN, 3, WITH_CA),
+        ("init", Stage.MEMBER, 0, WITH_CA),
+        ("join", Stage.DONE, 1, WITH_CA),
+        ("join", Stage.WRITTEN, 0, KEPT),
+        ("join", Stage.DONE, 0, None),
+    ],
+)
+def test_a_host_without_others_asks_nobody(world: World, command: str, stage: Stage, known: int, left: set) -> None:
+    world.set_up(command, stage, known)
+    before = world.files()
+    assert main(["leave"]) == (left is None)
+    assert (world.ids, world.files()) == ([1, 2, 3], left or before)
+
+
+def test_settings_that_no_command_has_written_stay(world: World, capsys: Capture) -> None:
+    world.set_up(stage=Stage.BEGUN)
+    world.layout.ca.unlink()
+    assert main(["leave"]) == 0
+    assert main(["leave", "--force", "--delete-data"]) == 1
+    assert "is not from 'coord init'" in capsys.readouterr().err
+    assert world.calls == []
+    assert {"etc/coord/coord.toml", "var/lib/coord/store/data.mdb"} <= world.files()
+
+
+class KilledError(BaseException):
+    pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("known", "left"), [(3, KEPT), (1, WITH_CA)])
+def test_the_same_command_finishes_after_a_kill_at_each_change(
+    world: World, monkeypatch: pytest.MonkeyPatch, known: int, left: set[str], capsys: Capture
+) -> None:
+    world.set_up(known=known)
+    seen = set()
+
+    def kill_after(name: str) -> None:
+        real = getattr(Path, name)
+
+        def change(path: Path, *more: Path, **options: bool) -> None:
+            was_there = path.exists()
+            real(path, *more, **options)
+            if was_there and (name, path.name) not in seen:
+                seen.add((name, path.name))
+                raise KilledError
+
+        monkeypatch.setattr(Path, name, change)
+
+    for name in ("rename", "replace", "unlink"):
+        kill_after(name)
+    while world.layout.progress.exists():
+        with pytest.raises(KilledError):
+            main(["leave"])
+        if ("rename", "peers") in seen and world.layout.progress.exists():
+            assert main(["init", "--address=127.0.0.1"]) == 1
+            assert ("unlink", "ca.crt") in seen or "'coord leave' finishes that" in capsys.readouterr().err
+    assert main(["leave"]) == 0
+    assert len(seen) > 12
+    assert world.files() == left
+
+
+def test_only_the_process_with_the_lock_is_stopped(tmp_path: Path) -> None:
+    with (
+        subprocess.Popen([sys.executable, "-Sc", "input()"], stdin=subprocess.PIPE) as other,
+        (tmp_path / "lock").open("w") as lock,
+    ):
+        print(other.pid, file=lock, flush=True)
+        assert not process.is_in_use(tmp_path)
+        process.ask_to_stop(tmp_path)
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        assert process.is_in_use(tmp_path)
+        process.ask_to_stop(tmp_path)
+        other.communicate(b"\n")
+    assert other.returncode == (0 if sys.platform == "linux" else -15)
