@@ -1,0 +1,112 @@
+"""A cluster from `coord init` goes back to earlier releases and up again, by the lines of docs/upgrades.md."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from bench.launcher import until
+from coord.config import Url
+from coord.errors import ConnectionFailed
+from coord.tools.setup.layout import Layout, render_settings
+from tests.docs.test_runbooks import Page
+
+from .releases import FOURTH, THIRD, TODAY, Release, unpack
+from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
+from .test_leave import application, form, leave, secrets_of
+from .test_registered_keys import certificate, put
+
+pytestmark = pytest.mark.slow
+PAGE = Page("upgrades.md")
+(AFTER_ROTATION,) = PAGE["Take a cluster from `init` back to 0.4"]
+PASSWORD, SETTINGS_OF_THIRD, SETTINGS_BACK = PAGE["Take a cluster from `init` back to 0.3"]
+(REQUIRE,) = PAGE["From 0.3 and 0.4"]
+
+
+def run(block: str, home: Path, cluster: list[Host] | None = None) -> None:
+    """Run lines of the manual on the host with this `--dir`."""
+    for old, new in (("/etc/coord", "~"), ("/var/lib/coord-members", "~"), ("/var/lib/coord", "~/data")):
+        block = block.replace(old, new)
+    for number, host in enumerate(cluster or (), 1):
+        block = block.replace(f"10.0.0.{number}:7380", f"127.0.0.1:{host.peer_port}")
+    script = f'coord() {{ {sys.executable} -m coord "$@"; }}\n{block.replace("~", str(home))}'
+    environ = {"PATH": os.environ["PATH"], "COORD_PROFILE": f"{home}/client.toml", "COORD_COMMAND_TIMEOUT": "60s"}
+    subprocess.run(["bash", "-ec", script], env=environ, input=b"secret\n" * 2, check=True, start_new_session=True)
+
+
+def start(host: Host, release: Release, *words: str) -> None:
+    path = [word.removeprefix("PYTHONPATH=") for word in release.wrapper[1:]]
+    host.spawn(
+        "-c", f"import runpy, sys; sys.path[:0] = {path}; runpy.run_module('coord', run_name='__main__')", *words
+    )
+
+
+def install(cluster: list[Host], release: Release, name: str, block: str = "", *login: str) -> None:
+    """Replace one node after the other, as the top of the page says."""
+    for host in (*cluster, None):
+        until(lambda: cluster[0].run("upgrade", "check", f"--to={name}", *login) == 0, WAIT_S, each_s=0.5)
+        if host is not None:
+            run(block, host.dir, cluster)
+            host.process.terminate()
+            assert host.process.wait(WAIT_S) == 0
+            start(host, release, "serve", f"--config-file={host.dir}/coord.toml")
+            host.wait_for("node.service.ready")
+    with cluster[0].client() as client:
+        assert login or {client.status(str(host.url)).version[:3] for host in cluster} == {name}
+
+
+def end_unregistered_certificates(cluster: list[Host]) -> None:
+    first = cluster[0]
+    until(lambda: first.run("upgrade", "finish") == 0, WAIT_S)
+    until(lambda: first.run(*REQUIRE.split()[1:]) == 0, WAIT_S, each_s=0.5)
+    with pytest.raises(ConnectionFailed, match="unregistered key"):
+        put(first, certificate(first, "root"))
+
+
+def test_earlier_releases_take_the_settings_of_init(tmp_path: Path) -> None:
+    layout = Layout.within(tmp_path)
+    layout.settings.write_text(render_settings(layout, "n1", Url("10.0.0.1", 7379, is_tls=True), 7380, ["::"], {}))
+    program = f"from coord.config import *; load({{'config-file': '{layout.settings}'}}, {{}}, read_file)"
+    for commit, block in ((FOURTH, ""), (THIRD, SETTINGS_OF_THIRD)):
+        run(block, tmp_path)
+        subprocess.run([*unpack(commit, tmp_path / commit).wrapper, sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.nightly
+def test_back_to_the_last_two_releases_and_up_again(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
+    cluster, first, login = hosts[:3], hosts[0], "--user=root:secret"
+    fourth, third = unpack(FOURTH, tmp_path / "0.4"), unpack(THIRD, tmp_path / "0.3")
+    form(*cluster)
+    with application(first):
+        assert first.run("upgrade", "lower", "--to=0.4") == 0
+        install(cluster, fourth, "0.4")
+        subprocess.run(
+            [*fourth.wrapper, sys.executable, "-m", "coord", "get", "a", f"--profile={first.profile}"], check=True
+        )
+        run(PASSWORD, first.dir)
+        install(cluster, third, "0.3", SETTINGS_OF_THIRD, login)
+        install(cluster, TODAY, "0.5", SETTINGS_BACK, login)
+        end_unregistered_certificates(cluster)
+        assert leave(hosts[2]) == 0
+        hosts[3].start("join", first.invite().text())
+        hosts[3].wait_for("one of 3 voters")
+
+
+@pytest.mark.nightly
+def test_hosts_of_the_last_release_are_upgraded_and_leave(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
+    cluster, first, fourth = hosts[:2], hosts[0], unpack(FOURTH, tmp_path / "0.4")
+    start(first, fourth, "init", *first.flags)
+    for host, token in zip(hosts[1:3], first.tokens(), strict=True):
+        start(host, fourth, "join", token, *host.flags)
+        host.wait_for(" voters.")
+    with application(first):
+        assert leave(hosts[2]) == 0
+        assert (first.voters(), secrets_of(hosts[2])) == (["n1", "n2"], [])
+        install(cluster, TODAY, "0.5")
+        end_unregistered_certificates(cluster)
+        assert leave(hosts[1]) == 0
+    assert first.voters() == ["n1"]
