@@ -1,17 +1,17 @@
-"""The page about operations: its drill loses a whole cluster and restores it, and its commands copy keys as text."""
+"""The page about operations: its drill restores a backup, and its commands copy keys as text."""
 
 from __future__ import annotations
 
-import json
 import time
 from pathlib import Path
 
 import pytest
 
 import coord
-from coord.errors import Compacted, ResourceExhausted
-from coord.mvcc.restore import JUMP
+from coord.errors import ResourceExhausted
+from coord.protocol.features import OLDEST
 from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
+from tests.store.offline.test_restore import make_snapshot
 
 pytestmark = pytest.mark.slow
 
@@ -23,31 +23,16 @@ until coord endpoint health > health.txt 2>&1; do sleep 0.5; done
 PAGE = Path(__file__).parents[2] / "docs" / "operations.md"
 
 
-def test_the_restore_drill_recovers_all_data(shell: Shell) -> None:
+def test_the_restore_drill_has_all_data(shell: Shell) -> None:
     sections = SECTION.split(PAGE.read_text(encoding="utf-8"))
-    start, save, destroy, restore, compare, go_on = BLOCK.findall(sections[sections.index("Practise a restore") + 1])
-    shell.run(start)
-    endpoints = [f"127.0.0.1:{shell.ports[port]}" for port in ("7379", "17379", "27379")]
-    with coord.connect_sync(endpoints, timeout=60) as client:
-        lease = client.lease_grant(600).id
-        client.put("leased", b"x", lease=lease)
-        assert "Snapshot saved at drill.snapshot: revision 5, 4 keys" in shell.run(save)
-        lost = client.put("after the backup", b"x")
-        with client.watch("key/", prefix=True) as watch:
-            shell.run(destroy)
-            assert "Restored 4 keys into n1. The revision is now 1000000005." in shell.run(restore)
-            assert client.put("key/4", b"x") == 5 + JUMP + 1, "the same client goes on"
-            with pytest.raises(Compacted):
-                next(iter(watch))
-        assert client.get("after the backup") is None
-        client.delete("key/4")
-        assert client.revision > lost + JUMP
-        assert client.lease_time_to_live(lease).keys == []
-    same, *hashes = shell.run(compare).splitlines()
-    assert same == "the same"
-    assert len(hashes) == 3
-    assert len({line.split(", ")[1] for line in hashes}) == 1
-    assert json.loads(shell.run(go_on))["revision"] > lost + JUMP
+    restore, compare = BLOCK.findall(sections[sections.index("Practise a restore") + 1])
+    file, _ = make_snapshot(shell.directory, OLDEST)
+    file.rename(shell.directory / "coord.snapshot")
+    said = shell.run(restore)
+    assert "Restored 2 keys" in said
+    assert "The backup has no authentication, and this cluster requires it" in said
+    assert "Authentication Status: true" in shell.run("coord auth status --profile drill/client.toml")
+    assert shell.run(compare) == "0 added, 0 removed, 0 changed, 2 same\n"
 
 
 def test_keys_are_copied_as_text(shell: Shell) -> None:

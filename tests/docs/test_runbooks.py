@@ -103,25 +103,26 @@ def back_up(page: Page, hosts: list[Host]) -> None:
     for host in hosts:
         host.run(*page["Let nodes make backups"])
     first.run("coord del greeting")
-    stop, restore, join = page["Restore a backup"]
+    # The second block is for hosts from `coord init`: see tests/systemd.
+    (stop, _), (restore, recover, join) = page["Restore a backup"], page["A cluster made by hand"]
 
     def empty(host: Host) -> None:
         host.run(stop.replace("/var/lib/coord/", "/srv/coord/") if host is hosts[-1] else stop)
 
     for host in hosts:
         empty(host)
-    first.run(restore)
+    first.run(restore + join)
     on_all(others, join)
-    assert first.run("coord get greeting") == "greeting\nhello\n"
+    # Without a quorum, a node answers at once only to a password that it has seen.
+    assert first.run("coord get greeting --endpoints=10.0.0.1:7379") == "greeting\nhello\n"
 
     for host in others:
         host.kill()
     # Three nodes, of which one lives, and no quorum.
     told = first.run("coord endpoint status --cluster --dial-timeout=1s -w jsonl || true")
     assert told.count('"raft_term"') == 1
-    show, recover = page["Recover from a lost majority"]
-    first.run(f"systemctl stop coord\n{show}")
-    first.run(recover.replace("coord recover", "coord recover --yes"))
+    first.run("systemctl stop coord\n" + recover.replace("coord recover", "coord recover --show"))
+    first.run(recover.replace("coord recover", "coord recover --yes") + join)
     for host in others:
         empty(host)
     on_all(others, join)

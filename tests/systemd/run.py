@@ -182,16 +182,16 @@ def a_backup_is_restored(hosts: list[Host]) -> None:
     page = Page("backups.md")
     first.run(*page["Make a backup"])
     first.run("coord del greeting")
-    stop, restore, join = page["Restore a backup"]
+    stop, restore = page["Restore a backup"]
     for host in hosts:
         host.run(stop)
     # Two empty members are a majority, and must still found no cluster.
     for host in others:
         host.run("systemctl start coord")
         assert host.unit("StatusText").startswith("waiting: ")
-    first.run(restore.replace("10.0.0.1", first.address))
-    for host in others:
-        host.run(join)
+    lines = [line for line in first.run(restore).splitlines() if line.startswith("coord join ")]
+    for host, line in zip(others, lines, strict=True):
+        host.run(line)
     check_cluster(hosts)
 
 

@@ -13,9 +13,10 @@ import trio
 from attrs import frozen
 
 from coord.cli.command import Command
+from coord.cli.commands.setup import HOST_FLAGS, existing_host, layout_of, show_tokens
 from coord.cli.commands.snapshot.restore import WAIT_FOR_HOLDERS
 from coord.cli.flags import Flag, Parsed, text_value
-from coord.cli.global_flags import Settings
+from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import Report
 from coord.cli.stdin import LINE_BYTES_MAX
 from coord.cli.stdio import show, show_message
@@ -36,6 +37,8 @@ from coord.store.offline.restore import chown_to_owner
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 _COLUMNS = ("directory", "member", "last term", "last entry", "revision", "keys", "last write")
+_PLACES = ("config-file", "data-dir")
+_VARIABLES = ("COORD_CONFIG_FILE", "COORD_DATA_DIR")
 
 
 def _recover(line: Parsed, settings: Settings) -> None:
@@ -49,20 +52,66 @@ def _recover(line: Parsed, settings: Settings) -> None:
     if line.on("resume"):
         _resume(_data_dir(line), settings)
         return
-    printer = settings.printer("report")
-    path, rng = _data_dir(line), random.SystemRandom()
+    if _is_on_host(line):
+        _recover_host(line)
+        return
+    printer, path = settings.printer("report"), _data_dir(line)
     with file_errors(), open_survivor(RealDisk(), path) as survivor:
         check_recoverable(survivor)
         if not line.on("force"):
             _check_quorum_is_lost(survivor, _config(line))
         _confirm(survivor, is_sure=line.on("yes"))
-        notes = force_new_cluster(RealDisk(), survivor, lambda: rng.randrange(1, 2**64))
+        notes = force_new_cluster(RealDisk(), survivor, _random64)
         names, revision, keys = _others(survivor), survivor.machine.revision + JUMP, survivor.keys
-    words = [f"Recovered {keys} keys in {path}. The revision is now {revision}.", *notes]
+        words = [_recovered(survivor), *notes]
     if names:
         words.append(f"Start its node. When it is ready, start {names} with empty data directories.")
     summary = {"data_dir": str(path), "revision": revision, "totalKey": keys}
     show(printer.report(Report("recover", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
+
+
+def _random64() -> int:
+    return random.SystemRandom().randrange(1, 2**64)
+
+
+def _is_on_host(line: Parsed) -> bool:
+    """Return whether the line means the node of `coord init` or `coord join`."""
+    named = [name for name in _PLACES if name in line.given]
+    if "dir" in line.given:
+        if named:
+            raise bad_arguments(f"--dir and --{named[0]} exclude each other", "leave out one")
+        return True
+    # Without flags, the command has always taken what `coord serve` would.
+    is_default = not named and not any(map(os.environ.get, _VARIABLES)) and not Path(ServeConfig().data_dir).exists()
+    return is_default and layout_of(line).progress.exists()
+
+
+def _recover_host(line: Parsed) -> None:
+    from coord.tools.setup.recovery import Recovery  # only here: it loads `cryptography`
+
+    def confirm(survivor: Survivor) -> None:
+        check_recoverable(survivor)
+        if not line.on("force"):
+            _check_quorum_is_lost(survivor, host.config, counts_own=True)
+        _confirm(survivor, is_sure=line.on("yes"))
+
+    def force(survivor: Survivor) -> None:
+        # S52: a member without a key could be claimed with the CA's key, which the lost hosts have.
+        notes = force_new_cluster(RealDisk(), survivor, _random64, keeps_others=False)
+        for text in (_recovered(survivor), *notes, WAIT_FOR_HOLDERS):
+            show_message(text)
+
+    with file_errors(), cluster_errors():
+        host = existing_host(line, Recovery)
+        if not line.on("force"):
+            host.check_quorum_is_lost()
+        if not line.on("yes") and not sys.stdin.isatty():
+            raise CommandError("nothing was changed", hint="add --yes to go on")
+        host.recover(confirm, force, show_tokens)
+
+
+def _recovered(survivor: Survivor) -> str:
+    return f"Recovered {survivor.keys} keys in {survivor.path}. The revision is now {survivor.machine.revision + JUMP}."
 
 
 def _resume(path: Path, settings: Settings) -> None:
@@ -80,14 +129,18 @@ def _resume(path: Path, settings: Settings) -> None:
     show(printer.report(Report("recover", (), (), {"data_dir": str(path), "chosen": f"{chosen:x}"}, words)))
 
 
-def _check_quorum_is_lost(survivor: Survivor, config: ServeConfig) -> None:
+def _check_quorum_is_lost(survivor: Survivor, config: ServeConfig, *, counts_own: bool = False) -> None:
     network = SocketNetwork(peer_timeouts_of(config), read_peer_tls(config))
-    ask = partial(living_quorum, network.dial, survivor, network.timeouts.dial_s)
+    ask = partial(living_quorum, network.dial, survivor, network.timeouts.dial_s, counts_own=counts_own)
     quorum: LivingQuorum | None = trio.run(supervise, ask)
     if quorum is None:
         return
     if quorum.is_other:
         why, advice = "another cluster serves in place of this one", "start this node, and do what its log says"
+    elif quorum.is_ahead:
+        why, advice = "a member with newer data is left", "run this command on its host"
+    elif counts_own:
+        why, advice = "the cluster has a quorum when this node runs", "if it does not serve, 'coord explain' says why"
     else:
         why = "the cluster still has a quorum"
         advice = "start this member again, or replace it with 'coord member remove' and 'coord member add'"
@@ -102,8 +155,10 @@ def _data_dir(line: Parsed) -> Path:
 
 
 def _config(line: Parsed) -> ServeConfig:
-    given = {name: line.given[name] for name in ("config-file", "data-dir") if name in line.given}
+    given = {name: line.given[name] for name in _PLACES if name in line.given}
     with file_errors():
+        if _is_on_host(line):
+            return load({"config-file": str(layout_of(line).settings)}, {}, read_file)
         return load(given, os.environ, read_file)
 
 
@@ -176,7 +231,7 @@ class _Directory:
 
 
 def _show(line: Parsed, settings: Settings) -> None:
-    if line.words and line.given.keys() & {"data-dir", "config-file"}:
+    if line.words and line.given.keys() & {"dir", *_PLACES}:
         raise bad_arguments("--show takes its directories as arguments or from flags", "name all as arguments")
     printer = settings.printer("report")
     found: list[_Directory] = []
@@ -222,13 +277,17 @@ def _recommend(found: Sequence[_Directory]) -> list[str]:
 recover = Command(
     "recover",
     _recover,
-    usage="--data-dir=<dir> [flags], or --show [<dir> ...]",
+    usage="[flags], or --show [<dir> ...]",
     text="""
-    Make a cluster of one out of a data directory, when most members are lost for good. It needs no node.
+    Make a cluster of one out of a member that is left, when most members are lost for good.
 
-    The directory keeps all that it has. The command first says what may be missing, and asks. It makes another cluster:
-    the old members join it with empty data directories. As after a restore, the revision jumps ahead by 10⁹, and users
-    log in again. The command refuses while it can reach a quorum of the old cluster, or of its successor.
+    On a host from 'coord init' or 'coord join', it stops the node, recovers, starts it, and prints a 'coord join' line
+    for each lost host. After a failure or Ctrl-C, the same command finishes the job. With --data-dir or --config-file,
+    it changes only the directory of a stopped node, and the old members join with empty data directories.
+
+    The directory keeps all that it has. The command first says what may be missing, and asks. It makes another cluster.
+    As after a restore, the revision jumps ahead by 10⁹, and users log in again. The command refuses while it can reach
+    a quorum of the old cluster, or of its successor.
 
     Old members that return with their data stop serving when they reach the new cluster. If their quorum has served
     without a break, the new cluster stops instead. --resume, on one stopped member, reverses that choice. Clusters that
@@ -237,9 +296,10 @@ recover = Command(
     Take the best directory that is left. With --show, nothing is changed, and you see how new each one is.
     """,
     examples="""
-    coord recover --show --data-dir=coord.data     # on each host
-    coord recover --data-dir=coord.data
-    coord recover --resume --data-dir=coord.data   # on a member that has stopped serving
+    coord recover
+    coord recover --show                  # on each host, with its node stopped
+    coord recover --data-dir=coord.data   # on a host that was set up by hand
+    coord recover --resume                # on a member that has stopped serving
     """,
     flags=(
         Flag("data-dir", "The data directory of a member that does not run.", "", text_value, "DIR"),
@@ -248,5 +308,6 @@ recover = Command(
         Flag("resume", "Let this member's stopped cluster serve again, and stop the other one. Its node may run."),
         Flag("force", "Recover even if the old cluster still has a quorum."),
         Flag("yes", "Do not ask."),
+        *HOST_FLAGS,
     ),
 )

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from coord.cli.command import Command
 from coord.cli.commands.serve import run_node
+from coord.cli.commands.snapshot.restore import FILE_FLAGS
 from coord.cli.flags import Flag, Parsed, duration_value, int_value, list_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.join_token import HINT, read_token
@@ -44,12 +45,18 @@ _FIXED: Final = frozenset((
 
 def _init(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line)
+    if "from" not in line.given and (flag := next((one.name for one in FILE_FLAGS if one.name in line.given), "")):
+        raise bad_arguments(f"--{flag} needs a backup", "name it with --from")
     with file_errors(), cluster_errors():
         setup = _setup(line, "n1", [])
         if line.on("dry-run"):
             _show_files(setup)
-        else:
-            setup.init(_show_tokens)
+            return
+        from coord.cli.commands.snapshot.founding import backup_of  # only here: these load `cryptography`
+        from coord.tools.setup.saved import read_saved_ca
+
+        ca = read_saved_ca(Path(line.text("ca")).expanduser()) if "ca" in line.given else None
+        setup.init(show_tokens, backup_of(line) if "from" in line.given else None, ca)
 
 
 def _join(line: Parsed, settings: Settings) -> None:
@@ -76,10 +83,11 @@ def _invite(line: Parsed, settings: Settings) -> None:
         return
     within = "an hour" if ttl_s == membership.TOKEN_TTL_S else f"{ttl_s:g} s"
     show_message(f"Run this on the host that will be {token.name}. It works once, within {within}:")
-    _show_tokens([token])
+    show_tokens([token])
 
 
-def _show_tokens(tokens: Sequence[Token]) -> None:
+def show_tokens(tokens: Sequence[Token]) -> None:
+    """Print the line by which each token is used."""
     show("".join(f"coord join {token.text()}\n" for token in tokens).encode())
 
 
@@ -260,13 +268,23 @@ init = Command(
 
     The node runs under systemd, with TLS, authentication, daily backups and compaction. Its files are in /etc/coord.
     After a failure or Ctrl-C, the same command finishes the job. It overwrites no data and no edited file.
+
+    With --from, the cluster begins with the keys, leases, users and roles in a backup of coord or etcd. Its revision
+    jumps ahead by 4·10⁹. Authentication is on, also if it was off in the backup. With --ca, the profiles of the
+    backup's users stay valid. A host that is set up already needs an empty data directory, and keeps its CA.
     """,
     examples="""
     coord init --address 10.0.0.1
     coord init --address 10.0.0.1 --set backup-dir=/mnt/backups --dry-run
     coord init --address 127.0.0.1 --dir n1      # in the foreground; the profile is n1/client.toml
+    coord init --from coord.snapshot --ca saved  # all hosts are lost
     """,
-    flags=_FLAGS,
+    flags=(
+        *_FLAGS,
+        Flag("from", "A backup of coord or etcd to begin with, or - for standard input.", "", text_value, "FILE"),
+        Flag("ca", "The directory with a saved CA, to use instead of a new one.", "", text_value, "DIR"),
+        *FILE_FLAGS,
+    ),
     has_global_flags=False,
 )
 join = Command(

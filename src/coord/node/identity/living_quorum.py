@@ -31,17 +31,25 @@ class LivingQuorum:
 
     members: list[Member]
     is_other: bool
+    is_ahead: bool = False
+    """They are no quorum, but their logs are newer than the survivor's."""
 
 
-async def living_quorum(dial: Dial, survivor: Survivor, timeout_s: float) -> LivingQuorum | None:
-    """Return the other members that run, if they are a quorum, know a leader, or serve a related cluster."""
+async def living_quorum(
+    dial: Dial, survivor: Survivor, timeout_s: float, *, counts_own: bool = False
+) -> LivingQuorum | None:
+    """Return the other members that run, if they are a quorum, know a leader, or serve a related cluster.
+
+    With `counts_own`, it is enough that they are a quorum with the survivor, or have newer logs.
+    """
     own, machine, identity = survivor.member, survivor.machine, survivor.identity
     assert own is not None
     boot_id = identity.incarnation, identity.boot, identity.nonce
     hello = Hello(0, machine.cluster_id, 0, own.peer_urls, *boot_id, 0, own.name, (), 0, Purpose.PROBE, release=OWN)
-    running: set[int] = set()
+    running = {own.id} if counts_own and not survivor.is_ahead_of_log else set()
     leaders: set[int] = set()
     replaced: set[int] = set()
+    ahead: set[int] = set()
 
     async def ask_at(member: int, url: str) -> None:
         async def dial_member(url: str) -> Link:
@@ -57,6 +65,8 @@ async def living_quorum(dial: Dial, survivor: Survivor, timeout_s: float) -> Liv
         if isinstance(answer, Welcome) and answer.cluster_id:
             running.add(member)
             leaders.add(answer.leader)
+            if counts_own and answer.knowledge is not None and answer.knowledge.last > survivor.place:
+                ahead.add(member)
         elif isinstance(answer, Refusal) and answer.code in (RefusalCode.NOT_ADDED, RefusalCode.ALREADY_JOINED):
             running.add(member)  # the cluster has gone on, and has removed or replaced the survivor
         elif (
@@ -75,7 +85,7 @@ async def living_quorum(dial: Dial, survivor: Survivor, timeout_s: float) -> Liv
                     nursery.start_soon(ask_at, member.id, url)
     if replaced or leaders - {0, own.id} or _are_quorum(running, machine.members.values()):
         return LivingQuorum([member for member in others if member.id in (replaced or running)], bool(replaced))
-    return None
+    return LivingQuorum([member for member in others if member.id in ahead], False, True) if ahead else None
 
 
 def _are_quorum(running: set[int], members: Collection[Member]) -> bool:

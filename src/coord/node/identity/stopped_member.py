@@ -69,7 +69,8 @@ class StoppedMember:
         first = "" if self.cause.stopped == self.cause.old else replace
         return (
             f"Its data are kept. To rejoin, stop this node, {first}move the content of its --data-dir away, and start "
-            f"it. To stop the other cluster instead, run 'coord recover --resume --data-dir "
+            "it; on a host from 'coord init' or 'coord join', move the data away, and use a token of 'coord invite'. "
+            f"To stop the other cluster instead, run 'coord recover --resume --data-dir "
             f"{shlex.quote(str(self.directory.path))}'"
         )
 

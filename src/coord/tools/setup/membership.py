@@ -59,8 +59,11 @@ def require_keys(client: BlockingClient) -> None:
         raise NotYetError(error.text) from None
 
 
-def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str = "") -> Token:
-    """Make a token. `replace` is the name or the id of a dead member. `tls` is that of the client."""
+def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str = "", *, wanted: str = "") -> Token:
+    """Make a token. `replace` is the name or the id of a dead member. `tls` is that of the client.
+
+    The new member has the name of the dead one, or the `wanted` one, or the first of n1, n2 and so on that is free.
+    """
     if not client.auth_status().enabled:
         hint = "they are for clusters from 'coord init', with 'coord auth enable'; others use 'coord member add'"
         raise CommandError("join tokens need authentication", hint=hint)
@@ -85,13 +88,14 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
             else:
                 taken.add(found[0])
     pin, endpoints = ca_pin(member.ca), [url.authority for url in urls]
+    wanted = (dead and dead.name) or wanted
     while True:
-        name = (dead and dead.name) or next(f"n{number}" for number in count(1) if f"n{number}" not in taken)
+        name = wanted or next(f"n{number}" for number in count(1) if f"n{number}" not in taken)
         secret = secrets.token_bytes(_SECRET_BYTES)
         token = Token(name, int(now + ttl_s), secret, pin, endpoints, dead.id if dead else 0, maker)
         client.role_add(record := token.record(listed.header.cluster_id))
         # Of two commands that choose one name at once, at least the later one sees the other's role.
-        if (dead and dead.name) or _invited(client).count(name) == 1:
+        if wanted or _invited(client).count(name) == 1:
             return token
         revoke(client, record)
         time.sleep(random.uniform(0, _BACKOFF_S_MAX))
@@ -100,6 +104,14 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
 
 def _https(endpoints: Sequence[str]) -> list[str]:
     return [one for one in endpoints if one.startswith(("https://", "wss://"))]
+
+
+def invite_anew(client: BlockingClient, tls: Tls | None, names: Sequence[str]) -> list[Token]:
+    """Make the only tokens of a new cluster, one for each name. An empty name stands for any."""
+    # An interrupted run may have made tokens that nobody has seen.
+    for record in filter(parse_record, client.role_list().names):
+        revoke(client, record)
+    return [invite(client, tls, TOKEN_TTL_S, wanted=name) for name in names]
 
 
 def _own_member(members: Sequence[Member], tls: Tls) -> int:

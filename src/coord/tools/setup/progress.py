@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import secrets
+from collections.abc import Sequence
 from enum import StrEnum
 from pathlib import Path
 from typing import Final
@@ -35,13 +36,18 @@ class Progress:
     command: str
     stage: Stage = field(default=Stage.BEGUN, converter=Stage)
     token_sha256: str = ""
+    """The hash of the token of `join`, or of the backup of `init`."""
     claim: str = field(factory=secrets.token_hex, repr=False)
     record: str = ""
     """The role of the token, until it is deleted."""
+    lost: Sequence[str] = field(default=(), converter=tuple)
+    """The members for which `coord recover` has still to show tokens."""
 
     def save(self, path: Path) -> None:
         """Write the file."""
-        write_atomically(path, json.dumps(asdict(self), indent=2) + "\n", 0o600)
+        # Release 0.4 refuses a field that it does not know.
+        fields = asdict(self, filter=lambda one, value: one.name != "lost" or bool(value))
+        write_atomically(path, json.dumps(fields, indent=2) + "\n", 0o600)
 
 
 def read_progress(path: Path) -> Progress | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from hashlib import sha256
@@ -13,11 +14,12 @@ from attrs import define, evolve, field
 
 from coord.atomic_file import write_atomically
 from coord.client.profile import render_profile
-from coord.config import read_file
+from coord.config import ServeConfig, read_file
 from coord.config.addresses import parse_url
 from coord.errors import ConnectionCause, ConnectionFailed, DeadlineExceeded, Unavailable
 from coord.members_file import MemberUrls, read_members, render_members
-from coord.protocol.invites import Token, ca_pin, parse_record
+from coord.protocol.invites import Token, ca_pin
+from coord.store.data_directory import IDENTITY_NAME
 from coord.tools.certs.cluster_ca import new_ca, new_host_key
 from coord.tools.errors import CommandError
 from coord.tools.profile_file import update_profile
@@ -25,6 +27,8 @@ from coord.tools.setup import checks, exchange, membership
 from coord.tools.setup.foreground import run_beside
 from coord.tools.setup.host import Host, give, make_directory
 from coord.tools.setup.progress import Progress, Stage, read_progress
+from coord.tools.setup.recovery import serving_members
+from coord.tools.setup.saved import Backup
 from coord.transport.tls.context import certificates_in
 
 _VOTERS: Final = 3
@@ -43,33 +47,46 @@ class Setup(Host):
 
     # ---- init
 
-    def init(self, show: Callable[[Sequence[Token]], None]) -> None:
-        """Found a cluster, and show tokens for two more hosts."""
-        with self._begin("init"):
+    def init(
+        self, show: Callable[[Sequence[Token]], None], backup: Backup | None = None, ca: tuple[str, str] | None = None
+    ) -> None:
+        """Found a cluster, and show tokens for two more hosts. `ca` is the certificate and the key of a saved CA."""
+        with self._begin("init", replaces=backup is not None):
+            self._check_ca(ca)
+            if backup is not None:
+                self._restore(backup, ca)
             if self._progress.stage is Stage.DONE:
                 self._start_again()
                 return
             if self._progress.stage is Stage.MEMBER:
                 self.start(lambda: self._invite(show))
                 return
+            if self._progress.token_sha256:
+                hint = "repeat it with --from; 'coord leave' undoes it"
+                raise CommandError("'coord init --from' has not finished on this host", hint=hint)
             with self._checked():
                 if self._progress.stage is Stage.BEGUN:
                     self._reach(Stage.BEGUN)
-                    self._write_ca(*new_ca())
+                    self._write_ca(*(ca or new_ca()))
                     self._write_host_key(new_host_key()[0])
                 self._write_files()
                 self._reach(Stage.WRITTEN)
             self.say("Founding the cluster, with TLS and authentication")
             # No file ever says "new", so only this process can found a cluster. Until authentication is enabled, the
             # node wants a certificate from each client.
-            sources = {**self.config.sources, "initial-cluster": "coord init"}  # so no members file counts
-            founder = evolve(self.config, initial_cluster_state="new", sources=sources)
+            founder = self._founder
             quiet = evolve(founder, backup_dir="", archive_dir="", audit=False, audit_strict=False, log_level="error")
             run_beside(lambda: self.run_node(quiet), self._secure, keeps_running=False)
             if self.systemd:
                 give(Path(self.config.data_dir), self.owner())
             self._reach(Stage.MEMBER)
             self.start(lambda: self._invite(show))
+
+    @property
+    def _founder(self) -> ServeConfig:
+        """The settings by which this host alone is a new cluster."""
+        sources = {**self.config.sources, "initial-cluster": "coord init"}  # so no members file counts
+        return evolve(self.config, initial_cluster_state="new", sources=sources)
 
     def _secure(self) -> None:
         self.retry(self.check_ready)
@@ -78,17 +95,72 @@ class Setup(Host):
                 self.retry(lambda: membership.require_keys(client))
             self.retry(lambda: membership.enable_authentication(client))
 
+    @property
+    def _ca_files(self) -> tuple[Path, Path]:
+        host, given = self.config.host_files, (self.layout.ca, self.layout.ca_key)
+        return (host.ca, host.ca_key) if host and host.ca_key.exists() else given
+
+    def _check_ca(self, ca: tuple[str, str] | None) -> None:
+        if ca is None or not self.layout.ca.exists():
+            return
+        own = self._ca_files[0]
+        # A rotation may have followed the first run.
+        if not any(ca_pin(certificates_in(read_file(str(one)))) == ca_pin(ca[0]) for one in (own, self.layout.ca)):
+            hint = "leave out --ca to keep it; 'coord leave' frees this host for another"
+            raise CommandError(f"this host has another CA than that of --ca: {own}", hint=hint)
+
+    def _restore(self, backup: Backup, ca: tuple[str, str] | None) -> None:
+        """Make the data directory, unless an earlier run has. A host that is set up keeps its keys and settings."""
+        data, is_set_up = Path(self.config.data_dir), self.layout.ca.exists()
+        # An interrupted restore leaves no identity.
+        if checks.has_data(self.config) and (data / IDENTITY_NAME).exists():
+            if self._progress.command != "init" or self._progress.token_sha256 != backup.sha256:
+                hint = "a restore overwrites nothing: stop the node, and move what is in that directory away"
+                raise CommandError(f"this host is {self.config.name}, with data in {data}", hint=hint)
+            self.say(f"{data} was restored by an earlier run, and stays as it is")
+            if self._progress.stage is Stage.WRITTEN:
+                self._reach(Stage.MEMBER)
+            return
+        if is_set_up and (serving := serving_members(self)):
+            hint = (
+                f"to go back to the backup, stop all nodes first; after a lost disk, join with a token of "
+                f"'coord invite --replace {self.config.name}'"
+            )
+            raise CommandError(f"this host's cluster still has a quorum: it runs on {', '.join(serving)}", hint=hint)
+        backup.check()
+        with self._checked():
+            self._progress = Progress("init", token_sha256=backup.sha256)
+            self._reach(Stage.BEGUN)
+            self._write_ca(*(ca or new_ca()))
+            host = self.config.host_files
+            # S49: old members that return believe only a key that they know.
+            self._write_host_key(read_file(str(host.key)) if host and host.key.exists() else new_host_key()[0])
+            self._write_files()
+            self._reach(Stage.WRITTEN)
+        if ca is None and not is_set_up:
+            self.say(f"The CA is new. Old profiles need it: 'coord profile refresh FILE --cacert {self.layout.ca}'")
+        if not checks.has_data(self.config):
+            # A node that only waited for its cluster has left these.
+            shutil.rmtree(data / "certificates", ignore_errors=True)
+            (data / IDENTITY_NAME).unlink(missing_ok=True)
+        backup.restore(self._founder)
+        self._reach(Stage.MEMBER)
+
     def _invite(self, show: Callable[[Sequence[Token]], None]) -> None:
         def make() -> list[Token]:
-            # An interrupted run may have made tokens that nobody has seen.
-            for record in filter(parse_record, client.role_list().names):
-                membership.revoke(client, record)
             missing = _VOTERS - len(client.member_list().members)
-            return [membership.invite(client, self.root().tls(), membership.TOKEN_TTL_S) for _ in range(missing)]
+            return membership.invite_anew(client, self.root().tls(), [""] * missing)
 
         with self.client([self.local_url]) as client:
+            # A backup may have none. Until here, only this host's key gets in.
+            self.retry(lambda: membership.enable_authentication(client))
             tokens = self.retry(make)
         self.say(f"{self.config.name} serves at {self.url}. {self.how_to_use}")
+        ca, key = self._ca_files
+        self.say(
+            f"Save {ca} and {key} in a safe place, and copy backups to another host. If all hosts are lost, "
+            "'coord init --from BACKUP --ca DIR' needs both."
+        )
         self.say("Run one of these lines on each other host. Each works once, within an hour:")
         show(tokens)
         self._reach(Stage.DONE)
@@ -194,13 +266,13 @@ class Setup(Host):
     # ---- both
 
     @contextmanager
-    def _begin(self, command: str) -> Iterator[None]:
-        """Keep other runs out, and read how far the last one came."""
+    def _begin(self, command: str, *, replaces: bool = False) -> Iterator[None]:
+        """Keep other runs out, and read how far the last one came. A restore `replaces` what that has set up."""
         with self.locked():
-            self._progress = self._resumed(command)
+            self._progress = self._resumed(command, replaces)
             yield
 
-    def _resumed(self, command: str) -> Progress:
+    def _resumed(self, command: str, replaces: bool) -> Progress:
         layout, found = self.layout, read_progress(self.layout.progress)
         if found is None or (found.stage is Stage.BEGUN and not layout.ca.exists()):
             taken = [Path(self.config.data_dir)] if checks.has_data(self.config) else []
@@ -211,7 +283,7 @@ class Setup(Host):
                 hint = f"'coord {command}' overwrites nothing: move that away, if no node needs it"
                 raise CommandError(f"this host has data or keys already: {', '.join(map(str, taken))}", hint=hint)
             return found if found is not None and found.command == command else Progress(command)
-        if found.command != command and (command == "init" or found.stage is not Stage.DONE):
+        if found.command != command and not replaces and (command == "init" or found.stage is not Stage.DONE):
             hint = f"'coord {found.command}' finishes that, and starts the node"
             raise CommandError(f"this host was set up by 'coord {found.command}'", hint=hint)
         return found
@@ -270,8 +342,8 @@ class Setup(Host):
         config = self.config
         if not checks.has_data(config):
             remedy = (
-                f"mount its disk, restore a backup, or join with a token of 'coord invite --replace {config.name}'; "
-                "if another member was restored, this node gets the data from it"
+                f"mount its disk, or join with a token of 'coord invite --replace {config.name}'; "
+                "if all data are lost, run 'coord init --from BACKUP' on one host"
             )
             self.say(f"Warning: {config.data_dir} is empty, and this host founds no other cluster: {remedy}")
         self.say(f"{config.name} is set up already. 'coord invite' makes a token for another host.")

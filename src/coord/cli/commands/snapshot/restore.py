@@ -65,7 +65,7 @@ def _moment_value(text: str) -> RestorePoint | None:
         raise ValueError(f"allowed are a revision, and a time such as {TIME_EXAMPLES}") from None
 
 
-REPLAY_FLAGS: Final = (
+FILE_FLAGS: Final = (
     Flag(
         "archive", "The directory of --archive-dir, to go on from the backup to a later moment.", "", str, "DIR"
     ),
@@ -77,7 +77,19 @@ REPLAY_FLAGS: Final = (
         _moment_value,
         "TIME|REVISION",
     ),
+    Flag("skip-hash-check", "Take a file of etcd without a SHA-256: one copied from a data directory."),
+    Flag("bump-revision", "How far the revision jumps, if that is more than the default.", 0, int_value, "N"),
 )  # fmt: skip
+"""The flags that `jump_of` and `restore_file` read."""
+
+
+def check_archive(line: Parsed) -> None:
+    """Raise `CommandError` or `NodeError` if `--archive` or `--at` cannot work."""
+    archive = line.text("archive")
+    if not archive and line.given.get("at") is not None:
+        raise bad_arguments("--at needs an archive of the log", "add --archive, with what --archive-dir was")
+    if archive and not Path(archive).is_dir():
+        raise NodeError(f"{archive} is no directory: --archive takes what --archive-dir of the nodes was")
 
 
 @contextmanager
@@ -86,17 +98,14 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
 
     Without an archive, the backup stays as it is. `path` is the data directory to be made.
     """
+    check_archive(line)
     archive, moment = line.text("archive"), line.given.get("at")
     if not archive:
-        if moment is not None:
-            raise bad_arguments("--at needs an archive of the log", "add --archive, with what --archive-dir was")
         yield read, name, []
         return
     if moment is not None and moment.time_ms:
         show_message(understood("at", moment.time_ms, int(time.time() * 1000)))
     directory = Path(archive)
-    if not directory.is_dir():
-        raise NodeError(f"{archive} is no directory: --archive takes what --archive-dir of the nodes was")
     disk, path = RealDisk(), path.resolve()
     # A replay can take long, so this comes first.
     check_free(disk, path)
@@ -240,9 +249,7 @@ restore = Command(
         Flag("initial-cluster", "All members of the new cluster.", (), list_value, "NAME=URL,…"),
         Flag("initial-advertise-peer-urls", "Where the others reach this member.", (), list_value, "URL,…"),
         Flag("initial-cluster-token", "The token of the new cluster.", "", text_value, "TOKEN"),
-        *REPLAY_FLAGS,
-        Flag("skip-hash-check", "Take a file of etcd without a SHA-256: one copied from a data directory."),
-        Flag("bump-revision", "How far the revision jumps, if that is more than 10⁹.", 0, int_value, "N"),
+        *FILE_FLAGS,
         Flag("mark-compacted", "For scripts of etcd. All before the new revision always counts as compacted."),
         Flag("initial-memory-map-size", "For scripts of etcd. It changes nothing.", 0, _size_value, "BYTES"),
         Flag("wal-dir", "For scripts of etcd. It has to be empty: the log is in --data-dir.", "", text_value, "DIR"),

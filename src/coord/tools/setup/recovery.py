@@ -1,0 +1,125 @@
+"""The steps of `coord recover` on a host from `coord init` or `coord join`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from attrs import define, evolve
+
+from coord.config import Url
+from coord.config.addresses import parse_url
+from coord.disk import RealDisk
+from coord.errors import ApiError, ConnectionFailed, DeadlineExceeded, NodeError, Unavailable
+from coord.members_file import MemberUrls, read_members
+from coord.protocol.invites import Token
+from coord.store.offline.reader import Survivor, open_survivor
+from coord.tools.errors import CommandError
+from coord.tools.setup import exchange, keys, membership
+from coord.tools.setup.host import Host
+from coord.tools.setup.progress import Progress, Stage, read_progress
+
+_ELECTIONS: Final = 3
+"""A quorum that lives answers within so many election timeouts."""
+
+
+def serving_members(host: Host) -> list[str]:
+    """Return which of the members that a host last knew have a quorum."""
+
+    def is_ready(url: Url) -> bool:
+        try:
+            exchange.request(url, context, "/readyz/linearizable_read")
+        except CommandError:
+            return False
+        # A node is still ready for a moment after its quorum is lost.
+        try:
+            with host.client([url]) as client:
+                client.member_list(timeout=_ELECTIONS * host.config.election_timeout_ms / 1000)
+        except (Unavailable, DeadlineExceeded):
+            return False
+        except (ApiError, ConnectionFailed):
+            pass  # that cluster does not know this host's key any more
+        return True
+
+    def serves(member: MemberUrls) -> bool:
+        return any(is_ready(host.local_url if url == host.url else url) for url in map(parse_url, member.client_urls))
+
+    members, context = {}, host.context()
+    with suppress(ValueError):
+        members = read_members(Path(host.config.members_file))
+    with ThreadPoolExecutor() as pool:
+        return [name for name, is_up in zip(members, pool.map(serves, members.values()), strict=True) if is_up]
+
+
+@define(eq=False)
+class Recovery(Host):
+    """One run of `coord recover`."""
+
+    def check_quorum_is_lost(self) -> None:
+        """Refuse before the node is stopped, because a quorum may need it."""
+        self.say("Checking that the quorum is lost")
+        serving = serving_members(self)
+        # An interrupted run may have started the new cluster already.
+        if serving and not (self._progress().lost and serving == [self.config.name]):
+            hint = (
+                "'coord invite --replace NAME' replaces a dead member, and 'coord invite' adds one. To give up that "
+                "cluster, stop its nodes first; --force skips this check"
+            )
+            text = f"nothing was changed, because the cluster still has a quorum: it runs on {', '.join(serving)}"
+            raise CommandError(text, hint=hint)
+
+    def recover(
+        self,
+        confirm: Callable[[Survivor], None],
+        force: Callable[[Survivor], None],
+        show: Callable[[Sequence[Token]], None],
+    ) -> None:
+        """Make this host a cluster of one, by `force` unless `confirm` raises. Show a token for each lost host."""
+        was_running = self.is_running()
+        with self.stopped():
+            try:
+                self._recover_data(confirm, force)
+            except (CommandError, NodeError, KeyboardInterrupt):
+                if was_running and self.systemd:
+                    self.systemd.start()
+                elif was_running:
+                    self.say(f"The node is stopped: 'coord {self._progress().command}' with this --dir starts it.")
+                raise
+            self.start(lambda: self._invite(show))
+
+    def _recover_data(self, confirm: Callable[[Survivor], None], force: Callable[[Survivor], None]) -> None:
+        with open_survivor(RealDisk(), Path(self.config.data_dir)) as survivor:
+            if survivor.is_alone:
+                self.say(f"{self.config.name} needs no other member, so its data stay as they are")
+                return
+            confirm(survivor)
+            machine, gone = survivor.machine, survivor.machine.removed | {survivor.identity.member}
+            # The new cluster does not list them, so a repeated command would not know their names.
+            lost = {one.name for one in machine.members.values() if one.name and one.id not in gone}
+            self._save(lost=sorted(lost | set(self._progress().lost)))
+            force(survivor)
+
+    def _invite(self, show: Callable[[Sequence[Token]], None]) -> None:
+        with self.client([self.local_url]) as client:
+            self.say(f"{self.config.name} serves at {self.url}. {self.how_to_use}")
+            if keys.requires_keys(client) is False:
+                self.say(keys.STAYS_OPEN.replace("removed", "lost"))
+            present = {one.name for one in self.retry(client.member_list).members}
+            if names := [name for name in self._progress().lost if name not in present]:
+                tokens = self.retry(lambda: membership.invite_anew(client, self.root().tls(), names))
+                self.say(
+                    f"Run one of these lines on each other host, for {', '.join(names)} in this order. The host is "
+                    "new, or has an empty data directory. Each works once, within an hour:"
+                )
+                show(tokens)
+        # What `coord init` or `coord join` had left to do concerns the old cluster.
+        self._save(lost=(), stage=Stage.DONE, record="")
+
+    def _progress(self) -> Progress:
+        return read_progress(self.layout.progress) or Progress("init")
+
+    def _save(self, **changes: Any) -> None:
+        evolve(self._progress(), **changes).save(self.layout.progress)

@@ -1,0 +1,38 @@
+"""What `coord init` takes from a cluster that is lost: a backup, and the CA."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import UTC, datetime
+from pathlib import Path
+
+from attrs import frozen
+
+from coord.config import ServeConfig, read_file
+from coord.host_files import HostFiles
+from coord.tools.certs.files import read_ca_files
+from coord.tools.errors import CommandError
+from coord.tools.setup.layout import Layout
+from coord.transport.tls.context import certificates_in
+
+
+@frozen
+class Backup:
+    """A backup. By `sha256`, a repeated command knows its own work."""
+
+    sha256: str
+    check: Callable[[], object]
+    restore: Callable[[ServeConfig], None]
+    """Makes the data directory of a cluster of one, in which only registered keys count."""
+
+
+def read_saved_ca(directory: Path) -> tuple[str, str]:
+    """Return the certificate and the key of the newest CA in a copy of a host's files. Raises `CommandError`."""
+    layout = Layout.within(directory)
+    host = HostFiles(layout.members)
+    pair = (host.ca, host.ca_key) if host.ca.exists() or host.ca_key.exists() else (layout.ca, layout.ca_key)
+    if missing := [one for one in pair if not one.is_file()]:
+        hint = "--ca takes a directory with the two files that 'coord init' or 'coord ca rotate' said to save"
+        raise CommandError(f"{missing[0]} is missing", hint=hint)
+    read_ca_files(*pair, datetime.now(UTC))
+    return certificates_in(read_file(str(pair[0]))), read_file(str(pair[1]))
