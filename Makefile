@@ -118,10 +118,10 @@ torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes u
 lifecycle: $(VENV)/.dev ## take the manual's example through deploys and outages; STEPS="deploy revert" runs some (seven minutes)
 	@$(BIN)/python -m tests.lifecycle.run $(STEPS)
 
-systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (a quarter of an hour)
+systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (half an hour); STEPS="…"
 	@command -v debootstrap >/dev/null && command -v qemu-system-x86_64 >/dev/null && [ "$$(id -u)" = 0 ] || \
 		{ echo 'needs root, debootstrap and qemu: apt-get install debootstrap qemu-system-x86'; exit 1; }
-	@$(BIN)/python -m tests.systemd.run
+	@$(BIN)/python -m tests.systemd.run $(STEPS)
 
 soak: $(VENV)/.dev ## run all features at once on real nodes, under total and partial faults and an upgrade; MINUTES=n, SEED=n
 	@mkdir -p build

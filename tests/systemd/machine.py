@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import IO
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from .image import BUILD, DEBIAN, DISKS
 
@@ -64,10 +64,22 @@ def booted() -> Iterator[Machine]:
 class Host:
     machine: Machine
     number: int
+    moves: int = 0
 
     @property
     def address(self) -> str:
-        return f"10.0.0.{self.number}"
+        return f"10.0.0.{self.number + 100 * self.moves}"
+
+    @property
+    def home(self) -> str:
+        """Where the machine sees this host's /root."""
+        return f"/hosts/h{self.number}/root/root"
+
+    def moved(self) -> Host:
+        """Take the address away, and return the host with a new one."""
+        new, ip = evolve(self, moves=self.moves + 1), f"ip -n h{self.number} address"
+        self.machine.run(f"{ip} del {self.address}/24 dev eth0; {ip} add {new.address}/24 dev eth0")
+        return new
 
     def create(self) -> None:
         self.machine.run(f"create {self.number}")

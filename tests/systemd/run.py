@@ -6,6 +6,7 @@ import re
 import sys
 import time
 from collections.abc import Callable, Sequence
+from itertools import count
 from typing import Any
 
 from tests.docs.test_runbooks import Page
@@ -14,6 +15,7 @@ from . import image
 from .machine import Host, Machine, booted
 
 SETTINGS = "/etc/coord/coord.toml"
+SPARE_NUMBERS = count(10)
 
 
 def wait_until_ready(*hosts: Host) -> None:
@@ -139,9 +141,8 @@ def init_and_join_make_a_secure_cluster(hosts: list[Host]) -> None:
     first, *others = hosts
     for host in hosts:
         host.create()
-    joins = invitations(first.run(f"coord init --address {first.address}"))
-    for host, join in zip(others, joins, strict=True):
-        host.run(f"{join} --address {host.address}")
+    output = first.run(f"coord init --address {first.address}")
+    join_all(others, output)
     first.run("coord put greeting hello")
     check_cluster(hosts)
     for host in hosts:
@@ -149,7 +150,7 @@ def init_and_join_make_a_secure_cluster(hosts: list[Host]) -> None:
         assert "user name is empty" in refusal, refusal
         host.until("ls /var/lib/coord-backups/*.snapshot")
         journal = host.run("systemctl reload coord; journalctl -o cat")
-        assert not any(join.split()[-1] in journal for join in joins)
+        assert not any(join.split()[-1] in journal for join in invitations(output))
         assert '"level":"error"' not in journal
         host.logs("info", "config.reload.finished")
 
@@ -195,6 +196,102 @@ def a_backup_is_restored(hosts: list[Host]) -> None:
     check_cluster(hosts)
 
 
+def join_all(hosts: Sequence[Host], output: str) -> None:
+    for host, join in zip(hosts, invitations(output), strict=True):
+        host.run(f"{join} --address {host.address}")
+
+
+def new_host(machine: Machine) -> Host:
+    host = Host(machine, next(SPARE_NUMBERS))
+    host.create()
+    return host
+
+
+def check_no_unit_and_no_key(host: Host, *kept_keys: str) -> None:
+    assert host.unit("LoadState") == "not-found"
+    assert not host.run("find /etc/systemd/system /etc/coord /var/lib/coord-members -name '*coord*' 2> /dev/null || :")
+    keys = host.run("grep -rlI 'PRIVATE KEY' /var/lib/coord /var/lib/coord-backups || :").split()
+    assert [key.rpartition("/")[2] for key in keys] == list(kept_keys), keys
+
+
+def a_host_leaves_and_joins_again(hosts: list[Host]) -> None:
+    """After the steps before, its data directory is a mount point."""
+    first, second, _ = hosts
+    name = first.run(f"sed -n 's/^name = //p' {SETTINGS}").strip('"')
+    second.run(f"coord move-leader {name}")
+    assert "/var/lib/coord/left/" in first.run("coord leave")
+    check_no_unit_and_no_key(first)
+    check_cluster(hosts[1:])
+    first.run("coord leave")
+    join_all([first], second.run("coord invite"))
+    check_cluster(hosts)
+    first.run("ls /var/lib/coord/left/*/store/data.mdb")
+
+
+def the_ca_is_replaced(hosts: list[Host]) -> None:
+    first, second, _ = hosts
+    first.run("coord user add web --read-prefix greeting --save-profile web.toml; cp /etc/coord/ca.crt old.crt")
+    first.run("coord ca rotate; coord profile refresh web.toml")
+    second.run("coord ca rotate --yes")
+    for host in hosts:
+        host.run("systemctl restart coord")
+        check_data(host)
+        first.run(f"coord get greeting --profile web.toml --endpoints {host.address}:7379")
+        first.run(f"curl -sS --cacert old.crt https://{host.address}:7379/livez 2>&1 | grep 'certificate problem'")
+    check_cluster(hosts)
+
+
+def one_host_and_then_all_get_new_addresses(hosts: list[Host]) -> None:
+    hosts[0] = hosts[0].moved()
+    assert "the cluster has its new address" in hosts[0].run("coord renumber")
+    check_cluster(hosts)
+    hosts[:] = first, *others = [host.moved() for host in hosts]
+    assert "waits for a quorum" in first.run(f"coord renumber --address {first.address}")
+    for host in others:
+        host.run(f"coord renumber --address {host.address} --member {first.address}")
+    first.until(f"coord member list | grep -c -F {' '.join(f'-e {host.address}:7379' for host in hosts)} | grep 3")
+    check_cluster(hosts)
+
+
+def two_hosts_are_lost(hosts: list[Host]) -> None:
+    last = hosts[-1]
+    for host in hosts[:2]:
+        host.kill()
+    output = last.run("coord recover --yes")
+    hosts[:2] = new_host(last.machine), new_host(last.machine)
+    join_all(hosts[:2], output)
+    check_cluster(hosts)
+
+
+def all_data_is_lost(hosts: list[Host]) -> None:
+    old, *others = hosts
+    old.run("""mkdir saved; coord snapshot save saved/backup
+        coord user add app --read-prefix greeting --save-profile saved/app.toml
+        find /etc/coord /var/lib/coord-members -regex '.*[/.]ca.\\(crt\\|key\\)' -exec cp {} saved ';'""")
+    hosts[0] = new = new_host(old.machine)
+    old.machine.run(f"cp -r {old.home}/saved {new.home}")
+    old.kill()
+    assert "lose its quorum" in others[0].run("sleep 5; ! coord leave")
+    for host in others:
+        host.run("coord leave --force --delete-data --wait 5s")
+        check_no_unit_and_no_key(host)
+    join_all(others, new.run(f"coord init --from saved/backup --ca saved --address {new.address}"))
+    check_cluster(hosts)
+    new.run(f"coord get greeting --profile saved/app.toml --endpoints {new.address}:7379")
+
+
+def all_hosts_leave_and_one_founds_a_cluster(hosts: list[Host]) -> None:
+    *others, last = hosts
+    for host in others:
+        host.run("coord leave --delete-data")
+        check_no_unit_and_no_key(host)
+        check_data(last)
+    assert "only copy" in last.run("coord leave")
+    check_no_unit_and_no_key(last, "ca.key")
+    last.run(f"coord init --address {last.address}")
+    assert not last.run("coord get greeting")
+
+
 BY_HAND = (
     a_waiting_node_says_why,
     a_wrong_setting_is_not_restarted,
@@ -209,7 +306,13 @@ BY_INIT = (
     init_and_join_make_a_secure_cluster,
     all_hosts_reboot_and_one_has_late_disks,
     the_first_host_is_replaced,
+    a_host_leaves_and_joins_again,
     a_backup_is_restored,
+    the_ca_is_replaced,
+    one_host_and_then_all_get_new_addresses,
+    two_hosts_are_lost,
+    all_data_is_lost,
+    all_hosts_leave_and_one_founds_a_cluster,
 )
 
 
@@ -227,15 +330,28 @@ def save_journals(machine: Machine) -> None:
     print(f"FAILED; the journals are in {file}", file=sys.stderr)
 
 
+def chosen(names: Sequence[str]) -> tuple[Sequence[Callable[[Any], None]], ...]:
+    """Return the steps of both groups. Those by hand build on each other, and the others only on their first."""
+    if not names:
+        return BY_HAND, BY_INIT
+    known = ["by_hand", *(step.__name__ for step in BY_INIT)]
+    if not set(names) <= set(known):
+        sys.exit(f"the steps are: {' '.join(known)}")
+    by_init = [step for step in BY_INIT if step.__name__ in names or step is BY_INIT[0]]
+    return BY_HAND * ("by_hand" in names), by_init * (set(names) != {"by_hand"})
+
+
 def main() -> None:
+    by_hand, by_init = chosen(sys.argv[1:])
     print(f"== making the image in {image.BUILD}", flush=True)
     image.build()
     with booted() as machine:
         print("==", machine.run("systemctl --version").splitlines()[0], flush=True)
         try:
-            play(BY_HAND, single := Host(machine, 9))
-            single.kill()
-            play(BY_INIT, [Host(machine, number) for number in (1, 2, 3)])
+            if by_hand:
+                play(by_hand, single := Host(machine, 9))
+                single.kill()
+            play(by_init, [Host(machine, number) for number in (1, 2, 3)])
         except AssertionError:
             save_journals(machine)
             raise
