@@ -25,7 +25,7 @@ FEW_FILES = ("sh", "-c", f'ulimit -n {FILES_MAX}; exec "$@"', "sh")
 def connect_until_refused(stack: ExitStack, endpoint: str) -> int:
     """Connect until a client is turned away; return how many were let in."""
     for count in range(FILES_MAX):
-        client = stack.enter_context(coord.connect_sync(endpoint, timeout=2))
+        client = stack.enter_context(coord.connect_sync(endpoint, timeout=5))
         try:
             client.status()
         except CoordError as error:

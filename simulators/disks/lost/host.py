@@ -94,7 +94,8 @@ def rows(host: Host) -> dict[int, Member]:
 
 
 def _machine(host: Host) -> StateMachine:
-    state = {"members": rows(host), "outgoing": frozenset(), "removed": applied(host).removed}
+    membership = Membership(tuple(rows(host).values()), removed=applied(host).removed)
+    state = {"members": rows(host), "removed": membership.removed, "membership": membership}
     return cast(StateMachine, SimpleNamespace(cluster_id=int(host.commit > 0), **state))
 
 

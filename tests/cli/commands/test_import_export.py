@@ -118,6 +118,7 @@ class Cluster:
     rig: Rig = field(factory=Rig)
     lease: int = 77
     largest_bytes: int = 0
+    namespace: str = ""
     _one_at_a_time: threading.Lock = field(factory=threading.Lock)
 
     def __attrs_post_init__(self) -> None:

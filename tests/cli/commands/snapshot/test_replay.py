@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.cli.commands.snapshot.restore import REPLAY_FLAGS, replayed
+from coord.cli.commands.snapshot.restore import FILE_FLAGS, replayed
 from coord.cli.flags import parse
 from coord.errors import DataDirError, NodeError
 from coord.limits import KIB
@@ -31,7 +31,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path, History]
 
 def restore(file: Path, path: Path, *flags: str) -> list[str]:
     """Restore as the command does. Return its notes about the replay."""
-    line = parse([str(file), *flags], REPLAY_FLAGS)
+    line = parse([str(file), *flags], FILE_FLAGS)
     result = path.with_name("result")
     with file.open("rb") as read, replayed(line, read.read, file.name, path) as (later, _, notes):
         result.write_bytes(later(1 << 30))
@@ -50,13 +50,13 @@ def restore(file: Path, path: Path, *flags: str) -> list[str]:
     ],
 )
 def test_the_restore_point_is_a_revision_or_a_time(text: str, moment: RestorePoint) -> None:
-    assert parse(["--at", text], REPLAY_FLAGS).given["at"] == moment
+    assert parse(["--at", text], FILE_FLAGS).given["at"] == moment
 
 
 @pytest.mark.parametrize("text", ["", "yesterday", "-5", "5y", "08:60", "2027-13-01", "٣"])
 def test_an_invalid_restore_point_is_refused(text: str) -> None:
     with pytest.raises(CommandError, match=r"--at.*allowed are a revision, and a time such as .*2027-01-31T09:55:00Z"):
-        parse([f"--at={text}"], REPLAY_FLAGS)
+        parse([f"--at={text}"], FILE_FLAGS)
 
 
 def test_wrong_flags_are_refused_before_the_replay(made: tuple[Path, Path, History], tmp_path: Path) -> None:
