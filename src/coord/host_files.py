@@ -31,6 +31,11 @@ class HostFiles:
         return self._beside("root.crt")
 
     @property
+    def member_keys(self) -> Path:
+        """The hashes of the members' public keys, for the time when the data directory is empty or behind."""
+        return self._beside("keys")
+
+    @property
     def ca(self) -> Path:
         """The certificates of the current CAs. It exists only after a rotation."""
         return self._beside("ca.crt")

@@ -261,7 +261,7 @@ def test_one_of_many_hosts_gets_a_token_and_only_it_may_ask_again(first: Host) -
     with ThreadPoolExecutor(len(claims)) as pool:
         answers = list(pool.map(first.redeem, [token] * len(claims), claims, [next(SOURCES) for _ in claims]))
     (winner,) = [claim for claim, answer in zip(claims, answers, strict=True) if "used already" not in answer]
-    assert json.loads(first.redeem(token, winner)) == {"ca_key": (first.dir / "ca.key").read_text()}
+    assert json.loads(first.redeem(token, winner))["ca_key"] == (first.dir / "ca.key").read_text()
     assert "used already" in first.redeem(token, "late")
 
 

@@ -26,6 +26,7 @@ from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Network, Worker
 from coord.observe.log import Log
 from coord.protocol.entries import Member
+from coord.protocol.peer.member_keys import MemberKeys
 from coord.protocol.release import OWN, Release
 from coord.raft.types import Configuration
 from coord.store.data_directory import DataDirectory
@@ -84,6 +85,8 @@ class Options:
     """Peer links need a certificate of the cluster's CA."""
     key: bytes = b""
     """That of this host, as in `Member.key`. Only a node with `HostFiles` has one."""
+    member_keys: MemberKeys | None = None
+    """What `HostFiles.member_keys` had at the start."""
     seed_urls: tuple[str, ...] = ()
     """Where to ask for members that are not at their peer URLs, from `coord renumber --member`."""
     token_life_s: float = TOKEN_TTL_S_DEFAULT

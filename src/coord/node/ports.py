@@ -320,6 +320,12 @@ class PeerHandler(Protocol):
     def on_other_cluster(self, urls: Sequence[str]) -> None:
         """Note that a member of another cluster has called. `urls` are its peer URLs, by its own word."""
 
+    def on_keyless(self, known: Member, key: bytes) -> None:
+        """Note which key answers at the peer URL of a member that has none yet (S52)."""
+
+    def on_unknown_key(self, hello: Hello | None, peer: str) -> None:
+        """Note that a link was refused for its key. `hello` is None if this node has dialed."""
+
     def on_empty(self, known: Member, empty: Member) -> None:
         """Note that an empty node answered at the peer URL of a member, which was `known` before the hello (S32)."""
 

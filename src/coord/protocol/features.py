@@ -253,6 +253,7 @@ REGISTERED_KEYS: Final = Feature(
         "peer.cddl member",
     ),
 )
+MEMBER_KEYS: Final = Feature("member-keys", 4, ("peer.cddl member-keys", "peer.cddl welcome"))
 ISSUED_TOKENS: Final = Feature(
     "issued-tokens",
     4,
@@ -305,6 +306,7 @@ FEATURES: Final = (
     MEMBERS_NOTICES,
     ALLOWANCE,
     REGISTERED_KEYS,
+    MEMBER_KEYS,
 )
 
 

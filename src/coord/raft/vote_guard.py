@@ -49,6 +49,12 @@ class VoteGuard:
         """
         self.until, self._listen_ticks = max(self._state.options.election_ticks, listen_ticks), listen_ticks
 
+    def listen_longer(self, ticks: int) -> None:
+        """Let a single voter that still listens go on for `ticks` from now."""
+        state = self._state
+        if self.is_awaiting_peers and state.configuration.all_voters == {state.member_id}:
+            self.await_peers(state.ticks + ticks)
+
     @property
     def is_awaiting_peers(self) -> bool:
         """True while this member confirms nothing, because it has not heard the others yet."""

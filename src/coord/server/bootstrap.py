@@ -11,16 +11,20 @@ import signal
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from functools import partial
 
 import trio
 from attrs import define
 
 from coord.config import ServeConfig
+from coord.node.identity.clone_check import dial_known
+from coord.node.identity.keyring import Keyring
 from coord.node.identity.stopped_member import StoppedMember
 from coord.node.members.auto_rejoin import EmptyMember
 from coord.node.members.bootstrap import Flags, found_or_join
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.observe.log import Log, LogContext
+from coord.protocol.peer.member_keys import MemberKeys
 from coord.server.metrics_listener import MetricsListener, answer_while_starting
 from coord.server.peer_listener import Acceptor, PeerListener, SocketNetwork
 from coord.server.tls.settings import NodeTls
@@ -44,6 +48,7 @@ class Arrival:
     log: Log
     metrics_listener: MetricsListener
     on_wait: Callable[[str], None]
+    keys: MemberKeys | None = None
 
     async def run(self) -> bool:
         """Decide how this member enters its cluster. Return False if it was asked to stop meanwhile."""
@@ -67,14 +72,15 @@ class Arrival:
     async def _found_or_join(self) -> None:
         timeouts = peer_timeouts_of(self.config)
         network = SocketNetwork(timeouts, self.tls.members)
-        await found_or_join(
-            self.directory, self.flags, network, self.log, random.Random(), trio.current_time, timeouts, self.on_wait
-        )
+        surroundings = network, self.log, random.Random(), trio.current_time, timeouts
+        await found_or_join(self.directory, self.flags, *surroundings, self.on_wait, keys=self.keys)
 
     async def _rejoin(self) -> None:
         timeouts = peer_timeouts_of(self.config)
         dial, what = SocketNetwork(timeouts, self.tls.members).dial, f"{self.config.name} has an empty data directory"
-        empty = EmptyMember(self.directory, self.flags, dial, self.log, timeouts)
+        empty = EmptyMember(
+            self.directory, self.flags, partial(dial_known, dial, Keyring(self.keys)), self.log, timeouts
+        )
         hint = f"{what}, and serves no clients yet: /readyz says why"
         await self._listen(empty, empty.run, hint, lambda asked: answer_while_starting(asked, f"{what}: {empty.why}"))
 
@@ -83,7 +89,7 @@ class Arrival:
         dial = SocketNetwork(timeouts, self.tls.members).dial
         cluster_id = self.directory.lineage.stopped
         self.log.context = lambda: LogContext(self.config.name, cluster_id)
-        stopped = StoppedMember(self.directory, self.flags, dial, self.log, time.time, timeouts)
+        stopped = StoppedMember(self.directory, self.flags, dial, self.log, time.time, timeouts, self.keys)
 
         def pages(request: HttpRequest) -> HttpResponse:
             return answer_while_starting(request, f"{stopped.why}. {stopped.remedy}", state="stopped")

@@ -106,7 +106,8 @@ class JoinService:
         if host_key and REGISTERED_KEYS.is_on(node.machine.version):
             await self._add_learner(token, url, host_key)
         node.log("cluster.token.used", name=name, url=str(url), peer=peer)
-        return _json(ca_key=key)
+        keys = node.keyring.newest
+        return _json(ca_key=key, member_keys="" if keys.keys is None else keys.to_text())
 
     async def _add_learner(self, token: Token, url: Url, host_key: bytes) -> None:
         """S52: only this gives the new host any power. Each step can be repeated."""

@@ -13,6 +13,7 @@ import trio
 
 from coord.errors import DataDirError, DecodeError
 from coord.node.identity.hello_check import LocalView, Responder, clone_error
+from coord.node.identity.keyring import Keyring, unknown_key
 from coord.node.ports import Prober
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Refusal, Welcome, decode_answer, encode_hello
@@ -31,6 +32,16 @@ def unheard_warning(member: Member) -> str:
         f"knows it: if it has moved, use 'coord member update {member.id:x} --peer-urls=…' with its new URL; "
         "if this is a copy of its machine, stop it"
     )
+
+
+async def dial_known(dial: Dial, keyring: Keyring, url: str) -> Link:
+    """Dial, but fail unless a member's key answers (S52). Raises `LinkFailed`."""
+    link = await dial(url)
+    if not keyring.knows(link.key):
+        link.close()
+        link.abort()
+        raise LinkFailed(unknown_key(url, link.key).text)
+    return link
 
 
 async def probe_member(dial: Dial, urls: Sequence[str], hello: Hello, timeout_s: float) -> Responder | None:

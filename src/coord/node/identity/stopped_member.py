@@ -15,11 +15,13 @@ from attrs import define, evolve, field
 from coord.errors import DecodeError
 from coord.limits import PEER_HELLO_BYTES_MAX
 from coord.node.identity.clone_check import Dial
+from coord.node.identity.keyring import Keyring
 from coord.node.identity.succession import Succession
 from coord.node.members.bootstrap import RETRY_S, Flags, hello_of
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log
 from coord.protocol.peer.hello import Refusal, RefusalCode, decode_hello, encode_answer
+from coord.protocol.peer.member_keys import MemberKeys
 from coord.protocol.peer.standing import Replacement
 from coord.protocol.release import OWN
 from coord.store.data_directory import DataDirectory
@@ -44,6 +46,7 @@ class StoppedMember:
     log: Log
     wall_clock: Callable[[], float]
     timeouts: PeerTimeouts
+    keys: MemberKeys | None = None
     cause: Replacement = field(init=False)
     _succession: Succession = field(init=False)
 
@@ -52,6 +55,7 @@ class StoppedMember:
         hello = evolve(hello_of(self.flags, self.directory.identity, OWN), cluster_id=lineage.stopped)
         own = (lambda: hello), (lambda: lineage.stopped), (lambda: lineage.member_urls)
         self._succession = Succession(self.directory, self.dial, self.log, self.wall_clock, self.timeouts, *own)
+        self._succession.keyring = Keyring(self.keys if self.keys and self.keys.cluster_id == lineage.stopped else None)
         self.cause = next(one for one in lineage.replacements if one.stopped == lineage.stopped)
 
     @property

@@ -11,17 +11,19 @@ from math import inf
 from typing import Final
 
 import trio
-from attrs import define, evolve, field
+from attrs import define, evolve, field, frozen
 
 from coord.errors import DiskFullError, NodeError
 from coord.node.identity.clone_check import Dial, ask
-from coord.node.identity.succession_rule import between, joined, learned, merged
+from coord.node.identity.keyring import Keyring
+from coord.node.identity.succession_rule import between, doubted, joined, learned, merged
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.peer.standing import Interval, Replacement, Standing
 from coord.store.data_directory import DataDirectory
 from coord.store.lineage import Lineage
+from coord.transport.link import Link
 
 _PAUSE_S: Final = 0.5
 """Between two rounds of questions. Each refused dial asks for another."""
@@ -29,6 +31,13 @@ _PAUSE_S: Final = 0.5
 
 class ClusterStopped(NodeError):
     """This member must stop serving at once. Its data directory says so, and its process starts over and waits."""
+
+
+@frozen
+class _Answer:
+    url: str
+    standing: Standing
+    has_known_key: bool
 
 
 def question(hello: Hello) -> Hello:
@@ -51,6 +60,7 @@ class Succession:
     """Returns the peer URLs of the other members."""
     unconfirmed_s: Callable[[], float] = lambda: inf
     """Returns how long ago a quorum has last confirmed a read of this member."""
+    keyring: Keyring = field(factory=Keyring)
     may_serve: bool = False
     _started_ms: int = field(init=False)
     _served: Interval | None = None
@@ -115,12 +125,12 @@ class Succession:
             return
         members = self.member_urls()
         urls, self._callers = dict.fromkeys(members) | self._callers, {}
-        answers: list[tuple[str, Standing]] = []
+        answers: list[_Answer] = []
         missing = set(urls)
 
         async def ask_at(url: str) -> None:
-            if (standing := await self._standing_at(url)) is not None:
-                answers.append((url, standing))
+            if (answer := await self._answer_at(url)) is not None:
+                answers.append(answer)
             missing.remove(url)
             # Until it knows of a quorum, a member must hear all others: one of them may have had no break.
             if self._own().served is not None:
@@ -140,29 +150,39 @@ class Succession:
         own = self._own()
         self._save(own, merged(own.cluster_id, (*own.replacements, *replacements)))
 
-    async def _standing_at(self, url: str) -> Standing | None:
-        asked_ms, hello = self._now_ms(), question(self.hello())
-        answer = await ask(self.dial, url, hello)
+    async def _answer_at(self, url: str) -> _Answer | None:
+        asked_ms, hello, key = self._now_ms(), question(self.hello()), b""
+
+        async def dial(url: str) -> Link:
+            nonlocal key
+            key = (link := await self.dial(url)).key
+            return link
+
+        answer = await ask(dial, url, hello)
         if isinstance(answer, Refusal) and answer.code is RefusalCode.OTHER_CLUSTER and answer.standing is None:
             # An earlier release tells its cluster only to a node that has none.
-            answer = await ask(self.dial, url, evolve(hello, cluster_id=0))
+            answer = await ask(dial, url, evolve(hello, cluster_id=0))
+        is_known = self.keyring.knows(key)
         if isinstance(answer, Welcome) and answer.standing is None:
-            return Standing(answer.cluster_id, asked_ms - 1000 * (answer.release.up_s + 1))
+            return _Answer(url, Standing(answer.cluster_id, asked_ms - 1000 * (answer.release.up_s + 1)), is_known)
         if isinstance(answer, str) or (standing := answer.standing) is None:
             return None
-        if standing.cluster_id == hello.cluster_id and standing.served is not None:
+        if is_known and standing.cluster_id == hello.cluster_id and standing.served is not None:
             # A delay must not lengthen the time of service, or it would grow with each exchange.
             begin, end = standing.served
             self._served = joined(self._served, (begin + self._now_ms(), end + asked_ms), self._break_ms)
         # Each side thus takes the other for a little older. In a tie both would stop, and the higher choice holds.
-        return standing.shifted(asked_ms)
+        return _Answer(url, standing.shifted(asked_ms), is_known)
 
-    def _decide(self, answers: list[tuple[str, Standing]], members: Collection[str]) -> None:
-        for url, other in answers:
-            own = self._own()
+    def _decide(self, answers: list[_Answer], members: Collection[str]) -> None:
+        for answer in answers:
+            own, other, url = self._own(), answer.standing, answer.url
             if other.cluster_id != own.cluster_id and not other.stopped_by and (found := between(own, other)):
                 self.log("cluster.successor.met", old=found.old, new=found.new, url=url)
-            self._save(own, learned(own, other, is_at_member=url in members))
+            is_alone, since_ms = len(self.keyring.newest.keys or ()) <= 1, self._now_ms() - self._break_ms
+            believed = other if answer.has_known_key else doubted(own, other, is_alone=is_alone, since_ms=since_ms)
+            if believed is not None:
+                self._save(own, learned(own, believed, is_at_member=url in members))
         answers.clear()
 
     def _save(self, own: Standing, replacements: tuple[Replacement, ...]) -> None:

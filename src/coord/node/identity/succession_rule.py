@@ -52,6 +52,22 @@ def learned(own: Standing, other: Standing, *, is_at_member: bool) -> tuple[Repl
     )
 
 
+def doubted(own: Standing, other: Standing, *, is_alone: bool, since_ms: int) -> Standing | None:
+    """Return what counts of an answer from an unknown key, or None (S52).
+
+    A cluster that was restored on other hosts shares no key with its predecessor, and a removed host can claim to be
+    either. So a predecessor is believed only by a cluster of one member. A successor counts as made at `since_ms`
+    at the earliest, so it cannot stop a quorum that has served since before.
+    """
+    if any(one.old == other.cluster_id and one.new == own.cluster_id for one in own.replacements):
+        return other if is_alone else None
+    found = between(own, other)
+    if found is None or found.old != own.cluster_id or other.stopped_by is not None:
+        return None
+    made = Replacement(own.cluster_id, other.cluster_id, max(found.made_ms, since_ms))
+    return Standing(other.cluster_id, max(other.started_ms, since_ms), (made,))
+
+
 def between(one: Standing, other: Standing) -> Replacement | None:
     """Return how one of two clusters replaces the other, or None if none does."""
     if not is_related(one.cluster_id, other.cluster_id):

@@ -20,6 +20,7 @@ from coord.errors import DataDirError, DataDirSettingError
 from coord.mvcc.machine import StateMachine
 from coord.node.identity.clone_check import ask_all
 from coord.node.identity.hello_check import RESTORED_BOOTSTRAP_ID, Introduction, LocalView, bootstrap_id
+from coord.node.identity.keyring import Keyring
 from coord.node.members.membership import initial_members
 from coord.node.options import Options
 from coord.node.peers.links import Peers
@@ -28,6 +29,7 @@ from coord.node.ports import Log, Network
 from coord.protocol.entries import Member, decode_entry, initial_member_id
 from coord.protocol.ops import EntryKind
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
+from coord.protocol.peer.member_keys import MemberKeys
 from coord.protocol.peer.messages import PeerMessage
 from coord.protocol.peer.rollback_evidence import Knowledge
 from coord.protocol.release import OWN, Release
@@ -228,6 +230,12 @@ class _ProbeHandler:
     def on_other_cluster(self, urls: Sequence[str]) -> None:
         """Not called."""
 
+    def on_keyless(self, known: Member, key: bytes) -> None:
+        """Not called."""
+
+    def on_unknown_key(self, hello: Hello | None, peer: str) -> None:
+        """Not needed: `found_or_join` reports the refusal."""
+
     def on_empty(self, known: Member, empty: Member) -> None:
         """Not called."""
 
@@ -253,6 +261,7 @@ async def found_or_join(
     timeouts: PeerTimeouts,
     on_wait: Callable[[str], None] = lambda _: None,
     release: Release = OWN,
+    keys: MemberKeys | None = None,
 ) -> None:
     """Ask the peers, and make durable how this member enters the cluster and who it is.
 
@@ -261,7 +270,7 @@ async def found_or_join(
     """
     if try_decide_alone(directory, flags):
         return
-    peers = Peers(network, _ProbeHandler(flags, directory, release), log, clock, randomness, timeouts)
+    peers = Peers(network, _ProbeHandler(flags, directory, release), log, clock, randomness, timeouts, Keyring(keys))
     is_logged = False
     while True:
         answers = await peers.probe(flags.other_urls, timeouts.election_s)
@@ -274,7 +283,7 @@ async def found_or_join(
         if welcomes:
             join(directory, welcomes[0], log)
             return
-        if not flags.is_existing:
+        if not flags.is_existing and all(refusal.code is not RefusalCode.UNKNOWN_KEY for refusal in refusals):
             directory.decide(JoinMode.BOOTSTRAPPED)
             return
         reasons = sorted({refusal.text for refusal in refusals}) or ["nobody answers"]
@@ -291,7 +300,7 @@ async def _check_not_added(directory: DataDirectory, flags: Flags, peers: Peers,
     The refusal of that id would tell the operator to add the member, which is done already.
     """
     hello = hello_of(evolve(flags, is_existing=True), directory.identity, release)
-    for answer in (await ask_all(peers.network.dial, flags.other_urls, hello, peers.timeouts.dial_s)).values():
+    for answer in (await ask_all(peers.dial_known, flags.other_urls, hello, peers.timeouts.dial_s)).values():
         if isinstance(answer, Welcome) and answer.cluster_id and answer.your_member != flags.member_id:
             raise DataDirSettingError(
                 f"{flags.name} was added to cluster {answer.cluster_id:x} as member {answer.your_member:x}: start it "

@@ -111,6 +111,8 @@ class MembershipManager(Part):
     """By rolled-back member: its published incarnation, and the new one."""
     _empty: dict[int, tuple[Member, Member]] = field(factory=dict)
     """By member: the arguments of `on_empty` that this leader has not judged yet."""
+    _keyless: dict[int, tuple[Member, bytes]] = field(factory=dict)
+    """The same for `on_keyless`."""
     _moved: dict[int, Move] = field(factory=dict)
     """The argument of `on_moved`, until this leader has judged it."""
     _queue: deque[tuple[int, list[Any], Done]] = field(factory=deque)
@@ -167,6 +169,13 @@ class MembershipManager(Part):
         self._moved, self._is_dirty = moves, True
         self.wake()
 
+    def on_keyless(self, known: Member, key: bytes) -> None:
+        """Note which key answers at the peer URL of a member from `member add` or a restore. A leader registers it."""
+        if self.raft.role is Role.LEADER:
+            self._keyless[known.id] = known, key
+            self._is_dirty = True
+            self.wake()
+
     def founders(self, members: Sequence[Member]) -> list[Member]:
         """Return the first members of a new cluster, as the flags name them. Those that said hello have joined (S1)."""
         membership = Membership(tuple(members))
@@ -210,8 +219,8 @@ class MembershipManager(Part):
         self._expire()
         raft = self.raft
         if raft.role is not Role.LEADER:
-            if self._empty or self._moved:
-                self._empty, self._moved = {}, {}
+            if self._empty or self._moved or self._keyless:
+                self._empty, self._moved, self._keyless = {}, {}, {}
             while self._queue:
                 self._queue.popleft()[2](conf_change.NotLeader())
             return False
@@ -240,6 +249,8 @@ class MembershipManager(Part):
             self._propose(moved)
         elif self._queue:
             self._serve(membership)
+        elif self._keyless:
+            self._register(membership, *self._keyless.popitem()[1])
         elif self._empty:
             self._replace(membership, *self._empty.popitem()[1])
         elif (promoted := conf_change.next_voter(self._view(membership))) is not None:
@@ -248,6 +259,15 @@ class MembershipManager(Part):
             self._is_dirty = False
             is_waiting = any(member.becomes_voter for member in membership.members)
             self._next_poll_at = self.clock() + self.election_s / _POLLS_PER_ELECTION_TIMEOUT if is_waiting else None
+
+    def _register(self, membership: Membership, known: Member, key: bytes) -> None:
+        # S32: the answer may be older than the key of a join token, or than another peer URL.
+        if known in membership.members:
+            try:
+                self._propose(conf_change.register_key(self._view(membership), known.id, key))
+            except ApiError as error:
+                self.log("cluster.member.refused", change="member_key", reason=error.text)
+        self.wake()
 
     def _replace(self, membership: Membership, known: Member, empty: Member) -> None:
         changed = conf_change.replace(self._view(membership), known, empty, self.new_id)

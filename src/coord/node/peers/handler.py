@@ -138,6 +138,12 @@ class NodePeerHandler:
     def on_other_cluster(self, urls: Sequence[str]) -> None:
         self.node.succession.on_other_cluster(urls)
 
+    def on_keyless(self, known: Member, key: bytes) -> None:
+        self.node.membership.on_keyless(known, key)
+
+    def on_unknown_key(self, hello: Hello | None, peer: str) -> None:
+        self.node.key_monitor.on_unknown_key(hello, peer)
+
     def on_empty(self, known: Member, empty: Member) -> None:
         self.node.membership.on_empty(known, empty)
 

@@ -86,6 +86,7 @@ class KnownMembers(Part):
         # A removed member may have asked for that itself, and must still get the answer. So its links stay for a while.
         self._disconnect_at = self.env.clock() + REMOVED_LINK_GRACE_S + self.options.peer_timeouts.slack_s
         self.dial(self._dialed)
+        self.peers.check_keys()
 
     def _drop_departed(self) -> None:
         if self.clock() >= self._disconnect_at and self._dialed.keys() - self.by_id().keys():

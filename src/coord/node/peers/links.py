@@ -16,7 +16,7 @@ from attrs import define, evolve, field
 
 from coord.errors import DecodeError, DiskFullError, NodeError, ProtocolViolation
 from coord.limits import PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX
-from coord.node.identity.clone_check import probe_member
+from coord.node.identity.clone_check import dial_known, probe_member
 from coord.node.identity.hello_check import (
     ROLLBACK_CODES,
     BootId,
@@ -30,11 +30,13 @@ from coord.node.identity.hello_check import (
     recheck_hello,
     refreshed,
 )
+from coord.node.identity.keyring import Keyring, unknown_key
 from coord.node.peers.certificates import check_certificate_names
 from coord.node.peers.replicator import HelloRefused, Replicator
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log, Network, PeerHandler, SnapshotLinkHandler
-from coord.protocol.entries import HashRequest
+from coord.protocol.entries import HashRequest, Member
+from coord.protocol.features import MEMBER_KEYS
 from coord.protocol.peer.frames import decode_frame
 from coord.protocol.peer.hello import (
     Claimant,
@@ -48,7 +50,7 @@ from coord.protocol.peer.hello import (
     encode_answer,
     encode_hello,
 )
-from coord.protocol.peer.messages import PeerMessage
+from coord.protocol.peer.messages import CallReply, Heartbeat, PeerMessage
 from coord.reasons import Reason, ReasonCode
 from coord.transport.link import (
     CLOSE_GOING_AWAY,
@@ -62,6 +64,7 @@ from coord.transport.link import (
 )
 
 _FULL: Final = "a link needs a record of the other member on the disk, which is full: free space there"
+_KEY_ENDED: Final = "the key of this link is not registered for its member"
 _TOO_MANY: Final = "too many members have said hello that the log here does not know"
 
 
@@ -84,6 +87,7 @@ class Peers:
     clock: Callable[[], float]
     randomness: random.Random
     timeouts: PeerTimeouts
+    keyring: Keyring = field(factory=Keyring)
     snapshots: SnapshotLinkHandler | None = None
     is_stopping: bool = False
     _replicators: dict[int, Replicator] = field(factory=dict)
@@ -93,6 +97,10 @@ class Peers:
     _received_bytes: Counter[int] = field(factory=Counter)
     _unknown: set[int] = field(factory=set)
     """Members that were admitted although no applied entry knows them."""
+    _leaving: set[int] = field(factory=set)
+    """Removed members whose links are still open. They get only their last answers, and are not heard (S52)."""
+    _snapshot_links: dict[Link, int] = field(factory=dict)
+    """With the member at the other end."""
 
     # Called by the node.
 
@@ -113,6 +121,7 @@ class Peers:
             self._replicators.pop(gone).scope.cancel()
             self._close_inbound(gone, Reason("no longer a member", ReasonCode.MEMBER_REMOVED))
             del self._received_bytes[gone]
+            self._leaving.discard(gone)
         for member, urls in members.items():
             replicator = self._replicators.get(member)
             if replicator is None:
@@ -139,6 +148,35 @@ class Peers:
         if inbound is not None:
             inbound.link.close(CLOSE_POLICY, reason)
 
+    def check_keys(self) -> None:
+        """End the links whose keys no longer count (S52). Call it when the keys may have changed."""
+        allows = self.keyring.allows
+        if not self.keyring.is_required:
+            return
+        # A member that asked for its own removal would take the end of its link for an unknown outcome.
+        local = self.handler.local_view()
+        self._leaving = self._replicators.keys() & local.removed - local.members.keys()
+        for member, inbound in tuple(self._inbound.items()):
+            if member not in self._leaving and not allows(member, inbound.link.key):
+                self._close_inbound(member, _KEY_ENDED)
+        for member, replicator in self._replicators.items():
+            if member not in self._leaving and replicator.link is not None and not allows(member, replicator.link.key):
+                replicator.drop()
+        for link, member in self._snapshot_links.items():
+            if not allows(member, link.key):
+                link.abort()
+
+    def is_authenticated(self, member: int) -> bool:
+        """Return whether both links with a present member are up, and show its registered key (S52)."""
+        replicator, inbound = self._replicators.get(member), self._inbound.get(member)
+        if replicator is None or replicator.link is None or inbound is None:
+            return False
+        return all(self.keyring.is_member(member, link.key) for link in (replicator.link, inbound.link))
+
+    def _track_snapshot_link(self, link: Link, member: int) -> None:
+        self._snapshot_links = {one: other for one, other in self._snapshot_links.items() if one.closed is None}
+        self._snapshot_links[link] = member
+
     def reconnect_all(self) -> None:
         """End all links and dial again, because this member has a new incarnation."""
         for member in tuple(self._inbound):
@@ -157,7 +195,7 @@ class Peers:
         """Send each message to its `to` in the next `turn`. Without a link it is dropped."""
         for message in messages:
             replicator = self._replicators.get(message.to)
-            if replicator is not None:
+            if replicator is not None and (message.to not in self._leaving or type(message) in (CallReply, Heartbeat)):
                 replicator.post(message)
                 self.touched[replicator] = None
 
@@ -249,6 +287,10 @@ class Peers:
                     nursery.start_soon(probe_one, url)
         return answers
 
+    async def dial_known(self, url: str) -> Link:
+        """Return a link to `url` if a member's key answers there. Raises `LinkFailed`."""
+        return await dial_known(self.network.dial, self.keyring, url)
+
     async def find_responder(self, member: int, claimants: tuple[Claimant, ...] = ()) -> Responder | None:
         """Return the process that answers as `member` at its registered peer URLs, or None (S1).
 
@@ -258,7 +300,7 @@ class Peers:
         if row is None:
             return None
         hello = evolve(self.handler.hello(member, Purpose.PROBE), claimants=claimants)
-        return await probe_member(self.network.dial, row.peer_urls, hello, self.timeouts.probe_s)
+        return await probe_member(self.dial_known, row.peer_urls, hello, self.timeouts.probe_s)
 
     async def open_snapshot_link(self, member: int) -> Link:
         """Return a separate link for a snapshot to `member`. Raises `LinkFailed`."""
@@ -266,6 +308,7 @@ class Peers:
         if replicator is None:
             raise LinkFailed(f"{member:x} is not a member that this node dials")
         link, _, _ = await self.open(member, replicator.urls, Purpose.SNAPSHOT)
+        self._track_snapshot_link(link, member)
         return link
 
     async def open(self, member: int, urls: Sequence[str], purpose: Purpose) -> tuple[Link, Welcome, str]:
@@ -306,6 +349,7 @@ class Peers:
         answer = decode_answer(await link.recv())
         if hello.incarnation != self.handler.local_view().incarnation:
             raise LinkFailed(f"{url}: this member has taken a new incarnation since its hello")
+        self._check_answerer(link, url, known, answer)
         if not self._admit(answer.member if isinstance(answer, Welcome) else member):
             raise LinkFailed(f"{url}: {_TOO_MANY}")
         # S33: what a member knows counts even if no link comes of it.
@@ -331,7 +375,30 @@ class Peers:
         # S1: the identity of who answered is durable here before any message goes to it.
         if why := await self._wait_remembered(answer.member):
             raise LinkFailed(why)
+        if not self.keyring.allows(answer.member, link.key):
+            raise LinkFailed(f"{url}: {_KEY_ENDED}")
         return answer
+
+    def _check_answerer(self, link: Link, url: str, known: Member | None, answer: Welcome | Refusal) -> None:
+        """S52: raise `LinkFailed` unless a member's key answers. Even a refusal can stop this node."""
+        keyring, key = self.keyring, link.key
+        if isinstance(answer, Refusal):
+            if keyring.knows(key):
+                return
+            if known is not None and answer.code in (RefusalCode.OTHER_CLUSTER, RefusalCode.STOPPED):
+                # These only make this node ask for the other's standing.
+                raise HelloRefused(url, Refusal(answer.code, answer.text), is_theirs=True)
+        else:
+            if answer.keys is not None and keyring.learn(answer.keys, key):
+                self.check_keys()
+            member = answer.member or (known.id if known is not None else 0)
+            if keyring.allows(member, key) if member else keyring.knows(key):
+                return
+            if known is not None and known.id == member and not known.key and key:
+                self.handler.on_keyless(known, key)
+                raise LinkFailed(Reason(f"{url}: its key is not registered yet", ReasonCode.MEMBER_NOT_JOINED))
+        self.handler.on_unknown_key(None, url)
+        raise HelloRefused(url, unknown_key(known.name if known is not None else "", key), is_theirs=False)
 
     async def _wait_remembered(self, member: int) -> str:
         """Wait until the identity of `member` is durable. Return why no link may open, or an empty string."""
@@ -393,6 +460,34 @@ class Peers:
             self.log("peer.hello.refused", peer=link.peer, member=None, name=None, code="malformed", reason=why)
             link.close(CLOSE_INVALID_DATA, why[:100])
             return None
+        if not self.keyring.allows(hello.member, link.key):
+            await self._answer_stranger(link, hello)
+            return None
+        return await self._answer(link, hello)
+
+    async def _answer_stranger(self, link: Link, hello: Hello) -> None:
+        """S52: answer a hello that names no member, or lacks its member's key. Nothing that it says is noted."""
+        local = self.handler.local_view()
+        answer = self.keyring.check_hello(hello, link.key, check_hello(hello, local), local)
+        if hello.purpose is Purpose.PROBE and not hello.member:
+            answer = evolve(answer, standing=self.handler.standing())
+        if isinstance(answer, Refusal):
+            self._refuse(link, hello, answer)
+            if answer.code is RefusalCode.UNKNOWN_KEY:
+                self.handler.on_unknown_key(hello, link.peer)
+            return
+        self._welcome(link, hello, answer)
+        with trio.move_on_after(self.timeouts.dial_s):
+            await _wait_end(link)
+
+    def _welcome(self, link: Link, hello: Hello, welcome: Welcome) -> None:
+        keyring, keys = self.keyring, self.keyring.newest
+        # That no keys are required is news to a member that has missed the lowering of the cluster version.
+        has_keys = keys.cluster_id and (keyring.is_required or keyring.own_key)
+        is_told = has_keys and MEMBER_KEYS.is_on(hello.release.knows) and keyring.knows(link.key)
+        link.send(encode_answer(evolve(welcome, keys=keys) if is_told else welcome))
+
+    async def _answer(self, link: Link, hello: Hello) -> Hello | None:
         self._log_clones(link, hello)
         self.handler.on_hello(hello, link.key)
         answer, responder = check_hello(hello, view := self.handler.local_view()), None
@@ -400,8 +495,8 @@ class Peers:
             responder = await self.find_responder(hello.member, (claimant_of(hello, link.peer),))
             hello = refreshed(hello, responder)
             answer = recheck_hello(hello, view, self.handler.local_view(), responder)
-        row = self.handler.local_view().members.get(hello.member)
-        if isinstance(answer, Welcome) and not (row is not None and row.key == link.key != b""):
+        # A registered key says more than a name, which any holder of the CA's key can choose.
+        if isinstance(answer, Welcome) and not self.keyring.is_member(hello.member, link.key):
             answer = check_certificate_names(link.names, hello, self.handler.local_view().members) or answer
         if isinstance(answer, Welcome) and not self._admit(hello.member):
             answer = Refusal(RefusalCode.NOT_READY, _TOO_MANY)
@@ -412,6 +507,8 @@ class Peers:
             self.handler.remember_peer(hello.member, hello.incarnation, hello.boot, hello.nonce)
         if isinstance(answer, Welcome) and (why := await self._wait_remembered(hello.member)):
             answer = Refusal(RefusalCode.NOT_READY, why)
+        if not self.keyring.allows(hello.member, link.key):
+            answer = Refusal(RefusalCode.NOT_READY, _KEY_ENDED)
         if hello.purpose is Purpose.PROBE and not hello.member:
             answer = evolve(answer, standing=self.handler.standing())
         if isinstance(answer, Refusal):
@@ -421,7 +518,7 @@ class Peers:
                 if replicator := self._replicators.get(hello.member):
                     replicator.redial()
             return None
-        link.send(encode_answer(answer))
+        self._welcome(link, hello, answer)
         # A restored node asks without naming its cluster. Its entries would count as committed, and bar all elections.
         is_foreign = hello.purpose is Purpose.PROBE and hello.to and not hello.cluster_id and view.cluster_id
         if hello.member and not is_foreign:
@@ -458,6 +555,7 @@ class Peers:
 
     async def _serve(self, link: Link, hello: Hello) -> None:
         if hello.purpose is Purpose.SNAPSHOT and self.snapshots is not None:
+            self._track_snapshot_link(link, hello.member)
             await self.snapshots.receive(link, hello.member)
         elif hello.purpose is Purpose.MESSAGES and hello.member:
             await self._serve_messages(link, hello)
@@ -517,7 +615,7 @@ class Peers:
             for data in messages:
                 self._received_bytes[member] += len(data)
                 # S2: once a newer link has replaced this one, what is left on it would come out of order.
-                if self._inbound.get(member) is inbound:
+                if self._inbound.get(member) is inbound and member not in self._leaving:
                     self.handler.received(member, _decode_checked(data, member, inbound.own_id))
 
         link.on_partial = on_partial  # type: ignore[misc]  # `Link` has no slots, its subclasses do

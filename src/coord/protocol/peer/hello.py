@@ -17,6 +17,7 @@ from coord.protocol.entries import Member
 from coord.protocol.fields import BOOL, LIST, TEXT, UINT, Field, name_of, read_fields
 from coord.protocol.ops import PEER_PROTOCOL_VERSION, PeerFrame
 from coord.protocol.peer.checksum import encode_with_checksum, verify_checksum
+from coord.protocol.peer.member_keys import MemberKeys, read_member_keys
 from coord.protocol.peer.rollback_evidence import Knowledge, read_knowledge
 from coord.protocol.peer.standing import Standing, read_standing
 from coord.protocol.release import FIRST, Release, read_release
@@ -50,6 +51,7 @@ class RefusalCode(StrEnum):
     RETURNING = "returning"
     OLD_RELEASE = "old-release"
     UNKNOWN_MEMBER = "unknown-member"
+    UNKNOWN_KEY = "unknown-key"
     NOT_ADDED = "not-added"
     ALREADY_JOINED = "already-joined"
     NOT_READY = "not-ready"
@@ -66,6 +68,7 @@ _TEMPORARY: Final = {
     RefusalCode.RETURNING,
     RefusalCode.FLAGS_DIFFER,
     RefusalCode.UNKNOWN_MEMBER,
+    RefusalCode.UNKNOWN_KEY,
     RefusalCode.NOT_ADDED,
 }
 
@@ -130,6 +133,7 @@ class Welcome:
     knowledge: Knowledge | None = None
     release: Release = FIRST
     standing: Standing | None = None
+    keys: MemberKeys | None = None
 
     @property
     def empty(self) -> Member | None:
@@ -254,11 +258,12 @@ def decode_hello(data: bytes) -> Hello:
 
 def encode_answer(answer: Welcome | Refusal) -> bytes:
     """Return the answer to a hello."""
-    standing = [] if answer.standing is None else [answer.standing.to_wire()]
+    standing: list[Any] = [] if answer.standing is None else [answer.standing.to_wire()]
     if isinstance(answer, Refusal):
         knowledge = None if answer.knowledge is None else answer.knowledge.to_wire()
         later = [knowledge, *standing] if knowledge or standing else []
         return encode([int(PeerFrame.REFUSAL), PEER_PROTOCOL_VERSION, str(answer.code), answer.text, *later])
+    last = standing if answer.keys is None else [*(standing or [None]), answer.keys.to_wire()]
     return encode_with_checksum(
         [
             int(PeerFrame.WELCOME),
@@ -272,7 +277,7 @@ def encode_answer(answer: Welcome | Refusal) -> bytes:
             answer.nonce,
             answer.leader,
             *_later_items(answer.knowledge, answer.release),
-            *standing,
+            *last,
         ]
     )
 
@@ -309,8 +314,9 @@ def decode_answer(data: bytes) -> Welcome | Refusal:
         read_knowledge("the welcome", sent, len(_WELCOME)),
         read_release("the welcome", sent, len(_WELCOME) + 1),
         read_standing("the welcome", sent, len(_WELCOME) + 2),
+        read_member_keys("the welcome", sent, len(_WELCOME) + 3),
     )
-    verify_checksum(data, len(_WELCOME) + 2 + (welcome.standing is not None))
+    verify_checksum(data, len(_WELCOME) + 2 + (2 if welcome.keys is not None else welcome.standing is not None))
     return welcome
 
 

@@ -94,7 +94,7 @@ class Standing:
 def read_standing(what: str, items: list[Any], position: int) -> Standing | None:
     """Return the standing at `position` of a message, or None if it has none. Raises `DecodeError`."""
     # Release 0.4 has the checksum of a welcome there.
-    if len(items) <= position or type(items[position]) is bytes:
+    if len(items) <= position or type(items[position]) is bytes or items[position] is None:
         return None
     name = f"the standing of {what}"
     cluster_id, started_ms, rows, served = read_fields(name, items[position], _STANDING)

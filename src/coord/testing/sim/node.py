@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,8 @@ from coord.limits import GIB
 from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.mvcc.machine import StateMachine
 from coord.node.compose import build_node
-from coord.node.identity.clone_check import check_not_a_clone
+from coord.node.identity.clone_check import check_not_a_clone, dial_known
+from coord.node.identity.keyring import Keyring
 from coord.node.identity.stopped_member import StoppedMember
 from coord.node.members.auto_rejoin import EmptyMember
 from coord.node.members.bootstrap import (
@@ -39,6 +41,7 @@ from coord.observe.metrics import Metrics
 from coord.observe.stalls import UNKNOWN
 from coord.protocol.id_run import IdRun, each_reply
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method, Op
+from coord.protocol.peer.member_keys import MemberKeys
 from coord.protocol.release import OWN, Release
 from coord.protocol.write_batches import encode_body
 from coord.server.client_listener import ClientListener
@@ -135,6 +138,8 @@ class SimHost:
     listener: ClientListener = field(init=False)
     release: Release = OWN
     """The release of its next process. An old one does not start on a directory that needs a newer one."""
+    member_keys: MemberKeys | None = None
+    """Its file with the keys of the members, which outlasts the disk."""
     _empty_at: float = 0.0
     """When a node last began without a log on this disk."""
     _metrics: Metrics = field(init=False)
@@ -189,6 +194,7 @@ class SimHost:
         for _ in machine.load():
             pass
         changed: dict[str, Any] = {"snapshot_count": settings.snapshot_count, "release": self.release}
+        changed["member_keys"] = self.member_keys
         forget_old_cluster(self.directory, machine, recovery)
         members = founders(_IDENTITY, settings.flags, identity, machine, recovery)
         options = options_of(settings.flags, identity, members, **{**changed, **settings.options})
@@ -221,8 +227,14 @@ class SimHost:
             wall_clock=_virtual_s,
         )
         node = build_node(options, env, self.store, machine, self.wal, recovery)
+        if options.key:
+            node.schedule.second.add(lambda: self._save_keys(node.keyring.newest))
         settings.on_node(settings.name, node)
         return node
+
+    def _save_keys(self, keys: MemberKeys) -> None:
+        if keys.cluster_id:
+            self.member_keys = None if keys.keys is None else keys
 
     def workers(self) -> Workers:
         """Return the workers of one process, each with a random generator of its own."""
@@ -295,16 +307,18 @@ class SimHost:
         settings, directory, network = self.settings, self.directory, self._network()
         flags, at, url = settings.flags, settings.network, settings.moved_to or peer_url(settings.location)
         timeouts = options_of(flags, directory.identity, (), **settings.options).peer_timeouts
+        keys = self.member_keys
         waiting: StoppedMember | EmptyMember
         if at is not None and directory.lineage.stopped:
-            waiting = StoppedMember(directory, flags, network.dial, self.log, trio.current_time, timeouts)
+            waiting = StoppedMember(directory, flags, network.dial, self.log, trio.current_time, timeouts, keys)
         # Older releases lack the setting.
         elif at is None or not flags.auto_rejoin or self.release is not OWN or try_decide_alone(directory, flags):
-            randomness, clock = fork(self.randomness), trio.current_time
-            await found_or_join(directory, flags, network, self.log, randomness, clock, timeouts, release=self.release)
+            surroundings = network, self.log, fork(self.randomness), trio.current_time, timeouts
+            await found_or_join(directory, flags, *surroundings, release=self.release, keys=keys)
             return
         else:
-            waiting = EmptyMember(directory, flags, network.dial, self.log, timeouts, self.release)
+            dial = partial(dial_known, network.dial, Keyring(keys))
+            waiting = EmptyMember(directory, flags, dial, self.log, timeouts, self.release)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._accept, waiting.accept, at.listen(settings.location, url))
             await waiting.run()

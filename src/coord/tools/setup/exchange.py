@@ -93,10 +93,12 @@ def find_members(token: Token, say: Callable[[str], None]) -> list[Contact]:
     return found
 
 
-def redeem(token: Token, members: Sequence[Contact], claim: str, name: str, peer_url: Url, key: bytes = b"") -> str:
-    """Spend the token to register the host's `key`, and return the CA's key. Raises `CommandError`.
+def redeem(
+    token: Token, members: Sequence[Contact], claim: str, name: str, peer_url: Url, key: bytes = b""
+) -> tuple[str, str]:
+    """Spend the token to register the host's `key`. The same `claim` may do so again. Raises `CommandError`.
 
-    The same `claim` may do so again.
+    Return the CA's key, and the text of `HostFiles.member_keys`. That is empty unless the cluster requires keys.
     """
     headers = {
         "Authorization": f"Bearer {token.text()}",
@@ -111,7 +113,8 @@ def redeem(token: Token, members: Sequence[Contact], claim: str, name: str, peer
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(cadata=member.ca)
         try:
-            return str(json.loads(request(member.url, context, JOIN_PATH, headers))["ca_key"])
+            answer = json.loads(request(member.url, context, JOIN_PATH, headers))
+            return str(answer["ca_key"]), str(answer.get("member_keys", ""))
         except NotYetError as error:
             problems.append(error.text)
     raise NotYetError("; ".join(problems))

@@ -236,9 +236,14 @@ class Setup(Host):
             # S52: the key is new, because copies of an earlier one must stay without power.
             host_key, fingerprint = new_host_key()
             who = self._progress.claim, self.config.name, self.peer_url, fingerprint
-            key = self.retry(lambda: exchange.redeem(token, members, *who))
+            key, member_keys = self.retry(lambda: exchange.redeem(token, members, *who))
         self._write_ca(members[0].ca, key)
         self._write_host_key(host_key)
+        if host := self.config.host_files:
+            # S52: an empty node has no log that could tell it who the members are.
+            host.member_keys.unlink(missing_ok=True)
+            if member_keys:
+                write_atomically(host.member_keys, member_keys, 0o644, self.owner())
         self._write_files()
         self._reach(Stage.WRITTEN)
 

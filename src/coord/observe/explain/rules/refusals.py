@@ -10,7 +10,7 @@ from coord.observe.explain.event import LINK_UP, Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.reasons import ReasonCode
 
-_PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-added", "other-name")
+_PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-added", "other-name", "unknown-key")
 _COPIED: Final = ("copied", "earlier-start")
 _PASSING_S: Final = 10.0
 """These refusals are a part of each start or change of members, until all have the news."""

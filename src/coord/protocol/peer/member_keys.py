@@ -1,0 +1,53 @@
+"""The keys of a cluster's members, as one of them has applied them (S52)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, Final
+
+from attrs import frozen
+
+from coord.errors import DecodeError
+from coord.protocol.fields import BOOL, LIST, UINT, Field, read_fields
+
+_FIELDS: Final = (Field("cluster id", UINT), Field("index", UINT), Field("required", BOOL), Field("keys", LIST))
+
+
+@frozen
+class MemberKeys:
+    """`keys` has each member's registered key after the entry at `index`. It is None if the cluster requires none."""
+
+    cluster_id: int = 0
+    index: int = 0
+    keys: Mapping[int, bytes] | None = None
+
+    def to_wire(self) -> list[Any]:
+        """Return peer.cddl's `member-keys`."""
+        rows = [[member, key] for member, key in sorted((self.keys or {}).items())]
+        return [self.cluster_id, self.index, self.keys is not None, rows]
+
+    def to_text(self) -> str:
+        """Return the text of the file `HostFiles.member_keys`."""
+        keys = {f"{member:x}": key.hex() for member, key in sorted((self.keys or {}).items())}
+        return json.dumps({"cluster": f"{self.cluster_id:x}", "index": self.index, "keys": keys}, indent=2) + "\n"
+
+    @staticmethod
+    def from_text(text: str) -> MemberKeys:
+        """Read the result of `to_text`. Raises `ValueError`."""
+        try:
+            found = json.loads(text)
+            keys = {int(member, 16): bytes.fromhex(key) for member, key in found["keys"].items()}
+            return MemberKeys(int(found["cluster"], 16), int(found["index"]), keys)
+        except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+            raise ValueError("this is no list of the members' keys") from None
+
+
+def read_member_keys(what: str, items: list[Any], position: int) -> MemberKeys | None:
+    """Return the keys at `position` of a message, if it has them. Raises `DecodeError`."""
+    if len(items) <= position or type(items[position]) is not list:
+        return None
+    cluster_id, index, is_required, rows = read_fields(f"the keys of {what}", items[position], _FIELDS)
+    if not all(type(row) is list and [*map(type, row[:2])] == [int, bytes] for row in rows):
+        raise DecodeError(f"each key of {what} must be a member's id and bytes")
+    return MemberKeys(cluster_id, index, {row[0]: row[1] for row in rows} if is_required else None)

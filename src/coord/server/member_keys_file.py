@@ -1,0 +1,59 @@
+"""Keeps `HostFiles.member_keys` current. It tells a node with an empty data directory whom to believe (S52)."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from coord.atomic_file import write_atomically
+from coord.config import ServeConfig
+from coord.errors import ConfigError
+from coord.node.node import Node
+from coord.protocol.peer.member_keys import MemberKeys
+
+_CHARACTERS_MAX: Final = 1 << 20
+_RETRY_S: Final = 60.0
+_WARNING: Final = "member keys file"
+
+
+def read_member_keys(config: ServeConfig) -> MemberKeys | None:
+    """Return what the host's file has, or None if there is none. Raises `ConfigError`."""
+    if config.host_files is None:
+        return None
+    path = config.host_files.member_keys
+    try:
+        with path.open(encoding="utf-8") as file:
+            return MemberKeys.from_text(file.read(_CHARACTERS_MAX))
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError) as error:
+        why = error.strerror if isinstance(error, OSError) else error
+        raise ConfigError(f"{path} cannot be used: {why}; copy it from another member, or delete it") from None
+
+
+async def record_member_keys(path: Path, node: Node) -> None:
+    """Write the keys after each change, until cancelled. The file is absent while the cluster requires none."""
+    written, changed = MemberKeys(), trio.lowlevel.ParkingLot()
+
+    def check() -> None:
+        keys = node.keyring.newest
+        if (keys.cluster_id, keys.keys) != (written.cluster_id, written.keys):
+            changed.unpark()
+
+    node.schedule.second.add(check)
+    while True:
+        await changed.park()
+        keys = node.keyring.newest
+        remove, write = partial(path.unlink, missing_ok=True), partial(write_atomically, path, keys.to_text(), 0o644)
+        try:
+            await trio.to_thread.run_sync(remove if keys.keys is None else write, abandon_on_cancel=True)
+        except (OSError, RuntimeError) as error:
+            node.warnings[_WARNING] = f"{path} cannot be written: {error}"
+            node.log("cluster.members.unsaved", file=str(path), reason=str(error))
+            await trio.sleep(_RETRY_S)
+        else:
+            node.warnings.pop(_WARNING, None)
+            written = keys
