@@ -94,7 +94,7 @@ def test_another_key_speaks_for_no_member_and_no_joiner():
             answer = await say(cluster, evolve(joiner, purpose=Purpose.PROBE), "n1", key)
             assert answer.code is RefusalCode.UNKNOWN_KEY
             answer = await say(cluster, evolve(hello, purpose=Purpose.PROBE), "n1", key)
-            assert (answer.keys is not None) == (key == key_of("n3"))
+            assert answer.keys.keys == one.keyring.newest.keys
         await trio.sleep(1.1)
         assert one.raft.known_committed < FAR.committed
         assert "a caller at other" in one.warnings["member keys"]
@@ -295,7 +295,8 @@ def test_a_lost_disk_is_replaced_only_with_the_key_of_its_host(has_its_key):
     play(scenario)
 
 
-def test_the_leader_registers_the_key_that_answers_for_a_member_without_one():
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_the_leader_registers_the_key_that_answers_for_a_member_without_one(is_restored):
     async def scenario(cluster):
         await found(cluster)
         one = cluster.nodes["n1"]
@@ -303,6 +304,8 @@ def test_the_leader_registers_the_key_that_answers_for_a_member_without_one():
         await cluster.agree()
         claim = evolve(one.peers.handler.hello(one.member_id, Purpose.MESSAGES), member=member)
         assert (await say(cluster, claim, "n1", b"x" * 32)).code is RefusalCode.NOT_READY
+        if is_restored:  # its file is that of the former cluster, with other ids
+            cluster.hosts["n4"].member_keys = MemberKeys(5, 10**12, {6: key_of("n1")})
         await cluster.start("n4")
         await until(lambda: member in one.raft.configuration.voters)
         assert one.machine.members[member].key == key_of("n4")

@@ -15,7 +15,7 @@ import trio
 from attrs import define, evolve, field
 
 from coord.errors import DecodeError, DiskFullError, NodeError, ProtocolViolation
-from coord.limits import PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX
+from coord.limits import PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX, PEER_URLS_MAX
 from coord.node.identity.clone_check import dial_known, probe_member
 from coord.node.identity.hello_check import (
     ROLLBACK_CODES,
@@ -475,6 +475,9 @@ class Peers:
             self._refuse(link, hello, answer)
             if answer.code is RefusalCode.UNKNOWN_KEY:
                 self.handler.on_unknown_key(hello, link.peer)
+                if hello.member and hello.purpose is Purpose.MESSAGES and self.keyring.knows(link.key):
+                    # A restore or a lost disk has given it a new id. This node may know no other address.
+                    await self.probe(hello.peer_urls[:PEER_URLS_MAX], self.timeouts.dial_s)
             return
         self._welcome(link, hello, answer)
         with trio.move_on_after(self.timeouts.dial_s):
@@ -484,7 +487,7 @@ class Peers:
         keyring, keys = self.keyring, self.keyring.newest
         # That no keys are required is news to a member that has missed the lowering of the cluster version.
         has_keys = keys.cluster_id and (keyring.is_required or keyring.own_key)
-        is_told = has_keys and MEMBER_KEYS.is_on(hello.release.knows) and keyring.knows(link.key)
+        is_told = has_keys and MEMBER_KEYS.is_on(hello.release.knows)
         link.send(encode_answer(evolve(welcome, keys=keys) if is_told else welcome))
 
     async def _answer(self, link: Link, hello: Hello) -> Hello | None:
