@@ -4,19 +4,26 @@ from __future__ import annotations
 
 import socket
 import tomllib
+from contextlib import nullcontext
 from ipaddress import IPv4Interface
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from attrs import evolve
 
 from bench.launcher import free_port
 from coord.cli.commands import setup
 from coord.cli.commands.serve import make_certificate
 from coord.cli.main import main
 from coord.config import load, read_file
+from coord.node.identity.clone_check import unheard_warning
+from coord.protocol.entries import Member
 from coord.server.tls.self_signed import SelfSignedCertificate
-from coord.tools.setup import checks
+from coord.tools.errors import CommandError
+from coord.tools.setup import checks, exchange
+from coord.tools.setup.layout import Layout
 from coord.tools.setup.progress import Progress, Stage
 from coord.tools.setup.renumber import Renumbering, moved_urls
 from coord.tools.setup.steps import Setup
@@ -130,3 +137,53 @@ def test_a_failed_check_changes_nothing(fault: str, line: str, said: str, capsys
         assert main(["renumber", "--dir=.", "--address=127.0.0.9", *line.split()])
     assert said in capsys.readouterr().err
     assert (read(), read("client.toml")) == before
+
+
+def finish(monkeypatch: pytest.MonkeyPatch, answer: str, row: Member) -> tuple[list[str], list[object]]:
+    """Return what the command says under systemd, and its updates. The node answers so at /readyz, and has this row."""
+
+    def request(*_: object) -> None:
+        if answer:
+            raise exchange.NotYetError(answer)
+
+    said, updates = [], []
+    listed = SimpleNamespace(members=[row, Member(2, "n2", (), ())], header=SimpleNamespace(member_id=1))
+    client = SimpleNamespace(member_list=lambda **_: listed, member_update=lambda *given: updates.append(given))
+    monkeypatch.setattr(exchange, "request", request)
+    monkeypatch.setattr(Renumbering, "client", lambda *_: nullcontext(client))
+    monkeypatch.setattr(Renumbering, "context", lambda _: None)
+    config = load({"listen-client-urls": "http://127.0.0.9:1", "listen-peer-urls": "http://127.0.0.9:2"}, {}, read_file)
+    Renumbering(Layout.within(Path()), "", config, setup.SYSTEMD, 0.0, print, said.append)._finish()
+    return said, updates
+
+
+OLD = Member(1, "n1", ("https://127.0.0.1:2",), ("http://127.0.0.9:1",), key=b"k")
+
+
+def test_a_service_is_left_to_wait_for_the_other_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
+    [said], updates = finish(monkeypatch, "no leader: n1 waits for n2", OLD)
+    assert "waits for a quorum" in said
+    assert "coord renumber --member 127.0.0.9:2" in said
+    assert not updates
+
+
+def test_a_node_that_the_others_do_not_reach_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(CommandError, match="the others do not reach n1"):
+        finish(monkeypatch, unheard_warning(OLD), OLD)
+
+
+def test_the_command_ends_with_both_urls_in_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    [said], updates = finish(monkeypatch, "", OLD)
+    assert "the cluster has its new address" in said
+    assert updates == [(1, ["https://127.0.0.9:2"])]
+    assert not finish(monkeypatch, "", evolve(OLD, peer_urls=("https://127.0.0.9:2",)))[1]
+    with pytest.raises(CommandError, match="has not published the new client URL"):
+        finish(monkeypatch, "", evolve(OLD, client_urls=()))
+
+
+def test_a_host_without_a_key_asks_the_others_before_it_has_a_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked = []
+    monkeypatch.setattr(Renumbering, "_set_peer_urls", lambda *given: asked.append(given))
+    with pytest.raises(CommandError, match="gave up"):
+        finish(monkeypatch, "no leader: n1 waits for n2", evolve(OLD, key=b""))
+    assert asked

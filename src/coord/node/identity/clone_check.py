@@ -29,7 +29,8 @@ def unheard_warning(member: Member) -> str:
     """Return the warning for a member that nobody dials. It may not be where the cluster expects it."""
     return (
         f"the others do not reach {member.name or 'this member'} at {', '.join(member.peer_urls)}, where the cluster "
-        f"knows it: if it has moved, use 'coord member update {member.id:x} --peer-urls=…' with its new URL; "
+        f"knows it: if it has moved, use 'coord member update {member.id:x} --peer-urls=…' with its new URL, or "
+        "'coord renumber' on a host from 'coord init'; if it has done that, check the address and the firewall; "
         "if this is a copy of its machine, stop it"
     )
 

@@ -74,8 +74,8 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
     members = sorted(listed.members, key=lambda one: one.id != listed.header.member_id)
     urls = [parse_url(one.client_urls[0]) for one in members if one.client_urls and one is not dead]
     # Behind NAT, a host may not reach its own advertised address.
-    local = [url for url in map(parse_url, _https(client.endpoints)) if url.is_loopback and url not in urls]
-    member = _first_contact([*local, *urls], tls.context())
+    local = [url for url in map(parse_url, client.endpoints) if url.is_loopback]
+    member = _first_contact(list(dict.fromkeys(url.plain for url in (*local, *urls))), tls.context())
     maker = _own_member(members, tls)
     now, taken = time.time() - member.ahead_s, {one.name for one in members}
     users = set(client.user_list().names)
@@ -100,10 +100,6 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
         revoke(client, record)
         time.sleep(random.uniform(0, _BACKOFF_S_MAX))
         taken.update(_invited(client))
-
-
-def _https(endpoints: Sequence[str]) -> list[str]:
-    return [one for one in endpoints if one.startswith(("https://", "wss://"))]
 
 
 def invite_anew(client: BlockingClient, tls: Tls | None, names: Sequence[str]) -> list[Token]:
