@@ -5,6 +5,7 @@ A node cannot write its settings' directory, and its data directory may be wiped
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Final
 
@@ -37,12 +38,12 @@ class HostFiles:
 
     @property
     def ca(self) -> Path:
-        """The certificates of the current CAs. It exists only after a rotation."""
+        """The CAs that clients need. It exists only after a rotation."""
         return self._beside("ca.crt")
 
     @property
     def ca_key(self) -> Path:
-        """The key of the current CA. It exists only after a rotation."""
+        """The key of the current CA, and all else of a `CaState`. It exists only after a rotation."""
         return self._beside("ca.key")
 
     @property
@@ -61,6 +62,11 @@ class HostFiles:
         """Return all of these files that are there."""
         beside = self.members_file.parent.glob("*")
         return sorted(one for one in beside if one.name.startswith(self._beside("").name) and one.suffix in _SUFFIXES)
+
+    def current_ca(self, ca: Path, ca_key: Path) -> tuple[Path, Path]:
+        """Return the files of the host's CA. The given ones count only until the first rotation."""
+        # `ca` is written second. A crash in between leaves the given one, which members still fit.
+        return self.ca if os.path.exists(self.ca) else ca, self.ca_key if os.path.exists(self.ca_key) else ca_key  # noqa: PTH110  # never raises
 
     def _beside(self, name: str) -> Path:
         return self.members_file.with_name(f"{self.members_file.stem}.{name}")

@@ -55,7 +55,7 @@ def current_profile(settings: Settings, known: Sequence[str] = ()) -> Profile:
                 show_message(f"{endpoint} is no member and does not answer for this cluster, so it is left out")
         endpoints = [evolve(one, is_tls=one.is_tls or settings.tls is not None).text for one in kept]
         endpoints += urls if not kept or _answering(settings, members, cluster_id) else []
-    return Profile(tuple(endpoints), "".join(_current_cas(settings, [*asked, *kept], cluster_id)))
+    return Profile(tuple(endpoints), "".join(_current_cas(settings, [*asked, *kept], members, cluster_id)))
 
 
 def changes(saved: Profile, current: Profile) -> dict[str, str | Sequence[str]]:
@@ -64,10 +64,12 @@ def changes(saved: Profile, current: Profile) -> dict[str, str | Sequence[str]]:
     with suppress(OSError):
         # With a members file, the CA that was read may be the host's, and not the one in the text.
         is_same |= set(cas_of(saved)) == set(cas_of(current)) and not saved.members_file
-    return {"endpoints": current.endpoints} | ({} if is_same else {"cacert": current.cacert})
+    values = {"endpoints": current.endpoints} | ({} if is_same else {"cacert": current.cacert})
+    # The same holds for root's certificate, which a rotation replaces. Copies of the file need it.
+    return values | ({"cert": saved.cert, "key": saved.key} if saved.members_file and "\n" in saved.key else {})
 
 
-def _current_cas(settings: Settings, endpoints: list[Endpoint], cluster_id: int) -> list[str]:
+def _current_cas(settings: Settings, endpoints: list[Endpoint], members: list[Endpoint], cluster_id: int) -> list[str]:
     """A cluster of `coord init` tells its CAs. Only a server that the present CA vouches for is believed."""
     with file_errors():
         own = cas_of(settings.profile)
@@ -77,6 +79,11 @@ def _current_cas(settings: Settings, endpoints: list[Endpoint], cluster_id: int)
     new = cas_of(offered)
     if set(new) == set(own) or not new:
         return own
+    # S52: a removed host has the old CA's key, and may answer at its old address.
+    for other in _answering(settings, [one for one in {*endpoints, *members} if one != endpoints[0]], cluster_id):
+        if set(cas_of(Profile((), _offered_cas(settings, other))) or new) != set(new):
+            hint = "try again; if they still differ, one is no member: name a member with --endpoints, and add --cacert"
+            raise CommandError(f"{endpoints[0]} and {other} name different CAs", hint=hint)
     trusting = evolve(settings, tls=evolve(settings.profile, cacert=offered.cacert).tls())
     # A balancer may have a certificate of another CA.
     return new if _answering(trusting, endpoints, cluster_id) == endpoints else list(dict.fromkeys(own + new))

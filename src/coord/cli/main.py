@@ -21,6 +21,7 @@ _OUT_OF_MEMORY: Final = -1
 COMMANDS: Final = {
     "alarm": ("coord.cli.commands.alarm:alarm", "List or disarm alarms."),
     "auth": ("coord.cli.commands.auth:auth", "Enable or disable authentication."),
+    "ca": ("coord.cli.commands.ca:ca", "Replace the CA of a cluster from 'coord init'."),
     "cert": ("coord.cli.commands.cert:cert", "Make certificates for TLS, and check them."),
     "check": ("coord.cli.commands.check:check", "Test whether a cluster can take a load."),
     "clients": ("coord.cli.commands.clients:clients", "List the connections of all nodes."),
@@ -83,6 +84,7 @@ root = Group(
     """,
     lazy=COMMANDS,
     newer=(
+        "ca",
         "dns",
         "init",
         "invite",

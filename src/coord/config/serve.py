@@ -154,6 +154,12 @@ class ServeConfig:
         return HostFiles(Path(self.members_file).absolute()) if has_key else None
 
     @property
+    def ca_files(self) -> tuple[Path, Path]:
+        """The certificate and the key of the CA that this node signs with now. It needs `ca_key_file`."""
+        given = Path(self.peer_trusted_ca_file), Path(self.ca_key_file)
+        return given if self.host_files is None else self.host_files.current_ca(*given)
+
+    @property
     def is_peer_tls_required(self) -> bool:
         """True if members speak only TLS with each other."""
         return bool(self.peer_cert_file or self.has_own_peer_certificate) and self.peer_tls == "require"

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from coord.mvcc.auth.store import Login
     from coord.node.clients.activity import Activity
     from coord.node.identity.hello_check import Introduction, LocalView, Responder
+    from coord.protocol.ca_state import CaState
     from coord.protocol.entries import Member
     from coord.protocol.id_run import Ids
     from coord.protocol.locks import LockWait
@@ -398,3 +399,20 @@ class SnapshotLinkHandler(Protocol):
 
     async def receive(self, link: Link, sender: int) -> None:
         """Receive a snapshot on a link whose hello is done. Return when that has ended."""
+
+
+class CaFiles(Protocol):
+    """Where a host keeps its CA. Each coroutine raises `ConfigError`."""
+
+    @property
+    def hint(self) -> str:
+        """What the operator has to copy, because the node cannot write it."""
+
+    async def read(self) -> CaState:
+        """Return the state on the disk."""
+
+    async def save(self, state: CaState) -> None:
+        """Write a state, and then the node's certificate by it."""
+
+    async def new_successor(self, state: CaState) -> tuple[str, str, str]:
+        """Return the arguments of `CaState.begun`."""

@@ -514,8 +514,12 @@ _debug("http.request.served", "The node answered a plain HTTP request.", peer=TE
 _warn("http.check.failed", "A health check failed.", check=TEXT, reason=TEXT)
 _warn("tls.certificate.ending",
       "A certificate of this node, a CA certificate or a CRL expires soon or is not valid now (0 days). Replace its "
-      "files: the node reads them again by itself.",
+      "files: the node reads them again by itself. After `coord init`, run `coord ca rotate` before the CA expires.",
       file=TEXT, used_for=TEXT, days=INT)
+_info("tls.ca.changed",
+      "The node has taken a step of `coord ca rotate`. The phase says whether the new CA is only trusted, is signing, "
+      "or is the only one (done).",
+      step=INT, phase=TEXT)
 _warn("tls.files.refused", "New TLS files cannot be used or created. The node goes on with what it read before.",
       reason=TEXT)
 _warn("tls.key.slow",

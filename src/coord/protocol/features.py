@@ -259,6 +259,18 @@ ISSUED_TOKENS: Final = Feature(
     4,
     ("coord.cddl issued-header", "coord.cddl key-header", "coord.cddl issued-token", "coord.cddl tokens-used"),
 )
+CA_ROTATION: Final = Feature(
+    "ca-rotation",
+    4,
+    (
+        "coord.cddl ca-status",
+        "coord.cddl ca-status-result",
+        "coord.cddl ca-step",
+        "coord.cddl member-ca",
+        "coord.cddl member-ca-result",
+        "coord.cddl result",
+    ),
+)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -307,6 +319,7 @@ FEATURES: Final = (
     ALLOWANCE,
     REGISTERED_KEYS,
     MEMBER_KEYS,
+    CA_ROTATION,
 )
 
 

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,7 +16,11 @@ from coord.cli.commands.serve import make_certificate
 from coord.config import load
 from coord.errors import ConfigError
 from coord.server.tls.self_signed import SelfSignedCertificate
-from coord.tools.certs.files import make_self_signed
+from coord.host_files import HostFiles
+from coord.protocol.ca_state import parse_ca_state
+from coord.tools.certs import cluster_ca
+from coord.tools.certs.verify import why_refused
+from coord.tools.certs.files import make_self_signed, read_certificates
 from coord.transport.tls.certificate import read_certificate
 
 
@@ -88,3 +93,31 @@ def test_without_cryptography_a_node_says_what_to_install(tmp_path: Path, monkey
         ConfigError, match=r"cannot make its certificate: .* needs? the package cryptography.*pip install"
     ):
         make_certificate(tmp_path, ["127.0.0.1"], 365)
+
+
+def test_the_certificate_has_the_names_of_balancers_and_no_other_word_of_the_whitelist(tmp_path: Path) -> None:
+    made: list[list[str]] = []
+    whitelist = f"LB.example.,10.0.0.9,*,*.example,0.0.0.0,fe80::1%eth0,-a,1.2,{'a.' * 130}a"
+    for _ in range(2):
+        own(tmp_path, made, **{"host-whitelist": whitelist}).prepare()
+    assert made == [["10.0.0.9", "127.0.0.1", "lb.example"]]
+
+
+@pytest.mark.parametrize("wrong", [timedelta(hours=8), timedelta(days=800), -timedelta(days=20 * 365)])
+def test_a_wrong_clock_spoils_no_certificate_and_no_new_ca(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wrong: timedelta
+) -> None:
+    host, ca = HostFiles(tmp_path / "members.json"), (tmp_path / "ca.crt", tmp_path / "ca.key")
+    for path, text in zip(ca, cluster_ca.new_ca(), strict=True):
+        path.write_text(text)
+    cluster_ca.sign_node(*ca, tmp_path, ["n1"], 365, host)
+    monkeypatch.setattr(cluster_ca, "datetime", SimpleNamespace(now=lambda zone: datetime.now(zone) + wrong))
+    state = parse_ca_state(ca[1].read_text(), ca[0].read_text())
+    for _ in range(2):
+        cluster_ca.sign_node(*ca, tmp_path, ["n1"], 365, host)
+        for path in (tmp_path / "node.crt", host.root):
+            for certificate in read_certificates(path):
+                assert certificate.not_valid_before_utc < datetime.now(UTC)
+                assert certificate.not_valid_after_utc > datetime.now(UTC) + timedelta(days=364)
+            assert not why_refused(path, host.key, ca[0])
+        host.ca_key.write_text(state.begun(*cluster_ca.new_successor(state)).text())

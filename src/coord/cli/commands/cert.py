@@ -58,17 +58,19 @@ def _cluster(line: Parsed, settings: Settings) -> None:
 
 def _client(line: Parsed, settings: Settings) -> None:
     name, days = read_client(line.words), read_days(line.number("days"))
-    from coord.tools.certs.files import read_ca
+    from coord.tools.certs.cluster_ca import read_signers
     from coord.tools.certs.issue import make_client
+    from coord.tools.setup.layout import Layout
 
-    now = datetime.now(UTC)
-    _write(line, {name: make_client(read_ca(Path(line.text("dir")), now), name, now, days)})
-    if (Path(line.text("dir")) / "setup.json").exists():
-        path = Path(line.text("dir")) / f"{name}.crt"
+    now, directory = datetime.now(UTC), Path(line.text("dir"))
+    ca_files = Layout.within(directory).current_ca()
+    _write(line, {name: make_client(read_signers(*ca_files, now)[1], name, now, days)}, ca_files[0])
+    if (directory / "setup.json").exists():
+        path = directory / f"{name}.crt"
         show(text_lines([f"A cluster from 'coord init' accepts it after 'coord cert register {path}'."]))
 
 
-def _write(line: Parsed, pairs: dict[str, KeyPair]) -> None:
+def _write(line: Parsed, pairs: dict[str, KeyPair], current_ca: Path | None = None) -> None:
     """Write the files of all `pairs`, by their names, and list them."""
     from coord.tools.certs.describe import names
     from coord.tools.certs.files import CA, pair_paths, write_all
@@ -85,7 +87,7 @@ def _write(line: Parsed, pairs: dict[str, KeyPair]) -> None:
     if CA in pairs:
         lines.append(f"Keep {ca_key_path} secret, and off the nodes: it makes certificates.")
     if pairs.keys() - {CA}:
-        lines.append(f"Copy each pair to its machine, with {ca_path}.")
+        lines.append(f"Copy each pair to its machine, with {current_ca or ca_path}.")
         lines.append("A key is readable by its owner alone: give it to the user who needs it, as by 'chown coord'.")
     show(text_lines(lines))
 

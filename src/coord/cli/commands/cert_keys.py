@@ -91,7 +91,7 @@ def _require(line: Parsed, settings: Settings) -> None:
     if status is None:
         raise CommandError(_NOT_FROM_INIT, hint="other clusters end a certificate with --client-crl-file")
     if not status.requires_keys:
-        hosts, joined = _addresses(members), [member for member in members if member.incarnation]
+        hosts, joined = addresses_of(members), [member for member in members if member.incarnation]
         callers = [one for member in joined for one in _callers(member, _ask(settings, member), hosts)]
         if callers and not line.on("force"):
             show(text_lines(callers))
@@ -125,7 +125,7 @@ def _ask(settings: Settings, member: Member) -> KeyStatus:
     return status
 
 
-def _addresses(members: Iterable[Member]) -> set[str]:
+def addresses_of(members: Iterable[Member]) -> set[str]:
     """Return the addresses from which the hosts of members call."""
     import socket
     from urllib.parse import urlsplit

@@ -18,6 +18,7 @@ from coord.config import OPTIONS, ServeConfig, load, read_file
 from coord.errors import ConfigError
 from coord.host_files import HostFiles
 from coord.printable import join_lines
+from coord.protocol.ca_state import CaState
 from coord.tools.errors import CommandError, bad_arguments
 
 _FALLBACK = Flag(
@@ -88,7 +89,7 @@ def run_node(config: ServeConfig, ignored: Sequence[str], load_again: Callable[[
     if lines := why_refused(config):
         raise CommandError(join_lines(lines))
     ca = (Path(config.peer_trusted_ca_file), Path(config.ca_key_file)) if config.ca_key_file else None
-    status = run(config, partial(make_certificate, ca=ca, host=config.host_files), ignored, load_again)
+    status = run(config, partial(make_certificate, ca=ca, host=config.host_files), ignored, load_again, make_successor)
     if status:
         # The log has the reason.
         raise CommandError("", status=status)
@@ -109,6 +110,16 @@ def make_certificate(
     except CommandError as failure:
         why = f"{failure.text}; {failure.hint}" if failure.hint else failure.text
         raise ConfigError(f"the node cannot make its certificate: {why}") from None
+
+
+def make_successor(state: CaState) -> tuple[str, str, str]:
+    """Make the cluster's next CA. Raises `ConfigError`."""
+    try:
+        from coord.tools.certs.cluster_ca import new_successor
+
+        return new_successor(state)
+    except CommandError as failure:
+        raise ConfigError(f"the node cannot make a CA: {failure.text}") from None
 
 
 serve = _ServeCommand(

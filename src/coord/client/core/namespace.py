@@ -237,6 +237,7 @@ WITHOUT_KEYS: Final = frozenset(
         *(Method.MEMBER_LIST, Method.MEMBER_ADD, Method.MEMBER_REMOVE, Method.MEMBER_UPDATE, Method.MEMBER_PROMOTE),
         *(Method.MOVE_LEADER, Method.CLUSTER_VERSION, Method.MEMBER_KEY, Method.REQUIRE_KEYS, Method.KEY_STATUS),
         *(Method.STATUS, Method.ALARM_LIST, Method.OVERVIEW, Method.MEMBER_REPORT),
+        *(Method.CA_STATUS, Method.CA_STEP, Method.MEMBER_CA),
         *(Method.CLIENT_LIST, Method.CONNECTIONS, Method.MEMBER_CONNECTIONS),
         # These describe the whole cluster. A key in a backup or in a sentence stays whole.
         *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS, Method.INCIDENTS),

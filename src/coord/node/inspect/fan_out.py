@@ -73,7 +73,13 @@ class FanOut(Part):
     peers: Peers
     serve: Dispatch
     methods: set[int] = field(
-        factory=lambda: {Method.MEMBER_REPORT, Method.MEMBER_CONNECTIONS, Method.EVENTS, Method.TOKENS_USED}
+        factory=lambda: {
+            Method.MEMBER_REPORT,
+            Method.MEMBER_CONNECTIONS,
+            Method.EVENTS,
+            Method.TOKENS_USED,
+            Method.MEMBER_CA,
+        }
     )
     """The methods that members may send each other this way. Their handlers answer for one node."""
     _rounds: dict[int, _Round] = field(factory=dict)

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 
 import trio
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.errors import ConfigError
 from coord.observe.log import Log
@@ -65,6 +65,8 @@ class MonitoredFiles:
             self._check_expiry(metrics, warnings, log)
         if is_new:
             before, now = self._trust, self._read_trust()
+            if self.settings.ca_file == self.settings.rotated_ca_file and not self.settings.keeps_trusted_ca:
+                now = evolve(now, cas=before.cas)  # S52: an open connection counts by its key, whoever has signed it
             self._context, self._trust = context, now
             if now != before:
                 await self.disconnect(
@@ -88,7 +90,8 @@ class MonitoredFiles:
             warnings.pop(label, None)
             if stage:
                 when = f"expires in {int(left_days)} days" if left_days else _INVALID
-                warnings[label] = f"the {what} for {self.used_for} {when}"
+                remedy = ": 'coord ca rotate' replaces it" if what == "CA" and self.settings.rotated_ca_file else ""
+                warnings[label] = f"the {what} for {self.used_for} {when}{remedy}"
             if stage and self._warned.get(label) != (expires_at, stage):
                 self._warned[label] = expires_at, stage
                 log("tls.certificate.ending", file=file, used_for=label, days=int(left_days))
@@ -105,7 +108,7 @@ class MonitoredFiles:
         if cas := self.reloading.context().get_ca_certs():
             # The last one counts. A file may well keep an old CA beside its successor.
             last = max(ssl.cert_time_to_seconds(str(one["notAfter"])) for one in cas)
-            yield f"authority of {self.used_for}", "CA", settings.trusted_ca_file, last, WARN_DAYS
+            yield f"authority of {self.used_for}", "CA", settings.ca_file, last, WARN_DAYS
         if not settings.reads_serials_only and (expires_at := crl_expires_at(_content(settings.crl_file))):
             yield f"list of revoked {self.used_for}", "CRL", settings.crl_file, expires_at, _CRL_WARN_DAYS
 
@@ -121,10 +124,12 @@ async def monitor_certificates(
     """Poll the files, also at a reload, and renew the self-signed certificate. `warnings` are for `endpoint status`."""
     if not monitored:
         return
-    renew_at = 0.0
+    renewed_at = -_EXPIRY_CHECK_S, 0.0
     while True:
-        if self_signed.is_used and trio.current_time() >= renew_at:
-            renew_at = trio.current_time() + _EXPIRY_CHECK_S
+        now = trio.current_time(), time.time()
+        # A wall clock that is corrected can make the certificate expire at once.
+        if self_signed.is_used and max(now[0] - renewed_at[0], abs(now[1] - renewed_at[1])) >= _EXPIRY_CHECK_S:
+            renewed_at = now
             try:
                 # To load what makes certificates takes some tenths of a second.
                 await trio.to_thread.run_sync(self_signed.renew)

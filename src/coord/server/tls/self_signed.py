@@ -2,28 +2,36 @@
 
 from __future__ import annotations
 
+import re
+import threading
 import time
 from collections.abc import Callable, Iterable
+from ipaddress import ip_address
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
-from attrs import frozen
+from attrs import field, frozen
 
 from coord.config import ServeConfig
 from coord.errors import ConfigError
+from coord.protocol.ca_state import CaState
 from coord.transport.tls.certificate import normalize_host, read_certificate
 
 RENEW_DAYS: Final = 30
 _RENEW_DAYS_WITH_CA: Final = 90
 """Well before the first warning, so that an alert means a renewal that fails."""
 _DAY_S: Final = 86_400.0
+_NAME: Final = re.compile(r"(?:(?!-)[a-z0-9_-]{1,63}(?<!-)\.)*(?![0-9]+\.?\Z|-)[a-z0-9_-]{1,63}(?<!-)\.?")
+_NAME_MAX: Final = 253
 
 MakeCertificate = Callable[[Path, Iterable[str], int], None]
 """Makes a certificate for these hosts and days, and writes it into the directory. Raises `ConfigError`."""
+MakeSuccessor = Callable[[CaState], tuple[str, str, str]]
+"""Returns the arguments of `CaState.begun`. Raises `ConfigError`."""
 
 
-def make_none(directory: Path, hosts: Iterable[str], days: int) -> None:
-    """Stand in for `MakeCertificate` in programs that run a node without `coord serve`."""
+def make_none(*_: object) -> NoReturn:
+    """Stand in for these two in programs that run a node without `coord serve`."""
     raise ConfigError("only `coord serve` makes certificates: give --cert-file and --key-file")
 
 
@@ -33,6 +41,8 @@ class SelfSignedCertificate:
 
     config: ServeConfig
     make: MakeCertificate
+    make_successor: MakeSuccessor = make_none
+    _lock: threading.Lock = field(factory=threading.Lock, init=False, eq=False)
 
     @property
     def files(self) -> tuple[str, str]:
@@ -52,17 +62,19 @@ class SelfSignedCertificate:
     def prepare(self) -> None:
         """Make one for the start of the node, unless there is one for its hosts. Raises `ConfigError`."""
         if self.is_used and self.config.ca_key_file:
-            self._make()  # the CA may have been replaced
+            self.sign()  # the CA may have been replaced
         else:
             self.renew(self._hosts())
 
     def renew(self, hosts: frozenset[str] = frozenset()) -> None:
         """Make another if it is used, and expires soon or lacks one of these hosts. Raises `ConfigError`."""
         if self.is_used and not self._is_valid(hosts, _RENEW_DAYS_WITH_CA if self.config.ca_key_file else RENEW_DAYS):
-            self._make()
+            self.sign()
 
-    def _make(self) -> None:
-        self.make(self._directory, sorted(self._hosts()), 365 * self.config.self_signed_cert_validity_years)
+    def sign(self) -> None:
+        """Make another now. Raises `ConfigError`."""
+        with self._lock:  # a renewal by the old CA must not overwrite the certificate of a rotation
+            self.make(self._directory, sorted(self._hosts()), 365 * self.config.self_signed_cert_validity_years)
 
     @property
     def _directory(self) -> Path:
@@ -76,9 +88,18 @@ class SelfSignedCertificate:
         return found is not None and found.expires_at > time.time() + days * _DAY_S and hosts <= found.hosts
 
     def _hosts(self) -> frozenset[str]:
-        """Return by which hosts clients and members call this node."""
+        """Return by which hosts clients and members call this node, also through a balancer."""
         config = self.config
         urls = (*config.listen_client_urls, *config.advertise_client_urls, *config.initial_advertise_peer_urls)
         # A host with a name or behind NAT listens on all interfaces, and its own commands call it at 127.0.0.1.
         local = ["127.0.0.1"] if config.ca_key_file and any(url.is_unspecified for url in urls) else []
-        return frozenset([*local, *(normalize_host(url.host) for url in urls if not url.is_unspecified)])
+        hosts = {*local, *(url.host for url in urls if not url.is_unspecified)}
+        return frozenset(map(normalize_host, hosts | set(filter(_fits_certificate, config.host_whitelist))))
+
+
+def _fits_certificate(host: str) -> bool:
+    """`host-whitelist` has the names of balancers. Another word there, such as *, must not prevent a start."""
+    try:
+        return not ip_address(host).is_unspecified and "%" not in host
+    except ValueError:
+        return len(host) <= _NAME_MAX and bool(_NAME.fullmatch(host))

@@ -82,6 +82,7 @@ def read_peer_tls(config: ServeConfig) -> PeerTls | None:
 def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[str, ServerTls]:
     """Return the settings for clients, for members who call, and for this node's calls, where there is TLS."""
     requires_tls_1_3 = config.tls_min_version == "tls1.3"
+    rotated = str(config.host_files.ca_key) if config.host_files else ""
     found = {}
     if config.cert_file or config.has_own_client_certificate:
         cert_file, key_file = (
@@ -91,6 +92,8 @@ def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[s
             cert_file=cert_file,
             key_file=key_file,
             trusted_ca_file=config.trusted_ca_file,
+            rotated_ca_file=rotated if config.trusted_ca_file else "",
+            keeps_trusted_ca=config.trusted_ca_file != config.peer_trusted_ca_file,
             crl_file=config.client_crl_file,
             reads_serials_only=config.is_etcd,
             cipher_suites=config.cipher_suites,
@@ -104,6 +107,7 @@ def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[s
             key_file=key_file,
             # With --peer-auto-tls, each member has a CA of its own: there is nothing to check the others against.
             trusted_ca_file="" if is_own and not config.ca_key_file else config.peer_trusted_ca_file,
+            rotated_ca_file=rotated,
             requires_certificate=True,
             crl_file=config.peer_crl_file,
             reads_serials_only=config.is_etcd,
@@ -133,10 +137,10 @@ def _for_members(
     if accepting is None:
         return None
     calling, has_second = settings.get("calls", accepting), "calls" in settings
-    ca_file = calling.trusted_ca_file
-    dialing = Tls(cert_file=calling.cert_file, key_file=calling.key_file, ca_file=ca_file, verify=bool(ca_file))
 
     def make() -> ssl.SSLContext:
+        ca_file = calling.ca_file
+        dialing = Tls(cert_file=calling.cert_file, key_file=calling.key_file, ca_file=ca_file, verify=bool(ca_file))
         return load_crl(dialing.context(), calling)
 
     return PeerTls(

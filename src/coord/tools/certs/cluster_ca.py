@@ -1,26 +1,50 @@
-"""The CA whose key every member has: `coord init` makes it, and it signs for nodes and for root."""
+"""The CA whose key every member has: `coord init` makes it, and it signs for nodes, for root and for its successor."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from pathlib import Path
 
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from attrs import evolve
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
 from coord.atomic_file import write_atomically
 from coord.host_files import HostFiles
+from coord.protocol.ca_state import CaState, parse_ca_state
 from coord.tools.cert_subjects import CA_DAYS, LOOPBACK_HOSTS, read_host
-from coord.tools.certs.files import pair_paths, read_ca_files, read_key, write_all
-from coord.tools.certs.issue import KeyPair, key_pem, make_ca, make_client, make_node, new_key
+from coord.tools.certs.files import pair_paths, read_ca_files, read_certificates, read_key, write_all
+from coord.tools.certs.issue import (
+    ALWAYS,
+    KeyPair,
+    PrivateKey,
+    cross_sign,
+    key_matches,
+    key_pem,
+    make_ca,
+    make_client,
+    make_node,
+    new_key,
+)
+from coord.tools.errors import CommandError
+from coord.transport.tls.context import read_pem
 
 
 def new_ca() -> tuple[str, str]:
     """Return the certificate and the key of a new CA."""
-    return _texts(make_ca(datetime.now(UTC), CA_DAYS))
+    return _texts(_make_ca(datetime.now(UTC)))
+
+
+def new_successor(state: CaState) -> tuple[str, str, str]:
+    """Return the arguments of `CaState.begun`. Raises `CommandError`."""
+    old = _pair(state, state.signing_key)
+    new = _make_ca(_late_enough(datetime.now(UTC), old.certificate, CA_DAYS))
+    cross = cross_sign(old, new)
+    return *_texts(new), "" if cross is None else cross.public_bytes(Encoding.PEM).decode()
 
 
 def new_host_key() -> tuple[str, bytes]:
@@ -37,28 +61,62 @@ def fingerprint_of(host_key: Path) -> bytes:
     ).digest()
 
 
+def read_signers(ca_file: Path, key_file: Path, now: datetime) -> tuple[KeyPair, KeyPair]:
+    """Return the CA that signs for the node, and the newest, which signs for clients. Raises `CommandError`."""
+    try:
+        state = parse_ca_state(read_pem(key_file).decode("ascii", "ignore"))
+    except (OSError, ValueError):  # there was no rotation, or the next line says what is wrong
+        return (ca := read_ca_files(ca_file, key_file, now)), ca
+    return _pair(state, state.signing_key), _pair(state, state.keys[0])
+
+
 def sign_root(ca_file: Path, key_file: Path, host_key: Path | None = None) -> tuple[str, str]:
     """Return a certificate for the user root, and its key. It lies beside the CA's key, so it may last as long."""
-    now, key = datetime.now(UTC), read_key(host_key) if host_key else None
-    return _texts(make_client(read_ca_files(ca_file, key_file, now), "root", now, CA_DAYS, key))
+    now = datetime.now(UTC)
+    return _root(read_signers(ca_file, key_file, now)[1], now, read_key(host_key) if host_key else None)
 
 
 def sign_node(
     ca_file: Path, key_file: Path, directory: Path, hosts: Iterable[str], days: int, host: HostFiles | None = None
 ) -> None:
     """Write `node.crt` and `node.key`, and the `host`'s key and certificate of root. Raises `CommandError`."""
-    now = datetime.now(UTC)
-    ca = read_ca_files(ca_file, key_file, now)
+    now, (path, key_path) = datetime.now(UTC), pair_paths(directory, "node")
+    ca, newest = read_signers(*(host.current_ca(ca_file, key_file) if host else (ca_file, key_file)), now)
+    with suppress(CommandError):
+        now = _late_enough(now, read_certificates(path)[0], days)
     # The cluster knows the host by its key. It lies in two places, so either may be lost.
-    places = [] if host is None else [host.key, pair_paths(directory, "node")[1]]
+    places = [] if host is None else [host.key, key_path]
     key = next((read_key(place) for place in places if os.path.exists(place)), None)  # noqa: PTH110  # never raises
-    pair = make_node(ca, "coord node", [*map(read_host, hosts), *LOOPBACK_HOSTS], now, days, key)
-    write_all(directory, {"node": pair}, replace=True)
+    pair = make_node(ca, "coord node", [*map(read_host, hosts), *LOOPBACK_HOSTS], now, days, key, start=ALWAYS)
+    write_all(directory, {"node": evolve(pair, chain=ca.chain)}, replace=True)
     if host is not None:
         with suppress(OSError):  # the node warns that it cannot write the members file
             if not host.key.exists():
                 write_atomically(host.key, pair.key_pem().decode(), 0o600)
-            write_atomically(host.root, _texts(make_client(ca, "root", now, CA_DAYS, pair.key))[0], 0o644)
+            write_atomically(host.root, _root(newest, now, pair.key)[0], 0o644)
+
+
+def _make_ca(now: datetime) -> KeyPair:
+    return make_ca(now, CA_DAYS, start=ALWAYS, path_length=1)  # for its successor
+
+
+def _root(ca: KeyPair, now: datetime, key: PrivateKey | None) -> tuple[str, str]:
+    root = make_client(ca, "root", _late_enough(now, ca.certificate, CA_DAYS), CA_DAYS, key, start=ALWAYS)
+    return _texts(evolve(root, chain=ca.chain))  # for a member that lacks the new CA yet
+
+
+def _late_enough(now: datetime, earlier: x509.Certificate, days: int) -> datetime:
+    """Return a time from which `days` last as long as an earlier certificate, because the clock may be behind."""
+    return max(now, earlier.not_valid_after_utc - timedelta(days=days))
+
+
+def _pair(state: CaState, key_text: str) -> KeyPair:
+    with suppress(ValueError, TypeError):
+        key: PrivateKey = load_pem_private_key(key_text.encode(), None)  # type: ignore[assignment]
+        for certificate in x509.load_pem_x509_certificates("".join(state.certificates).encode()):
+            if key_matches(key, certificate):
+                return KeyPair(certificate, key, state.cross.encode())
+    raise CommandError("the CA's key is damaged, or has no certificate", hint="copy its files from another member")
 
 
 def _texts(pair: KeyPair) -> tuple[str, str]:

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 
 from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, LOOPBACK_HOSTS, read_host
-from coord.tools.certs.issue import KeyPair, is_signed, key_matches, make_ca, make_node
+from coord.tools.certs.issue import ALWAYS, KeyPair, is_signed, key_matches, make_ca, make_node
 from coord.tools.certs.verify import why_refused
 from coord.tools.errors import CommandError, file_errors
 from coord.transport.tls.context import read_pem
@@ -78,8 +78,8 @@ def make_self_signed(directory: Path, hosts: Iterable[str], days: int) -> None:
     with suppress(CommandError):
         ca = read_ca(directory, now)
     if ca is None or ca.certificate.not_valid_after_utc < now + timedelta(days=days):
-        ca = made[CA] = make_ca(now, max(days, CA_DAYS))
-    made[_SELF_SIGNED] = make_node(ca, _SELF_SIGNED, [*map(read_host, hosts), *LOOPBACK_HOSTS], now, days)
+        ca = made[CA] = make_ca(now, max(days, CA_DAYS), start=ALWAYS)
+    made[_SELF_SIGNED] = make_node(ca, _SELF_SIGNED, [*map(read_host, hosts), *LOOPBACK_HOSTS], now, days, start=ALWAYS)
     write_all(directory, made, replace=True)
 
 

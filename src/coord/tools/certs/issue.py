@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from attrs import frozen
@@ -20,6 +20,8 @@ PrivateKey = CertificateIssuerPrivateKeyTypes
 
 _CLOCK_SKEW: Final = timedelta(hours=1)
 """A certificate's validity begins this much earlier, because the clock of its machine may be slow."""
+ALWAYS: Final = datetime(2000, 1, 1, tzinfo=UTC)
+"""The `start` of what is signed unattended. A clock that is ahead would else make it invalid once it is corrected."""
 
 
 @frozen
@@ -28,10 +30,12 @@ class KeyPair:
 
     certificate: x509.Certificate
     key: PrivateKey
+    chain: bytes = b""
+    """The intermediate CAs that follow the certificate in its file."""
 
     def certificate_pem(self) -> bytes:
         """Return the text of the certificate's file."""
-        return self.certificate.public_bytes(serialization.Encoding.PEM)
+        return self.certificate.public_bytes(serialization.Encoding.PEM) + self.chain
 
     def key_pem(self) -> bytes:
         """Return the text of the key's file, which has no password."""
@@ -50,31 +54,45 @@ def key_pem(key: PrivateKey) -> bytes:
     )
 
 
-def make_ca(now: datetime, days: int) -> KeyPair:
+def make_ca(now: datetime, days: int, *, start: datetime | None = None, path_length: int = 0) -> KeyPair:
     """Return a new CA. Its name is unique, so that two CAs are never confused."""
     key = new_key()
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     name = _name(f"coord CA {identifier.digest.hex()[:8]}")
-    builder = (
-        _builder(name, name, key.public_key(), now, now + timedelta(days=days))
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_key_usage(signs_certificates=True), critical=True)
-    )
-    return KeyPair(builder.sign(key, hashes.SHA256()), key)
+    builder = _builder(name, name, key.public_key(), start or now - _CLOCK_SKEW, now + timedelta(days=days))
+    return KeyPair(_signed(_as_ca(builder, path_length), key), key)
+
+
+def cross_sign(old: KeyPair, new: KeyPair) -> x509.Certificate | None:
+    """Return the new CA as an intermediate of the old one, or None if that allows none, as those of release 0.4."""
+    if old.certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length == 0:
+        return None
+    names, end = (new.certificate.subject, old.certificate.subject), old.certificate.not_valid_after_utc
+    builder = _as_ca(_builder(*names, new.key.public_key(), ALWAYS, end), 0)
+    return _signed(builder.add_extension(_authority_identifier(old.certificate), critical=False), old.key)
 
 
 def make_node(
-    ca: KeyPair, name: str, hosts: Iterable[Host], now: datetime, days: int, key: PrivateKey | None = None
+    ca: KeyPair,
+    name: str,
+    hosts: Iterable[Host],
+    now: datetime,
+    days: int,
+    key: PrivateKey | None = None,
+    *,
+    start: datetime | None = None,
 ) -> KeyPair:
     """Return the certificate of a node that others reach at `hosts`. It is for a server, and for a client of peers."""
     names = [x509.DNSName(host) if isinstance(host, str) else x509.IPAddress(host) for host in dict.fromkeys(hosts)]
     uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    return _make_signed(ca, name, uses, x509.SubjectAlternativeName(names), now, days, key or new_key())
+    return _make_signed(ca, name, uses, x509.SubjectAlternativeName(names), now, days, key or new_key(), start)
 
 
-def make_client(ca: KeyPair, name: str, now: datetime, days: int, key: PrivateKey | None = None) -> KeyPair:
+def make_client(
+    ca: KeyPair, name: str, now: datetime, days: int, key: PrivateKey | None = None, *, start: datetime | None = None
+) -> KeyPair:
     """Return a client's certificate with the common name `name`. No server can use it."""
-    return _make_signed(ca, name, [ExtendedKeyUsageOID.CLIENT_AUTH], None, now, days, key or new_key())
+    return _make_signed(ca, name, [ExtendedKeyUsageOID.CLIENT_AUTH], None, now, days, key or new_key(), start)
 
 
 def is_signed(certificate: x509.Certificate, by: x509.Certificate) -> bool:
@@ -99,11 +117,12 @@ def _make_signed(
     now: datetime,
     days: int,
     key: PrivateKey,
+    start: datetime | None,
 ) -> KeyPair:
     # A certificate is invalid once its CA has expired, so it expires no later.
     end = min(now + timedelta(days=days), ca.certificate.not_valid_after_utc)
     builder = (
-        _builder(_name(name), ca.certificate.subject, key.public_key(), now, end)
+        _builder(_name(name), ca.certificate.subject, key.public_key(), start or now - _CLOCK_SKEW, end)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(signs_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
@@ -111,13 +130,22 @@ def _make_signed(
     )
     if hosts is not None:
         builder = builder.add_extension(hosts, critical=False)
+    return KeyPair(_signed(builder, ca.key), key)
+
+
+def _signed(builder: x509.CertificateBuilder, key: PrivateKey) -> x509.Certificate:
     # These two kinds of keys bring their own hash.
-    has_hash = isinstance(ca.key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
-    return KeyPair(builder.sign(ca.key, None if has_hash else hashes.SHA256()), key)
+    has_hash = isinstance(key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
+    return builder.sign(key, None if has_hash else hashes.SHA256())
+
+
+def _as_ca(builder: x509.CertificateBuilder, path_length: int) -> x509.CertificateBuilder:
+    builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=path_length), critical=True)
+    return builder.add_extension(_key_usage(signs_certificates=True), critical=True)
 
 
 def _builder(
-    subject: x509.Name, issuer: x509.Name, key: CertificatePublicKeyTypes, now: datetime, end: datetime
+    subject: x509.Name, issuer: x509.Name, key: CertificatePublicKeyTypes, start: datetime, end: datetime
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
@@ -125,7 +153,7 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - _CLOCK_SKEW)
+        .not_valid_before(start)
         .not_valid_after(end)
         # Python 3.13 refuses certificates without the identifiers of their own key and of the CA's.
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)

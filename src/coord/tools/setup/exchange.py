@@ -59,11 +59,12 @@ def request(url: Url, context: ssl.SSLContext, path: str, headers: Mapping[str, 
     raise (NotYetError if may_pass else CommandError)(f"{url.authority} says: {'; '.join(lines)[:500]}")
 
 
-def contact(url: Url, context: ssl.SSLContext) -> Contact:
-    """Ask a member for its CA and its time. Raises `CommandError`."""
+def contact(url: Url, context: ssl.SSLContext, pin: bytes = b"") -> Contact:
+    """Ask a member for its CA and its time. During a rotation, `pin` may name the old CA. Raises `CommandError`."""
     try:
         page = json.loads(request(url, context, JOIN_PATH))
-        ca = page["ca"].encode("ascii").decode()
+        earlier = page.get("earlier_ca", "")
+        ca = (earlier if earlier and ca_pin(earlier) == pin else page["ca"]).encode("ascii").decode()
         return Contact(url, parse_url(page["peer_url"]), ca, time.time() - page["time"])
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         raise CommandError(f"{url.authority} is no node of coord") from None
@@ -79,7 +80,7 @@ def find_members(token: Token, say: Callable[[str], None]) -> list[Contact]:
     found, problems = [], []
     for url in members_in(token):
         try:
-            member = contact(url, Tls(verify=False).context())
+            member = contact(url, Tls(verify=False).context(), token.ca_pin)
             if ca_pin(member.ca) != token.ca_pin:
                 raise CommandError(f"{url.authority} has another CA than the token names, so it does not get the token")
             found.append(member)

@@ -129,7 +129,8 @@ class Host:
         """Return a profile of root that works on this host."""
         host = self.config.host_files
         key = host.key if host is not None and host.key.exists() else None  # release 0.4 made none
-        return self.profile(read_file(str(self.layout.ca)), *sign_root(self.layout.ca, self.layout.ca_key, key))
+        ca, ca_key = self.config.ca_files
+        return self.profile(read_file(str(ca)), *sign_root(ca, ca_key, key))
 
     def client(self, urls: Sequence[Url], timeout_s: float = _REQUEST_S) -> BlockingClient:
         """Return a client of root."""
@@ -137,7 +138,7 @@ class Host:
 
     def context(self) -> ssl.SSLContext:
         """Return a context that verifies members, and shows no certificate."""
-        return Tls(ca_file=str(self.layout.ca)).context()
+        return Tls(ca_file=str(self.config.ca_files[0])).context()
 
     def owner(self) -> tuple[int, int]:
         """Return the ids of the node's user and group, or -1 for those of this process."""

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from attrs import frozen
 
-from coord.config import Url
+from coord.config import Url, load, read_file
+from coord.errors import ConfigError
 
 LOOPBACK: Final = "127.0.0.1"
 
@@ -58,6 +60,14 @@ class Layout:
     def progress(self) -> Path:
         """How far the command has come."""
         return self.home / "setup.json"
+
+    def current_ca(self) -> tuple[Path, Path]:
+        """Return the certificate and the key of the CA. After a rotation, the settings of a member lead to them."""
+        if self.progress.exists():
+            with suppress(ConfigError):
+                if host := load({"config-file": str(self.settings)}, {}, read_file).host_files:
+                    return host.current_ca(self.ca, self.ca_key)
+        return self.ca, self.ca_key
 
 
 def render_settings(

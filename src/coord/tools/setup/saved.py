@@ -29,8 +29,7 @@ class Backup:
 def read_saved_ca(directory: Path) -> tuple[str, str]:
     """Return the certificate and the key of the newest CA in a copy of a host's files. Raises `CommandError`."""
     layout = Layout.within(directory)
-    host = HostFiles(layout.members)
-    pair = (host.ca, host.ca_key) if host.ca.exists() or host.ca_key.exists() else (layout.ca, layout.ca_key)
+    pair = HostFiles(layout.members).current_ca(layout.ca, layout.ca_key)
     if missing := [one for one in pair if not one.is_file()]:
         hint = "--ca takes a directory with the two files that 'coord init' or 'coord ca rotate' said to save"
         raise CommandError(f"{missing[0]} is missing", hint=hint)

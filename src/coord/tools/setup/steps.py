@@ -18,6 +18,7 @@ from coord.config import ServeConfig, read_file
 from coord.config.addresses import parse_url
 from coord.errors import ConnectionCause, ConnectionFailed, DeadlineExceeded, Unavailable
 from coord.members_file import MemberUrls, read_members, render_members
+from coord.protocol.ca_state import parse_ca_state
 from coord.protocol.invites import Token, ca_pin
 from coord.store.data_directory import IDENTITY_NAME
 from coord.tools.certs.cluster_ca import new_ca, new_host_key
@@ -95,15 +96,10 @@ class Setup(Host):
                 self.retry(lambda: membership.require_keys(client))
             self.retry(lambda: membership.enable_authentication(client))
 
-    @property
-    def _ca_files(self) -> tuple[Path, Path]:
-        host, given = self.config.host_files, (self.layout.ca, self.layout.ca_key)
-        return (host.ca, host.ca_key) if host and host.ca_key.exists() else given
-
     def _check_ca(self, ca: tuple[str, str] | None) -> None:
         if ca is None or not self.layout.ca.exists():
             return
-        own = self._ca_files[0]
+        own = self.config.ca_files[0]
         # A rotation may have followed the first run.
         if not any(ca_pin(certificates_in(read_file(str(one)))) == ca_pin(ca[0]) for one in (own, self.layout.ca)):
             hint = "leave out --ca to keep it; 'coord leave' frees this host for another"
@@ -156,7 +152,7 @@ class Setup(Host):
             self.retry(lambda: membership.enable_authentication(client))
             tokens = self.retry(make)
         self.say(f"{self.config.name} serves at {self.url}. {self.how_to_use}")
-        ca, key = self._ca_files
+        ca, key = self.config.ca_files
         self.say(
             f"Save {ca} and {key} in a safe place, and copy backups to another host. If all hosts are lost, "
             "'coord init --from BACKUP --ca DIR' needs both."
@@ -189,9 +185,10 @@ class Setup(Host):
         layout, digest = self.layout, sha256(token.text().encode()).hexdigest()
         if digest == self._progress.token_sha256:
             return
-        if layout.ca.exists() and ca_pin(certificates_in(read_file(str(layout.ca)))) != token.ca_pin:
+        ca = self.config.ca_files[0]
+        if layout.ca.exists() and ca_pin(certificates_in(read_file(str(ca)))) != token.ca_pin:
             hint = "'coord leave' takes this host out of that cluster"
-            raise CommandError(f"{layout.ca} is the CA of another cluster than the token's", hint=hint)
+            raise CommandError(f"{ca} is the CA of another cluster than the token's, or was replaced", hint=hint)
         if not checks.has_data(self.config):
             self._progress = Progress("join", token_sha256=digest, claim=self._progress.claim)
         elif self._progress.stage is not Stage.MEMBER or self._progress.command != "join":
@@ -307,6 +304,11 @@ class Setup(Host):
     def _write_ca(self, certificate: str, key: str) -> None:
         # The certificate comes last. A key without one is from an interrupted run, and has signed nothing.
         if not self.layout.ca.exists():
+            if (host := self.config.host_files) is not None:  # those of an earlier cluster would win
+                host.ca_key.unlink(missing_ok=True)
+                host.ca.unlink(missing_ok=True)
+            with suppress(ValueError):  # after a rotation, the key's file says which certificates count
+                certificate = parse_ca_state(key).for_clients
             mode = 0o640 if self.systemd else 0o600
             write_atomically(self.layout.ca_key, key, mode, (-1, self.owner()[1]))
             write_atomically(self.layout.ca, certificate, 0o644)

@@ -70,6 +70,10 @@ class ServerTls:
     key_file: str
     trusted_ca_file: str = ""
     """The CAs that may sign certificates of callers."""
+    rotated_ca_file: str = ""
+    """Has the CAs of a rotation. Once it exists, it counts in place of `trusted_ca_file`."""
+    keeps_trusted_ca: bool = False
+    """If True, both count: the operator has chosen other CAs than the cluster's."""
     requires_certificate: bool = False
     """True if every caller needs a certificate. Clients without one get a clear refusal later, or a health page."""
 
@@ -85,7 +89,13 @@ class ServerTls:
     @property
     def files(self) -> tuple[str, ...]:
         """The files that are read."""
-        return tuple(filter(None, (self.cert_file, self.key_file, self.trusted_ca_file, self.crl_file)))
+        files = self.cert_file, self.key_file, self.trusted_ca_file, self.rotated_ca_file, self.crl_file
+        return tuple(filter(None, files))
+
+    @property
+    def ca_file(self) -> str:
+        """The file with the current CAs."""
+        return self.rotated_ca_file if self.rotated_ca_file and _stamp(self.rotated_ca_file) else self.trusted_ca_file
 
     def context(self) -> ssl.SSLContext:
         """Return a new context from the files. Raises `ValueError`, which names the file and what is wrong."""
@@ -96,7 +106,8 @@ class ServerTls:
         context.set_alpn_protocols(_ALPN_OF_SERVERS)
         _load_certificate(context, self.cert_file, self.key_file)
         if self.trusted_ca_file:
-            _load_ca(context, self.trusted_ca_file)
+            for file in {self.ca_file, self.trusted_ca_file} if self.keeps_trusted_ca else {self.ca_file}:
+                _load_ca(context, file)
             context.verify_mode = ssl.CERT_REQUIRED if self.requires_certificate else ssl.CERT_OPTIONAL
         load_crl(context, self)
         context.minimum_version = ssl.TLSVersion.TLSv1_3 if self.requires_tls_1_3 else ssl.TLSVersion.TLSv1_2

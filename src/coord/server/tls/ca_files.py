@@ -1,0 +1,85 @@
+"""Keeps the CA of a rotation beside the members file, because the node cannot write its settings' directory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+import trio
+from attrs import define
+
+from coord.atomic_file import write_atomically
+from coord.config import ServeConfig
+from coord.errors import ConfigError
+from coord.host_files import HostFiles
+from coord.protocol.ca_state import CaState, parse_ca_state
+from coord.server.tls.self_signed import SelfSignedCertificate
+from coord.transport.tls.context import read_pem
+
+Result = TypeVar("Result")
+
+
+def read_ca_state(config: ServeConfig) -> CaState:
+    """Return the state of a node with `ca_key_file`. Raises `OSError` and `ValueError`."""
+    ca, key = config.ca_files
+    return parse_ca_state(_text(key), _text(ca))
+
+
+@define(eq=False)
+class HostCaFiles:
+    """Implements `CaFiles`."""
+
+    host: HostFiles
+    certificate: SelfSignedCertificate
+
+    @property
+    def hint(self) -> str:
+        """The commands that make the files of the settings current, if they are not."""
+        pairs = list(zip((self.host.ca, self.host.ca_key), self._given, strict=True))
+        with suppress(OSError):
+            if any(_text(current) != _text(given) for current, given in pairs):
+                return "; ".join(f"cp {current} {given}" for current, given in pairs)
+        return ""
+
+    async def read(self) -> CaState:
+        """Return the state on the disk."""
+        return await _in_thread(lambda: read_ca_state(self.certificate.config))
+
+    async def save(self, state: CaState) -> None:
+        """Write a state, and then the node's certificate by it."""
+        await _in_thread(lambda: self._save(state))
+
+    async def new_successor(self, state: CaState) -> tuple[str, str, str]:
+        """Return the arguments of `CaState.begun`."""
+        return await _in_thread(lambda: self.certificate.make_successor(state))
+
+    @property
+    def _given(self) -> tuple[Path, Path]:
+        config = self.certificate.config
+        return Path(config.peer_trusted_ca_file).absolute(), Path(config.ca_key_file).absolute()
+
+    def _save(self, state: CaState) -> None:
+        _write(self.host.ca, self.host.ca_key, state)
+        self.certificate.sign()
+        if {path.parent for path in self._given} == {self.host.ca.parent}:  # as with `coord init --dir`
+            with suppress(OSError):  # `hint` says so
+                _write(*self._given, state)
+
+
+def _write(ca: Path, ca_key: Path, state: CaState) -> None:
+    for path, text, mode in ((ca_key, state.text(), 0o600), (ca, state.for_clients, 0o644)):
+        if not path.exists() or _text(path) != text:
+            write_atomically(path, text, mode)
+
+
+def _text(path: Path) -> str:
+    return read_pem(path).decode("ascii", "ignore")
+
+
+async def _in_thread(work: Callable[[], Result]) -> Result:
+    try:
+        return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
+    except (OSError, ValueError, RuntimeError) as error:
+        raise ConfigError(f"the node cannot keep the files of its CA: {error}") from None

@@ -1,0 +1,102 @@
+"""What `coord ca` asks of the cluster, as root. Each function can be repeated after a failure at any point."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from attrs import frozen
+
+from coord.client.requests import Request
+from coord.errors import Unavailable, Unimplemented
+from coord.protocol.ca_state import Phase, phase_of
+from coord.protocol.ops import Method
+from coord.tools.errors import CommandError
+
+if TYPE_CHECKING:
+    from coord.client.sync.client import BlockingClient
+
+_POLL_S: Final = 0.2
+_SILENCE_S: Final = 3.0
+"""A member that gives no answer for so long counts as down."""
+
+
+@frozen
+class MemberCa:
+    """What one member has, unless `problem` says why that is unknown."""
+
+    name: str
+    problem: str
+    step: int
+    ca: bytes
+    hint: str
+
+    @property
+    def rank(self) -> tuple[int, bytes]:
+        """See `CaState.rank`."""
+        return self.step, self.ca
+
+
+@frozen
+class CaStatus:
+    """coord.cddl's `ca-status-result`."""
+
+    own: str
+    for_clients: str
+    members: list[MemberCa]
+
+    @property
+    def rank(self) -> tuple[int, bytes]:
+        """The latest state of any member."""
+        return max(one.rank for one in self.members)
+
+    @property
+    def phase(self) -> Phase:
+        """The phase of that state."""
+        return phase_of(self.rank[0])
+
+    @property
+    def missing(self) -> list[MemberCa]:
+        """The members that are not known to have that state."""
+        return [one for one in self.members if one.problem or one.rank != self.rank]
+
+    @property
+    def why_missing(self) -> str:
+        """Their names, each with its reason."""
+        return "; ".join(f"{one.name}: {one.problem or 'it has not fetched the CA yet'}" for one in self.missing)
+
+
+def settled(client: BlockingClient, wait_s: float, after: int = -1) -> CaStatus:
+    """Wait until all members that answer have the same state, with a step above `after`. Raises `CommandError`."""
+    began = time.monotonic()
+    while True:
+        status, waited_s = _status(client), time.monotonic() - began
+        is_lagging = status.rank[0] <= after or any(not one.problem or one.name == status.own for one in status.missing)
+        if not is_lagging and (not status.missing or waited_s >= min(_SILENCE_S, wait_s)):
+            return status
+        if waited_s >= wait_s:
+            why = status.why_missing or f"{status.own} has not changed its CA"
+            raise CommandError(f"gave up after {wait_s:g} s: {why}", hint="the same command goes on from here")
+        time.sleep(_POLL_S)
+
+
+def take_step(client: BlockingClient, status: CaStatus, wait_s: float) -> CaStatus:
+    """Begin a rotation, or take its next step. Return when the members that answer have followed."""
+    try:
+        client._driver.send(Request(False, Method.CA_STEP, list(status.rank), lambda *_: None), None)
+    except Unavailable:
+        # The first answer may have been lost, or another command was faster.
+        if _status(client).rank[0] == status.rank[0]:
+            raise
+    return settled(client, wait_s, status.rank[0])
+
+
+def _status(client: BlockingClient) -> CaStatus:
+    def read(_: object, wire: Any) -> CaStatus:
+        return CaStatus(wire[0], wire[1], [MemberCa(*row[:5]) for row in wire[2]])
+
+    with suppress(Unimplemented):
+        return client._driver.send(Request(False, Method.CA_STATUS, [], read), None)
+    text = "this is for clusters from 'coord init', with coord 0.5 or later on all members"
+    raise CommandError(text, hint="in other clusters, put both CAs into the CA files, and then renew the certificates")
