@@ -34,7 +34,7 @@ LAYERS = (
     {"transport"},
     {"runtime"},
     {"_version", "types", "errors", "limits", "printable", "durations", "moments", "codec", "config", "disk", "moved"}
-    | {"reasons", "redaction", "atomic_file", "members_file", "host_files"},
+    | {"sizes", "reasons", "redaction", "atomic_file", "members_file", "host_files"},
 )
 """A package imports only from the layers below its own. The lowest layer may import from itself."""
 
@@ -50,6 +50,7 @@ OF_CLIENTS = {
     "reasons",
     "redaction",
     "durations",
+    "sizes",
     "moments",
     "codec",
     "moved",

@@ -64,6 +64,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses more than 80 % of its quota."
           description: "Delete keys and compact, or raise the quota."
+      - alert: CoordPrefixFillsUp
+        expr: max by (job, unit) (coord_quota_used / (coord_quota_limit > 0)) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A prefix uses 80 % or more of the {{ $labels.unit }} of its quota."
+          description: "'coord quota list' names it. Delete keys there, or raise its quota."
       - alert: CoordSlowLog
         expr: histogram_quantile(0.99, rate(coord_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 10m

@@ -35,6 +35,7 @@ Besides these, there is `etcd_network_active_peers` with the labels `Local` and 
 
 AREAS: Final = {
     **dict.fromkeys(("queue", "queues", "jobs"), "Queues and jobs"),
+    **dict.fromkeys(("quota", "quotas"), "Quotas"),
     "server": "Member and cluster",
     "network": "Network",
     "raft": "Network",

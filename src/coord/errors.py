@@ -64,6 +64,7 @@ class Kind(StrEnum):
     BAD_LEASE_ID = "bad lease id"
     # the state of the cluster
     NO_SPACE = "database space exceeded"
+    QUOTA_EXCEEDED = "quota exceeded"
     TOO_MANY_REQUESTS = "too many requests"
     NO_LEADER = "no leader"
     NOT_CURRENT = "member is not current"
@@ -363,6 +364,15 @@ class SequenceAhead(ResourceExhausted):
     outcome = "SequenceAhead"
 
 
+class QuotaExceeded(ResourceExhausted):
+    """The write would exceed the quota of a prefix; none of it was applied (S53).
+
+    `details` has the prefix, `"bytes"` or `"keys"`, the use and the limit.
+    """
+
+    outcome = "QuotaExceeded"
+
+
 class FenceLost(Aborted):
     """The lock or leadership given as `fence=` is lost; the write was not applied (S27)."""
 
@@ -388,6 +398,7 @@ _BY_OUTCOME: dict[str, type[ApiError]] = {
         SequenceClosed,
         SequenceReused,
         SequenceAhead,
+        QuotaExceeded,
         FenceLost,
         AnswerGone,
     )

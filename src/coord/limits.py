@@ -463,6 +463,14 @@ ALLOWANCE_BYTES_MIN: Final = 8 * MIB
 """Workers may take the store beyond its quota by that share of it, or at least by so much."""
 ALLOWANCE_WRITE_BYTES: Final = 4 * KIB
 """What one such write may add to the current keys and values. Apply uses it, so a change needs a cluster version."""
+QUOTA_ALLOWANCE_BYTES_MIN: Final = 256 * KIB
+QUOTA_ALLOWANCE_KEYS_MIN: Final = 1_000
+"""Workers may exceed the quota of a prefix by `ALLOWANCE_RATIO`, or at least by so much. Apply uses all three."""
+QUOTAS_MAX: Final = 4_096
+QUOTA_PREFIX_BYTES_MAX: Final = 128
+"""A refusal names the prefix, and must fit into `ANSWER_BYTES_KEPT`."""
+QUOTA_LIMIT_MAX: Final = 2**53 - 1
+"""JavaScript and JSON have exact numbers up to here."""
 SPACE_REPORT_INTERVAL_S: Final = 5.0
 """How often a member reports its disk space to the leader. It also reports at once when a limit is crossed."""
 SPACE_RESERVE_BYTES: Final = 64 * MIB

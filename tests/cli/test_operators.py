@@ -33,6 +33,7 @@ REPORTS = """
 role add @; role grant-permission @ read @ --prefix; role get @; role list
 user add @:secret; user grant-role @ @; user get @; user get @ --detail; user list; user passwd @ --end-old
 user revoke-role @ @; role revoke-permission @ @ --prefix; user delete @; role delete @
+quota set @ --keys=1; quota list; du; quota remove @; quota remove @; quota set x --bytes=@
 auth check; auth status; auth reset-root --data-dir=@; alarm list; lease timetolive 7 --keys; lease list; discover api
 member list; member add @ --peer-urls=@; endpoint status; endpoint health; endpoint hashkv; endpoint status --cluster
 upgrade status; upgrade check; upgrade check --config-file=@; export --prefix x; import new.jsonl --dry-run; import @

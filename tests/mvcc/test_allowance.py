@@ -79,17 +79,16 @@ def test_the_writes_of_workers_are_taken_from_version_4_but_not_from_clients_of_
     assert in_full_store(TAKEN[name], is_numbered=False).result == NO_SPACE
 
 
-def test_the_check_of_a_large_move_pauses_and_that_of_a_delete_reads_nothing(monkeypatch):
-    monkeypatch.setattr("coord.mvcc.slicing.SLICE_WORK", len(ITEM) >> 10)
+def test_the_check_of_a_move_pauses_and_reads_no_record(monkeypatch):
     rig = Rig()
     for key in (b"a", b"b"):
         rig.put(key, ITEM)
     writer = rig.machine._writer
-    for key in (b"a", b"b"):
-        writer.delete(key)
-    assert list(writer.adds_more(0)) == []
-    for key in (b"c", b"d"):
-        writer.put(key, ITEM)
+    for old, new in ((b"a", b"c"), (b"b", b"d")):
+        writer.delete(old)
+        writer.put(new, ITEM)
+    monkeypatch.setattr("coord.mvcc.slicing.SLICE_WORK", 1)
+    rig.backend.records.clear()
     assert len(list(writer.adds_more(0))) == 4
 
 

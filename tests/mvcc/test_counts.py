@@ -50,7 +50,7 @@ def test_counts_and_slices_are_exact_beside_writes_rollbacks_and_restarts(seed, 
                 index.restore(key, old)
         else:
             past.append(live)
-            records.extend((key, index.latest(key)) for key, _ in undo)
+            records.extend((key, index.latest(key), 0) for key, _ in undo)
 
     def beside_writes(steps):
         while True:

@@ -269,6 +269,19 @@ def test_only_the_user_repeats_the_count_of_space(
     expect(page.locator("main")).to_contain_text("In all 2 keys")
 
 
+def test_a_quota_shows_its_use_beside_its_limits(page: Page, client: coord.BlockingClient) -> None:
+    client.quota_set("<b>team/", bytes_max=1024, keys_max=2)
+    try:
+        client.put("<b>team/a", b"")
+        show(page, "#/clients?prefix=none")
+        row = page.get_by_role("row").filter(has_text="<b>team/")
+        for words in ("9 B of 1", "1 of 2", "50 %"):
+            expect(row).to_contain_text(words)
+    finally:
+        client.quota_remove("<b>team/")
+        client.delete("<b>team/a")
+
+
 def test_a_large_store_is_counted_only_while_the_user_wants_it(browser: Browser, tmp_path: Path) -> None:
     frames: list[bytes] = []
     with three_nodes(tmp_path, "--log-level=info") as nodes, page_of(browser, nodes["n1"]) as page:
@@ -322,6 +335,7 @@ def test_a_long_list_of_clients_takes_under_two_percent_of_the_time(page: Page) 
           const { client } = (await import("/ui/page/session.js")).session, CONNECTIONS = 77;
           window.workMs = 0;
           client.request = async (method) => {
+            if (method === 74) return { result: [] }; // no quotas
             if (method !== CONNECTIONS) return { result: [[], [], 0] };
             workMs += 80;
             await new Promise((resolve) => setTimeout(resolve, 80));

@@ -57,6 +57,7 @@ COMMANDS: Final = {
     "put": ("coord.cli.commands.put:put", "Put a key."),
     "queue": ("coord.cli.commands.queues:queue", "List the items that a queue has set aside, or put them back."),
     "queues": ("coord.cli.commands.queues:queues", "Count the items of queues."),
+    "quota": ("coord.cli.commands.quota:quota", "Limit the keys and bytes below a prefix."),
     "recover": ("coord.cli.commands.recover:recover", "Make a cluster of one when most members are lost."),
     "register": ("coord.cli.commands.register:register", "Register an instance of a service while this runs."),
     "render": ("coord.cli.commands.render:render", "Keep a file current with keys and services."),

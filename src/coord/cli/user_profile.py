@@ -10,6 +10,7 @@ from pathlib import Path
 from attrs import evolve
 
 from coord.atomic_file import write_atomically
+from coord.cli.commands.quota import add_quota
 from coord.cli.current_profile import cas_of, changes, current_profile, settings_for
 from coord.cli.global_flags import Settings
 from coord.cli.recent_logins import recent_logins
@@ -29,10 +30,12 @@ def add_user(
     grants: Sequence[tuple[str, str]],
     file: str,
     namespace: str = "",
+    quota: tuple[str, int] | None = None,
 ) -> AuthResponse:
     """Add a user, and a role of its name with `grants`: each is a kind of permission and a prefix.
 
-    The profile is written first. It has the password, so the same command can finish an interrupted one.
+    The profile is written before the user. It has the password, so the same command can finish an interrupted one.
+    The `quota`, a prefix and its bytes, comes before both: the cluster may refuse it.
     """
     if grants and name in ("root", "backup"):
         raise bad_arguments(f"the role {name} is built in", "choose another name for this user")
@@ -50,6 +53,8 @@ def add_user(
     if grants and has_role and not has_user:
         # It may allow more than was asked for, and its other users would get the new permissions.
         raise CommandError(f"the role {name} exists already", hint=f"choose another, or 'coord role delete {name}'")
+    if quota is not None:
+        add_quota(client, *quota)
     if file:
         password = password or secrets.token_hex(24)
         _save(Path(file), saved, _current(settings, saved, namespace), name, password)

@@ -21,7 +21,7 @@ from coord.config.addresses import (
     parse_peer_urls,
     parse_urls,
 )
-from coord.config.quantities import duration_ms, duration_text, size_bytes, size_text
+from coord.config.quantities import duration_ms, duration_text
 from coord.limits import (
     BACKUPS_KEPT_DEFAULT,
     CONNECTIONS_MAX,
@@ -31,6 +31,7 @@ from coord.limits import (
     QUOTA_BACKEND_BYTES_DEFAULT,
     STORE_SYNC_ENTRIES_MAX,
 )
+from coord.sizes import size_bytes, size_text
 
 ENVIRONMENT_PREFIX: Final = "COORD_"
 CLIENT_URL_DEFAULT: Final = Url("127.0.0.1", 7379)

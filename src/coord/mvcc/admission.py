@@ -11,7 +11,7 @@ from typing import Any, Final
 from coord import errors
 from coord.limits import ALLOWANCE_WRITE_BYTES
 from coord.mvcc.cluster import ClusterState
-from coord.protocol.features import ALLOWANCE, IMPORTS, REGISTERED_KEYS, REVERTS, USERS, Feature
+from coord.protocol.features import ALLOWANCE, IMPORTS, QUOTAS, REGISTERED_KEYS, REVERTS, USERS, Feature
 from coord.protocol.intervals import each_operation
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op
 
@@ -20,6 +20,7 @@ REQUIRED_FEATURE: Final[dict[int, tuple[Feature, str]]] = {
     **dict.fromkeys(IMPORTING, (IMPORTS, "imports of this size or with leases")),
     Op.USER_KEY: (REGISTERED_KEYS, "registered keys"),
     Op.REVERT: (REVERTS, "reverts"),
+    Op.QUOTA_SET: (QUOTAS, "quotas"),
 }
 """Older members would refuse these writes while the others apply them (S15)."""
 _GROWING: Final = frozenset(map(int, (Op.PUT, Op.LEASE_GRANT, Op.IMPORT_PART)))
@@ -38,13 +39,16 @@ def grows(op: int, arguments: list[Any]) -> bool:
 
 
 def has_allowance(version: int, write: list[Any]) -> bool:
+    """Return True if a full store may take a checked write. etcd's clients number no writes, and keep etcd's rules."""
+    return bool(write[0]) and ALLOWANCE.is_on(version) and is_of_worker(write)
+
+
+def is_of_worker(write: list[Any]) -> bool:
     """Return True for a checked write of a worker: a lease, a small key with a lease, a move, or a write with a fence.
 
-    Of a transaction, apply also checks how much it adds. etcd's clients number no writes, and keep etcd's rules.
+    Of a transaction, apply also checks how much it adds.
     """
-    number, op, guard, arguments = write
-    if not number or not ALLOWANCE.is_on(version):
-        return False
+    _, op, guard, arguments = write
     if op == _PUT:
         is_small = len(arguments[0]) + len(arguments[1]) <= ALLOWANCE_WRITE_BYTES
         return is_small and (guard is not None or _has_lease(arguments))

@@ -16,7 +16,7 @@ from attrs import define, field
 
 from coord import errors
 from coord.codec import NULL, encode
-from coord.errors import ApiError, Code, FenceLost, NodeError
+from coord.errors import ApiError, Code, FenceLost, NodeError, QuotaExceeded
 from coord.limits import (
     ALLOWANCE_WRITE_BYTES,
     ANSWER_BYTES_KEPT,
@@ -41,7 +41,8 @@ from coord.mvcc.imports import Imports
 from coord.mvcc.key_index import CREATE, LEASE
 from coord.mvcc.leases import LockNote
 from coord.mvcc.locks import Locks
-from coord.mvcc.notable import access_change, large_delete
+from coord.mvcc.notable import access_change, large_delete, quota_change, quota_refusal
+from coord.mvcc.quotas import Quotas
 from coord.mvcc.ranges import RangeReader
 from coord.mvcc.revert import revert
 from coord.mvcc.slicing import WRITE_WORK, Steps, run
@@ -76,6 +77,8 @@ class EntryContext:
     """The number of answers so far."""
     resolved: tuple[Any, ...] | None = None
     is_checked: bool = False
+    is_import: bool = False
+    """No quota refuses a part of an import, which is all or nothing. Its commit was checked instead."""
     user: str = SYSTEM.name
     """Who makes the current write."""
     is_large: bool = False
@@ -106,6 +109,7 @@ class WriteApplier:
     auth: AuthStore
     imports: Imports
     locks: Locks
+    quotas: Quotas
     applied_by_op: list[int] = field(factory=lambda: [0] * (max(Op) + 1))
     """How many writes of each op were applied since the start. This is for metrics only."""
     _handlers: dict[int, Callable[[EntryContext, Any], bytes | Steps[bytes | TooLarge]]] = field(init=False)
@@ -123,6 +127,7 @@ class WriteApplier:
             int(Op.IMPORT_PART): self._import_part,
             int(Op.IMPORT_COMMIT): self._import_commit,
             int(Op.REVERT): self._revert,
+            int(Op.QUOTA_SET): self._set_quota,
             **{int(op): partial(self._change_auth, int(op)) for op in sorted(AUTH_CHANGES)},
         }
 
@@ -175,9 +180,8 @@ class WriteApplier:
         if self.auth.is_enabled and not self.auth.may_put(frame.principal, frame.decoded):
             return False
         first = frame.decoded[0]
-        if record is None:
-            return not frame.client and not first
-        return record.are_new(first, first + count)
+        are_new = not frame.client and not first if record is None else record.are_new(first, first + count)
+        return are_new and (not self.quotas.by_prefix or self.quotas.reserve(frame.decoded))
 
     def _apply_puts(self, context: EntryContext) -> None:
         """Apply the waiting puts."""
@@ -187,6 +191,8 @@ class WriteApplier:
         context.keys, context.values, context.runs = [], [], []
         context.clients.clear()
         puts = self.writer.put_each(keys, values)
+        if self.quotas.by_prefix:
+            self.quotas.count_run(puts)
         applied.outcomes.append(puts)
         applied.changes.append(puts)
         done = len(puts.records)
@@ -268,7 +274,7 @@ class WriteApplier:
         if part is None:
             return
         applied.importer, puts, others = part
-        context = EntryContext(applied, is_checked=True)
+        context = EntryContext(applied, is_checked=True, is_import=True)
         for op, arguments in others:
             yield from self._apply_write(context, [0, op, None, arguments])
             if self.writer.budget.should_yield(WRITE_WORK):
@@ -295,12 +301,7 @@ class WriteApplier:
         writer = self.writer
         resolved = context.resolved
         try:
-            # S15: what the proposer refused stays refused. The rest gets the same check as before it was proposed.
-            if resolved is not None and resolved[0] == Resolved.REFUSED:
-                raise ApiError.from_wire(resolved[1])
-            # The proposer does not repeat the check, which gives the same result on all members.
-            if not context.is_checked and (refusal := check_write(write, context.max_txn_ops)) is not None:
-                raise refusal
+            _check_again(context, write)
             _, op, guard, arguments = write
             if self.cluster.corrupt and op != _ALARM:
                 raise errors.corrupt()
@@ -314,6 +315,11 @@ class WriteApplier:
                 admit(self.cluster, write)
             made = self._handlers[op](context, arguments)
             result = made if isinstance(made, bytes) else (yield from made)
+            if self.quotas.by_prefix and writer.draft:
+                yield from self.quotas.charge(writer.growth(), None if context.is_import else write)
+            # Only now is the put certain, and a rollback would leave the note.
+            if resolved is not None and op == _PUT and resolved[0] == Resolved.PERMITS:
+                self._note_lock(arguments[0], *resolved[1:3])
         except (NodeError, MemoryError):
             raise
         except Exception as error:
@@ -338,6 +344,9 @@ class WriteApplier:
                 ("apply.write.raised", {"index": applied.index, "position": context.position, "error": name})
             )
             error = ApiError(f"coord: applying this write raised {name}; nothing was changed", code=Code.INTERNAL)
+        elif isinstance(error, QuotaExceeded):
+            self.quotas.refusals += 1
+            context.add_notable(quota_refusal(error))
         applied.is_denied |= error.code is Code.PERMISSION_DENIED
         return error_answer(self.writer.revision, error)
 
@@ -349,10 +358,7 @@ class WriteApplier:
             raise FenceLost(f"coord: fence lost: the key no longer has create revision {create}", key, create)
 
     def _put(self, context: EntryContext, arguments: list[Any]) -> bytes:
-        result = put(self.writer, arguments)
-        if context.resolved is not None and context.resolved[0] == Resolved.PERMITS:
-            self._note_lock(arguments[0], *context.resolved[1:3])
-        return result
+        return put(self.writer, arguments)
 
     def _note_lock(self, key: bytes, permits: int, is_election: bool = False) -> None:
         """Remember what kind of lock a key queues for. The key alone does not show it."""
@@ -458,8 +464,16 @@ class WriteApplier:
         self.imports.add(context.user, *arguments)
         return NULL
 
-    def _import_commit(self, context: EntryContext, arguments: list[Any]) -> bytes:
-        return encode(self.imports.commit(context.user, *arguments))
+    def _import_commit(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes]:
+        lease, count = arguments
+        if count and self.quotas.by_prefix:
+            yield from self.quotas.check_import(self.imports.puts_with(context.user, lease))
+        return encode(self.imports.commit(context.user, lease, count))
+
+    def _set_quota(self, context: EntryContext, arguments: list[Any]) -> bytes:
+        self.quotas.change(*arguments)
+        context.add_notable(quota_change(*arguments))
+        return NULL
 
     def _revert(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes]:
         return revert(self.writer, self.backend, self.cluster, arguments)
@@ -468,6 +482,15 @@ class WriteApplier:
         changed = self.cluster.change_alarm(self.backend, *arguments)
         context.applied.alarms_changed = True
         return encode([list(alarm) for alarm in changed])
+
+
+def _check_again(context: EntryContext, write: list[Any]) -> None:
+    """S15: what the proposer refused stays refused. The rest gets the same check as before it was proposed."""
+    if context.resolved is not None and context.resolved[0] == Resolved.REFUSED:
+        raise ApiError.from_wire(context.resolved[1])
+    # The proposer does not repeat the check, which gives the same result on all members.
+    if not context.is_checked and (refusal := check_write(write, context.max_txn_ops)) is not None:
+        raise refusal
 
 
 def _large_answer(context: EntryContext, revision: int, result: bytes | TooLarge) -> Answer:

@@ -25,6 +25,7 @@ class Table(StrEnum):
     AUTH = "auth"
     IMPORTS = "imports"
     TIMES = "times"
+    QUOTAS = "quotas"
 
 
 def join_ends(records: Sequence[bytes | memoryview], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import islice, takewhile
 from typing import Any, Final
 
+from coord.errors import QuotaExceeded
 from coord.limits import LARGE_DELETE_KEYS
 from coord.mvcc.apply_result import Changes, Note
 from coord.mvcc.auth.store import AuthStore
@@ -35,6 +36,16 @@ def large_delete(changes: Changes, op: int, arguments: list[Any]) -> Steps[Note 
     prefix = bytes(low for low, _ in takewhile(lambda pair: pair[0] == pair[1], zip(*ends, strict=False)))
     fields = {"operation": SHAPES[op].name, "keys": count, "revision": changes.revision, "prefix": prefix}
     return LARGE_DELETE, fields | {"lease": arguments[0] if op == Op.LEASE_REVOKE else None}
+
+
+def quota_change(prefix: bytes, bytes_max: int, keys_max: int) -> Note:
+    """Describe a quota that was set or removed."""
+    return "client.quota.changed", {"prefix": prefix, "bytes": bytes_max or None, "keys": keys_max or None}
+
+
+def quota_refusal(error: QuotaExceeded) -> Note:
+    """Describe a write that a quota has refused."""
+    return "client.quota.exceeded", dict(zip(("prefix", "unit", "used", "limit"), error.details, strict=True))
 
 
 def access_change(auth: AuthStore, op: int, arguments: list[Any]) -> Note:

@@ -21,6 +21,7 @@ from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.cluster import ClusterState
 from coord.mvcc.exactly_once import ClientTable
 from coord.mvcc.leases import LeaseTable
+from coord.mvcc.quotas import Quotas
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.types import Holder
 
@@ -47,7 +48,7 @@ class StateCopy:
 
 
 def copy_state(
-    revision: int, cluster: ClusterState, leases: LeaseTable, clients: ClientTable, auth: AuthStore
+    revision: int, cluster: ClusterState, leases: LeaseTable, clients: ClientTable, auth: AuthStore, quotas: Quotas
 ) -> StateCopy:
     """Return a copy of the state.
 
@@ -78,6 +79,7 @@ def copy_state(
     # There are none below cluster version 4, so the hash is then that of older releases.
     if keys := [[member.id, member.key] for _, member in sorted(cluster.members.items()) if member.key]:
         hashed += keys, cluster.requires_keys
+    hashed += quotas.copy()
     return StateCopy(encode(hashed), leases.copy(), clients.copy(), auth.stored(), leases.holders.copy())
 
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import partial
+from operator import add
 from typing import Any
 
 from coord.errors import NodeError
 from coord.mvcc.apply_result import Changes, PutRun
 from coord.mvcc.backend import Backend, Position
-from coord.mvcc.key_index import LEASE, MOD, SUB, VERSION, KeyIndex, unpack_state
+from coord.mvcc.key_index import LEASE, MOD, KeyIndex, size_of, unpack_state
 from coord.mvcc.leases import LeaseTable
 from coord.mvcc.records import VALUE, decode_record, encode_record, encode_tombstone
 from coord.mvcc.slicing import SliceBudget, Steps
@@ -22,6 +23,9 @@ DELETE_SLICE_KEYS = 2_000
 _COMMIT_RECORDS = 8_000
 _COPY_BYTES_KEPT = 256
 """A reference to a value takes about as much memory as a value of this size."""
+
+Growth = tuple[bytes, int, int]
+"""`(key, bytes, keys)`: what a change adds to the current keys and values. The numbers can be negative."""
 
 
 class Writer:
@@ -67,7 +71,7 @@ class Writer:
     def put(self, key: bytes, value: bytes, lease: int = 0) -> None:
         """Set a key. The lease must exist or be 0."""
         draft, mod = self.draft, self.revision + 1
-        create, version, old_lease, packed = self.index.put(key, mod, len(draft) >> 2, lease)
+        create, version, old_lease, packed = self.index.put(key, mod, len(draft) >> 2, lease, len(key) + len(value))
         # S15: the draft has the change before anything else can raise, so that `rollback` finds it.
         draft += (key, _PUT, b"", packed)
         if old_lease != lease:
@@ -111,28 +115,24 @@ class Writer:
             yield from keys
             start = keys[-1] + b"\0"
 
+    def growth(self) -> Iterator[Growth]:
+        """Yield what the open draft adds to each key that it changes."""
+        draft, size = self.draft, self.index.size
+        for place in range(0, len(draft), 4):
+            key, packed = draft[place], draft[place + 3]
+            # Only the first change of a key has its state from before the draft.
+            if packed is None or unpack_state(packed)[MOD] <= self.revision:
+                before, after = size_of(packed), size(key)
+                yield key, after - before, (after > 0) - (before > 0)
+
     def adds_more(self, bytes_max: int) -> Steps[bool]:
         """Return True if the open draft makes the live keys and values larger by more than `bytes_max`."""
-        draft, added = self.draft, 0
-        # The puts come first, so that a delete of many keys needs to read none of them.
-        for sub, kind in enumerate(draft[1::4]):
-            if kind == _PUT:
-                added += self._live_bytes(self.revision + 1, sub)
-                if self.budget.should_yield():
-                    yield
-        for packed in draft[3::4]:
-            if added <= bytes_max:
-                break
-            if packed is not None and (old := unpack_state(packed))[VERSION]:
-                added -= self._live_bytes(old[MOD], old[SUB])
-                if self.budget.should_yield():
-                    yield
+        added = 0
+        for _, added_bytes, _ in self.growth():
+            added += added_bytes
+            if self.budget.should_yield(1):
+                yield
         return added > bytes_max
-
-    def _live_bytes(self, revision: int, sub: int) -> int:
-        key, *_, value = decode_record(self.read(revision, sub))
-        self.budget.work += 1 + (len(value) >> 10)
-        return len(key) + len(value)
 
     def put_each(self, keys: Sequence[bytes], values: Sequence[bytes]) -> PutRun:
         """Put keys without a lease, with one revision each. For many, this is faster than `put` and `commit`.
@@ -145,9 +145,10 @@ class Writer:
         key, mod, old = b"", first, None
         records: list[bytes] = []
         old_states: list[bytes | None] = []
+        sizes = map(add, map(len, keys), map(len, values))
         try:
-            for mod, (key, value) in enumerate(zip(keys, values, strict=True), first):
-                create, version, lease, old = put(key, mod)
+            for mod, (key, value, size) in enumerate(zip(keys, values, sizes, strict=True), first):
+                create, version, lease, old = put(key, mod, 0, 0, size)
                 if lease:
                     leases.move(key, lease, 0)
                 records.append(encode_record(key, create, mod, version, 0, value))
@@ -200,5 +201,5 @@ class Writer:
         old = None if packed is None else unpack_state(packed)
         state = self.index.latest(key)
         if state is not None and state != old and state[MOD] > self.revision:
-            self.index.restore(key, old)
+            self.index.restore(key, old, size_of(packed))
             self.leases.move(key, state[LEASE], 0 if old is None else old[LEASE])

@@ -14,7 +14,8 @@ from coord.raft.types import Configuration
 
 def on_applied(node: Node, applied: ApplyResult) -> None:
     """Pass on what an entry changed."""
-    if not applied.changes or node.machine.imports.committed or node.store.overlay_bytes >= FLUSH_BYTES:
+    has_steps = node.machine.imports.committed or node.machine.quotas.counting
+    if not applied.changes or has_steps or node.store.overlay_bytes >= FLUSH_BYTES:
         node.loop.run_all()
     if node.watches.watch_count and applied.changes:
         node.watches.on_events(applied.events)

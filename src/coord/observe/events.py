@@ -476,6 +476,17 @@ _info("client.access.changed",
       "A client of this member has changed a user or a role. `users` are the first 64 whom that concerns. With "
       "`is_loss`, they have lost a permission or a password.",
       client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, users=TEXTS, of_role=TEXT, keys=TEXT, is_loss=BOOL)
+_info("client.quota.changed",
+      "A client of this member has set the limits of a prefix. Without `bytes` and `keys`, it has removed the quota.",
+      client=TEXT, user=TEXT, peer=TEXT, prefix=KEY, bytes=INT, keys=INT)
+_warn("client.quota.exceeded",
+      "A write of a client of this member was refused, because it would exceed the quota of a prefix. `unit` is "
+      "`bytes` or `keys`.",
+      client=TEXT, user=TEXT, peer=TEXT, prefix=KEY, unit=TEXT, used=INT, limit=INT)
+_warn("cluster.quota.dropped",
+      "The cluster version was lowered to one without quotas, so this prefix has lost its limits. Set them again after "
+      "the next upgrade.",
+      prefix=KEY, bytes=INT, keys=INT)
 _info("client.order.given",
       "A client of this member has asked to change the members, the leader or the cluster version, or to save a "
       "backup. Logged with `--audit`. `client.order.ended` follows.",
@@ -550,6 +561,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "loop.wake.delayed": _STALL,
     "loop.watchdog.withheld": Condition(quiet_s=35),
     "cluster.leader.missing": Condition(until=_LEADER_FOUND, quiet_s=3),
+    "client.quota.exceeded": Condition(("prefix", "unit", "user", "peer")),
     "cluster.version.refused": Condition(("reason",), ("cluster.version.changed",), quiet_s=inf),
     "raft.role.changed": _VOTING,
     "raft.election.started": _VOTING,

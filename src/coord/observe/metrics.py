@@ -202,6 +202,15 @@ class Metrics:
         "Leases that missed a renewal, so that this member, as the leader, saved their remaining time."
     )
 
+    quotas: int = _gauge("Quotas on prefixes. Each member has the figures of all.")
+    quota_used: dict[str, int] = field(
+        factory=dict,
+        metadata=_describe("gauge", "The bytes or keys of the quota that is nearest to its limit of them.", "unit"),
+    )
+    quota_limit: dict[str, int] = field(
+        factory=dict, metadata=_describe("gauge", "That limit, or 0. `coord quota list` names the prefix.", "unit")
+    )
+    quota_refusals_total: int = _counter("Writes that the quota of a prefix has refused, at any member.")
     queues: int = _gauge("Queues that the cluster knows. Each member has the figures of all queues and jobs.")
     queue_items: dict[str, int] = field(
         factory=lambda: dict.fromkeys(("waiting", "delayed", "running", "set_aside"), 0),

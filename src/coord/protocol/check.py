@@ -16,6 +16,8 @@ from coord.limits import (
     FINGERPRINT_BYTES,
     IMPORT_PART_WRITES_MAX,
     LEASE_TTL_S_MAX,
+    QUOTA_LIMIT_MAX,
+    QUOTA_PREFIX_BYTES_MAX,
     REVERT_KEYS_MAX,
     TXN_DEPTH_MAX,
     USER_NAME_BYTES_MAX,
@@ -262,7 +264,20 @@ def _check_revert(arguments: Any) -> None:
         lowest = change[0] + b"\0"
 
 
+def check_quota(arguments: Any) -> None:
+    """Raise `InvalidArgument` unless this is `quota-set` of coord.cddl."""
+    check_request(Op.QUOTA_SET, arguments)
+    prefix, *limits = arguments
+    if not prefix:
+        raise InvalidArgument("coord: a quota needs a prefix: the setting quota-backend-bytes limits the whole store")
+    if len(prefix) > QUOTA_PREFIX_BYTES_MAX:
+        raise InvalidArgument(f"coord: the prefix of a quota has at most {QUOTA_PREFIX_BYTES_MAX} bytes")
+    if max(limits) > QUOTA_LIMIT_MAX:
+        raise InvalidArgument(f"coord: a limit of a quota is at most {QUOTA_LIMIT_MAX}")
+
+
 _CHECKS: Final[dict[int, Callable[[Any], None]]] = {
+    int(Op.QUOTA_SET): check_quota,
     int(Op.REVERT): _check_revert,
     int(Op.IMPORT_PART): _check_import_part,
     int(Op.IMPORT_COMMIT): partial(check_request, Op.IMPORT_COMMIT),

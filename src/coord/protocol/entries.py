@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 from coord.codec import array_head, bytes_head, decode, encode, uint
 from coord.errors import DecodeError
 from coord.protocol.features import GIVEN_PEER_URLS, REGISTERED_KEYS
-from coord.protocol.ops import ENTRY_FORMAT, NOOP_CHECK, NOOP_ISSUED, NOOP_KEY, NOOP_VERSION, EntryKind
+from coord.protocol.ops import ENTRY_FORMAT, NOOP_CHECK, NOOP_COUNT, NOOP_ISSUED, NOOP_KEY, NOOP_VERSION, EntryKind
 
 _PREFIX: Final = {kind: b"\x84" + encode(ENTRY_FORMAT) + encode(int(kind)) for kind in EntryKind}
 _FRAME_PREFIX: Final = b"\x85"
@@ -205,6 +205,11 @@ def encode_token_key(term: int, removed_count: int, token_key: bytes) -> bytes:
 def encode_import_step(lease: int, number: int, time_ms: int) -> bytes:
     """Return the entry that applies a part of a committed import."""
     return encode_entry(EntryKind.IMPORT_STEP, [time_ms], encode([lease, number]))
+
+
+def encode_count_step() -> bytes:
+    """Return the no-op that counts the next keys of a new quota. It may follow the entry that lowers the version."""
+    return encode_entry(EntryKind.NOOP, [NOOP_COUNT], b"")
 
 
 def encode_hash_request(request: HashRequest) -> bytes:

@@ -271,6 +271,21 @@ CA_ROTATION: Final = Feature(
         "coord.cddl result",
     ),
 )
+QUOTAS: Final = Feature(
+    "quotas",
+    4,
+    (
+        "coord.cddl arguments",
+        "coord.cddl count-header",
+        "coord.cddl op-code",
+        "coord.cddl quota",
+        "coord.cddl quota-list",
+        "coord.cddl quota-list-result",
+        "coord.cddl quota-set",
+        "coord.cddl result",
+        "file store quotas",
+    ),
+)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -317,6 +332,7 @@ FEATURES: Final = (
     ISSUED_TOKENS,
     MEMBERS_NOTICES,
     ALLOWANCE,
+    QUOTAS,
     REGISTERED_KEYS,
     MEMBER_KEYS,
     CA_ROTATION,

@@ -9,6 +9,7 @@ import trio
 
 from coord import __version__
 from coord.etcd.status import ETCD_RELEASE
+from coord.mvcc.quotas import Measure, Quotas
 from coord.node.node import Node
 from coord.node.snapshots.backup_schedule import BackupSchedule
 from coord.observe.log import Log
@@ -94,9 +95,19 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.lease_expired_total = node.leases.expired
     metrics.lease_checkpointed_total = node.leases.checkpointed
     metrics.lease_active = node.leases.active
+    _collect_quotas(metrics, machine.quotas)
     _collect_backups(metrics, node.backup_schedule)
     metrics.loop_passes_total = node.loop.passes
     metrics.loop_stalls_total = node.loop.stalls
+
+
+def _collect_quotas(metrics: Metrics, quotas: Quotas) -> None:
+    """Strangers may read the metrics, so these name no prefix."""
+    metrics.quotas, metrics.quota_refusals_total = len(quotas.by_prefix), quotas.refusals
+    every = quotas.by_prefix.values()
+    for unit, measures in (("bytes", [one.size for one in every]), ("keys", [one.keys for one in every])):
+        fullest = max((one for one in measures if one.limit), key=lambda one: one.used / one.limit, default=Measure())
+        metrics.quota_used[unit], metrics.quota_limit[unit] = fullest.used, fullest.limit
 
 
 def _collect_backups(metrics: Metrics, schedule: BackupSchedule) -> None:

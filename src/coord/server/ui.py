@@ -62,6 +62,7 @@ READING: Final = frozenset(
         Method.LOCKS,
         Method.SERVICES,
         Method.INCIDENTS,
+        Method.QUOTA_LIST,
         Method.DISK_USAGE,
         Method.KEY_LIST,
         Method.CONNECTIONS,

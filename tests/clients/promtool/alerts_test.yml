@@ -310,3 +310,19 @@ tests:
             exp_annotations:
               summary: "A queue has set items aside."
               description: "'coord queues' names it. 'coord queue set-aside' shows the errors, and 'coord queue put-back' tries again."
+  - input_series:
+      - {series: 'coord_quota_used{instance="n1",unit="bytes"}', values: 80x40}
+      - {series: 'coord_quota_limit{instance="n1",unit="bytes"}', values: 100x40}
+      - {series: 'coord_quota_used{instance="n1",unit="keys"}', values: 79x40}
+      - {series: 'coord_quota_limit{instance="n1",unit="keys"}', values: 100x40}
+      - {series: 'coord_quota_used{instance="n2",unit="keys"}', values: 0x40}
+      - {series: 'coord_quota_limit{instance="n2",unit="keys"}', values: 0x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordPrefixFillsUp
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, unit: bytes}
+            exp_annotations:
+              summary: "A prefix uses 80 % or more of the bytes of its quota."
+              description: "'coord quota list' names it. Delete keys there, or raise its quota."

@@ -6,9 +6,11 @@ import os
 from typing import Any
 
 from coord.cli.command import Command
+from coord.cli.commands.quota import known_quotas
 from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
+from coord.cli.output.quotas import quota_object, quota_sentence, share_of
 from coord.cli.output.rows import show_size
 from coord.cli.stdio import show
 from coord.client.listings import Usage
@@ -41,6 +43,8 @@ def _du(line: Parsed, settings: Settings) -> None:
     timeout = settings.command_timeout_s if is_timeout_given else None
     with settings.client() as client:
         response = client.disk_usage(os.fsencode(prefix), depth=depth, limit=limit, timeout=timeout)
+        below = os.fsencode(client.namespace + prefix)
+        quotas = [one for one in known_quotas(client) if one.prefix.startswith(below) or below.startswith(one.prefix)]
     rows = [_row(os.fsdecode(one.name) + "*" * (one.kind is UsageKind.GROUP), one) for one in response.rows]
     words = [f"The total includes {response.left_out:,} smaller rows: see --limit."] * bool(response.left_out)
     if rows:
@@ -48,6 +52,8 @@ def _du(line: Parsed, settings: Settings) -> None:
     else:
         words = [f"No key that you may read begins with {prefix}." if prefix else "There is no key that you may read."]
     summary = {"revision": response.header.revision, "total": _object(response.total), "left_out": response.left_out}
+    summary["quotas"] = list(map(quota_object, quotas))
+    words += map(quota_sentence, sorted(quotas, key=share_of, reverse=True)[:limit])
     show(printer.report(Report("prefixes", _HEADER, rows, summary, words, [_object(one) for one in response.rows])))
 
 
@@ -61,6 +67,9 @@ du = Command(
     KEYS and BYTES are what lives. HISTORY is what a compaction would free. Keys without a further / are summed up by
     the beginning of their names, as in user:* or job*. A user sees only the keys that it may read. Without
     --command-timeout, this may take two minutes.
+
+    The quotas of these keys follow, the fullest first. A quota counts only keys and values, and BYTES also some 20
+    bytes of each key's revisions.
     """,
     examples="coord du\ncoord du /registry/ --depth 2",
     flags=(

@@ -69,6 +69,7 @@ async def _run(settings: Settings, access: dict[str, Any], view: View, is_live: 
         lists: list[_Question] = [
             (view.clients, partial(client.connections, sort="requests", limit=ROWS_MAX), _INTERVAL_S),
             (view.locks, client.locks, _INTERVAL_S),
+            (view.quotas, partial(client.quota_list, serializable=True), _INTERVAL_S),
             (view.incidents, partial(client.incidents, limit=_INCIDENTS_MAX), _INCIDENTS_INTERVAL_S),
             (view.mixed, partial(_compare_clusters, client, settings.endpoints), _INCIDENTS_INTERVAL_S),
         ]

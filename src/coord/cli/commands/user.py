@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from coord.cli.command import Command, Group
+from coord.cli.commands.quota import limit_of
 from coord.cli.flags import Flag, Parsed, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import text_lines
@@ -55,6 +56,10 @@ def _add(line: Parsed, settings: Settings) -> None:
     for flag in ("save-profile", "namespace", *_GRANTS):
         if flag in line.given and not (line.given[flag] and all(line.given[flag])):
             raise bad_arguments(f"--{flag} is empty", "for example: --namespace app/ --save-profile app.toml")
+    bytes_max, own = limit_of(line, "quota"), [namespace] if namespace else line.texts("prefix")
+    if bytes_max and len(own) != 1:
+        raise bad_arguments("--quota needs --namespace, or one --prefix", "'coord quota set' limits any prefix")
+    quota = (own[0], bytes_max) if bytes_max else None
     if file and line.on("no-password"):
         raise bad_arguments("a profile needs a password", "leave out --no-password, and the user gets a random one")
     if line.on("no-password"):
@@ -69,7 +74,9 @@ def _add(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("empty user name is not allowed")
     text = f"User {name} created" + f", with its profile in {file}" * bool(file)
     if file or grants:
-        settings.change_auth(lambda client: add_user(client, settings, name, password, grants, file, namespace), text)
+        settings.change_auth(
+            lambda client: add_user(client, settings, name, password, grants, file, namespace, quota), text
+        )
     else:
         settings.change_auth(lambda client: client.user_add(name, password), text)
 
@@ -169,7 +176,7 @@ user = Group(
             """,
             examples="""
             coord user add alice
-            coord user add shop --namespace shop/ --save-profile shop.toml
+            coord user add shop --namespace shop/ --quota 100Mi --save-profile shop.toml
             echo "$SECRET" | coord user add alice --interactive=false
             coord user add alice --no-password           # by certificate
             """,
@@ -179,6 +186,7 @@ user = Group(
                 Flag("no-password", "The user has no password."),
                 Flag("prefix", "Let it read and write these keys, by a role of its name.", (), list_value, "PREFIX,…"),
                 Flag("read-prefix", "Let it read these keys, by the same role.", (), list_value, "PREFIX,…"),
+                Flag("quota", "Limit the bytes below its namespace or prefix, such as 100Mi.", "", text_value, "SIZE"),
                 Flag("save-profile", "Write its profile. The password is random unless given.", "", text_value, "FILE"),
             ),
         ),

@@ -10,12 +10,14 @@ from typing import Any, Final, Generic, TypeVar
 from attrs import asdict, define, field
 
 from coord.cli.output.locks import as_text, holder_text, lock_object
+from coord.cli.output.quotas import QUOTA_HEADER, quota_object, quota_row, share_of
 from coord.cli.output.rows import show_size
 from coord.cli.output.table import align
 from coord.client.incidents import IncidentsResponse
 from coord.client.listings import ConnectionsResponse
 from coord.client.locks import LocksResponse, LockStatus
 from coord.client.overview import OverviewResponse
+from coord.client.quotas import QuotaListResponse
 from coord.moments import rfc3339, short_time
 from coord.printable import printable, width_of
 
@@ -47,6 +49,7 @@ class View:
     clients: Part[ConnectionsResponse] = field(factory=Part)
     locks: Part[LocksResponse] = field(factory=Part)
     incidents: Part[IncidentsResponse] = field(factory=Part)
+    quotas: Part[QuotaListResponse] = field(factory=Part, kw_only=True)
     mixed: Part[str] = field(factory=Part)
     """Says that the endpoints belong to different clusters, if they do."""
 
@@ -56,7 +59,9 @@ def layout(view: View, columns: int, rows: int | None = None) -> list[Line]:
     head = list(_cluster(view.overview, columns))
     if view.mixed.answer:
         head[:0] = _wrapped(f"Conflict: {view.mixed.answer}", columns, _ALERT)
+    has_quotas = view.quotas.answer is not None and view.quotas.answer.quotas
     lists = [
+        *([_section("Fullest quotas", view.quotas, _quotas, columns)] if has_quotas else ()),
         _section("Busiest clients", view.clients, _clients, columns),
         _section("Locks with waiters", view.locks, _locks, columns),
         _section("Latest incidents", view.incidents, _incidents, columns),
@@ -78,6 +83,7 @@ def as_object(view: View) -> dict[str, Any]:
         member["id"] = f"{member['id']:x}"
     return found | {
         "clients": clients and [one._asdict() | {"requests_per_s": one.requests_per_s} for one in clients.connections],
+        "quotas": view.quotas.answer and list(map(quota_object, view.quotas.answer.quotas)),
         "locks": locks and list(map(lock_object, _awaited(locks))),
         "incidents": incidents
         and [
@@ -126,6 +132,13 @@ def _cluster(part: Part[OverviewResponse], columns: int) -> Iterator[Line]:
 def _section(title: str, part: Part[Any], lines_of: Any, columns: int) -> list[Line]:
     lines = _wrapped(f"Not shown: {part.problem}", columns) if part.answer is None else lines_of(part.answer, columns)
     return [("", ""), (title, _BOLD), *lines]
+
+
+def _quotas(response: QuotaListResponse, columns: int) -> Iterator[Line]:
+    fullest = sorted(response.quotas, key=share_of, reverse=True)
+    yield from _table(QUOTA_HEADER, list(map(quota_row, fullest[:ROWS_MAX])), columns)
+    if len(fullest) > ROWS_MAX:
+        yield f"and {len(fullest) - ROWS_MAX} more: see 'coord quota list'", _FAINT
 
 
 def _clients(response: ConnectionsResponse, columns: int) -> Iterator[Line]:

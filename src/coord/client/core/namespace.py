@@ -239,6 +239,8 @@ WITHOUT_KEYS: Final = frozenset(
         *(Method.STATUS, Method.ALARM_LIST, Method.OVERVIEW, Method.MEMBER_REPORT),
         *(Method.CA_STATUS, Method.CA_STEP, Method.MEMBER_CA),
         *(Method.CLIENT_LIST, Method.CONNECTIONS, Method.MEMBER_CONNECTIONS),
+        # A quota above the namespace limits it too, so quotas keep their whole prefixes.
+        *(Op.QUOTA_SET, Method.QUOTA_LIST),
         # These describe the whole cluster. A key in a backup or in a sentence stays whole.
         *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS, Method.INCIDENTS),
     )

@@ -143,7 +143,7 @@ def _declare(markers: Iterable[bytes], ask: _Read) -> Steps[bool]:
                 # Not by `ask`, which may wait until a full store has space again.
                 yield from call(requests.txn([create_revision(key) == 0], [op.put(key)], []))
             except (Unavailable, DeadlineExceeded, ConnectionFailed, ResourceExhausted) as error:
-                return isinstance(error, ResourceExhausted) and error.kind is Kind.NO_SPACE
+                return isinstance(error, ResourceExhausted) and error.kind in (Kind.NO_SPACE, Kind.QUOTA_EXCEEDED)
             return True
     return True
 

@@ -10,7 +10,7 @@ from coord.client.log import LOG
 WAIT_LOG: Final = LOG.getChild("waits")
 PAUSE_S: Final = 0.5
 """Between two tries. Each may cost the cluster an entry, and the end of an outage should be noticed soon."""
-TRANSIENT_LIMITS: Final = (errors.Kind.NO_SPACE, errors.Kind.TOO_MANY_REQUESTS)
+TRANSIENT_LIMITS: Final = (errors.Kind.NO_SPACE, errors.Kind.QUOTA_EXCEEDED, errors.Kind.TOO_MANY_REQUESTS)
 
 
 def is_outage(error: BaseException) -> bool:

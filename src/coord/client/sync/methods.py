@@ -9,7 +9,7 @@ from typing import Final, Unpack
 from coord.client import events as logged
 from coord.client import history as past
 from coord.client import incidents as explained
-from coord.client import listings, requests
+from coord.client import listings, quotas, requests
 from coord.client import locks as held
 from coord.client import overview as overviews
 from coord.client import responses as r
@@ -398,6 +398,23 @@ class BlockingMethods:
         as `start` until it is empty. A page of a search can be empty before that.
         """
         return self._driver.send(listings.key_list(prefix, start, limit, search, serializable), timeout)
+
+    def quota_set(
+        self, prefix: Key, *, bytes_max: int | None = None, keys_max: int | None = None, timeout: float | None = None
+    ) -> None:
+        """Limit the current keys below a prefix, and their bytes with those of their values. This replaces both limits.
+
+        A write that would exceed one raises `QuotaExceeded`. Many keys that exist are counted after this has returned.
+        """
+        self._driver.send(quotas.quota_set(prefix, bytes_max, keys_max), timeout)
+
+    def quota_remove(self, prefix: Key, *, timeout: float | None = None) -> None:
+        """Remove the quota of a prefix. Raises `NotFound` if it has none."""
+        self._driver.send(quotas.quota_remove(prefix), timeout)
+
+    def quota_list(self, *, serializable: bool = False, timeout: float | None = None) -> quotas.QuotaListResponse:
+        """Return the quotas with their use. A user gets those that can refuse its writes, or whose keys it may read."""
+        return self._driver.send(quotas.quota_list(serializable), timeout)
 
     def member_list(self, *, linearizable: bool = True, timeout: float | None = None) -> r.MemberListResponse:
         """Return the members of the cluster."""

@@ -15,11 +15,11 @@ from coord.config.addresses import Url, parse_client_url, parse_client_urls, par
 from coord.config.etcd.flags import REFUSED, SAME, SWITCHES, WITHOUT_EFFECT, boolean
 from coord.config.etcd.sources import OWN_OPTIONS, Given, gather
 from coord.config.load import Setting, config_of, unrecognized_variables
-from coord.config.quantities import size_bytes
 from coord.config.serve import ServeConfig
 from coord.errors import ConfigError
 from coord.limits import MAX_REQUEST_BYTES_MAX
 from coord.printable import join_lines
+from coord.sizes import size_bytes
 
 DEFAULTS: Final = {
     "name": "default",

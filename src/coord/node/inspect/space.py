@@ -1,6 +1,6 @@
 """Answers what fills the store, and lists keys as a tree. A user sees only the keys that it may read.
 
-Both are reads in slices. So they wait for a ReadIndex round, and end at their deadline or with their connection.
+All are reads in slices. So they wait for a ReadIndex round, and end at their deadline or with their connection.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from coord.errors import Unavailable
 from coord.limits import LISTED_DEFAULT, LISTED_MAX, RANGE_PAGE_BYTES
 from coord.mvcc.key_list import KeyPage
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.slicing import Steps
+from coord.mvcc.slicing import SliceBudget, Steps
 from coord.mvcc.usage import NAME_BYTES_MAX, Usages, sum_usage
 from coord.node.reads.reader import Reader
 from coord.node.request import Request
@@ -21,7 +21,7 @@ from coord.protocol.intervals import prefix_interval
 
 @define
 class Space:
-    """The handlers of `disk-usage` and `key-list`."""
+    """The handlers of `disk-usage`, `key-list` and `quota-list`."""
 
     machine: StateMachine
     reader: Reader
@@ -57,6 +57,25 @@ class Space:
             page = KeyPage(machine.index, machine.backend, readable, prefix, min(limit or LISTED_DEFAULT, LISTED_MAX))
             yield from page.search(start, text) if text else page.list_level(start)
             return encode([page.items, page.next])
+
+        self.reader.queue(request, serve, is_serializable=is_serializable)
+
+    def quota_list(self, request: Request, is_serializable: bool = False) -> None:
+        """Answer with the quotas that can refuse the user's writes, and those whose keys it may all read."""
+        sink = request.sink
+
+        def serve() -> Steps[bytes | None]:
+            auth, user = self.machine.auth, sink.login.name
+            readable = yield from auth.readable(user)
+            writable = auth.permissions_of(user).writes if auth.is_enabled else readable
+            rows, own, budget = [one.to_wire() for one in self.machine.quotas.by_prefix.values()], [], SliceBudget()
+            for row in sorted(rows):
+                keys = prefix_interval(row[0])
+                if readable.covers(*keys) or next(writable.within(*keys), None):
+                    own.append(row)
+                if budget.should_yield(1):
+                    yield
+            return encode(own)
 
         self.reader.queue(request, serve, is_serializable=is_serializable)
 

@@ -23,7 +23,7 @@ from coord.node.writes.admin_audit import DONE, Orders
 from coord.node.writes.waiters import Waiter
 from coord.protocol.entries import Frame, decode_entry, read_writes
 from coord.protocol.id_run import Ids
-from coord.protocol.intervals import format_interval, interval
+from coord.protocol.intervals import format_interval, interval, prefix_interval
 from coord.protocol.ops import AUTH_CHANGES, AlarmAction, EntryKind, Method, OldPassword, Op
 from coord.protocol.requests import SHAPES, accessed
 from coord.protocol.write_batches import writes_of
@@ -228,6 +228,9 @@ def _detail(op: int, arguments: list[Any], answer: Answer) -> str | None:
         return f"up to revision {arguments[0]}"
     if op == Op.ALARM:
         return f"{_name(AlarmAction, arguments[0])} {_name(AlarmType, arguments[2])} of member {arguments[1]:x}"
+    if op == Op.QUOTA_SET:
+        limits = [f"{limit} {unit}" for limit, unit in zip(arguments[1:], ("bytes", "keys"), strict=True) if limit]
+        return " and ".join(limits) or "removed"
     if op == Op.USER_PASSWORD:
         return _PASSWORD_CHANGES.get(arguments[2] if len(arguments) > 2 else OldPassword.ENDS)
     return None
@@ -250,6 +253,8 @@ def _subjects(op: int, arguments: list[Any]) -> list[str]:
         role, *keys = arguments
         access = [_name(PermissionType, keys.pop(0))] if op == Op.ROLE_GRANT else []
         return [role, *access, format_interval(*interval(keys[0], keys[1] if len(keys) > 1 else b""))]
+    if op == Op.QUOTA_SET:
+        return [format_interval(*prefix_interval(arguments[0]))]
     if op == Op.USER_KEY:
         return [arguments[0], "register" if arguments[2] else "unregister", arguments[1].hex() or "all"]
     if op in AUTH_CHANGES:

@@ -43,6 +43,7 @@ SAYS: Final = {
     "node.identity.loaded": "starts (boot {boot})",
     "node.downtime.measured": "was last alive {ms} ago, {state}",
     "client.keys.deleted": "deletes {keys} keys in revision {revision}",
+    "client.quota.exceeded": "refuses a write to {prefix}, which uses {used} of {limit} {unit}",
     "client.access.changed": "applies {operation}",
     "watch.stream.denied": "ends a watch of {user}: {reason}",
     "node.service.ready": "serves clients",

@@ -31,6 +31,7 @@ from coord.observe.explain.rules import (
     losses,
     network,
     processes,
+    quotas,
     refusals,
     resources,
     rest,
@@ -68,6 +69,7 @@ RULES: Final[Sequence[Rule]] = (
     losses.dropped_history,
     losses.large_deletes,
     losses.lost_access,
+    quotas.exceeded_quotas,
 )
 """Causes come before what they can cause, because a rule skips the symptoms that earlier findings explain."""
 EVENTS_MAX: Final = 10_000

@@ -2,7 +2,7 @@
 
 import { ask } from "./session.js";
 
-const RANGE = 20, TXN = 21, MEMBER_LIST = 42, LOCKS = 70, SERVICES = 71, OVERVIEW = 72;
+const RANGE = 20, TXN = 21, MEMBER_LIST = 42, LOCKS = 70, SERVICES = 71, OVERVIEW = 72, QUOTA_LIST = 74;
 const DISK_USAGE = 75, KEY_LIST = 76, CONNECTIONS = 77, INCIDENTS = 80, HISTORY = 81;
 const OLDEST_FIRST = [1, 2]; // a range's sort order and sort target
 
@@ -74,6 +74,10 @@ export async function connections(sort, isReversed) {
   const [rows, total, silent] = await ask(CONNECTIONS, [sort, 50, isReversed]);
   const names = "name user address protocol node windowMs requests receivedBytes sentBytes watches leases behind";
   return { rows: rows.map((row) => named(names, row)), total, silent };
+}
+
+export async function quotas() {
+  return (await ask(QUOTA_LIST, [true])).map((row) => named("prefix bytes keys bytesMax keysMax isCounting", row));
 }
 
 export async function diskUsage(prefix, signal) {

@@ -7,6 +7,7 @@ import { live } from "../page/live.js";
 import { connections, diskUsage, overview } from "../page/methods.js";
 import { NONE, allowed, card, command, loaded, meter, silentMembers, state, table, time } from "../page/parts.js";
 import { escapeKey, linkToFolder, linkToKey, linkWith, unescapeKey } from "../page/route.js";
+import { quotasCard } from "./quotas.js";
 
 const KEY = 0, FOLDER = 1;
 /** A count of a larger store can take the node seconds. Who comes to look at an overload must not add to it. */
@@ -38,6 +39,7 @@ export function clientsView(route) {
       loaded(space, (found) => (found ? spaceTable(found) : state("folder", "Not counted yet", "The store is large, so a count can keep the node busy for seconds."))),
       h("p.note", h("button.small", { "aria-disabled": isCounting, onclick: () => isCounting || space.reload() }, space.data ? "Count again" : "Count"),
         space.data && [" Counted at ", time(space.timeMs), "."])),
+    quotasCard(),
   ];
 }
 

@@ -21,11 +21,11 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message, show_progress
 from coord.config import ServeConfig, load, read_file
-from coord.config.quantities import size_bytes
 from coord.disk import RealDisk
 from coord.errors import NodeError
 from coord.moments import TIME_EXAMPLES, parse_time_ms, understood
 from coord.mvcc.restore import JUMP
+from coord.sizes import size_bytes
 from coord.store.offline.replay import RestorePoint, replay, time_text
 from coord.store.offline.restore import NewCluster, check_free
 from coord.store.offline.restore import restore as restore_snapshot

@@ -9,6 +9,7 @@ from attrs import evolve
 
 from coord import __version__
 from coord.cli.command import Command, Group
+from coord.cli.commands.quota import command_of, known_quotas
 from coord.cli.commands.upgrade.large_values import find_large_values
 from coord.cli.commands.upgrade.members import ClusterView, hashes, lags, query_members
 from coord.cli.commands.upgrade.plan import Finding, Goal, findings, next_step, rough_duration, to_replace, waits_for
@@ -19,7 +20,7 @@ from coord.cli.stdio import show, show_message
 from coord.client.endpoints import over_tcp
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ConfigError, OutcomeUnknown
-from coord.protocol.features import LARGE_WRITES, OLDEST, RELEASES
+from coord.protocol.features import LARGE_WRITES, OLDEST, QUOTAS, RELEASES
 from coord.protocol.release import known_by
 from coord.tools.errors import CommandError, bad_arguments, describe_error
 
@@ -125,9 +126,12 @@ def _change(settings: Settings, wanted: int) -> None:
             raise CommandError(f"the cluster version is only {current}", hint="'coord upgrade finish' raises it")
         if not wanted and any(status.known_version > current for _, status in view.answers):
             show_message("the members compare what they hold first: a minute for some 500 000 keys")
+        dropped = known_quotas(client) if wanted and not QUOTAS.is_on(version) else []
         if version != current:
             _refuse_large_values(settings, view, version, current)
             version = _set(client, version, current)
+        for one in dropped:
+            show_message(f"a quota is dropped; after the next upgrade, run: {command_of(one)}")
         view = _wait_for_version(client, version)
         if wanted:
             # Clients could write such values until now.
@@ -285,6 +289,8 @@ upgrade = Group(
             usage="[flags]",
             text="""
             Take 'coord upgrade finish' back, so that the old release can be installed again.
+
+            Quotas are dropped, and the command prints how to set them again.
 
             Release 0.3 needs no such step. For earlier ones, the command reads all data and refuses values above 3 MiB.
             The exit status is 0 when every data directory is ready for the old release, and 1 if the cluster refuses.

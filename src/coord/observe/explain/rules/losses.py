@@ -29,7 +29,8 @@ _CHANGED: Final = {
 }
 
 
-def _who(event: Event) -> str:
+def who_of(event: Event) -> str:
+    """Return the user, the client and the address of an event, as far as it has them."""
     user, client, peer = event.text("user"), event.text("client"), event.text("peer")
     who = f"the user {user}" if user else "a client"
     return who + f" ({client})" * bool(client) + f" at {peer}" * bool(peer)
@@ -73,10 +74,10 @@ def _large_delete(logs: Logs, run: list[Event]) -> Finding:
     if operation == "lease_expire":
         near = logs.named("lease.holder.expired", since_s=largest.at_s - 1, until_s=largest.at_s + 60)
         holders = [one for one in near if one.text("lease") == lease and one.text("peer")][:1]
-        cause = f"The lease {lease}{''.join(f' of {_who(one)}' for one in holders)} expired, which deleted {keys}"
+        cause = f"The lease {lease}{''.join(f' of {who_of(one)}' for one in holders)} expired, which deleted {keys}"
         advice, events = "Check why its client stopped renewing it.", events + holders
     else:
-        who = _who(largest)
+        who = who_of(largest)
         did = f"revoked the lease {lease}, which deleted" if lease else "deleted"
         cause = f"{who[0].upper()}{who[1:]} {did} {keys}{_DELETED_BY.get(operation, '')}"
         advice = f"If that was a mistake, try 'coord revert --to {revision - 1:.0f} PREFIX' before the next compaction."
@@ -144,7 +145,7 @@ def _precedes(change: Event, refusal: Event) -> bool:
 
 def _lost_access(user: str, change: Event, refusals: list[Event]) -> Finding:
     """The logs prove the order, and not that the change is the reason. So the refusal is quoted."""
-    who, first, last = _who(change), refusals[0], refusals[-1]
+    who, first, last = who_of(change), refusals[0], refusals[-1]
     did = _CHANGED[change.text("operation")].format(user=user, role=change.text("of_role"), keys=change.text("keys"))
     hosts = sorted({host for one in refusals if (host := one.text("peer").rpartition(":")[0])})
     cause = f"{who[0].upper()}{who[1:]} {did}. After that, {user} was refused {counted(count_of(refusals), 'time')}"

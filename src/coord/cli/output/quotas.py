@@ -1,0 +1,40 @@
+"""How `coord quota`, `du` and `top` show the use of a quota beside its limits."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import Any, Final
+
+from coord.cli.output.rows import show_size
+from coord.client.quotas import Quota
+
+QUOTA_HEADER: Final = ("quota", ">bytes", ">keys", "state")
+
+
+def share_of(one: Quota) -> float:
+    """Return how much of its nearest limit a quota uses."""
+    return max(used / limit for used, limit in ((one.size_bytes, one.bytes_max), (one.keys, one.keys_max)) if limit)
+
+
+def quota_row(one: Quota) -> list[str]:
+    """Return the cells below `QUOTA_HEADER`."""
+    state = "counting" if one.is_counting else f"{int(100 * share_of(one))} % used"
+    size, keys = _of(one.size_bytes, one.bytes_max, show_size), _of(one.keys, one.keys_max, "{:,}".format)
+    return [os.fsdecode(one.prefix), size, keys, state]
+
+
+def quota_sentence(one: Quota) -> str:
+    """Return the same in one line."""
+    prefix, size, keys, state = quota_row(one)
+    return f"Quota of {prefix}: {size}, {keys} keys ({state})."
+
+
+def quota_object(one: Quota) -> dict[str, Any]:
+    """Return a quota for programs."""
+    use = {"bytes": one.size_bytes, "bytes_max": one.bytes_max, "keys": one.keys, "keys_max": one.keys_max}
+    return {"prefix": one.prefix.decode(errors="backslashreplace"), **use, "is_counting": one.is_counting}
+
+
+def _of(used: int, limit: int | None, shown: Callable[[int], str]) -> str:
+    return shown(used) if limit is None else f"{shown(used)} of {shown(limit)}"

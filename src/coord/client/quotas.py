@@ -1,0 +1,63 @@
+"""The requests for quotas on prefixes, and their responses."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from attrs import frozen
+
+from coord.client.requests import Request
+from coord.client.responses import Header
+from coord.client.txn import Key, integer, key_bytes
+from coord.protocol.ops import Method, Op
+
+
+@frozen
+class Quota:
+    """The current keys below a prefix, their bytes with those of their values, and the limits. None is no limit.
+
+    While `is_counting`, the quota is new, and its use lacks some of the keys that exist.
+    """
+
+    prefix: bytes
+    size_bytes: int
+    keys: int
+    bytes_max: int | None
+    keys_max: int | None
+    is_counting: bool
+
+
+@frozen
+class QuotaListResponse:
+    """The quotas, in the order of their prefixes."""
+
+    header: Header
+    quotas: list[Quota]
+
+
+def quota_set(prefix: Key, bytes_max: int | None, keys_max: int | None) -> Request[None]:
+    """Replace the limits of a prefix. Raises `TypeError` or `ValueError`."""
+    if bytes_max is None and keys_max is None:
+        raise ValueError("a quota needs bytes_max or keys_max; quota_remove removes one")
+    if any(limit is not None and integer(limit) < 1 for limit in (bytes_max, keys_max)):
+        raise ValueError("a limit of a quota is at least 1, or None for no limit")
+    return _change(prefix, bytes_max or 0, keys_max or 0)
+
+
+def quota_remove(prefix: Key) -> Request[None]:
+    """Remove the quota of a prefix."""
+    return _change(prefix, 0, 0)
+
+
+def _change(prefix: Key, bytes_max: int, keys_max: int) -> Request[None]:
+    return Request(True, Op.QUOTA_SET, [key_bytes(prefix), int(bytes_max), int(keys_max)], lambda _header, _wire: None)
+
+
+def quota_list(serializable: bool) -> Request[QuotaListResponse]:
+    """Ask for the quotas that the user may see."""
+
+    def parse(header: Header, wire: Any) -> QuotaListResponse:
+        quotas = [Quota(row[0], row[1], row[2], row[3] or None, row[4] or None, row[5]) for row in wire]
+        return QuotaListResponse(header, quotas)
+
+    return Request(False, Method.QUOTA_LIST, [bool(serializable)], parse)

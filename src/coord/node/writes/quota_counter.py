@@ -1,0 +1,35 @@
+"""Proposes the entries that count the keys of a new quota, while this member leads. See `mvcc.quotas`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from attrs import define
+
+from coord.node.context import Part
+from coord.protocol.entries import encode_count_step
+
+_RETRY_S: Final = 1.0
+"""A step is proposed again after this time. One too many does no harm."""
+
+
+@define(eq=False, repr=False)
+class QuotaCounter(Part):
+    """One step is in flight at a time, so that the requests of clients come in between (S53)."""
+
+    propose: Callable[[bytes], bool]
+    _proposed: tuple[bytes, bytes | None] | None = None
+    _proposed_at: float = 0.0
+
+    def turn(self) -> bool:
+        """Propose the next step, when the last one is applied."""
+        quotas = self.machine.quotas
+        if not quotas.counting:
+            return False
+        prefix, now = min(quotas.counting), self.clock()
+        due = prefix, quotas.by_prefix[prefix].cursor
+        is_in_flight = due == self._proposed and now - self._proposed_at < _RETRY_S
+        if not is_in_flight and self.propose(encode_count_step()):
+            self._proposed, self._proposed_at = due, now
+        return False

@@ -1,0 +1,29 @@
+"""Rules for the quotas of prefixes."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from coord.observe.explain.event import Event, listed
+from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.rules.losses import who_of
+
+_GAP_S: Final = 70.0
+
+
+def exceeded_quotas(logs: Logs) -> Iterator[Finding]:
+    """`quota_exceeded`, for each prefix."""
+    by_prefix: dict[str, list[Event]] = defaultdict(list)
+    for event in logs.named("client.quota.exceeded"):
+        by_prefix[event.text("prefix")].append(event)
+    for prefix, events in by_prefix.items():
+        for run in runs(events, _GAP_S, by_node=False):
+            last = run[-1]
+            use = f"{last.number('used'):,.0f} of {last.number('limit'):,.0f} {last.text('unit')}"
+            cause = f"The quota of {prefix} refused writes of {listed(map(who_of, run))}. "
+            cause += f"The prefix used {use}. Refusals: {count_of(run)}."
+            advice = "See with 'coord du' what fills the prefix. Delete keys there, or raise its quota."
+            ended_s = max(logs.end_of([event]) for event in run)
+            yield Finding("quota_exceeded", None, run[0].at_s, ended_s, cause, advice, run)

@@ -1,0 +1,118 @@
+"""Quotas on whole nodes: the count goes on by itself, a full team still works, and the operator sees it (S53)."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+import trio.testing
+
+from coord.errors import QuotaExceeded
+from coord.mvcc.auth.store import Login
+from coord.observe.metrics import Metrics, render
+from coord.protocol.ops import Method, Op
+from coord.server.metrics import _collect_quotas
+from coord.testing.cluster import open_cluster
+from coord.testing.sim.node import SimClient
+
+
+def play(scene, size=1):
+    async def main():
+        async with open_cluster(size, founds_newest=True) as cluster, cluster.client("app") as client:
+            await scene(cluster, client)
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def test_a_new_leader_finishes_a_count_and_other_writes_come_in_between(monkeypatch):
+    monkeypatch.setattr("coord.mvcc.quotas.COUNT_KEYS", 1)
+
+    async def scene(cluster, client):
+        await client.put_many({f"s/{number:02}": b"v" for number in range(40)})
+        await client.quota_set("s/", keys_max=40)
+        await client.put("other", b"v")
+        (quota,) = (await client.quota_list()).quotas
+        assert quota.is_counting
+        await cluster.stop(await cluster.leader())
+        await trio.sleep(5)
+        (quota,) = (await client.quota_list()).quotas
+        assert (quota.size_bytes, quota.keys, quota.bytes_max, quota.is_counting) == (200, 40, None, False)
+        with pytest.raises(QuotaExceeded, match="40 of 40 keys"):
+            await client.put("s/more", b"v")
+
+    play(scene, 3)
+
+
+def test_a_full_team_takes_locks_runs_jobs_and_drains_its_queue(monkeypatch):
+    monkeypatch.setattr("coord.mvcc.quotas.QUOTA_ALLOWANCE_BYTES_MIN", 2_000)
+    runs = []
+
+    async def work(run):
+        runs.append(run)
+
+    async def scene(cluster, client):
+        queue = client.queue("s/mail")
+        for _ in range(5):
+            await queue.put(bytes(10_000))
+        await client.quota_set("s/", bytes_max=1_000, keys_max=1)
+        with pytest.raises(QuotaExceeded):
+            await queue.put(b"")
+        with trio.fail_after(1):
+            async with client.session() as session, session.lock("s/lock"):
+                await session.once("s/job", work, id="1")
+                for _ in range(5):
+                    async with queue.claim(session) as item:
+                        assert len(item.value) == 10_000
+        assert (await client.quota_list()).quotas[0].size_bytes < 2_000
+
+    play(scene)
+    assert len(runs) == 1
+
+
+@pytest.mark.parametrize("limits", [{}, {"bytes_max": 0}, {"bytes_max": 1, "keys_max": -1}, {"keys_max": True}])
+def test_the_client_takes_no_bad_limit_for_a_removal(limits):
+    async def scene(cluster, client):
+        with pytest.raises((ValueError, TypeError)):
+            await client.quota_set("s/", **limits)
+
+    play(scene)
+
+
+def test_metrics_show_the_fullest_quota_without_names_and_explain_names_who_was_refused():
+    async def scene(cluster, client):
+        await client.quota_set("secret/a/", bytes_max=100)
+        await client.quota_set("secret/b/", bytes_max=10_000)
+        await client.put_many({"secret/a/": bytes(81), "secret/b/": bytes(1_000)})
+        for _ in range(3):
+            with pytest.raises(QuotaExceeded):
+                await client.put("secret/a/more", b"")
+        await trio.sleep(15)
+        node, metrics = cluster.node(await cluster.leader()), Metrics()
+        _collect_quotas(metrics, node.machine.quotas)
+        assert (metrics.quota_used, metrics.quota_limit) == ({"bytes": 90, "keys": 0}, {"bytes": 100, "keys": 0})
+        assert (metrics.quotas, metrics.quota_refusals_total) == (2, 3)
+        assert "secret" not in render(metrics)
+        (incident,) = (await client.incidents()).incidents
+        assert incident.kind == "quota_exceeded"
+        assert incident.summary.startswith("The quota of secret/a/ refused writes of a client (")
+        assert "The prefix used 90 of 100 bytes. Refusals: 3." in incident.summary
+
+    play(scene)
+
+
+def test_a_user_sees_the_quotas_that_limit_it_and_those_whose_keys_it_may_all_read():
+    async def scene(cluster, client):
+        for prefix in ("a/", "a/team/", "a/team/x/", "a/rival/", "read/", "partly/"):
+            await client.quota_set(prefix, keys_max=1)
+        for name in ("root", "ann"):
+            await client.user_add(name, "")
+        await client.role_add("ann")
+        for allows, prefix in (("write", "a/team/"), ("read", "read/"), ("read", "partly/x/")):
+            await client.role_grant("ann", allows, prefix, prefix=True)
+        for name in ("root", "ann"):
+            await client.user_grant(name, name)
+        node = cluster.node(await cluster.leader())
+        await SimClient(node).write(Op.AUTH_ENABLE, [True])
+        rows = await SimClient(node, login=Login("ann")).request(Method.QUOTA_LIST, [])
+        assert [row[0] for row in rows] == [b"a/", b"a/team/", b"a/team/x/", b"read/"]
+
+    play(scene)
