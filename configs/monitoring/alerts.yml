@@ -150,6 +150,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses more than 80 % of its file descriptors."
           description: "Raise the limit, or connect fewer clients."
+      - alert: CoordUserNearLimit
+        expr: max by (job, limit) (coord_user_limit_use / coord_user_limit) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A user uses 80 % or more of its limit of {{ $labels.limit }}."
+          description: "'coord user limit' names it. Check its programs for a loop or a leak, or raise the limit."
       # Each member counts all queues and jobs of its cluster, so these four fire once for a cluster.
       - alert: CoordJobOverdue
         expr: max by (job) (coord_jobs_overdue) > 0

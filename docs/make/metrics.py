@@ -45,6 +45,7 @@ AREAS: Final = {
     "lease": "Leases",
     "backup": "Backups by schedule",
     "client": "Clients",
+    "user": "Limits of users",
     "loop": "Main loop",
     "log": "Log",
     "grpc": "Calls of etcd's API",

@@ -44,6 +44,8 @@ class Users:
     """The hash of each user's password, and that of the old one if it is still valid."""
     permissions: dict[str, dict[tuple[bytes, bytes], int]] = field(factory=dict)
     """For each role, the type of permission by key and range end."""
+    limits_of: dict[str, list[int]] = field(factory=dict)
+    """Of the users that have any."""
 
     @property
     def is_empty(self) -> bool:
@@ -75,7 +77,7 @@ class Users:
             return
         if op == Op.AUTH_DISABLE:
             self.is_enabled = False
-        elif op < Op.ROLE_ADD:
+        elif op < Op.ROLE_ADD or op == Op.USER_LIMIT:
             self._change_user(op, *arguments)
         else:
             self._change_role(op, *arguments)
@@ -88,6 +90,11 @@ class Users:
         elif op == Op.USER_DELETE:
             require(not self.is_enabled or name != ROOT, "that root stays")
             del self.roles_of[name], self.hashes_of[name]
+            self.limits_of.pop(name, None)
+        elif op == Op.USER_LIMIT:
+            limits = [old if new < 0 else new for old, new in zip(self.limits_of.get(name, [0] * 5), rest, strict=True)]
+            require(name != ROOT or not any(limits), "that root has no limits")
+            self.limits_of = {user: one for user, one in (self.limits_of | {name: limits}).items() if any(one)}
         elif op == Op.USER_PASSWORD:
             self._change_password(name, *rest)
         elif op == Op.USER_GRANT:
@@ -125,6 +132,13 @@ class Users:
             key, range_end = (*rest, b"")[:2]
             require((key, range_end) in self.permissions[name], "a granted permission")
             del self.permissions[name][key, range_end]
+
+
+def leases_written(op: int, arguments: list[Any]) -> list[int]:
+    """Return the leases that a write may end, or attach a key to."""
+    if op == Op.TXN:
+        return [lease for kind, inner in (*arguments[1], *arguments[2]) for lease in leases_written(kind, inner)]
+    return arguments[:1] if op == Op.LEASE_REVOKE else arguments[2:3] if op == Op.PUT else []
 
 
 def _bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:

@@ -14,11 +14,11 @@ from attrs import define, field, frozen
 from coord.codec import decode
 from coord.mvcc.auth.store import SYSTEM
 from coord.protocol.entries import decode_entry, read_writes
-from coord.protocol.features import LEASE_HOLDERS, REVERTS, USERS
+from coord.protocol.features import LEASE_HOLDERS, REVERTS, SESSION_OWNERS, USER_LIMITS, USERS
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_VERSION, EntryKind, Op, Resolved
 from coord.protocol.write_batches import writes_of
 from coord.testing.checks.ledger import Ledger, LogDivergence
-from simulators.model.auth import ROOT, Users, require
+from simulators.model.auth import ROOT, Users, leases_written, require
 from simulators.model.imports import Imports
 from simulators.model.store import Answer, Model, Refused
 
@@ -57,6 +57,9 @@ class ReplayModel(Model):
         """For each present lease, the index of the entry that granted it."""
         self.holders: dict[int, tuple[str, str, str]] = {}
         """For the last lease with each id, the name, user and address of the client that asked for it."""
+        self.sessions: dict[int, str] = {}
+        """The users of the leases that were granted as sessions."""
+        self.is_numbered = False
         self.users = Users()
         self.user = ""
         """Who makes the current write."""
@@ -69,6 +72,7 @@ class ReplayModel(Model):
 
     def frame(self, client: int, low: int, writes: list[list[Any]]) -> list[Answer]:
         """The client of another user counts as not registered."""
+        self.is_numbered = client > 0
         return super().frame(client if self._owners.get(client, self.user) == self.user else -1, low, writes)
 
     def write(self, op: int, guard: Any, arguments: list[Any]) -> Answer:
@@ -82,6 +86,9 @@ class ReplayModel(Model):
                 guard is None or self.users.allows(self.user, Op.RANGE, guard[:1]), "the permission to read the fence"
             )
             require(op != Op.REVERT or REVERTS.is_on(self.version), "a newer cluster version")
+            require(op != Op.USER_LIMIT or USER_LIMITS.is_on(self.version), "a newer cluster version")
+            if self.users.is_enabled and not is_automatic:
+                self._check_leases(op, arguments)
             if op in AUTH_CHANGES or op in IMPORTING:
                 require(USERS.is_on(self.version), "a newer cluster version")
                 return Answer(self.revision, True, self._change_users_or_imports(op, arguments))
@@ -94,8 +101,24 @@ class ReplayModel(Model):
         if op == Op.ALARM:
             return Answer(self.revision, True, self.alarm(*arguments))
         if op == Op.LEASE_GRANT and self.resolved is not None:
-            arguments = [self.resolved[2], self.resolved[1]]
+            return self._grant_resolved(guard, arguments, *self.resolved[1:3])
         return self._write_unchecked(op, guard, arguments)
+
+    def _check_leases(self, op: int, arguments: list[Any]) -> None:
+        user = self.user
+        for lease in leases_written(op, arguments) if ROOT not in self.users.roles_of[user] else ():
+            is_guarded = lease in self.leases and not self.attached(lease)
+            require(not is_guarded or self.sessions.get(lease, user) == user, "its own session")
+        if op == Op.LEASE_GRANT and (limit := self.users.limits_of.get(user, [0] * 5)[2]):
+            owners = [self.holders[lease][1] for lease in self.leases if lease in self.holders]
+            require(owners.count(user) < limit, "fewer leases")
+
+    def _grant_resolved(self, guard: Any, asked: list[Any], lease: int, ttl_s: int) -> Answer:
+        answer = self._write_unchecked(Op.LEASE_GRANT, guard, [ttl_s, lease])
+        is_session = self.is_numbered and asked[1:] == [lease] and lease >= 2**32 and SESSION_OWNERS.is_on(self.version)
+        if answer.ok and is_session and lease in self.holders and self.users.is_enabled:
+            self.sessions[lease] = self.user
+        return answer
 
     def _write_unchecked(self, op: int, guard: Any, arguments: list[Any]) -> Answer:
         if self.revision == self.last_revision:
@@ -104,6 +127,7 @@ class ReplayModel(Model):
         if op == Op.LEASE_GRANT and answer.ok:
             self.granted_at[arguments[1]] = self.index
             self.holders.pop(arguments[1], None)
+            self.sessions.pop(arguments[1], None)
             if self.resolved is not None and self.resolved[3:] and LEASE_HOLDERS.is_on(self.version):
                 name, address = self.resolved[3]
                 self.holders[arguments[1]] = name, self.user if self.users.is_enabled else "", address
@@ -150,6 +174,10 @@ class ReplayModel(Model):
             self._owners.clear()
         if not LEASE_HOLDERS.is_on(version):
             self.holders.clear()
+        if not USER_LIMITS.is_on(version):
+            self.users.limits_of.clear()
+        if not SESSION_OWNERS.is_on(version):
+            self.sessions.clear()
         self.version = version
 
     def restore(self, jump: int, *, is_point_in_time: bool) -> None:

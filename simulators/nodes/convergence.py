@@ -129,6 +129,8 @@ def check_end(cluster: Cluster, played: Replay) -> list[str]:
         "leases": dict(sorted(model.leases.items())),
         "attached": {lease: model.attached(lease) for lease in sorted(model.leases)},
         "holders": {lease: model.holders[lease] for lease in sorted(model.leases) if lease in model.holders},
+        "limits": model.users.limits_of,
+        "sessions": {lease: user for lease, user in model.sessions.items() if lease in model.leases},
         "checkpoints": dict(sorted(model.checkpoints.items())),
         "keys": [model.now[key] for key in sorted(model.now)],
         "version": model.version,
@@ -174,6 +176,8 @@ def state_of(cluster: Cluster, name: str) -> dict[str, Any]:
         "version": machine.version,
         "times": list(machine.times),
         "users": _users_of(machine.auth),
+        "limits": {name: list(limits) for name, limits in machine.auth.limits.items()},
+        "sessions": machine.auth.leases.sessions,
     }
 
 

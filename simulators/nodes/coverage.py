@@ -37,6 +37,8 @@ EVENTS: Final = {
     "watch.stream.ended": "watches ended without a leader",
     "store.compaction.finished": "compactions",
     "state.check.passed": "hash checks",
+    "client.limit.delayed": "requests that a limit delayed",
+    "client.limit.refused": "requests that a limit refused",
     "lease.checkpoint.proposed": "checkpoints of leases",
     "lease.checkpoint.cleared": "checkpoints cleared",
 }

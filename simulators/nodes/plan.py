@@ -51,6 +51,11 @@ class Plan:
         """The election timeout of the members."""
         return float(self.options.get("election_s", 1.0))
 
+    @property
+    def has_limits(self) -> bool:
+        """True if users get limits. A refusal by one would look like a lack of progress under a lasting fault."""
+        return "users" in self.features and self.seed % 3 == 1 and not self.lasting_fault
+
     @staticmethod
     def plain(seed: int) -> Plan:
         """Draw a plan without features. Each seed has another subset of the faults, and other sizes."""

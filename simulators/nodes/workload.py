@@ -23,6 +23,7 @@ from simulators.nodes.etcd_connection import EtcdConnection
 from simulators.nodes.grpc import Channel
 from simulators.nodes.holders import list_and_break
 from simulators.nodes.imports import ImportAttempt, import_often
+from simulators.nodes.limits import change_limits, take_sessions, write_in_bursts
 from simulators.nodes.past import PastRead, revert_often
 from simulators.nodes.plan import Plan
 from simulators.nodes.restores import Backup, back_up
@@ -73,6 +74,10 @@ class Workload:
             start(back_up, ROOT, cluster, self.backups)
         for _ in range(2 * ("past" in plan.features)):
             start(revert_often, ROOT, self.past_reads)
+        if plan.has_limits:
+            start(change_limits, ROOT)
+            start(write_in_bursts, TRUSTED, cluster)
+            start(take_sessions, LIMITED, cluster, is_etcd=self._draws("etcd"))
 
     def caller(self, name: str, user: str, *, is_etcd: bool) -> Caller:
         """Return a new client. It has a user only if the plan has users."""

@@ -384,6 +384,20 @@ TOKENS_SHARED_PER_S: Final = 1_000
 LEASES_CACHED_MAX: Final = 10_000
 """Leases whose keys were checked against permissions."""
 
+# Limits of a user (S53).
+USER_REQUESTS_BURST_S: Final = 1.0
+USER_WRITE_BYTES_BURST_S: Final = 60.0
+"""The rate that keeps a day of history is small. A deploy must still be able to write a few large values at once."""
+USER_WAIT_S_MAX: Final = 0.75
+"""How long a request waits for a rate. After a second, coord's client would ask another member too."""
+USER_WAITING_MAX: Final = 512
+USER_WAITING_BYTES_MAX: Final = 8 * MIB
+"""What may wait of one user at one member. More is refused at once."""
+LONG_READS_SHARE: Final = 1 / 12
+"""Of the loop's time, for the long reads of one user while others have work."""
+LONG_READS_BURST_S: Final = 0.4
+"""So much time of the loop may be used at once. A list now and then is not slowed, but a loop of them is."""
+
 # Ranges and compaction, in slices that do not stall the loop.
 LISTED_DEFAULT: Final = 100
 LISTED_MAX: Final = 1_000

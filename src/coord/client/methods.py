@@ -13,7 +13,7 @@ from typing import Final, Unpack
 from coord.client import events as logged
 from coord.client import history as past
 from coord.client import incidents as explained
-from coord.client import listings, quotas, requests
+from coord.client import listings, quotas, requests, user_limits
 from coord.client import locks as held
 from coord.client import overview as overviews
 from coord.client import responses as r
@@ -552,6 +552,36 @@ class Methods:
     async def user_revoke(self, name: str, role: str, *, timeout: float | None = None) -> r.AuthResponse:
         """Revoke a role from a user."""
         return await self._driver.send(requests.auth_change(Op.USER_REVOKE, name, role), timeout)
+
+    async def user_limit(
+        self,
+        name: str,
+        *,
+        requests_per_s: int | None = None,
+        write_bytes_per_s: int | None = None,
+        leases: int | None = None,
+        watches: int | None = None,
+        connections: int | None = None,
+        timeout: float | None = None,
+    ) -> r.AuthResponse:
+        """Set the limits of a user. 0 removes a limit, and None keeps it."""
+        return await self._driver.send(
+            user_limits.user_limit(name, requests_per_s, write_bytes_per_s, leases, watches, connections), timeout
+        )
+
+    async def limit_use(self, name: str = "", *, timeout: float | None = None) -> user_limits.LimitUseResponse:
+        """Return the limits of a user, or of all, beside their use. Only the role `root` sees those of others."""
+        return await self._driver.send(user_limits.limit_use(name), timeout)
+
+    async def user_leases(self, name: str, *, timeout: float | None = None) -> user_limits.UserLeasesResponse:
+        """Return the leases that a user was granted, even if it was deleted since. Each user may ask for its own."""
+        return await self._driver.send(user_limits.user_leases(name), timeout)
+
+    async def close_clients(
+        self, *, user: str = "", address: str = "", timeout: float | None = None
+    ) -> user_limits.CloseClientsResponse:
+        """Close the connections of a user, or those from a host or from `host:port`. Clients may connect again."""
+        return await self._driver.send(user_limits.close_clients(user, address), timeout)
 
     async def user_get(self, name: str, *, timeout: float | None = None) -> r.NamesResponse:
         """Return the roles of a user. Each user may ask for its own."""

@@ -41,7 +41,7 @@ from coord.mvcc.imports import Imports
 from coord.mvcc.key_index import CREATE, LEASE
 from coord.mvcc.leases import LockNote
 from coord.mvcc.locks import Locks
-from coord.mvcc.notable import access_change, large_delete, quota_change, quota_refusal
+from coord.mvcc.notable import LIMIT_REFUSED, access_change, large_delete, quota_change, quota_refusal
 from coord.mvcc.quotas import Quotas
 from coord.mvcc.ranges import RangeReader
 from coord.mvcc.revert import revert
@@ -50,8 +50,9 @@ from coord.mvcc.txn import ResultBuffer, TooLarge, Transaction, delete_one, dele
 from coord.mvcc.writer import Writer
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame
-from coord.protocol.features import LEASE_HOLDERS
+from coord.protocol.features import LEASE_HOLDERS, SESSION_OWNERS
 from coord.protocol.ops import AUTH_CHANGES, Op, Resolved
+from coord.protocol.user_limits import limit_text
 from coord.protocol.write_batches import check_body, is_run, writes_of
 from coord.types import Holder
 
@@ -60,6 +61,8 @@ _TXN: Final = int(Op.TXN)
 _ALARM: Final = int(Op.ALARM)
 _REVOKE: Final = int(Op.LEASE_REVOKE)
 _COMPACT: Final = int(Op.COMPACT)
+_SESSION_ID_MIN: Final = 1 << 32
+"""A session of any release numbers its grant, and draws an id of 63 bits. Ids that programs choose are smaller."""
 _LARGE_ITEMS: Final = 4 * LARGE_DELETE_KEYS
 
 
@@ -81,6 +84,8 @@ class EntryContext:
     """No quota refuses a part of an import, which is all or nothing. Its commit was checked instead."""
     user: str = SYSTEM.name
     """Who makes the current write."""
+    number: int = 0
+    """The sequence number of the current write, or 0."""
     is_large: bool = False
     """The current frame is larger than a KiB."""
     keys: list[bytes] = field(factory=list)
@@ -112,6 +117,8 @@ class WriteApplier:
     quotas: Quotas
     applied_by_op: list[int] = field(factory=lambda: [0] * (max(Op) + 1))
     """How many writes of each op were applied since the start. This is for metrics only."""
+    writers: dict[str, None] = field(factory=dict)
+    """See `StateMachine.writers`."""
     _handlers: dict[int, Callable[[EntryContext, Any], bytes | Steps[bytes | TooLarge]]] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -141,6 +148,7 @@ class WriteApplier:
             context.free_bytes, context.result_bytes_max = ENTRY_ANSWER_BYTES_MAX, ANSWER_BYTES_MAX
         for place, frame in enumerate(frames):
             client, body = frame.client, frame.decoded
+            self.writers[frame.principal] = None
             if client in context.clients:
                 # S18: the client's record must have the earlier puts before this frame closes or repeats some.
                 self._apply_puts(context)
@@ -302,13 +310,14 @@ class WriteApplier:
         resolved = context.resolved
         try:
             _check_again(context, write)
-            _, op, guard, arguments = write
+            context.number, op, guard, arguments = write
             if self.cluster.corrupt and op != _ALARM:
                 raise errors.corrupt()
             if self.auth.is_enabled:
                 if writer.leases.large or context.user not in self.auth.merged:
                     yield from self.auth.prepare(context.user, op, arguments, writer.budget)
                 self.auth.check(context.user, op, arguments, guard)
+                self.auth.check_sessions(context.user, op, arguments)
             if guard is not None:
                 self._check_guard(guard)
             if self.cluster.no_space or op in REQUIRED_FEATURE:
@@ -420,12 +429,19 @@ class WriteApplier:
             raise errors.lease_not_found()
         if lease in leases:
             raise errors.lease_exists()
+        user = context.user if self.auth.is_enabled else ""
+        if user in self.auth.limits and 0 < (limit := self.auth.limits[user].leases) <= len(
+            leases.by_user.get(user, ())
+        ):
+            context.add_notable((LIMIT_REFUSED, {"limit": "leases", "allowed": limit}))
+            raise errors.ResourceExhausted(limit_text(user, "leases", limit))
         leases.grant(lease, ttl_s, context.applied.index)
         # The version may have been lowered since the proposer named the client.
         if resolved is not None and len(resolved) > 3 and LEASE_HOLDERS.is_on(self.cluster.version):
             name, address = resolved[3]
-            user = context.user if self.auth.is_enabled else ""
-            leases.holders[lease] = Holder(name, user, address, context.applied.time_ms)
+            is_session = context.number > 0 and arguments[1:] == [lease] and lease >= _SESSION_ID_MIN
+            is_session &= SESSION_OWNERS.is_on(self.cluster.version)
+            leases.set_holder(lease, Holder(name, user, address, context.applied.time_ms), is_session=is_session)
         self._put_lease(lease)
         context.applied.leases_granted.append((lease, ttl_s))
         return encode([lease, ttl_s])

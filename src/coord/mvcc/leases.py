@@ -49,10 +49,12 @@ class LeaseTable:
         "_notes",
         "_remaining",
         "_ttl",
+        "by_user",
         "holders",
         "large",
         "named",
         "saved",
+        "sessions",
     )
 
     def __init__(self) -> None:
@@ -65,6 +67,10 @@ class LeaseTable:
         self.large: set[int] = set()
         """Leases that have, or once had, too many keys to check in one step. It can differ between members."""
         self.holders: dict[int, Holder] = {}
+        self.by_user: dict[str, dict[int, None]] = {}
+        """The leases whose holder has a user. That user may have been deleted."""
+        self.sessions: dict[int, str] = {}
+        """Those among them that are sessions of coord's client, with their users."""
         self._notes: dict[int, dict[bytes, LockNote]] = {}
         self.named: dict[bytes, dict[bytes, None]] = {}
         """The keys that are named after their lease, by their prefix. So locks are found among any number of keys."""
@@ -85,6 +91,14 @@ class LeaseTable:
         self._ttl[lease] = ttl_s
         self._granted[lease] = index
 
+    def set_holder(self, lease: int, holder: Holder, *, is_session: bool) -> None:
+        """Note who has asked for a new lease."""
+        self.holders[lease] = holder
+        if holder.user:
+            self.by_user.setdefault(holder.user, {})[lease] = None
+            if is_session:
+                self.sessions[lease] = holder.user
+
     def existed_at(self, lease: int, index: int) -> bool:
         """Return True if this lease existed at `index`. An earlier lease with the same id does not count."""
         granted = self._granted.get(lease)
@@ -95,11 +109,15 @@ class LeaseTable:
         return self._ttl.get(lease)
 
     def row(self, lease: int) -> list[Any]:
-        """Return the stored form of a lease: its TTL, the index that granted it, its checkpoint, holder and notes."""
+        """Return the stored form of a lease: its TTL, the index that granted it, its checkpoint, holder and notes.
+
+        That of a session ends with True.
+        """
         row: list[Any] = [self._ttl[lease], self._granted[lease], self.remaining_ms(lease)]
         holder, notes = self.holders.get(lease), self._notes.get(lease, {})
         if holder is not None or notes:
-            return [*row, holder and holder.to_wire(), [[key, *note] for key, note in notes.items()]]
+            row += holder and holder.to_wire(), [[key, *note] for key, note in notes.items()]
+            return [*row, True] if lease in self.sessions else row
         return row if row[2] else row[:2]
 
     def load(self, lease: int, row: Sequence[Any]) -> None:
@@ -110,7 +128,7 @@ class LeaseTable:
             self.checkpoint(lease, rest[0])
         if len(rest) > 2:
             if holder := Holder.from_wire(rest[1]):
-                self.holders[lease] = holder
+                self.set_holder(lease, holder, is_session=len(rest) > 3)
             if rest[2]:
                 self._notes[lease] = {key: LockNote(*note) for key, *note in rest[2]}
 
@@ -149,7 +167,12 @@ class LeaseTable:
     def forget_holders(self) -> list[int]:
         """Drop all holders and notes, for a lower cluster version. Return the leases that had any."""
         leases = sorted(self.holders.keys() | self._notes.keys())
-        self.holders, self._notes, self.saved = {}, {}, set()
+        self.holders, self._notes, self.saved, self.by_user = {}, {}, set(), {}
+        return leases
+
+    def forget_sessions(self) -> list[int]:
+        """Make all sessions plain leases, for a lower cluster version. Return them."""
+        leases, self.sessions = sorted(self.sessions), {}
         return leases
 
     def prefixes_named_after(self, lease: int) -> list[bytes]:
@@ -256,5 +279,9 @@ class LeaseTable:
         self._attachments.pop(lease, None)
         self.large.discard(lease)
         self._remaining.pop(lease, None)
-        self.holders.pop(lease, None)
+        if (holder := self.holders.pop(lease, None)) is not None and holder.user:
+            self.sessions.pop(lease, None)
+            del self.by_user[holder.user][lease]
+            if not self.by_user[holder.user]:
+                del self.by_user[holder.user]
         self._notes.pop(lease, None)

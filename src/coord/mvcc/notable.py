@@ -16,10 +16,19 @@ from coord.protocol.requests import SHAPES
 from coord.types import EventType, PermissionType
 
 LARGE_DELETE: Final = "client.keys.deleted"
+LIMIT_REFUSED: Final = "client.limit.refused"
 _SLICE_ITEMS: Final = 4 * 8_000
 _PREFIX_BYTES_MAX: Final = 128
 _USERS_MAX: Final = 64
-_OF_USER: Final = (Op.USER_ADD, Op.USER_DELETE, Op.USER_PASSWORD, Op.USER_GRANT, Op.USER_REVOKE, Op.USER_KEY)
+_OF_USER: Final = (
+    Op.USER_ADD,
+    Op.USER_DELETE,
+    Op.USER_PASSWORD,
+    Op.USER_GRANT,
+    Op.USER_REVOKE,
+    Op.USER_KEY,
+    Op.USER_LIMIT,
+)
 
 
 def large_delete(changes: Changes, op: int, arguments: list[Any]) -> Steps[Note | None]:

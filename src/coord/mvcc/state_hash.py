@@ -45,6 +45,8 @@ class StateCopy:
     users: StoredAuth
     holders: dict[int, Holder]
     """There are none below cluster version 3, so the hash of leases is then that of older releases."""
+    sessions: dict[int, str]
+    """The same holds below version 4."""
 
 
 def copy_state(
@@ -80,14 +82,16 @@ def copy_state(
     if keys := [[member.id, member.key] for _, member in sorted(cluster.members.items()) if member.key]:
         hashed += keys, cluster.requires_keys
     hashed += quotas.copy()
-    return StateCopy(encode(hashed), leases.copy(), clients.copy(), auth.stored(), leases.holders.copy())
+    return StateCopy(
+        encode(hashed), leases.copy(), clients.copy(), auth.stored(), leases.holders.copy(), leases.sessions.copy()
+    )
 
 
 def digest_steps(state: StateCopy) -> Steps[list[int]]:
     """Return the hashes of `state` in the order of `PARTS`. Yields between slices."""
     leases = yield from _hash_rows(state.leases, _LEASE)
     for count, (lease, holder) in enumerate(state.holders.items(), 1):
-        leases = (leases + _hash(encode([lease, *holder.to_wire()]))) % _MODULUS
+        leases = (leases + _hash(encode([lease, *holder.to_wire()])) + (lease in state.sessions)) % _MODULUS
         if not count % _SLICE_ROWS:
             yield
     clients = yield from _hash_rows(state.clients, _CLIENT)

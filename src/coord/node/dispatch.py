@@ -219,7 +219,7 @@ class Dispatcher(Part):
                 keys = [request.key for request, _ in view.ranges[:1]]
                 self.reader.slow.read_answered(cast("Sink", sink), _RANGE, keys, {"send": took_s}, error=view.error)
 
-        view.on_close = note_if_late
+        view.on_close, view.user = note_if_late, cast("Sink", sink).login.name
         sink.reply_from(request_id, view)
 
     def _txn(self, request: Request) -> None:

@@ -80,6 +80,9 @@ class ConnectedClient(Protocol):
     def logins(self) -> Iterable[Login]:
         """Return the logins under which requests have come."""
 
+    def drop(self, reason: str) -> None:
+        """Close the connection."""
+
 
 class LoginsPort(Protocol):
     """What the server may know of users."""

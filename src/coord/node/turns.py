@@ -78,7 +78,9 @@ def is_steady(node: Node) -> bool:
 
 def is_idle(node: Node) -> bool:
     """Return True if nothing waits for a tick or a deadline."""
-    return node.consensus.is_idle and not node.reader.open_count and not node.applier.queue and is_steady(node)
+    if node.limiter.backlog or node.applier.queue:
+        return False
+    return node.consensus.is_idle and not node.reader.open_count and is_steady(node)
 
 
 def _check_ready(node: Node) -> bool:

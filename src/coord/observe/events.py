@@ -487,6 +487,15 @@ _warn("cluster.quota.dropped",
       "The cluster version was lowered to one without quotas, so this prefix has lost its limits. Set them again after "
       "the next upgrade.",
       prefix=KEY, bytes=INT, keys=INT)
+_warn("client.limit.delayed",
+      "A request waits, because its user is above a rate of `coord user limit`. `limit` names it, and `allowed` is its "
+      "value.",
+      client=TEXT, user=TEXT, peer=TEXT, limit=TEXT, allowed=INT)
+_warn("client.limit.refused",
+      "A request was refused, or a connection closed, because its user is at a limit of `coord user limit`.",
+      client=TEXT, user=TEXT, peer=TEXT, limit=TEXT, allowed=INT)
+_info("client.connection.ended", "An operator has closed a connection with `coord clients close`.",
+      limited=True, client=TEXT, user=TEXT, peer=TEXT, reason=TEXT)
 _info("client.order.given",
       "A client of this member has asked to change the members, the leader or the cluster version, or to save a "
       "backup. Logged with `--audit`. `client.order.ended` follows.",
@@ -602,6 +611,8 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "lease.clock.delayed": _STALL,
     "watch.client.lagging": Condition(("client", "peer")),
     "client.request.slow": Condition(("client", "peer", "operation"), is_timed=True),
+    "client.limit.delayed": Condition(("user", "limit")),
+    "client.limit.refused": Condition(("user", "limit")),
     "client.listener.paused": Condition(("url",)),
     "client.connection.refused": Condition(("peer", "reason")),
     "client.write.postponed": Condition(),

@@ -249,6 +249,25 @@ class Metrics:
     )
     client_frames_sent_total: int = _counter("Frames sent to clients of coord.v1; each may have many replies.")
 
+    user_limit: dict[str, int] = field(
+        factory=dict,
+        metadata=_describe(
+            "gauge",
+            "For each limit of users, that of the user who is nearest to it. `coord user limit` has names.",
+            "limit",
+        ),
+    )
+    user_limit_use: dict[str, int] = field(
+        factory=dict, metadata=_describe("gauge", "What that user uses of it at this member.", "limit")
+    )
+    user_limit_delayed_total: dict[str, int] = field(
+        factory=dict, metadata=_describe("counter", "Requests that have waited for a rate of their user.", "limit")
+    )
+    user_limit_refused_total: dict[str, int] = field(
+        factory=dict,
+        metadata=_describe("counter", "Requests and connections that a limit of their user refused.", "limit"),
+    )
+
     loop_passes_total: int = _counter("Passes of the node's main loop.")
     loop_stalls_total: int = _counter(
         "Steps of the main loop that took 50 ms or more. The machine is too busy, or there is a bug in coord."

@@ -28,6 +28,7 @@ from coord.protocol.ops import AUTH_CHANGES, IMPORTED, AlarmAction, OldPassword,
 from coord.protocol.passwords import is_hash
 from coord.protocol.ranges import check_sort
 from coord.protocol.requests import SHAPES, check_request
+from coord.protocol.user_limits import KEEP, LIMIT_MAX, Limits
 from coord.types import LEASE_ID_MAX, AlarmType, CompareTarget, PermissionType
 
 _GUARD: Final = (Field("key", BYTES), Field("create_revision", UINT))
@@ -215,6 +216,8 @@ def _check_auth(op: int, arguments: Any) -> None:
             check_fingerprint(value)
         elif field.name == "old" and value > max(OldPassword):
             raise InvalidArgument(f"coord: unknown order {value} for the old password")
+        elif field.name in Limits._fields and not KEEP <= value <= LIMIT_MAX:
+            raise InvalidArgument(f"coord: a limit of {field.name} is 1 … {LIMIT_MAX}, or 0 for none, not {value}")
 
 
 def check_fingerprint(key: bytes) -> None:

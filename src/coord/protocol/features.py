@@ -286,6 +286,22 @@ QUOTAS: Final = Feature(
         "file store quotas",
     ),
 )
+USER_LIMITS: Final = Feature(
+    "limits-of-users",
+    4,
+    (
+        "coord.cddl arguments",
+        "coord.cddl client-close",
+        "coord.cddl client-close-result",
+        "coord.cddl limit-use",
+        "coord.cddl limit-use-result",
+        "coord.cddl op-code",
+        "coord.cddl result",
+        "coord.cddl user-leases-result",
+        "coord.cddl user-limit",
+    ),
+)
+SESSION_OWNERS: Final = Feature("owners-of-sessions", 4)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -333,6 +349,8 @@ FEATURES: Final = (
     MEMBERS_NOTICES,
     ALLOWANCE,
     QUOTAS,
+    USER_LIMITS,
+    SESSION_OWNERS,
     REGISTERED_KEYS,
     MEMBER_KEYS,
     CA_ROTATION,

@@ -17,6 +17,7 @@ from coord.observe.metrics import Metrics
 from coord.protocol.intervals import prefix_interval
 from coord.protocol.markers import JOB_INDEX
 from coord.protocol.ops import Op
+from coord.protocol.user_limits import Limits
 from coord.types import Role
 
 _COUNT_PAUSE_S: Final = 5.0
@@ -97,6 +98,7 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.lease_active = node.leases.active
     _collect_quotas(metrics, machine.quotas)
     _collect_backups(metrics, node.backup_schedule)
+    _collect_limits(metrics, node)
     metrics.loop_passes_total = node.loop.passes
     metrics.loop_stalls_total = node.loop.stalls
 
@@ -108,6 +110,15 @@ def _collect_quotas(metrics: Metrics, quotas: Quotas) -> None:
     for unit, measures in (("bytes", [one.size for one in every]), ("keys", [one.keys for one in every])):
         fullest = max((one for one in measures if one.limit), key=lambda one: one.used / one.limit, default=Measure())
         metrics.quota_used[unit], metrics.quota_limit[unit] = fullest.used, fullest.limit
+
+
+def _collect_limits(metrics: Metrics, node: Node) -> None:
+    """Anybody may read the metrics, so they name no user."""
+    nearest = node.user_limits.nearest()
+    metrics.user_limit = {name: one.limit for name, one in nearest.items()}
+    metrics.user_limit_use = {name: one.use for name, one in nearest.items()}
+    metrics.user_limit_delayed_total = {name: node.limiter.delayed[name] for name in Limits._fields[:2]}
+    metrics.user_limit_refused_total = {name: node.limiter.refused[name] for name in Limits._fields}
 
 
 def _collect_backups(metrics: Metrics, schedule: BackupSchedule) -> None:

@@ -66,6 +66,7 @@ READING: Final = frozenset(
         Method.DISK_USAGE,
         Method.KEY_LIST,
         Method.CONNECTIONS,
+        Method.LIMIT_USE,
         Method.HISTORY,
         Method.REVISION_AT,
         Method.DIFF,

@@ -258,6 +258,20 @@ tests:
               summary: "n1 uses more than 80 % of its file descriptors."
               description: "Raise the limit, or connect fewer clients."
   - input_series:
+      - {series: 'coord_user_limit{job="a",instance="n1",limit="leases"}', values: 1000x40}
+      - {series: 'coord_user_limit_use{job="a",instance="n1",limit="leases"}', values: 800x40}
+      - {series: 'coord_user_limit{job="a",instance="n1",limit="watches"}', values: 1000x40}
+      - {series: 'coord_user_limit_use{job="a",instance="n1",limit="watches"}', values: 799x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordUserNearLimit
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, limit: leases}
+            exp_annotations:
+              summary: "A user uses 80 % or more of its limit of leases."
+              description: "'coord user limit' names it. Check its programs for a loop or a leak, or raise the limit."
+  - input_series:
       - {series: 'coord_jobs_overdue{job="a",instance="n1"}', values: 1x40}
       - {series: 'coord_jobs_overdue{job="a",instance="n2"}', values: 1x40}
       - {series: 'coord_jobs_overdue{job="b",instance="n3"}', values: 0x40}

@@ -15,12 +15,12 @@ import trustme
 from coord.cli.commands.serve import make_certificate
 from coord.config import load
 from coord.errors import ConfigError
-from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.host_files import HostFiles
 from coord.protocol.ca_state import parse_ca_state
+from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.tools.certs import cluster_ca
-from coord.tools.certs.verify import why_refused
 from coord.tools.certs.files import make_self_signed, read_certificates
+from coord.tools.certs.verify import why_refused
 from coord.transport.tls.certificate import read_certificate
 
 

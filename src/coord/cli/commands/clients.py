@@ -10,7 +10,7 @@ from coord.cli.output.rows import show_size
 from coord.cli.stdio import show
 from coord.limits import LISTED_MAX
 from coord.protocol.connections import ORDERS, Connection
-from coord.tools.errors import bad_arguments
+from coord.tools.errors import CommandError, bad_arguments
 
 _HEADER = ("name", "user", "address", "protocol", "node", ">requests/s", ">bytes/s", ">watches", ">leases", ">behind")
 
@@ -23,8 +23,29 @@ def _row(one: Connection) -> list[str]:
     return [*texts, *rates, f"{one.watches:,}", f"{one.leases:,}", ", ".join(behind) or "-"]
 
 
+def _close(line: Parsed, settings: Settings) -> None:
+    user, addresses = line.text("of-user"), line.words[1:]
+    if len(addresses) > 1 or "" in (*addresses, line.given.get("of-user")) or not (user or addresses):
+        raise bad_arguments("clients close takes one address, or --of-user", "'coord clients' lists both")
+    printer = settings.printer("report")
+    with settings.client() as client:
+        response = client.close_clients(user=user, address="".join(addresses))
+    if response.silent:
+        missing = "; ".join(f"{name}: {reason}" for name, reason in response.silent.items())
+        raise CommandError(f"closed {response.closed}, but some members may still have such connections ({missing})")
+    if not response.closed:
+        raise CommandError("there is no such connection", hint="'coord clients' lists them")
+    words = [f"Connections closed: {response.closed}. Clients can connect again while their login is valid."]
+    show(printer.report(Report("clients", (), (), {"closed": response.closed}, words)))
+
+
 def _clients(line: Parsed, settings: Settings) -> None:
+    if line.words[:1] == ("close",):
+        _close(line, settings)
+        return
     refuse_extra_arguments(line)
+    if "of-user" in line.given:
+        raise bad_arguments("--of-user belongs to 'coord clients close'")
     printer = settings.printer("report")
     column, limit = line.text("sort").lower().removesuffix("/s"), line.number("limit")
     if column not in ORDERS:
@@ -49,17 +70,26 @@ def _clients(line: Parsed, settings: Settings) -> None:
 clients = Command(
     "clients",
     _clients,
-    usage="[flags]",
+    usage="[flags] | close [address] [flags]",
     text="""
     List the connections of all nodes, the busiest first.
 
     Rates are those of the last 3 to 6 seconds. BEHIND is how many revisions the slowest watch lags, and what the
     client has not read. This needs no quorum. A user without the role root sees only its own connections.
+
+    'coord clients close' closes the connections from a host, from host:port, or of a user. Their watches end, and their
+    leases stay. To keep a client out, change the password of its user first.
     """,
-    examples="coord clients\ncoord clients --sort behind --limit 5",
+    examples="""
+    coord clients
+    coord clients --sort behind --limit 5
+    coord clients close 10.0.0.7:51234
+    coord clients close --of-user shop
+    """,
     flags=(
         Flag("sort", f"Sort by this column: {', '.join(ORDERS)}.", "requests", text_value, "COLUMN"),
         Flag("reverse", "Sort the other way round."),
         Flag("limit", "Show at most so many connections.", LISTED_MAX, int_value, "N"),
+        Flag("of-user", "With close: the connections of this user.", "", text_value, "NAME"),
     ),
 )

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import sys
 import time
+from contextlib import suppress
 from typing import Final
 
 from coord.cli.command import Command, Group
-from coord.cli.flags import Flag, Parsed, plain_int, refuse_extra_arguments, seconds_value
+from coord.cli.flags import Flag, Parsed, plain_int, refuse_extra_arguments, seconds_value, text_value
 from coord.cli.global_flags import Settings, cluster_errors
-from coord.cli.output.printer import Printer
+from coord.cli.output.printer import Printer, Report
 from coord.cli.stdio import show
 from coord.client.sync.client import BlockingClient
 from coord.errors import ConnectionFailed, DeadlineExceeded, NotFound, Unavailable
@@ -47,7 +48,31 @@ def _grant(line: Parsed, settings: Settings) -> None:
     show(printer.grant(response))
 
 
+def _revoke_all(line: Parsed, settings: Settings) -> None:
+    if line.words or not (user := line.text("of-user")):
+        raise bad_arguments("--of-user takes the name of a user, and no lease id", "coord lease revoke --of-user shop")
+    printer, revoked = settings.printer("report"), 0
+    with settings.client() as client, cluster_errors(template="failed to revoke lease ({})"):
+        # A program that still leaks must not keep this going for ever.
+        found = client.user_leases(user)
+        asked = found.count
+        while found.leases and asked > 0:
+            for lease in found.leases:
+                with suppress(NotFound):
+                    client.lease_revoke(lease)
+                    revoked += 1
+            asked -= len(found.leases)
+            found = client.user_leases(user)
+    words = [f"Leases of user {user} revoked: {revoked}."]
+    if found.count:
+        words.append(f"It has got {found.count} more meanwhile: stop its programs, or see 'coord user limit'.")
+    show(printer.report(Report("leases", (), (), {"revoked": revoked, "left": found.count}, words)))
+
+
 def _revoke(line: Parsed, settings: Settings) -> None:
+    if "of-user" in line.given:
+        _revoke_all(line, settings)
+        return
     lease = _lease_of(line, "lease revoke command needs 1 argument")
     printer = settings.printer("revoke")
     with settings.client() as client, cluster_errors(template="failed to revoke lease ({})"):
@@ -133,9 +158,13 @@ lease = Group(
         Command(
             "revoke",
             _revoke,
-            usage="<leaseID>",
+            usage="<leaseID> | --of-user <name>",
             text="Revoke a lease, and delete the keys attached to it.",
-            examples="coord lease revoke 694d71ddacfda227",
+            examples="""
+            coord lease revoke 694d71ddacfda227
+            coord lease revoke --of-user shop
+            """,
+            flags=(Flag("of-user", "Revoke all leases of this user, even of a deleted one.", "", text_value, "NAME"),),
         ),
         Command(
             "timetolive",

@@ -68,6 +68,7 @@ async def _run(settings: Settings, access: dict[str, Any], view: View, is_live: 
         timeout_s = max(_TIMEOUT_S_MIN, min(round(3 * (trio.current_time() - began)), settings.command_timeout_s))
         lists: list[_Question] = [
             (view.clients, partial(client.connections, sort="requests", limit=ROWS_MAX), _INTERVAL_S),
+            (view.limits, client.limit_use, _INTERVAL_S),
             (view.locks, client.locks, _INTERVAL_S),
             (view.quotas, partial(client.quota_list, serializable=True), _INTERVAL_S),
             (view.incidents, partial(client.incidents, limit=_INCIDENTS_MAX), _INCIDENTS_INTERVAL_S),

@@ -1,15 +1,19 @@
-"""`coord user`: add, delete, get, list, passwd, grant-role, revoke-role."""
+"""`coord user`: add, delete, get, list, limit, passwd, grant-role, revoke-role."""
 
 from __future__ import annotations
 
+import shlex
+from contextlib import suppress
+
 from coord.cli.command import Command, Group
 from coord.cli.commands.quota import limit_of
+from coord.cli.commands.user_limit import limit
 from coord.cli.flags import Flag, Parsed, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import text_lines
 from coord.cli.passwords import ask_password, clean_password, read_password
 from coord.cli.recent_logins import recent_logins
-from coord.cli.stdio import show
+from coord.cli.stdio import show, show_message
 from coord.cli.user_profile import add_user, renew_password
 from coord.client.responses import AuthResponse
 from coord.client.sync.client import BlockingClient
@@ -112,7 +116,19 @@ def _password_with_profile(line: Parsed, settings: Settings, name: str) -> None:
 
 def _delete(line: Parsed, settings: Settings) -> None:
     (name,) = _words(line, "delete", 1)
-    settings.change_auth(lambda client: client.user_delete(name), f"User {name} deleted")
+    left = 0
+
+    def delete(client: BlockingClient) -> AuthResponse:
+        nonlocal left
+        with suppress(Unimplemented):
+            left = client.user_leases(name).count
+        return client.user_delete(name)
+
+    settings.change_auth(delete, f"User {name} deleted")
+    if left:
+        show_message(
+            f"its leases stay until they expire: 'coord lease revoke --of-user {shlex.quote(name)}' ends all {left}"
+        )
 
 
 def _get(line: Parsed, settings: Settings) -> None:
@@ -161,6 +177,7 @@ INTERACTIVE = Flag("interactive", "Ask for the password. With =false, it is a li
 user = Group(
     "user",
     text="Add, change and delete users. They take effect after 'coord auth enable'.",
+    newer=("limit",),
     commands=(
         Command(
             "add",
@@ -205,6 +222,7 @@ user = Group(
             examples="coord user get alice --detail",
             flags=(Flag("detail", "Show also what each role allows."),),
         ),
+        limit,
         Command("list", _list, usage="", text="List all users.", examples="coord user list"),
         Command(
             "passwd",

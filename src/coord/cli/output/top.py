@@ -13,11 +13,13 @@ from coord.cli.output.locks import as_text, holder_text, lock_object
 from coord.cli.output.quotas import QUOTA_HEADER, quota_object, quota_row, share_of
 from coord.cli.output.rows import show_size
 from coord.cli.output.table import align
+from coord.cli.output.user_limits import LIMIT_HEADER, limit_row
 from coord.client.incidents import IncidentsResponse
 from coord.client.listings import ConnectionsResponse
 from coord.client.locks import LocksResponse, LockStatus
 from coord.client.overview import OverviewResponse
 from coord.client.quotas import QuotaListResponse
+from coord.client.user_limits import LimitUseResponse
 from coord.moments import rfc3339, short_time
 from coord.printable import printable, width_of
 
@@ -52,6 +54,7 @@ class View:
     quotas: Part[QuotaListResponse] = field(factory=Part, kw_only=True)
     mixed: Part[str] = field(factory=Part)
     """Says that the endpoints belong to different clusters, if they do."""
+    limits: Part[LimitUseResponse] = field(factory=Part)
 
 
 def layout(view: View, columns: int, rows: int | None = None) -> list[Line]:
@@ -66,6 +69,9 @@ def layout(view: View, columns: int, rows: int | None = None) -> list[Line]:
         _section("Locks with waiters", view.locks, _locks, columns),
         _section("Latest incidents", view.incidents, _incidents, columns),
     ]
+    # Most clusters have no limits, and older nodes know none.
+    if view.limits.answer and view.limits.answer.limits:
+        lists.insert(1, _section("Fullest limits of users", view.limits, _limits, columns))
     # A list keeps its empty line, its title and two more lines.
     while rows is not None and len(head) + sum(map(len, lists)) > rows and len(longest := max(lists, key=len)) > 4:
         longest[-2:] = [("…", _FAINT)]
@@ -91,6 +97,7 @@ def as_object(view: View) -> dict[str, Any]:
             | {"ended": one.ended_ms and rfc3339(one.ended_ms), "summary": one.summary, "advice": one.advice}
             for one in incidents.incidents
         ],
+        "limits": view.limits.answer and [one._asdict() for one in view.limits.answer.limits],
         "conflict": view.mixed.answer or None,
         "missing": {name: part.problem for name, part in _parts(view).items() if part.answer is None},
     }
@@ -161,6 +168,14 @@ def _clients(response: ConnectionsResponse, columns: int) -> Iterator[Line]:
         yield f"and {response.count - len(rows)} more: see 'coord clients'", _FAINT
     if response.silent:
         yield f"without those of {', '.join(response.silent)}", _FAINT
+
+
+def _limits(response: LimitUseResponse, columns: int) -> Iterator[Line]:
+    yield from _table(LIMIT_HEADER, list(map(limit_row, response.limits[:ROWS_MAX])), columns)
+    if len(response.limits) > ROWS_MAX:
+        yield "There are more: see 'coord user limit'", _FAINT
+    if response.silent:
+        yield f"without the use at {', '.join(response.silent)}", _FAINT
 
 
 def _awaited(response: LocksResponse) -> list[LockStatus]:

@@ -241,6 +241,8 @@ WITHOUT_KEYS: Final = frozenset(
         *(Method.CLIENT_LIST, Method.CONNECTIONS, Method.MEMBER_CONNECTIONS),
         # A quota above the namespace limits it too, so quotas keep their whole prefixes.
         *(Op.QUOTA_SET, Method.QUOTA_LIST),
+        *(Op.USER_LIMIT, Method.LIMIT_USE, Method.MEMBER_LIMIT_USE, Method.USER_LEASES),
+        *(Method.CLIENT_CLOSE, Method.MEMBER_CLIENT_CLOSE),
         # These describe the whole cluster. A key in a backup or in a sentence stays whole.
         *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS, Method.INCIDENTS),
     )

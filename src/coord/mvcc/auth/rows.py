@@ -11,6 +11,7 @@ from coord.codec import array_head, decode_trusted, encode
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.slicing import SliceBudget
 from coord.protocol.invites import parse_record
+from coord.protocol.user_limits import NO_LIMITS, Limits
 
 Permissions = dict[tuple[bytes, bytes], int]
 """The type of each permission of a role, by `(key, range_end)`."""
@@ -38,6 +39,7 @@ class User:
     old_password: str = ""
     keys: frozenset[bytes] = frozenset()
     """The registered keys of its certificates, as in `Member.key` (S52)."""
+    limits: Limits = NO_LIMITS
 
     @property
     def passwords(self) -> dict[int, str]:
@@ -72,7 +74,7 @@ class StoredAuth:
                 self.issued[key.removeprefix(_ISSUED)] = value
             elif key.startswith(_USER):
                 generation, password, roles, *rest = value
-                rest[2:] = map(frozenset, rest[2:])
+                rest[2:] = *map(frozenset, rest[2:3]), *map(Limits._make, rest[3:])
                 self.users[key.removeprefix(_USER).decode()] = User(generation, password, tuple(roles), *rest)
             else:
                 name = key.removeprefix(_ROLE).decode()
@@ -159,9 +161,10 @@ def user_key(name: str) -> bytes:
 
 def user_row(user: User) -> bytes:
     """Return the row of a user."""
-    old = [user.old_generation, user.old_password] if user.old_generation or user.keys else []
-    keys = [sorted(user.keys)] if user.keys else []
-    return encode([user.generation, user.password, list(user.roles), *old, *keys])
+    limits = [list(user.limits)] if any(user.limits) else []
+    keys = [sorted(user.keys)] if user.keys or limits else []
+    old = [user.old_generation, user.old_password] if user.old_generation or keys else []
+    return encode([user.generation, user.password, list(user.roles), *old, *keys, *limits])
 
 
 def role_key(name: str) -> bytes:

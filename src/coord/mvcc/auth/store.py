@@ -46,6 +46,7 @@ from coord.mvcc.slicing import SliceBudget, Steps, run, slice_keys
 from coord.protocol.intervals import IntervalSet, interval
 from coord.protocol.ops import Method, OldPassword, Op
 from coord.protocol.requests import SHAPES, Access, Privilege, accessed, leased
+from coord.protocol.user_limits import NO_LIMITS, Limits
 from coord.types import PermissionType
 
 ROOT: Final = "root"
@@ -130,6 +131,8 @@ class AuthStore:
     roles: dict[str, Permissions] = field(factory=dict)
     issued: dict[bytes, int] = field(factory=dict)
     """By hash, the expiries of tokens that members have issued. These are valid whichever key has signed them."""
+    limits: dict[str, Limits] = field(factory=dict)
+    """Those of the users that have any."""
     last_valid_login: Login | None = None
     """The last login that has passed `check_login`. Requests come in frames, so most are of this one."""
     gets: dict[str, tuple[bytes, bytes]] = field(factory=dict)
@@ -155,6 +158,8 @@ class AuthStore:
         stored.load(self.backend.rows(Table.AUTH))
         self.is_enabled, self.revision, self.token_key = stored.is_enabled, stored.revision, stored.token_key
         for name, user in self.users.items():
+            if any(user.limits):
+                self.limits[name] = user.limits
             for role in user.roles:
                 self._holders.setdefault(role, {})[name] = None
 
@@ -226,6 +231,16 @@ class AuthStore:
                 is_allowed = all(key in permissions.reads for key in self.leases.attached(lease))
             if not is_allowed:
                 raise _lease_denied(name, access, lease)
+
+    def check_sessions(self, name: str, op: int, arguments: list[Any]) -> None:
+        """Check that a write ends no session of another user that has no keys, and attaches no first key to one.
+
+        etcd guards a lease only by its keys. Between two locks, a session has none.
+        """
+        leases = self.leases
+        for _, lease in leased(op, arguments) if leases.sessions else ():
+            if leases.sessions.get(lease, name) != name and not leases.key_count(lease) and not self._is_root(name):
+                raise _denied(name, f"lease {lease:x} is a session of another user")
 
     def prepare(self, name: str, code: int, arguments: list[Any], budget: SliceBudget) -> Steps[None]:
         """Merge the user's permissions and verify the leases of a request in slices, so that `check` is quick (S39)."""
@@ -427,6 +442,7 @@ class AuthStore:
         for role in dict.fromkeys(user.roles):
             self._remove_holder(name, role)
         del self.users[name]
+        self.limits.pop(name, None)
         self._invalidate([name])
         self.rows.delete(user_key(name))
         return True
@@ -443,7 +459,7 @@ class AuthStore:
             # Some programs may still use the old password.
             remedy = f"end it with 'coord user passwd {name} --end-old'"
             raise FailedPrecondition(f"coord: user {name!r} has an old password already: {remedy}")
-        self._set_user(name, User(self.revision + 1, password, user.roles, *kept, user.keys))
+        self._set_user(name, User(self.revision + 1, password, user.roles, *kept, user.keys, user.limits))
         return True
 
     def _set_key(self, name: str, key: bytes, is_registered: bool) -> bool:
@@ -461,6 +477,24 @@ class AuthStore:
         """Drop the keys of all users, because an older release cannot read them."""
         for name in [name for name, user in self.users.items() if user.keys]:
             self._set_key(name, b"", False)
+            if self.budget.should_yield(1):
+                yield
+
+    def _set_limits(self, name: str, *values: int) -> bool:
+        user = self._user(name)
+        limits = user.limits.changed(*values)
+        if name == ROOT and any(limits):
+            raise FailedPrecondition("coord: the user root has no limits, so that it can always change those of others")
+        self.limits[name] = limits
+        if not any(limits):
+            del self.limits[name]
+        self._set_user(name, evolve(user, limits=limits))
+        return limits != user.limits
+
+    def forget_limits(self) -> Steps[None]:
+        """Drop the limits of all users, because an older release cannot read them."""
+        for name in sorted(self.limits):
+            self._set_limits(name, *NO_LIMITS)
             if self.budget.should_yield(1):
                 yield
 
@@ -583,6 +617,7 @@ _CHANGES: Final[dict[int, Callable[..., bool]]] = {
     Op.USER_GRANT: AuthStore._grant_role,
     Op.USER_REVOKE: AuthStore._revoke_role,
     Op.USER_KEY: AuthStore._set_key,
+    Op.USER_LIMIT: AuthStore._set_limits,
     Op.ROLE_ADD: AuthStore._add_role,
     Op.ROLE_GRANT: AuthStore._grant_permission,
     Op.ROLE_REVOKE: AuthStore._revoke_permission,

@@ -29,6 +29,8 @@ class Activity:
     """The period before."""
     leases: dict[int, None] = field(factory=dict)
     """Those that it has asked for or renewed. Some may have ended."""
+    is_open: bool = False
+    """True while the client listener has the connection."""
     on_traffic: Callable[[Activity], None] | None = None
     """Called once, at the next bytes. So the node need not visit idle connections."""
     _leases_max: int = 2 * _NEWEST_LEASES

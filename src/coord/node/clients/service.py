@@ -25,6 +25,7 @@ class Service:
 
     def __init__(self, node: Node) -> None:
         self.node, self.machine, self.logins, self.log = node, node.machine, node.logins, node.log
+        self.limiter, self._seen = node.limiter, node.reader.shares.seen
         self.member_id, self.name = node.member_id, node.name
         self.max_request_bytes, self.max_txn_ops = node.options.max_request_bytes, node.options.max_txn_ops
 
@@ -65,15 +66,25 @@ class Service:
         return {AlarmType(kind).name for _, kind in self.machine.alarms}
 
     def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
-        if (not self.machine.auth.is_enabled or self.logins.admits(sink, ids)) and self.node.audit.allows_writes(
-            sink, ids
-        ):
+        auth = self.machine.auth
+        if (auth.is_enabled and not self.logins.admits(sink, ids)) or not self.node.audit.allows_writes(sink, ids):
+            return
+        self._seen[user := sink.login.name] = None
+        if user in auth.limits and auth.is_enabled:
+            self.limiter.writes(sink, client, low, ids, body, decoded)
+        else:
             self.node.consensus.writes(sink, client, low, ids, body, decoded)
 
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
+        auth = self.machine.auth
+        self._seen[user := sink.login.name] = None
         if self.node.replay.is_active:
             self.node.replay.hold(sink, request_id, method, timeout_ms, arguments)
-        else:
+        elif (
+            user not in auth.limits
+            or not auth.is_enabled
+            or self.limiter.admits(sink, request_id, method, timeout_ms, arguments)
+        ):
             self.node.dispatcher.dispatch(sink, request_id, method, timeout_ms, arguments)
         if method in _FREQUENT:
             self.node.loop.wake_for_requests()
@@ -84,7 +95,8 @@ class Service:
         return self.machine.locks.has_other_keys(prefix)
 
     def note_lock(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> None:
-        self.node.consensus.note_lock(sink, request_id, permits, is_election)
+        if not self.limiter.keeps_lock_note(sink, request_id, permits, is_election):
+            self.node.consensus.note_lock(sink, request_id, permits, is_election)
 
     def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:
         self.node.locks.add(sink, request_id, wait)
@@ -111,6 +123,7 @@ class Service:
             self.node.backups,
             self.node.announcer,
             self.logins,
+            self.limiter,
         )
         for part in (*parts, self.node.audit.orders, self.node.locks):
             part.forget(sink)

@@ -21,6 +21,7 @@ from coord.node.context import Part
 from coord.node.inspect.fan_out import Answer, FanOut
 from coord.node.reads.reader import Reader
 from coord.node.request import Request
+from coord.node.slow_requests import client_of
 from coord.node.watches.watch_broadcaster import WatchBroadcaster
 from coord.protocol.connections import ORDERS, Connection, sort_connections
 from coord.protocol.ops import Method
@@ -31,7 +32,7 @@ _ANSWER_TIMEOUT_S = 1.0
 
 @define(eq=False, repr=False)
 class Connections(Part):
-    """The handlers of `connections` and `member-connections`."""
+    """The handlers of `connections` and `client-close`, and of their parts for one member."""
 
     connected: ConnectedClients
     watches: WatchBroadcaster
@@ -67,6 +68,40 @@ class Connections(Part):
             found = yield from self._visible(sink.login)
             sort_connections(found, column, is_reversed)
             return encode([list(map(list, found[:limit])), len(found), []])
+
+        self.reader.serializable(request, serve)
+
+    def close_in_cluster(self, request: Request, user: str, address: str) -> None:
+        """Close connections at all members. Answer with their number, and name the members that gave no answer."""
+        _check_choice(user, address)
+
+        def merge(answers: list[Answer]) -> list[Any]:
+            closed = sum(answer.result[0] for answer in answers if not answer.problem)
+            return [closed, [[answer.name, answer.problem] for answer in answers if answer.problem]]
+
+        arguments = [user, address, client_of(request.sink)["peer"] or ""]
+        done = partial(self.reader.responder.answer_with, request, merge)
+        self.fan_out.ask(request.sink.login, Method.MEMBER_CLIENT_CLOSE, arguments, done, timeout_s=_ANSWER_TIMEOUT_S)
+
+    def close_here(self, request: Request, user: str, address: str, own: str = "") -> None:
+        """Close the connections of a user, or from an address, at this member."""
+        _check_choice(user, address)
+        asker = request.sink.login.name
+        reason = f"closed by the user {asker}" if asker else "closed by an operator"
+
+        def serve() -> Steps[bytes]:
+            closed, budget = 0, SliceBudget()
+            for client, _ in self.connected.opened():
+                users, host = users_of(client), client.peer.rpartition(":")[0]
+                is_chosen = (not user or user in users) and address in ("", client.peer, host, host.strip("[]"))
+                if is_chosen and client.activity.is_open and client.peer != own:
+                    who = {"client": client.name or None, "user": ",".join(users[:3]) or None, "peer": client.peer}
+                    self.log("client.connection.ended", **who, reason=reason)
+                    client.drop(reason)
+                    closed += 1
+                if budget.should_yield(20 if is_chosen else 1):
+                    yield
+            return encode([closed, []])
 
         self.reader.serializable(request, serve)
 
@@ -114,6 +149,11 @@ class Connections(Part):
             if budget.should_yield(len(some) >> 3):
                 yield
         return count
+
+
+def _check_choice(user: str, address: str) -> None:
+    if not user and not address:
+        raise InvalidArgument("coord: name the user or the address of the clients to close")
 
 
 def _parse(column: str, limit: int) -> tuple[str, int]:

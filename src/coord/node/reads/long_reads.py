@@ -4,6 +4,8 @@ Each collects its reply in memory. So only a few may go on for longer than a tur
 others begin again later, as do those whose client has not read its earlier replies.
 
 A count of the disk usage can take seconds. So those of all connections share one slot, and leave the others to ranges.
+
+Users take turns, however many reads each has, and the last slot is kept for a user that has none.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from coord.limits import RANGES_COLLECTED_MAX, REPLY_BYTES_MAX, REQUESTS_OPEN_PE
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import Steps
 from coord.node.ports import Sink
+from coord.node.reads.shares import Shares
 from coord.node.reads.views import SlicedSink
 from coord.node.request import Request
 from coord.protocol.ops import Method
@@ -37,30 +40,32 @@ class LongReads:
     """Owns the reads that are under way, and those that were postponed."""
 
     machine: StateMachine
+    shares: Shares
     succeed: Callable[[Request, bytes], None]
     fail: Callable[[Request, Exception], None]
     are_buffers_tight: Callable[[], bool]
     postponed: deque[Request] = field(factory=deque)
-    _running: deque[tuple[Request, Steps[bytes | None]]] = field(factory=deque)
+    running: dict[str, deque[tuple[Request, Steps[bytes | None]]]] = field(factory=dict)
+    """By user, in the order of their turns. No queue is empty."""
     _long: dict[Sink | None, Request] = field(factory=dict)
     """The reads that go on for longer than a turn, by `_slot_of`."""
 
     def __len__(self) -> int:
-        return len(self._running) + len(self.postponed)
+        return (sum(map(len, self.running.values())) if self.running else 0) + len(self.postponed)
 
     def __iter__(self) -> Iterator[Request]:
         yield from self.postponed
-        yield from (read for read, _ in self._running)
+        yield from (read for reads in self.running.values() for read, _ in reads)
 
     @property
-    def is_running(self) -> bool:
+    def can_run(self) -> bool:
         """True if a read can go on at once."""
-        return bool(self._running)
+        return bool(self.running) and not self.shares.resting.issuperset(self.running)
 
     def add(self, read: Request, steps: Steps[bytes | None]) -> None:
         """Queue the steps of a read."""
         read.slices = 0
-        self._running.append((read, steps))
+        self._queue(read, steps)
 
     def wait_for_client(self, read: Request) -> None:
         """Postpone a read until its client has read its earlier replies."""
@@ -71,53 +76,81 @@ class LongReads:
         """Return a read that can begin again, or None."""
         for _ in range(min(len(self.postponed), _SCANNED_PER_TURN)):
             read = self.postponed.popleft()
-            if self._has_slot(read) and not read.sink.is_slow():
+            if read.sink.login.name not in self.shares.resting and self._has_slot(read) and not read.sink.is_slow():
                 return read
             self.postponed.append(read)
         return None
 
     def run(self, clock: Callable[[], float], deadline: float) -> None:
         """Run steps until the turn's time is up. A read that is not done then waits behind the others."""
-        while self._running:
-            read, steps = self._running.popleft()
+        now = clock()
+        while (taken := self._take_next()) is not None:
+            read, steps = taken
             has_slot = bool(self._long) and self._leave_slot(read)
             if self._waits_for_buffers(read) if has_slot else _is_slow(read.sink):
                 self._postpone(read, steps)
                 continue
-            # S7: the first step pins the revision. A client that was told a later one would go on reading from there,
-            # and miss changes.
-            read.revision = read.revision or self.machine.revision
-            try:
-                while True:
-                    next(steps)
-                    read.slices += 1
-                    if clock() >= deadline:
-                        self._interrupt(read, steps)
-                        return
-            except StopIteration as stop:
-                if stop.value is not None:
-                    self.succeed(read, stop.value)
-            except Exception as error:
-                self.fail(read, error)
-            if clock() >= deadline:
+            sent_bytes = self._advance(read, steps, clock, deadline)
+            began, now = now, clock()
+            self.shares.charge(read.sink.login.name, now - began, sent_bytes)
+            if now >= deadline:
                 return
 
     def keep(self, stays: Callable[[Request], bool]) -> None:
         """Drop all reads but the chosen ones."""
         self.postponed = deque(filter(stays, self.postponed))
-        running, self._running = self._running, deque()
-        for read, steps in running:
-            if stays(read):
-                self._running.append((read, steps))
-                continue
-            steps.close()
-            self._leave_slot(read)
+        running, self.running = self.running, {}
+        for reads in running.values():
+            for read, steps in reads:
+                if stays(read):
+                    self._queue(read, steps)
+                    continue
+                steps.close()
+                self._leave_slot(read)
 
     def postpone_all(self) -> None:
         """Let all reads begin again, because the state is replaced."""
         self._long.clear()
-        while self._running:
-            self._postpone(*self._running.popleft())
+        running, self.running = self.running, {}
+        for reads in running.values():
+            for read, steps in reads:
+                self._postpone(read, steps)
+
+    def _queue(self, read: Request, steps: Steps[bytes | None]) -> None:
+        if (user := read.sink.login.name) not in self.running:
+            self.running[user] = deque()
+        self.running[user].append((read, steps))
+
+    def _take_next(self) -> tuple[Request, Steps[bytes | None]] | None:
+        """Take a read of the first user that does not rest. That user then waits behind the others."""
+        for user in self.running:
+            if user not in self.shares.resting:
+                reads = self.running.pop(user)
+                taken = reads.popleft()
+                if reads:
+                    self.running[user] = reads
+                return taken
+        return None
+
+    def _advance(self, read: Request, steps: Steps[bytes | None], clock: Callable[[], float], deadline: float) -> int:
+        """Run a read to its end, or to that of the turn. Return the size of its reply, if it has one now."""
+        # S7: the first step pins the revision. A client that was told a later one would go on reading from there, and
+        # miss changes.
+        read.revision = read.revision or self.machine.revision
+        try:
+            while True:
+                next(steps)
+                read.slices += 1
+                if clock() >= deadline:
+                    self._interrupt(read, steps)
+                    break
+        except StopIteration as stop:
+            if stop.value is not None:
+                self.succeed(read, stop.value)
+                return len(stop.value)
+        except Exception as error:
+            self.fail(read, error)
+        return 0
 
     def _leave_slot(self, read: Request) -> bool:
         if had_slot := self._long.get(_slot_of(read)) is read:
@@ -125,7 +158,9 @@ class LongReads:
         return had_slot
 
     def _has_slot(self, read: Request) -> bool:
-        is_free = len(self._long) < RANGES_COLLECTED_MAX and _slot_of(read) not in self._long
+        user = read.sink.login.name
+        has_one = bool(user) and any(other.sink.login.name == user for other in self._long.values())
+        is_free = len(self._long) < RANGES_COLLECTED_MAX - has_one and _slot_of(read) not in self._long
         return is_free and not self._waits_for_buffers(read)
 
     def _waits_for_buffers(self, read: Request) -> bool:
@@ -136,7 +171,7 @@ class LongReads:
         _lift_deadline(read)
         if self._has_slot(read):
             self._long[_slot_of(read)] = read
-            self._running.append((read, steps))
+            self._queue(read, steps)
         else:
             self._postpone(read, steps)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 
-from attrs import define, field
+from attrs import Factory, define, field
 
 from coord import errors
 from coord.errors import ApiError, Unavailable
@@ -17,6 +17,7 @@ from coord.limits import COMPACTION_HELD_S_MAX
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.ranges import RangeReader, RangeSlices
 from coord.mvcc.txn import Plan
+from coord.node.reads.shares import Shares
 from coord.protocol.ranges import RangeRequest
 
 
@@ -40,6 +41,8 @@ class View:
     holds_compaction: bool = True
     """False for a stream. As in etcd, it fails as soon as its revision is compacted."""
     on_close: Callable[[], None] | None = None
+    user: str = ""
+    """Whose share of the loop the slices use."""
 
     @property
     def is_readable(self) -> bool:
@@ -98,6 +101,7 @@ class Views:
 
     machine: StateMachine
     clock: Callable[[], float]
+    shares: Shares = field(default=Factory(lambda self: Shares(self.clock), takes_self=True))
     open_views: set[View] = field(factory=set)
     waiting: list[Callable[[], None]] = field(factory=list)
     _held_revision: int = 0

@@ -13,7 +13,7 @@ watches, so that their clients resume elsewhere. A snapshot that replaces the st
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
 
 from attrs import define, field
@@ -51,6 +51,9 @@ class WatchBroadcaster(Part):
     """Owns all watches."""
 
     watch_count: int = 0
+    by_user: Counter[str] = field(factory=Counter)
+    refusal: Callable[[Sink, str, str], errors.ApiError] = field(init=False)
+    """Returns the error for a user that is at a limit."""
     slow_watches: int = 0
     is_paused: bool = False
     """True while a snapshot replaces the state. Nothing may read it then."""
@@ -146,6 +149,11 @@ class WatchBroadcaster(Part):
             raise errors.InvalidArgument("mvcc: duplicate watch ID provided on the WatchStream")
         if len(watches) >= WATCHES_PER_CONNECTION:
             raise errors.ResourceExhausted(f"more than {WATCHES_PER_CONNECTION} watches on one connection")
+        if not watches:
+            watch.watch_set.user = watch.sink.login.name
+        user, auth = watch.watch_set.user, self.machine.auth
+        if auth.is_enabled and user in auth.limits and 0 < auth.limits[user].watches <= self.by_user[user]:
+            raise self.refusal(watch.sink, user, "watches")
         start = watch.next_revision
         if start < 0:
             raise errors.compacted(max(self.machine.compact_revision, 0))
@@ -159,7 +167,7 @@ class WatchBroadcaster(Part):
         watch.next_revision = start or self.machine.revision + 1
         watch.last_sent_at = self.clock()
         watches[watch.id] = watch
-        self.watch_count += 1
+        self._count(watch.watch_set, 1)
         if watch.next_revision <= max(self._begun_revision, self.machine.compact_revision - 1):
             self.unsynced.add(watch)
             if watch.next_revision < self.machine.compact_revision:
@@ -420,9 +428,15 @@ class WatchBroadcaster(Part):
         self._remove(watch)
         self.delivery.send_canceled(watch.sink, [watch], compact_revision, reason)
 
+    def _count(self, watch_set: WatchSet, change: int) -> None:
+        self.watch_count += change
+        self.by_user[watch_set.user] += change
+        if not self.by_user[watch_set.user]:
+            del self.by_user[watch_set.user]
+
     def _remove(self, watch: Watch) -> None:
         del watch.watch_set.watches[watch.id]
-        self.watch_count -= 1
+        self._count(watch.watch_set, -1)
         if watch.is_unsynced:
             self.unsynced.drop(watch)
         else:
@@ -434,7 +448,7 @@ class WatchBroadcaster(Part):
         watch_set = self._watch_sets.pop(sink, None)
         if watch_set is not None:
             watch_set.is_closed = True
-            self.watch_count -= len(watch_set.watches)
+            self._count(watch_set, -len(watch_set.watches))
             self._leaving.append(watch_set.watches)
             self.wake()
 

@@ -32,6 +32,8 @@ class WatchSet:
 
     sink: Sink
     watches: dict[int, Watch] = field(factory=dict)
+    user: str = ""
+    """Whose limit they count for: the user of the first one."""
     is_closed: bool = False
     """True when they get nothing more, though some may still be in the index."""
 

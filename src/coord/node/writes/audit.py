@@ -14,7 +14,7 @@ from coord.errors import ApiError, Code, Unavailable
 from coord.mvcc.apply_result import Answer, ApplyResult, Changes, RawEvent
 from coord.mvcc.auth.store import SYSTEM, Login, is_auth_error
 from coord.mvcc.exactly_once import GONE_TEXT
-from coord.mvcc.notable import LARGE_DELETE
+from coord.mvcc.notable import LARGE_DELETE, LIMIT_REFUSED
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.context import Part
 from coord.node.ports import Sink
@@ -26,6 +26,7 @@ from coord.protocol.id_run import Ids
 from coord.protocol.intervals import format_interval, interval, prefix_interval
 from coord.protocol.ops import AUTH_CHANGES, AlarmAction, EntryKind, Method, OldPassword, Op
 from coord.protocol.requests import SHAPES, accessed
+from coord.protocol.user_limits import KEEP, Limits
 from coord.protocol.write_batches import writes_of
 from coord.types import AlarmType, PermissionType
 
@@ -56,6 +57,8 @@ class Audit(Part):
     is_leader: Callable[[], bool]
     is_stuck: Callable[[], bool] | None
     """Returns whether the log loses lines. With None, writes are accepted even then."""
+    on_limit_refused: Callable[[str, str], None] = lambda user, limit: None
+    """Called when apply has refused a client of this member by a limit of its user."""
     orders: Orders = field(init=False, default=Factory(lambda self: Orders(self.log, self.outbox), takes_self=True))
 
     def allows_writes(self, sink: Sink, ids: Ids) -> bool:
@@ -98,6 +101,8 @@ class Audit(Part):
             for event, fields in applied.notable.get(position, ()) if applied.notable else ():
                 user = "" if frame.principal == SYSTEM.name else frame.principal
                 self.log(event, client=client_of(sink)["client"], user=user, peer=address, **fields)
+                if event == LIMIT_REFUSED:
+                    self.on_limit_refused(user, fields["limit"])
                 yield
 
     def _log_leaders_entry(self, applied: ApplyResult) -> Iterator[None]:
@@ -257,6 +262,9 @@ def _subjects(op: int, arguments: list[Any]) -> list[str]:
         return [format_interval(*prefix_interval(arguments[0]))]
     if op == Op.USER_KEY:
         return [arguments[0], "register" if arguments[2] else "unregister", arguments[1].hex() or "all"]
+    if op == Op.USER_LIMIT:
+        changed = zip(Limits._fields, arguments[1:], strict=False)
+        return [arguments[0], *(f"{name} {value or 'none'}" for name, value in changed if value != KEEP)]
     if op in AUTH_CHANGES:
         # The second argument can be the hash of a password.
         return list(arguments[:1]) if op in (Op.USER_ADD, Op.USER_PASSWORD) else [str(one) for one in arguments[:2]]

@@ -37,6 +37,7 @@ from coord.observe.explain.rules import (
     rest,
     starts,
     successors,
+    user_limits,
 )
 from coord.observe.explain.shared_disks import with_disks_joined
 from coord.observe.explain.wording import incident_of
@@ -66,6 +67,7 @@ RULES: Final[Sequence[Rule]] = (
     clients.lost_locks,
     clients.broken_locks,
     clients.slow_readers,
+    user_limits.limited_users,
     losses.dropped_history,
     losses.large_deletes,
     losses.lost_access,

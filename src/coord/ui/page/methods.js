@@ -3,7 +3,7 @@
 import { ask } from "./session.js";
 
 const RANGE = 20, TXN = 21, MEMBER_LIST = 42, LOCKS = 70, SERVICES = 71, OVERVIEW = 72, QUOTA_LIST = 74;
-const DISK_USAGE = 75, KEY_LIST = 76, CONNECTIONS = 77, INCIDENTS = 80, HISTORY = 81;
+const DISK_USAGE = 75, KEY_LIST = 76, CONNECTIONS = 77, INCIDENTS = 80, HISTORY = 81, LIMIT_USE = 93;
 const OLDEST_FIRST = [1, 2]; // a range's sort order and sort target
 
 function named(names, row) {
@@ -68,6 +68,11 @@ export async function incidents() {
   const incident = (row) => ({ ...named("kind node beganMs endedMs summary advice", row),
     evidence: row[6].map((one) => named("node timeMs event text", one)) });
   return { incidents: rows.map(incident), more, silent, unseen, changes: changes.map(incident), warnings: warnings.map(incident) };
+}
+
+export async function limitUse() {
+  const [rows, silent] = await ask(LIMIT_USE, []);
+  return { rows: rows.map((row) => named("user name limit use node delayed refused", row)), silent };
 }
 
 export async function connections(sort, isReversed) {

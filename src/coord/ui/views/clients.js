@@ -4,7 +4,7 @@ import { h } from "../page/dom.js";
 import { compact, count, number, printable, size } from "../page/format.js";
 import { icon } from "../page/icons.js";
 import { live } from "../page/live.js";
-import { connections, diskUsage, overview } from "../page/methods.js";
+import { connections, diskUsage, limitUse, overview } from "../page/methods.js";
 import { NONE, allowed, card, command, loaded, meter, silentMembers, state, table, time } from "../page/parts.js";
 import { escapeKey, linkToFolder, linkToKey, linkWith, unescapeKey } from "../page/route.js";
 import { quotasCard } from "./quotas.js";
@@ -30,11 +30,13 @@ export function clientsView(route) {
   const sort = COLUMNS.some(([name]) => name === route.sort) ? route.sort : "requests", isReversed = Boolean(route.reverse);
   const prefix = unescapeKey(route.prefix);
   const clients = live("clients", () => connections(sort, isReversed), { everyMs: 2000, isCostly: true, inputs: sort + isReversed });
+  const limits = live("limits", limitUse, { everyMs: 2000, isCostly: true });
   // A count reads every version of every key, so only the user repeats it.
   const space = live(`space ${route.prefix}`, (signal, isReload) => countSpace(prefix, signal, isReload), { isManual: true });
   const isCounting = space.data === undefined && !space.error;
   return [
     card("Clients", clients.data && count(clients.data.total, "connection"), loaded(clients, (found) => clientTable(found, sort, isReversed))),
+    limits.data?.rows.length > 0 && card("Limits of users", null, loaded(limits, limitTable)),
     card("Space", breadcrumbs(route.prefix ?? ""),
       loaded(space, (found) => (found ? spaceTable(found) : state("folder", "Not counted yet", "The store is large, so a count can keep the node busy for seconds."))),
       h("p.note", h("button.small", { "aria-disabled": isCounting, onclick: () => isCounting || space.reload() }, space.data ? "Count again" : "Count"),
@@ -61,6 +63,25 @@ function clientTable({ rows, total, silent }, sort, isReversed) {
       ? h(".scrolling", table(columns, rows, (row) => `${row.node} ${row.address}`))
       : state("clients", `There is no client${allowed()}`),
     total > rows.length && h("p.note", `These are the first ${rows.length}. `, command("coord clients"), " lists more."),
+  ];
+}
+
+function limitTable({ rows, silent }) {
+  const amount = (row, value) => (row.name === "write_bytes" ? `${size(value)}/s` : number(value) + (row.name === "requests" ? "/s" : ""));
+  const share = (row) => row.use / row.limit;
+  return [
+    silentMembers(silent, "The requests"),
+    h(".scrolling", table([
+      { title: "User", cell: (row) => h("strong", printable(row.user)) },
+      { title: "Limit", cell: (row) => printable(row.name).replace("_", " ") },
+      { title: "Use", class: "number", cell: (row) => amount(row, row.use) },
+      { title: "Of", class: "number", cell: (row) => amount(row, row.limit) },
+      { title: "Share", class: "number share", cell: (row) => [`${Math.round(100 * share(row))} %`, meter(Math.min(share(row), 1))] },
+      { title: "Node", cell: (row) => (row.name === "leases" ? "all" : printable(row.node)) },
+      { title: "Delayed", class: "number", cell: (row) => number(row.delayed) },
+      { title: "Refused", class: "number", cell: (row) => number(row.refused) },
+    ], rows.slice(0, 50), (row) => `${row.name} ${row.user}`)),
+    rows.length > 50 && h("p.note", "These are the fullest 50. ", command("coord user limit"), " lists more."),
   ];
 }
 

@@ -9,8 +9,9 @@ from contextlib import suppress
 from coord.client.core.calls import Subscription
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
+from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.runner.steps import AwaitChange, CallCluster, Outcome, Pause, Reply, Steps, StepsTimeout
-from coord.errors import ApiError, ConnectionFailed, CoordError
+from coord.errors import ApiError, ConnectionFailed, CoordError, ResourceExhausted
 
 
 async def run(
@@ -77,7 +78,12 @@ async def _await_change(driver: Driver, step: AwaitChange) -> None:
     # If the watch cannot be created, or its start is compacted, the recipe goes on with a read. That read waits for the
     # cluster, and raises any permanent error.
     with suppress(ApiError, ConnectionFailed):
-        await driver.subscribe(subscription, None)
+        try:
+            await driver.subscribe(subscription, None)
+        except ResourceExhausted:
+            # The user is at its limit of watches, and the read would succeed. So this would be a busy loop.
+            await driver.loop.sleep(PAUSE_S)
+            return
         try:
             # A watch that is created again ends the wait too, because the connection broke in between.
             if not subscription.batches and subscription.error is None:

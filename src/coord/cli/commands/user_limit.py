@@ -1,0 +1,115 @@
+"""`coord user limit`: sets, removes and shows the limits of users."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Final
+
+from coord.cli.command import Command
+from coord.cli.flags import Flag, Parsed, plain_int, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import Report
+from coord.cli.output.user_limits import LIMIT_HEADER, flag_of, limit_row
+from coord.cli.stdio import show, show_message
+from coord.client.sync.client import BlockingClient
+from coord.limits import LISTED_MAX
+from coord.protocol.user_limits import LIMIT_MAX, Limits
+from coord.sizes import size_bytes
+from coord.tools.errors import bad_arguments
+
+_MEANINGS: Final = Limits._fields, (
+    "Requests a second at each member. Renewals and releases do not count.",
+    "Bytes that it writes a second at each member, on the average of a minute.",
+    "Leases in the cluster. Each session has one.",
+    "Watches at each member.",
+    "Connections to each member.",
+)  # fmt: skip
+
+
+def _value(line: Parsed, name: str) -> int | None:
+    """Return the new value of a limit: 0 to remove it, or None to keep it."""
+    flag, is_size = flag_of(name), name == "write_bytes"
+    if flag not in line.given:
+        return 0 if line.on("clear") else None
+    if (text := line.text(flag)) == "none":
+        return 0
+    try:
+        value = size_bytes(text) if is_size else plain_int(text)
+    except ValueError:
+        value = 0
+    if not 0 < value <= LIMIT_MAX:
+        what = "a size from 1 to 1Ti, such as 16Ki" if is_size else f"a whole number from 1 to {LIMIT_MAX}"
+        raise bad_arguments(f"--{flag} takes {what}, not {text!r}", f"'--{flag} none' removes the limit")
+    return value
+
+
+def _limit(line: Parsed, settings: Settings) -> None:
+    values = [_value(line, name) for name in Limits._fields]
+    is_change = any(value is not None for value in values)
+    if len(line.words) > 1 or "" in line.words or (is_change and not line.words):
+        raise bad_arguments("user limit takes the name of one user", "for example: coord user limit shop --leases 1000")
+    name = "".join(line.words)
+    if not is_change:
+        _show(settings, name)
+        return
+    requests, write_bytes, leases, watches, connections = values
+    printer = settings.printer("auth_change")
+    with settings.client() as client:
+        is_enabled = client.auth_status().enabled
+        response = client.user_limit(
+            name,
+            requests_per_s=requests,
+            write_bytes_per_s=write_bytes,
+            leases=leases,
+            watches=watches,
+            connections=connections,
+        )
+    show(printer.auth_change(f"Limits of user {name} updated", response))
+    if not is_enabled and any(values):
+        show_message("they take effect after 'coord auth enable'")
+
+
+def _show(settings: Settings, name: str) -> None:
+    printer = settings.printer("report")
+    with settings.client() as client:
+        response = client.limit_use(name)
+    found = sorted(response.limits, key=lambda one: one.user)
+    words = [] if found else [f"The user {name} has no limits." if name else "No user that you may see has limits."]
+    if len(found) >= LISTED_MAX:
+        words.append(f"These are the {LISTED_MAX:,} fullest limits: name a user to see all of its own.")
+    words += [f"The use at {member} is missing: {reason}." for member, reason in response.silent.items()]
+    rows, items = list(map(limit_row, found)), [one._asdict() for one in found]
+    show(printer.report(Report("limits", LIMIT_HEADER, rows, {"silent": response.silent}, words, items)))
+
+
+def limit_commands(client: BlockingClient) -> list[str]:
+    """Return the commands that would set the present limits again."""
+    flags: dict[str, str] = {}
+    for one in sorted(client.limit_use().limits):
+        flags[one.user] = f"{flags.get(one.user, '')} --{flag_of(one.name)} {one.limit}"
+    return [f"coord user limit {shlex.quote(user)}{text}" for user, text in flags.items()]
+
+
+limit = Command(
+    "limit",
+    _limit,
+    usage="[name] [flags]",
+    text="""
+    Set the limits of a user. Without flags, show limits beside their use.
+
+    Above a rate, a request waits for up to 0.75 s, and is then refused. Renewals and releases never wait. The value
+    'none' removes a limit, and a limit without a flag stays as it is.
+    """,
+    examples="""
+    coord user limit shop --requests 200 --write-bytes 16Ki --leases 1000 --watches 1000 --connections 100
+    coord user limit shop --watches none
+    coord user limit
+    """,
+    flags=(
+        *(
+            Flag(flag_of(name), meaning, "", text_value, "SIZE" if name == "write_bytes" else "N")
+            for name, meaning in zip(*_MEANINGS, strict=True)
+        ),
+        Flag("clear", "Remove all limits that no other flag sets."),
+    ),
+)

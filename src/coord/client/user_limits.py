@@ -1,0 +1,71 @@
+"""The requests for limits of users, for their leases and for closing their connections, and the responses."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from attrs import frozen
+
+from coord.client.requests import Request, auth_change
+from coord.client.responses import AuthResponse, Header
+from coord.client.txn import integer
+from coord.protocol.ops import Method, Op
+from coord.protocol.user_limits import KEEP, LimitUse
+
+
+@frozen
+class LimitUseResponse:
+    """The limit that is nearest to its use comes first. `silent` names the members that gave no answer, and why."""
+
+    header: Header
+    limits: list[LimitUse]
+    silent: dict[str, str]
+
+
+@frozen
+class CloseClientsResponse:
+    """`silent` names the members that gave no answer, and why. Their connections may still be open."""
+
+    header: Header
+    closed: int
+    silent: dict[str, str]
+
+
+@frozen
+class UserLeasesResponse:
+    """At most 1000 of a user's `count` leases."""
+
+    header: Header
+    leases: list[int]
+    count: int
+
+
+def user_limit(name: str, *limits: int | None) -> Request[AuthResponse]:
+    """Change the limits of a user, in the order of `Limits`. None keeps one."""
+    if any(limit is not None and integer(limit) < 0 for limit in limits):
+        raise ValueError("a limit cannot be negative: 0 removes it, and None keeps it")
+    return auth_change(Op.USER_LIMIT, name, *(KEEP if limit is None else integer(limit) for limit in limits))
+
+
+def limit_use(name: str) -> Request[LimitUseResponse]:
+    """Ask one node for the use of limits at all members."""
+
+    def parse(header: Header, wire: Any) -> LimitUseResponse:
+        found = [LimitUse(*row[: len(LimitUse._fields)]) for row in wire[0]]
+        return LimitUseResponse(header, found, {row[0]: row[1] for row in wire[1]})
+
+    return Request(False, Method.LIMIT_USE, [name], parse)
+
+
+def close_clients(user: str, address: str) -> Request[CloseClientsResponse]:
+    """Close connections at all members."""
+
+    def parse(header: Header, wire: Any) -> CloseClientsResponse:
+        return CloseClientsResponse(header, wire[0], {row[0]: row[1] for row in wire[1]})
+
+    return Request(False, Method.CLIENT_CLOSE, [user, address], parse)
+
+
+def user_leases(name: str) -> Request[UserLeasesResponse]:
+    """Ask for the leases of a user."""
+    return Request(False, Method.USER_LEASES, [name], lambda header, wire: UserLeasesResponse(header, *wire[:2]))

@@ -1,0 +1,387 @@
+"""Holds each user to its limits of requests, written bytes and connections at this member.
+
+S53: a rate is judged before a write is proposed, so members need not agree on it. A request above a rate waits, and is
+refused only at the end of that time. That slows a loop down, while a refusal at once would speed it up.
+
+Renewals and releases pass those that wait. This keeps exactly-once (S18): a write that waits has not been proposed, its
+number is open, and apply takes open numbers in any order. A frame that has closed the number meanwhile ends the write.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from itertools import groupby
+from math import exp
+from typing import Any, Final
+
+from attrs import define, field
+
+from coord.codec import encode
+from coord.errors import ApiError, Code, ResourceExhausted
+from coord.limits import (
+    CLIENT_WINDOW,
+    USER_REQUESTS_BURST_S,
+    USER_WAIT_S_MAX,
+    USER_WAITING_BYTES_MAX,
+    USER_WAITING_MAX,
+    USER_WRITE_BYTES_BURST_S,
+)
+from coord.node.clients.activity import Activity
+from coord.node.clients.connected import ConnectedClients, users_of
+from coord.node.clients.sink import ClientSink
+from coord.node.clients.token_bucket import TokenBucket
+from coord.node.clients.write_costs import deletes_of, puts_of, written_bytes
+from coord.node.context import Part
+from coord.node.ports import ConnectedClient, Sink
+from coord.node.request import size_of
+from coord.node.slow_requests import client_of
+from coord.protocol.check import check_write
+from coord.protocol.id_run import Ids
+from coord.protocol.intervals import Interval
+from coord.protocol.ops import Method, Op
+from coord.protocol.user_limits import NO_LIMITS, Limits, limit_text
+from coord.protocol.write_batches import is_run, writes_of
+
+_FREE: Final = frozenset(
+    map(int, (Method.LEASE_KEEP_ALIVE, Method.CANCEL, Method.WATCH_CANCEL, Method.WATCH_PROGRESS, Method.AUTHENTICATE))
+)
+"""A renewal may need a login first."""
+_WAIT_SHARE: Final = 0.18
+"""Of its timeout. After a quarter, coord's client asks another member too, and could not trust a refusal any more."""
+_SPAN_MAX: Final = CLIENT_WINDOW * 3 // 4
+"""A write waits only until its client has sent so many later ones. With a full window, it could send no release."""
+_AVERAGE_S: Final = (5.0, USER_WRITE_BYTES_BURST_S)
+"""The time over which the use of each rate is averaged."""
+_COUNT_INTERVAL_S: Final = 2.0
+_EXCESS_S: Final = 5.0
+"""A connection above the limit has so long to learn why."""
+
+
+@define(eq=False)
+class _Request:
+    """A write or another request of a user with limits."""
+
+    sink: Sink
+    request_id: int
+    timeout_ms: int
+    code: int
+    arguments: list[Any]
+    frame: tuple[int, int] | None = None
+    """For a write: `client` and `low`. The writes of one frame share the object."""
+    write: list[Any] = field(factory=list)
+    written_bytes: int = 0
+    memory_bytes: int = 0
+    deadline: float = 0.0
+    missing: str = ""
+    """The limit that it waits for."""
+    lock_note: tuple[int, bool] | None = None
+
+
+@define(eq=False)
+class Account:
+    """What one user does at this member."""
+
+    name: str
+    limits: Limits = NO_LIMITS
+    requests: TokenBucket = field(factory=lambda: TokenBucket(USER_REQUESTS_BURST_S))
+    write_bytes: TokenBucket = field(factory=lambda: TokenBucket(USER_WRITE_BYTES_BURST_S))
+    spare: TokenBucket = field(factory=lambda: TokenBucket(USER_REQUESTS_BURST_S))
+    """For releases that find nothing here. This member may lag, so they pass too, but a loop of them must not."""
+    waiting: list[_Request] = field(factory=list)
+    waiting_bytes: int = 0
+    is_queueing: bool = False
+    """True while some wait for the rate of requests. A new one must not take their tokens."""
+    connections: set[Activity] = field(factory=set)
+    """Those within the limit."""
+    excess: dict[Activity, float] = field(factory=dict)
+    """The others, with the time when each was found."""
+    taken: list[int] = field(factory=lambda: [0, 0])
+    """Requests and written bytes since `rates` was renewed."""
+    rates: list[float] = field(factory=lambda: [0.0, 0.0])
+    delayed: Counter[str] = field(factory=Counter)
+    refused: Counter[str] = field(factory=Counter)
+
+    def fill(self, limits: Limits, now: float) -> None:
+        """Bring the buckets up to date."""
+        self.limits = limits
+        self.requests.fill(limits.requests, now)
+        self.spare.fill(limits.requests, now)
+        self.write_bytes.fill(limits.write_bytes, now)
+
+    def take(self, request: _Request) -> str:
+        """Take the tokens of a request. If some are missing, take none, and return the name of that limit."""
+        if not self.write_bytes.has(request.written_bytes):
+            return "write_bytes"
+        if self.is_queueing or not self.requests.has(1):
+            self.is_queueing = True
+            return "requests"
+        self.requests.tokens -= 1
+        self.write_bytes.tokens -= request.written_bytes
+        self.taken[0] += 1
+        self.taken[1] += request.written_bytes
+        return ""
+
+    def take_spare(self) -> bool:
+        """Take a token of `spare`. Return False if there is none."""
+        if has_one := self.spare.has(1):
+            self.spare.tokens -= 1
+        return has_one
+
+    def admits(self, connection: Activity) -> bool:
+        """Count a connection, and return True if it is within the limit."""
+        if not 0 < self.limits.connections <= len(self.connections):
+            self.connections.add(connection)
+        return connection in self.connections
+
+
+@define(eq=False, repr=False)
+class Limiter(Part):
+    """Sees only the requests of users with limits. The callbacks take those that pass."""
+
+    connected: ConnectedClients
+    pass_writes: Callable[[Sink, int, int, Ids, bytes, list[Any]], None]
+    pass_lock_note: Callable[[Sink, int, int, bool], None]
+    pass_request: Callable[[Sink, int, int, int, list[Any]], None]
+    accounts: dict[str, Account] = field(factory=dict)
+    backlog: dict[str, Account] = field(factory=dict)
+    """The accounts in which requests may wait."""
+    delayed: Counter[str] = field(factory=Counter)
+    refused: Counter[str] = field(factory=Counter)
+    """Of all users since the start, by limit."""
+    _counted_at: float = 0.0
+
+    def __attrs_post_init__(self) -> None:
+        self.connected.on_closed = self._on_closed
+        self.schedule.tick.add(self._tick)
+        self.schedule.second.add(self._count)
+
+    def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
+        """Pass on the writes of a frame that may go now."""
+        account, frame = self._account(sink.login.name), (client, low)
+        passed, writes, is_checked = list[_Request](), writes_of(decoded), is_run(decoded)
+        for (request_id, timeout_ms), write in zip(ids, writes, strict=True):
+            if not is_checked and (error := check_write(write, self.options.max_txn_ops)) is not None:
+                self.outbox.refuse(sink, [(request_id, 0)], error)
+                self.wake()
+                continue
+            request = _Request(sink, request_id, int(timeout_ms), write[1], write[3], frame, write)
+            request.written_bytes = written_bytes(write[1], write[3], self.machine.value_bytes)
+            if (not request.written_bytes and self._is_release(account, request)) or self._admit(account, request):
+                passed.append(request)
+        if len(passed) == len(ids):
+            self.pass_writes(sink, client, low, ids, body, decoded)
+        else:
+            self._pass(passed)
+        if client and account.waiting and (oldest := max(write[0] for write in writes) - _SPAN_MAX) >= low:
+            self._give_up(account, lambda one: one.sink is sink and bool(one.write) and one.write[0] <= oldest)
+
+    def admits(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> bool:
+        """Return True if a request that is no write may go on now. Otherwise it waits here, or is refused."""
+        if method == Method.CANCEL and arguments:
+            self._cancel(sink, arguments[0])
+        if method in _FREE:
+            return True
+        account, request = self._account(sink.login.name), _Request(sink, request_id, timeout_ms, method, arguments)
+        if method == Method.LIMIT_USE and account.take_spare():
+            return True  # a refusal points to it
+        # Watches have their own limit. After a failover all of them resume at once, and a refusal would end them.
+        return self._has_place(account, request) if method == Method.WATCH_CREATE else self._admit(account, request)
+
+    def keeps_lock_note(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> bool:
+        """Return True if the put of a contender waits here. Its note then goes on with it."""
+        if (request := self._find(sink, request_id)) is not None:
+            request.lock_note = permits, is_election
+        return request is not None
+
+    def forget(self, sink: Sink) -> None:
+        """Drop the requests of a connection that has gone. None of them was proposed."""
+        for account in self.backlog.values():
+            self._drop(account, lambda request: request.sink is sink)
+
+    def note(self, user: str, name: str, *, is_refused: bool) -> None:
+        """Count a request that has met a limit."""
+        account = self._account(user)
+        for counts in (self.refused, account.refused) if is_refused else (self.delayed, account.delayed):
+            counts[name] += 1
+
+    def refusal(self, sink: Sink, user: str, name: str) -> ApiError:
+        """Count and log a refusal by a limit, and return its error."""
+        self.note(user, name, is_refused=True)
+        limit = getattr(self.accounts[user].limits, name)
+        self.log("client.limit.refused", **client_of(sink), limit=name, allowed=limit)
+        return ResourceExhausted(limit_text(user, name, limit))
+
+    def _tick(self) -> None:
+        """Pass on the requests whose tokens have come, and refuse those whose time is up."""
+        for name in [*self.backlog]:
+            account, passed, late = self._account(name), list[_Request](), list[tuple[_Request, str]]()
+            waiting, account.waiting, account.is_queueing, now = account.waiting, [], False, self.clock()
+            for request in waiting:
+                if not (missing := account.take(request)):
+                    passed.append(request)
+                elif request.deadline <= now:
+                    late.append((request, missing))
+                else:
+                    account.waiting.append(request)
+            account.waiting_bytes = sum(request.memory_bytes for request in account.waiting)
+            if not account.waiting:
+                account.is_queueing = False
+                del self.backlog[name]
+            # Only now, because an answer can bring the next request of its client at once.
+            self._pass(passed)
+            for request, missing in late:
+                self._refuse(account, request, missing)
+
+    def _account(self, name: str) -> Account:
+        account = self.accounts.get(name) or self.accounts.setdefault(name, Account(name))
+        account.fill(self.machine.auth.limits.get(name, NO_LIMITS), self.clock())
+        return account
+
+    def _is_release(self, account: Account, request: _Request) -> bool:
+        """Return True if a write that adds nothing passes as a release. A registration must come before the first."""
+        if request.code == Op.LEASE_REVOKE:
+            frees = request.arguments[0] in self.machine.auth.leases
+        elif deleted := deletes_of(request.code, request.arguments):
+            self._refuse_overtaken(account, request.sink, deleted)
+            frees = any(self.machine.index.keys.slice(start, end, 1) for start, end in deleted)
+        elif request.code == Op.REGISTER:
+            frees = False
+        else:
+            return False
+        return frees or account.take_spare()
+
+    def _refuse_overtaken(self, account: Account, sink: Sink, deleted: list[Interval]) -> None:
+        """Refuse the waiting puts of a connection that a delete was meant to follow.
+
+        S26: a contender that gives up deletes its key. If its put came later, that would hold the lock for nobody.
+        coord's clients number their writes to prevent this, but etcd's cannot.
+        """
+
+        def is_overtaken(one: _Request) -> bool:
+            if not one.written_bytes or one.write[0] or _connection_of(one.sink) is not _connection_of(sink):
+                return False
+            keys = [put[0] for put in puts_of(one.code, one.arguments)]
+            return any(start <= key and (end is None or key < end) for key in keys for start, end in deleted)
+
+        self._give_up(account, is_overtaken)
+
+    def _give_up(self, account: Account, chosen: Callable[[_Request], bool]) -> None:
+        """Refuse some of the waiting requests before their time."""
+        for request in self._drop(account, chosen):
+            self._refuse(account, request, request.missing)
+
+    def _has_place(self, account: Account, request: _Request) -> bool:
+        """Return True if the connection of a request is within the limit. Otherwise refuse the request."""
+        connection = _connection_of(request.sink)
+        if not isinstance(connection, Activity) or not connection.is_open or account.admits(connection):
+            return True
+        self._refuse(account, request, "connections")
+        return False
+
+    def _admit(self, account: Account, request: _Request) -> bool:
+        if not self._has_place(account, request):
+            return False
+        if not (missing := account.take(request)):
+            return True
+        self.backlog[account.name] = account
+        if len(account.waiting) >= USER_WAITING_MAX or account.waiting_bytes >= USER_WAITING_BYTES_MAX:
+            self._refuse(account, request, missing)
+            return False
+        wait_s = min(USER_WAIT_S_MAX, request.timeout_ms / 1000 * _WAIT_SHARE or USER_WAIT_S_MAX)
+        request.deadline, request.memory_bytes = self.clock() + wait_s, size_of(request.write or request.arguments)
+        request.missing = missing
+        account.waiting.append(request)
+        account.waiting_bytes += request.memory_bytes
+        self.note(account.name, missing, is_refused=False)
+        self.log(
+            "client.limit.delayed", **client_of(request.sink), limit=missing, allowed=getattr(account.limits, missing)
+        )
+        self.loop.wake_for_requests()  # an idle node sleeps through its ticks
+        return False
+
+    def _refuse(self, account: Account, request: _Request, name: str) -> None:
+        self.outbox.refuse(request.sink, [(request.request_id, 0)], self.refusal(request.sink, account.name, name))
+        self.loop.wake_for_requests()
+
+    def _cancel(self, sink: Sink, request_id: int) -> None:
+        """Answer a read that waits here, because its client has cancelled it."""
+        if (request := self._find(sink, request_id)) is not None and request.frame is None:
+            self._drop(self.backlog[sink.login.name], lambda one: one is request)
+            self.outbox.refuse(sink, [(request_id, 0)], ApiError("request canceled", code=Code.CANCELED))
+
+    def _find(self, sink: Sink, request_id: int) -> _Request | None:
+        account = self.backlog.get(sink.login.name)
+        waiting = reversed(account.waiting) if account else ()
+        return next((one for one in waiting if one.request_id == request_id and one.sink is sink), None)
+
+    def _drop(self, account: Account, chosen: Callable[[_Request], bool]) -> list[_Request]:
+        if dropped := list(filter(chosen, account.waiting)):
+            gone = set(dropped)
+            account.waiting = [request for request in account.waiting if request not in gone]
+        return dropped
+
+    def _pass(self, requests: Sequence[_Request]) -> None:
+        """Pass requests on in order. Writes that came in one frame stay together."""
+        for _, group in groupby(requests, lambda request: id(request.frame or request)):
+            some = list(group)
+            first = some[0]
+            if first.frame is None:
+                self.pass_request(first.sink, first.request_id, first.code, _left_ms(first), first.arguments)
+                continue
+            ids, writes = [(one.request_id, _left_ms(one)) for one in some], [one.write for one in some]
+            self.pass_writes(first.sink, *first.frame, ids, encode(writes), writes)
+            for one in some:
+                if one.lock_note is not None:
+                    self.pass_lock_note(one.sink, one.request_id, *one.lock_note)
+
+    # ---- use
+
+    def _on_closed(self, connection: Activity, users: list[str]) -> None:
+        for name in users:
+            if name in self.accounts:
+                self.accounts[name].connections.discard(connection)
+
+    def _count(self) -> None:
+        """Renew the rates, and count the connections, among them those that ask for nothing."""
+        auth, now = self.machine.auth, self.clock()
+        if not (auth.limits or self.accounts) or (took_s := now - self._counted_at) < _COUNT_INTERVAL_S:
+            return
+        self._counted_at = now
+        limited = auth.limits if auth.is_enabled else {}
+        self.accounts = {name: one for name, one in self.accounts.items() if name in limited or name in self.backlog}
+        clients: dict[str, list[ConnectedClient]] = {}
+        for client, _ in self.connected.opened() if limited else ():
+            for name in filter(limited.__contains__, users_of(client)):
+                clients.setdefault(name, []).append(client)
+        for name in {**self.accounts, **clients}:
+            account = self._account(name)
+            for place, average_s in enumerate(_AVERAGE_S):
+                rate, account.taken[place] = account.taken[place] / took_s, 0
+                account.rates[place] = rate + (account.rates[place] - rate) * exp(-took_s / average_s)
+            self._count_connections(account, clients.get(name, []), now)
+
+    def _count_connections(self, account: Account, clients: list[ConnectedClient], now: float) -> None:
+        """Give the places to those that have one, then to the oldest. Close the others, unless they keep a lease."""
+        placed, found_at = account.connections, account.excess
+        account.connections, account.excess = set(), {}
+        for client in sorted(clients, key=lambda one: one.activity not in placed):
+            if not account.admits(activity := client.activity):
+                since = account.excess[activity] = found_at.get(activity, now)
+                if now - since >= _EXCESS_S and not any(map(self.machine.lease_ttl, activity.leases)):
+                    self.note(account.name, "connections", is_refused=True)
+                    who = {"client": client.name or None, "user": account.name, "peer": client.peer}
+                    self.log("client.limit.refused", **who, limit="connections", allowed=account.limits.connections)
+                    client.drop(f"too many connections: this user may have {account.limits.connections}")
+
+
+def _connection_of(sink: Sink) -> object:
+    """Return what the sinks of one connection have in common."""
+    return sink.activity if isinstance(sink, ClientSink) else sink
+
+
+def _left_ms(request: _Request) -> int:
+    """Return the timeout without the wait. A client that gets no answer in its time takes the member for broken."""
+    if not request.deadline or not request.timeout_ms:
+        return request.timeout_ms
+    return request.timeout_ms - int(min(USER_WAIT_S_MAX * 1000, request.timeout_ms * _WAIT_SHARE))

@@ -1,0 +1,32 @@
+"""The rule for users that have met their limits."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from coord.observe.explain.event import Event, listed
+from coord.observe.explain.logs import Finding, Logs, count_of, runs
+
+_DELAYED: Final = "client.limit.delayed"
+_REFUSED: Final = "client.limit.refused"
+_UNITS: Final = {"requests": "requests a second", "write_bytes": "written bytes a second"}
+
+
+def limited_users(logs: Logs) -> Iterator[Finding]:
+    """`user_limited`, for each user and limit."""
+    by_limit: dict[tuple[str, str], list[Event]] = defaultdict(list)
+    for event in logs.named(_DELAYED, _REFUSED):
+        by_limit[event.text("user"), event.text("limit")].append(event)
+    for (user, limit), events in by_limit.items():
+        for run in runs(events, 70, by_node=False):
+            refused = [event for event in run if event.name == _REFUSED]
+            allowed = f"{max(event.number('allowed') for event in run):.0f} {_UNITS.get(limit, limit)}"
+            cause = f"The user {user} was {'refused' if refused else 'slowed'} at {listed(one.node for one in run)}: "
+            cause += f"it reached its limit of {allowed}."
+            if clients := [one.text("client") or one.text("peer") for one in run if one.text("peer")]:
+                cause += f" Among its clients: {listed(clients)}."
+            cause += f" Refusals: {count_of(refused)}." if refused else ""
+            advice = "Check its programs for a loop or a leak, or raise the limit. 'coord user limit' shows the use."
+            yield Finding("user_limited", None, run[0].at_s, logs.end_of(run), cause, advice, run)

@@ -1,0 +1,371 @@
+"""Limits of users, as clients meet them (S53)."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+from attrs import define
+
+from coord.client.client import Client
+from coord.client.recipes.outages import is_outage
+from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, SequenceClosed
+from coord.limits import CLIENT_WINDOW, USER_WAIT_S_MAX, USER_WAITING_MAX
+from coord.mvcc.auth.store import Login
+from coord.node.clients.write_costs import VERSION_BYTES, written_bytes
+from coord.observe.metrics import Metrics, render
+from coord.protocol.ops import Method, Op
+from coord.server.metrics import _collect_limits
+from coord.testing.cluster import Cluster, open_cluster
+from coord.testing.sim.network import HTTP2
+from coord.testing.sim.node import SimClient, client_url
+from coord.transport.link import CLIENT_PING_TIMEOUTS
+from simulators.nodes.auth import _hashed
+from simulators.nodes.etcd_connection import EtcdConnection
+from simulators.nodes.grpc import Channel
+
+PUT, DELETE, TXN = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN)
+AT_ONCE_S = 0.1
+
+
+@define
+class Team:
+    cluster: Cluster
+    root: Client
+    ann: Client
+
+    def connect(self, user: str = "ann", node: str = "n1", **options: Any) -> Any:
+        return self.cluster.client(f"{user}-{node}", endpoints=[node], user=user, password="secret", **options)
+
+    def direct(self) -> SimClient:
+        return SimClient(self.cluster.node("n1"), login=Login("ann"))
+
+    @asynccontextmanager
+    async def etcd(self) -> AsyncIterator[EtcdConnection]:
+        endpoint = self.cluster.network.endpoint("go", HTTP2, CLIENT_PING_TIMEOUTS)
+        channel = Channel(endpoint, client_url("n1"), 65_535)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(channel.run)
+            connection = EtcdConnection(self.cluster.members["n1"], channel)
+            await connection.request(Method.AUTHENTICATE, ["ann", "secret"], 1)
+            yield connection
+            nursery.cancel_scope.cancel()
+
+    async def use(self) -> dict[str, tuple[int, int, int]]:
+        return {one.name: (one.use, one.delayed, one.refused) for one in (await self.root.limit_use("ann")).limits}
+
+    def logged(self, event: str) -> set[tuple[Any, Any]]:
+        return {(one["user"], one.get("limit")) for one in self.cluster.members["n1"].host.log.of(event)}
+
+
+def play(scenario: Callable[[Team], Awaitable[None]], size: int = 1, **limits: int) -> None:
+    async def main() -> None:
+        async with open_cluster(size, founds_newest=True) as cluster:
+            admin = SimClient(cluster.node(await cluster.leader()), login=Login("root"))
+            await cluster.advance(1)
+            await admin.write(Op.ROLE_ADD, ["all"])
+            await admin.write(Op.ROLE_GRANT, ["all", 2, b"\0", b"\0"])
+            for name, role in (("root", "root"), ("ann", "all"), ("bob", "all")):
+                await admin.write(Op.USER_ADD, [name, _hashed("secret")])
+                await admin.write(Op.USER_GRANT, [name, role])
+            await admin.write(Op.AUTH_ENABLE, [True])
+            await cluster.advance(1)
+            team = Team(cluster, None, None)
+            async with team.connect("root") as team.root, team.connect() as team.ann:
+                await team.ann.put("k", b"")
+                await team.root.user_limit("ann", **limits)
+                await cluster.advance(1)
+                await scenario(team)
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+async def timed(call: Callable[..., Awaitable[Any]], *arguments: Any) -> tuple[bool, float]:
+    """Return whether a call passed the limits, and how long it took."""
+    began = trio.current_time()
+    try:
+        await call(*arguments)
+    except ApiError as error:
+        if error.code is not Code.RESOURCE_EXHAUSTED or "user 'ann' is at its limit of" not in error.text:
+            raise
+        assert is_outage(ApiError.from_wire(error.to_wire())), "a supervisor goes on"  # noqa: PT017
+        return False, trio.current_time() - began
+    return True, trio.current_time() - began
+
+
+@asynccontextmanager
+async def flood(count: int, call: Callable[[int], Awaitable[Any]]) -> AsyncIterator[dict[int, tuple[bool, float]]]:
+    outcomes: dict[int, tuple[bool, float]] = {}
+
+    async def one(number: int) -> None:
+        outcomes[number] = await timed(call, number)
+
+    async with trio.open_nursery() as nursery:
+        for number in range(count):
+            nursery.start_soon(one, number)
+        await trio.sleep(0.05)
+        yield outcomes
+
+
+def test_above_the_rate_requests_wait_and_are_then_refused_and_others_notice_nothing() -> None:
+    async def scenario(team: Team) -> None:
+        async with (
+            team.connect("bob") as bob,
+            flood(60, lambda n: team.ann.put(f"a/{n}", b"")) as outcomes,
+            flood(60, lambda n: bob.put(f"b/{n}", b"")) as others,
+        ):
+            pass
+        assert all(is_done and took_s < AT_ONCE_S for is_done, took_s in others.values())
+        done = {number for number, (is_done, _) in outcomes.items() if is_done}
+        assert 34 <= len(done) <= 36, "a second's worth at once, and those of the wait"
+        assert all(USER_WAIT_S_MAX <= took_s < 0.9 for is_done, took_s in outcomes.values() if not is_done)
+        stored = (await team.root.range_response("a/", prefix=True)).kvs
+        assert {(kv.key, kv.version) for kv in stored} == {(b"a/%d" % number, 1) for number in done}
+        assert (await team.use())["requests"][1:] == (40, 60 - len(done))
+        assert team.logged("client.limit.delayed") == team.logged("client.limit.refused") == {("ann", "requests")}
+        assert not team.cluster.node("n1").limiter.backlog
+
+    play(scenario, requests_per_s=20)
+
+
+def test_a_loop_is_slowed_to_the_rate_and_its_use_is_shown_without_names_in_the_metrics() -> None:
+    async def scenario(team: Team) -> None:
+        began = trio.current_time()
+        for _ in range(210):
+            await team.ann.get("k")
+        assert 19.5 < trio.current_time() - began < 20.5
+        assert (await team.use())["requests"][::2] == (10, 0)
+        _collect_limits(metrics := Metrics(), team.cluster.node("n1"))
+        text = render(metrics)
+        assert 'coord_user_limit{limit="requests"} 10\n' in text
+        assert 'coord_user_limit_use{limit="requests"} 10\n' in text
+        assert 'coord_user_limit_delayed_total{limit="requests"} 200\n' in text
+        assert '"ann"' not in text
+        await team.root.user_limit("ann", requests_per_s=0)
+        async with flood(50, lambda _: team.ann.get("k")) as outcomes:
+            assert len(outcomes) == 50
+
+    play(scenario, requests_per_s=10)
+
+
+@pytest.mark.parametrize("count", [40, pytest.param(3 * CLIENT_WINDOW, marks=pytest.mark.slow)])
+def test_renewals_and_releases_pass_the_waiting_requests_of_their_connection(count: int) -> None:
+    async def scenario(team: Team) -> None:
+        ann = team.ann
+        async with ann.session(ttl=3) as session:
+            await ann.put(key := f"job/{session.lease:x}", b"", lease=session.lease)
+            lease = (await ann.lease_grant(60)).id
+            async with flood(count, lambda n: ann.put(f"a/{n}", b"", timeout=30)) as outcomes:
+                for call, *arguments in (
+                    (ann.lease_keep_alive_once, lease),
+                    (ann.delete, key),
+                    (ann.lease_revoke, lease),
+                    (ann.delete, "k"),
+                ):
+                    is_done, took_s = await timed(call, *arguments)
+                    assert is_done
+                    assert took_s < AT_ONCE_S, call
+                assert (await team.root.locks()).locks == []
+                assert len(outcomes) < count
+                assert len(team.cluster.node("n1").limiter.backlog["ann"].waiting) <= USER_WAITING_MAX
+            assert not session.is_lost
+
+    play(scenario, requests_per_s=5)
+
+
+def test_a_write_that_was_passed_is_applied_once_or_never() -> None:
+    async def scenario(team: Team) -> None:
+        ann, again = team.direct(), team.direct()
+        ann.client = again.client = await ann.write(Op.REGISTER, [])
+        ann.low = again.low = 1
+        writes = [[number, PUT, None, [b"a/%d" % number, b""]] for number in (1, 2, 3)] + [[4, DELETE, None, [b"k"]]]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ann.write_many, writes)
+            await trio.sleep(AT_ONCE_S)
+            assert (await team.root.get("k"), await team.root.get("a/3")) == (None, None)
+        await trio.sleep(2)
+        await again.write_many(writes)
+        assert again.acknowledged == ann.acknowledged[1:]
+        assert again.acknowledged[3] < again.acknowledged[2]
+        # S26: the client gives a put up, and its delete closes that number.
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(pytest_raises, SequenceClosed, lambda: ann.write(Op.PUT, [b"late", b""], number=5))
+            await trio.sleep(0.01)
+            ann.low = 6
+            await ann.write(Op.DELETE_RANGE, [b"late"], number=6)
+        assert await team.root.get("late") is None
+
+    play(scenario, requests_per_s=2)
+
+
+async def pytest_raises(kind: type[Exception], call: Callable[[], Awaitable[Any]]) -> None:
+    with pytest.raises(kind):
+        await call()
+
+
+def test_clients_of_etcd_wait_too_and_a_put_never_follows_the_delete_that_passed_it() -> None:
+    async def scenario(team: Team) -> None:
+        async with team.etcd() as etcd:
+
+            async def put(number: int) -> None:
+                await trio.sleep(0.005 * number)
+                await etcd.write(0, 0, [0, PUT, None, [b"a/%d" % number, b""]], 1)
+
+            async with flood(7, put) as outcomes:
+                assert await timed(etcd.write, 0, 0, [0, DELETE, None, [b"a/5"]], 1) < (True, AT_ONCE_S)
+        assert [number for number, (is_done, _) in outcomes.items() if not is_done] == [5]
+        assert outcomes[6][1] > 0.4
+        assert await team.root.get("a/5") is None
+
+    play(scenario, requests_per_s=4)
+
+
+def test_a_loop_of_deletes_that_free_nothing_is_slowed() -> None:
+    async def scenario(team: Team) -> None:
+        began = trio.current_time()
+        for _ in range(40):
+            await team.ann.delete("absent")
+        assert trio.current_time() - began > 2.5
+
+    play(scenario, requests_per_s=5)
+
+
+def test_a_contender_that_waited_is_still_listed_as_what_it_is() -> None:
+    async def scenario(team: Team) -> None:
+        async with team.ann.session(60) as session, flood(5, lambda _: team.ann.get("k")), session.semaphore("s", 2):
+            assert [lock.kind for lock in (await team.root.locks()).locks] == ["semaphore"]
+
+    play(scenario, requests_per_s=5)
+
+
+def test_waiting_requests_end_with_their_connection_or_a_cancel_and_bad_writes_do_not_wait() -> None:
+    async def scenario(team: Team) -> None:
+        ann, node = team.direct(), team.cluster.node("n1")
+        await ann.get(b"k")
+        await ann.get(b"k")
+        with pytest.raises(InvalidArgument), trio.fail_after(AT_ONCE_S):
+            await ann.write(Op.TXN, [1])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(pytest_raises, ApiError, lambda: ann.get(b"k"))
+            await trio.sleep(0.01)
+            node.service.request(ann, 0, int(Method.CANCEL), 0, [ann._last_id])
+        with trio.move_on_after(0.01):
+            await ann.put(b"gone", b"")
+        node.service.forget(ann)
+        await trio.sleep(2)
+        assert await team.root.get("gone") is None
+        assert (await team.use())["requests"][1:] == (2, 0)
+
+    play(scenario, requests_per_s=2)
+
+
+def test_a_large_write_that_waits_for_bytes_holds_up_neither_small_ones_nor_reads() -> None:
+    async def scenario(team: Team) -> None:
+        assert await timed(team.ann.put, "large", bytes(5000)) < (True, AT_ONCE_S)
+        async with flood(1, lambda _: team.ann.put("large", bytes(5000))) as outcomes:
+            for call, *arguments in ((team.ann.put, "small", b""), (team.ann.get, "k")):
+                assert (True, 0) <= await timed(call, *arguments) < (True, AT_ONCE_S)
+        assert not outcomes[0][0]
+        await trio.sleep(60)
+        assert (await timed(team.ann.put, "large", bytes(7000)))[0], "a full bucket takes any size"
+        await trio.sleep(5)
+        assert not (await timed(team.ann.put, "small", b""))[0], "until that is paid for"
+        assert (await team.use())["write_bytes"][2] == 2
+
+    play(scenario, write_bytes_per_s=100)
+
+
+def test_written_bytes_are_what_the_history_can_grow_by() -> None:
+    def cost(op: int, *arguments: Any) -> int:
+        return written_bytes(op, list(arguments), lambda key: 1000)
+
+    put = [PUT, [b"key", b"value"]]
+    assert cost(PUT, *put[1]) == VERSION_BYTES + 8
+    assert cost(PUT, b"key", b"", 0, False, True) == VERSION_BYTES + 1003
+    assert cost(TXN, [], [put], [put, [TXN, [[], [put], []]], [DELETE, [b"k"]]]) == 2 * (VERSION_BYTES + 8)
+    assert cost(Op.REVERT, b"a", b"z", 1, [[b"gone"], put[1]]) == VERSION_BYTES + 8
+    assert cost(Op.IMPORT_PART, 1, 0, [[b"key", b"value", 0]], []) == VERSION_BYTES + 8
+    assert cost(DELETE, b"k") == cost(Op.LEASE_GRANT, 5) == 0
+
+
+def test_watches_and_leases_are_refused_at_the_limit_and_a_lock_outlasts_that() -> None:
+    async def scenario(team: Team) -> None:
+        ann = team.ann
+
+        async def watch() -> None:
+            async with ann.watch("k"):
+                pass
+
+        async with team.connect() as other, other.watch("k"), ann.session(60) as session:
+            async with ann.watch("k"):
+                assert not (await timed(watch))[0]
+                async with session.lock("job") as lock:
+                    await trio.sleep(5)
+                    assert not lock.is_lost
+                    assert (await team.use())["watches"][2] < 15, "its watch is tried again, but not in a busy loop"
+            assert (await timed(watch))[0]
+            assert [(await timed(ann.lease_grant, 60))[0] for _ in range(2)] == [True, False]
+            use = await team.use()
+            assert (use["leases"], use["watches"][0]) == ((2, 0, 1), 1)
+        await trio.sleep(1)
+        assert not team.cluster.node("n1").watches.by_user
+        assert team.logged("client.limit.refused") == {("ann", "watches"), ("ann", "leases")}
+
+    play(scenario, watches=2, leases=2)
+
+
+def test_a_connection_above_the_limit_only_renews_and_releases_and_an_idle_one_is_closed() -> None:
+    async def scenario(team: Team) -> None:
+        lease = (await team.ann.lease_grant(60)).id
+        async with team.connect() as second:
+            await second.get("k")
+            async with team.connect() as renewer, team.connect() as idle, team.etcd() as etcd:
+                assert not (await timed(renewer.get, "k"))[0]
+                assert not (await timed(etcd.request, Method.RANGE, [b"k"], 1))[0]
+                await renewer.lease_keep_alive_once(lease)
+                await renewer.delete("k")
+                await trio.sleep(10)
+                assert [one.counters.connections_lost > 0 for one in (second, renewer, idle)] == [False, False, True]
+                assert etcd.is_lost
+                assert (await team.use())["connections"][0] == 2
+        await trio.sleep(0.1)
+        async with team.connect() as third:
+            await third.get("k")
+
+    play(scenario, connections=2)
+
+
+@pytest.mark.slow
+def test_use_is_that_of_the_busiest_member_and_the_operator_closes_clients_at_all() -> None:
+    async def scenario(team: Team) -> None:
+        root = team.root
+        await root.user_limit("bob", leases=7)
+        async with team.connect(node="n2", follow_members=False) as far, far.watch("a"), far.watch("b"):
+            async with team.ann.watch("a"):
+                await team.ann.lease_grant(600)
+                assert [one[:5] for one in (await team.ann.limit_use()).limits] == [("ann", "watches", 5, 2, "n2")]
+            assert [one.user for one in (await root.limit_use()).limits] == ["ann", "bob"]
+            for call in (
+                lambda: far.limit_use("bob"),
+                lambda: far.user_leases("bob"),
+                lambda: far.close_clients(user="bob"),
+            ):
+                await pytest_raises(PermissionDenied, call)
+            await pytest_raises(InvalidArgument, root.close_clients)
+            await pytest_raises(ApiError, lambda: root.limit_use("nobody"))
+            assert (await root.close_clients(user="root")).closed == 0, "not its own connection"
+            assert (await root.close_clients(user="ann")).closed == 2
+            await trio.sleep(2)
+            assert (far.counters.connections_lost, team.ann.counters.connections_lost) == (1, 1)
+            (at_n2,) = [one for one in (await root.connections()).connections if one.node == "n2"]
+            assert (await root.close_clients(address=at_n2.address)).closed == 1
+        await root.user_delete("ann")
+        assert (await root.user_leases("ann")).count == 1
+        await team.cluster.stop("n3")
+        assert list((await root.limit_use()).silent) == list((await root.close_clients(user="bob")).silent) == ["n3"]
+
+    play(scenario, 3, watches=5)

@@ -1,0 +1,70 @@
+"""Long reads take turns by user, and get a bounded share of the loop while other users have work."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+from math import inf
+
+import pytest
+
+from coord.codec import NULL
+from coord.limits import LONG_READS_BURST_S, LONG_READS_SHARE
+from coord.mvcc.auth.store import SYSTEM, Login
+from coord.mvcc.slicing import Steps
+from coord.node.request import CallbackSink, Request
+
+from .test_read_index import Rig
+
+TICK_S = 0.02
+
+
+def loop_time(loops: dict[str, int], busy: str | None, seconds: float = 20, slice_s: float = 0.005) -> Counter[str]:
+    """Let users list in so many loops each, beside one that has short requests. Return the share that each gets."""
+    rig, spent_s = Rig(), Counter[str]()
+
+    def steps(user: str) -> Steps[bytes | None]:
+        for number in range(4 if slice_s > 0.001 else 1):
+            if number:
+                yield
+            rig.now += slice_s
+            spent_s[user] += slice_s / seconds
+        return NULL
+
+    def start(user: str) -> None:
+        sink = CallbackSink(Login(user), lambda _: start(user))
+        rig.reader.serializable(Request(sink, 1, inf), partial(steps, user))
+
+    for user, count in loops.items():
+        for _ in range(count):
+            start(user)
+    ends = rig.now + seconds
+    while rig.now < ends:
+        if busy is not None:
+            rig.reader.shares.seen[busy] = None
+        tick_at = rig.now + TICK_S
+        while rig.now < tick_at and rig.reader.turn():
+            pass
+        rig.now = max(rig.now, tick_at)
+        rig.reader.shares.tick()
+    return spent_s
+
+
+def test_loops_of_lists_get_their_share_while_another_user_has_work() -> None:
+    assert loop_time({"shop": 8}, "pay")["shop"] == pytest.approx(LONG_READS_SHARE + LONG_READS_BURST_S / 20, abs=0.005)
+
+
+@pytest.mark.parametrize(("user", "busy"), [("shop", None), ("shop", "shop"), ("shop", SYSTEM.name), ("", "pay")])
+def test_they_get_the_whole_loop_while_nobody_else_has(user: str, busy: str | None) -> None:
+    assert loop_time({user: 2}, busy, 3)[user] > 0.95
+
+
+def test_a_list_now_and_then_and_short_ranges_never_rest() -> None:
+    assert loop_time({"shop": 2}, "pay", LONG_READS_BURST_S)["shop"] > 0.95
+    assert loop_time({"shop": 20}, "pay", 1, slice_s=0.0004)["shop"] > 0.95
+
+
+def test_one_loop_gets_as_much_as_eight_of_another_user() -> None:
+    shares = loop_time({"shop": 8, "pay": 1}, None, 4)
+    assert shares["pay"] > 0.4
+    assert shares["shop"] > 0.4
