@@ -44,7 +44,7 @@ INTRODUCTIONS: Final = {
 ```python
 import coord
 
-with coord.connect_sync("127.0.0.1:7379") as client:
+with coord.connect_sync() as client:
     response = client.txn(
         when=[coord.version("jobs/7") == 0],  # there is no such key
         then=[coord.op.put("jobs/7", b"mine")],

@@ -10,13 +10,13 @@ import coord
 
 @dataclass(frozen=True)
 class Settings:
-    quantity_max: int = 10  # the key shop/settings/quantity_max
+    quantity_max: int = 10  # the key settings/quantity_max
 
 
 logging.basicConfig()
 client = coord.connect_sync()
-settings = client.settings("shop/settings", Settings, cache_file="settings.json").open()
-orders = client.queue("shop/orders")
+settings = client.settings("settings", Settings, cache_file="settings.json").open()
+orders = client.queue("orders")
 
 
 def take_order(form: dict[str, str]) -> tuple[str, str]:

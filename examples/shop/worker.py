@@ -24,7 +24,7 @@ def report(run: coord.BlockingRun) -> None:
 
 with coord.connect_sync() as client:
     supervisor = client.supervisor()
-    supervisor.queue("shop/orders", store, concurrency=4)
-    supervisor.partitions("shop/shipping", os.environ["WAREHOUSES"].split(), ship)
-    supervisor.job("shop/report", report, every="10s")
+    supervisor.queue("orders", store, concurrency=4)
+    supervisor.partitions("shipping", os.environ["WAREHOUSES"].split(), ship)
+    supervisor.job("report", report, every="10s")
     supervisor.main()

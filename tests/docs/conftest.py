@@ -1,12 +1,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
+from itertools import count
 from pathlib import Path
 
 import pytest
 
+from tests.docs.test_examples import Access
 from tests.docs.test_walkthrough import Shell
 from tests.integration.cluster import NodeProcess
+from tests.integration.test_init_and_join import Host
+
+TEAMS = (f"team{number}" for number in count())
 
 
 @pytest.fixture(scope="module")
@@ -20,6 +26,40 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         node.log()
     finally:
         node.cleanup()
+
+
+@pytest.fixture(scope="session")
+def shared_host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Host]:
+    """A cluster from `coord init`, for all teams."""
+    with closing(Host(tmp_path_factory.mktemp("shared") / "host")) as host:
+        host.start("init")
+        host.tokens()
+        yield host
+
+
+@pytest.fixture(scope="module")
+def team(shared_host: Host) -> Access:
+    """The profile of a new user with a namespace, for all examples of a test file."""
+    name = next(TEAMS)
+    path = shared_host.place / f"{name}.toml"
+    assert shared_host.run("user", "add", name, f"--namespace={name}/", f"--save-profile={path}") == 0
+    return {"COORD_PROFILE": str(path)}
+
+
+@pytest.fixture(params=["open", pytest.param("team", marks=pytest.mark.nightly)])
+def access(request: pytest.FixtureRequest) -> Access:
+    """Runs an example twice: on a node without users, as those of `make cluster` are, and as a team."""
+    if request.param == "team":
+        return dict(request.getfixturevalue("team"))
+    return {"COORD_ENDPOINTS": request.getfixturevalue("endpoint")}
+
+
+@pytest.fixture
+def client_shell(shell: Shell, access: Access) -> Shell:
+    """A shell that has the variables of `access`."""
+    for name, value in access.items():
+        shell.run(f"export {name}={value}")
+    return shell
 
 
 @pytest.fixture

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.docs.test_walkthrough import BLOCK, Shell
-from tests.integration.cluster import NodeProcess
 
 PAGE = Path(__file__).parents[2] / "docs" / "commands.md"
 KEY = "[0-9a-f]+"
@@ -31,33 +29,16 @@ PRINTED = (
 )
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    node = NodeProcess(tmp_path_factory.mktemp("node"))
-    try:
-        node.start()
-        yield node
-        assert node.terminate() == 0
-        node.log()
-    finally:
-        node.cleanup()
-
-
 @pytest.mark.slow
-def test_the_page_runs_unchanged(node: NodeProcess, tmp_path: Path) -> None:
+def test_the_page_runs_unchanged(client_shell: Shell) -> None:
     blocks = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
     assert len(blocks) == len(PRINTED)
-    shell = Shell(tmp_path)
-    try:
-        shell.run(f"export COORD_ENDPOINTS={node.endpoint}")
-        for block, printed in zip(blocks, PRINTED, strict=True):
-            # Wait for events instead of fixed times, because the machine may be slow.
-            waiting = re.sub(r"^sleep 1\.5$", lambda _: BEGUN, block, flags=re.MULTILINE)
-            if "sleep 3 &" in waiting:
-                waiting = waiting.replace("sleep 3 &", "sh -c 'until [ -e looked ]; do sleep 0.1; done' &")
-                waiting = waiting.replace("\nwait", "\ntouch looked; wait")
-            said = shell.run(waiting.replace("timeout 3", "timeout 6"))
-            assert re.fullmatch(printed, said), f"{block}\nprinted:\n{said}"
-        assert shell.run("coord get --prefix '' --keys-only; coord lease list") == "jobs/last\n\nfound 0 leases\n"
-    finally:
-        shell.close()
+    for block, printed in zip(blocks, PRINTED, strict=True):
+        # Wait for events instead of fixed times, because the machine may be slow.
+        waiting = re.sub(r"^sleep 1\.5$", lambda _: BEGUN, block, flags=re.MULTILINE)
+        if "sleep 3 &" in waiting:
+            waiting = waiting.replace("sleep 3 &", "sh -c 'until [ -e looked ]; do sleep 0.1; done' &")
+            waiting = waiting.replace("\nwait", "\ntouch looked; wait")
+        said = client_shell.run(waiting.replace("timeout 3", "timeout 6"))
+        assert re.fullmatch(printed, said), f"{block}\nprinted:\n{said}"
+    assert client_shell.run("coord get --prefix '' --keys-only; coord lease list") == "jobs/last\n\nfound 0 leases\n"

@@ -1,4 +1,4 @@
-"""The examples in the docs, run unchanged against a real node."""
+"""The examples in the docs, run unchanged against a real node: one without users, and one from `coord init`."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-DEFAULT_ENDPOINT = "127.0.0.1:7379"
 BLOCK = re.compile(r"^```(?P<language>\w+)\n(?P<code>.*?)^```", re.MULTILINE | re.DOTALL)
 STEP_TIMEOUT_S = 120
+Access = dict[str, str]
+"""The variables by which an example finds its cluster."""
 
 
 def examples(language: str, *pages: str) -> list[tuple[str, str]]:
@@ -76,11 +77,16 @@ README_COMMANDS = [
 ]
 
 
-def run(command: list[str], endpoint: str) -> subprocess.CompletedProcess[str]:
-    environ = {**os.environ, "COORD_ENDPOINTS": endpoint, "PYTHONWARNINGS": "error"}
+def run(command: list[str], access: Access) -> subprocess.CompletedProcess[str]:
+    environ = {**os.environ, **access, "PYTHONWARNINGS": "error"}
     return subprocess.run(
         command, capture_output=True, text=True, check=False, timeout=STEP_TIMEOUT_S, env=environ, cwd=ROOT
     )
+
+
+def test_no_program_names_an_address_of_coord() -> None:
+    pages = [str(page.relative_to(ROOT)) for page in (ROOT / "README.md", *ROOT.glob("docs/**/*.md"))]
+    assert not [where for where, code in examples("python", *pages) if re.search(r"coord.connect(_sync)?[(]\"", code)]
 
 
 def test_the_pages_have_examples() -> None:
@@ -90,17 +96,18 @@ def test_the_pages_have_examples() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("access", ["open", "team"], indirect=True)
 @pytest.mark.parametrize("code", [code for _, code in PROGRAMS], ids=[where for where, _ in PROGRAMS])
-def test_a_program_runs_unchanged(code: str, endpoint: str) -> None:
-    ended = run([sys.executable, "-c", code.replace(DEFAULT_ENDPOINT, endpoint)], endpoint)
+def test_a_program_runs_unchanged(code: str, access: Access) -> None:
+    ended = run([sys.executable, "-c", code], access)
     assert (ended.returncode, ended.stderr) == (0, "")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("code", TRANSLATED)
-def test_a_program_for_trio_runs_on_asyncio_and_threads(code: str, endpoint: str) -> None:
+def test_a_program_for_trio_runs_on_asyncio_and_threads(code: str, access: Access) -> None:
     assert "trio" not in code
-    ended = run([sys.executable, "-c", code.replace(DEFAULT_ENDPOINT, endpoint)], endpoint)
+    ended = run([sys.executable, "-c", code], access)
     assert (ended.returncode, ended.stderr) == (0, "")
 
 
@@ -110,26 +117,26 @@ def test_the_first_program_of_the_client_differs_only_by_what_its_page_says() ->
 
 
 @pytest.mark.parametrize("command", README_COMMANDS)
-def test_a_command_line_runs_unchanged(command: str, endpoint: str) -> None:
+def test_a_command_line_runs_unchanged(command: str, access: Access) -> None:
     words = [sys.executable, "-m", "coord", *shlex.split(command)[1:]]
     if "watch" in words:
         # A watch never ends by itself, so it runs until it has printed the puts.
-        assert_watches(words, endpoint)
+        assert_watches(words, access)
         return
-    ended = run(words, endpoint)
+    ended = run(words, access)
     assert (ended.returncode, ended.stderr) == (0, "")
     assert ended.stdout
 
 
-def assert_watches(words: list[str], endpoint: str) -> None:
-    environ = {**os.environ, "COORD_ENDPOINTS": endpoint}
+def assert_watches(words: list[str], access: Access) -> None:
+    environ = {**os.environ, **access}
     put = [sys.executable, "-m", "coord", "put", "greeting", "hello"]
     expected, printed = b"PUT\ngreeting\nhello\n", b""
     with subprocess.Popen(words, stdout=subprocess.PIPE, env=environ) as watch:
         assert watch.stdout is not None
         # The command does not say when its watch has started, so repeat the put until the watch prints it.
         for _ in range(STEP_TIMEOUT_S):
-            assert run(put, endpoint).returncode == 0
+            assert run(put, access).returncode == 0
             if select.select([watch.stdout], [], [], 0.5)[0]:
                 printed += os.read(watch.stdout.fileno(), 4096)
             if len(printed) >= len(expected):
@@ -139,9 +146,9 @@ def assert_watches(words: list[str], endpoint: str) -> None:
 
 
 @pytest.mark.slow
-def test_the_shell_session_of_the_readme_prints_what_it_shows(endpoint: str) -> None:
+def test_the_shell_session_of_the_readme_prints_what_it_shows(access: Access) -> None:
     """`put` followed by `get`, as shown in the README."""
     put, get = README_COMMANDS[:2]
     for command, printed in ((put, "OK\n"), (get, "greeting\nhello\n")):
-        ended = run([sys.executable, "-m", "coord", *shlex.split(command)[1:]], endpoint)
+        ended = run([sys.executable, "-m", "coord", *shlex.split(command)[1:]], access)
         assert ended.stdout == printed

@@ -16,20 +16,19 @@ import pytest
 
 import coord
 from bench.launcher import free_port, until
-from tests.integration.cluster import NodeProcess
 
-from .test_examples import examples
+from .test_examples import Access, examples
 
 SOON_S = 60.0
 
 
 @contextmanager
-def serving(directory: Path, endpoint: str) -> Iterator[tuple[str, subprocess.Popen[bytes]]]:
+def serving(directory: Path, access: Access) -> Iterator[tuple[str, subprocess.Popen[bytes]]]:
     """Run the service in `directory`. Yields its address and its process."""
     port = free_port()
     address = f"127.0.0.1:{port}"
     command = [sys.executable, "-m", "uvicorn", "shop:app", "--port", str(port)]
-    environ = {**os.environ, "ADDRESS": address, "COORD_ENDPOINTS": endpoint, "PYTHONWARNINGS": "error"}
+    environ = {**os.environ, "ADDRESS": address, **access, "PYTHONWARNINGS": "error"}
     with subprocess.Popen(command, cwd=directory, env=environ) as process:
         try:
             yield address, process
@@ -46,35 +45,30 @@ wait_until = partial(until, timeout_s=SOON_S)
 
 
 @pytest.mark.slow
-def test_the_example_service_serves_and_follows_its_settings_in_two_processes(tmp_path: Path) -> None:
+def test_the_example_service_serves_and_follows_its_settings_in_two_processes(tmp_path: Path, access: Access) -> None:
     ((_, code),) = examples("python", "docs/fastapi.md")
     tmp_path.joinpath("shop.py").write_text(code, encoding="utf-8")
-    node = NodeProcess(tmp_path)
-    try:
-        node.start()
-        with (
-            coord.connect_sync(node.endpoint) as client,
-            client.discover("shop") as shop,
-            client.observe("shop/reporter") as leaders,
-            serving(tmp_path, node.endpoint) as (first, one),
-            serving(tmp_path, node.endpoint) as (second, another),
-        ):
-            processes = {first: one, second: another}
-            wait_until(lambda: [its.address for its in shop] == sorted([first, second]))
-            assert [ask(at, "/") for at in (first, second)] == ["hello", "hello"]
-            client.put("shop/settings/greeting", b"welcome")
-            wait_until(lambda: [ask(at, "/") for at in (first, second)] == ["welcome", "welcome"])
+    with (
+        coord.connect_sync(access.get("COORD_ENDPOINTS"), profile=access.get("COORD_PROFILE")) as client,
+        client.discover("shop") as shop,
+        client.observe("reporter") as leaders,
+        serving(tmp_path, access) as (first, one),
+        serving(tmp_path, access) as (second, another),
+    ):
+        processes = {first: one, second: another}
+        wait_until(lambda: [its.address for its in shop] == sorted([first, second]))
+        assert [ask(at, "/") for at in (first, second)] == ["hello", "hello"]
+        client.put("settings/greeting", b"welcome")
+        wait_until(lambda: [ask(at, "/") for at in (first, second)] == ["welcome", "welcome"])
 
-            sold = [ask(at, "/buy", "POST") for at in (first, second, first)]
-            assert sold == [1, 2, 3]
+        sold = [ask(at, "/buy", "POST") for at in (first, second, first)]
+        assert sold == [1, 2, 3]
 
-            # One process writes the reports. When it ends, the other one does, and the first is no longer discovered.
-            wait_until(lambda: client.get("shop/report") is not None)
-            leader = next(owner.value.decode() for owner in leaders if owner)
-            other = second if leader == first else first
-            processes[leader].terminate()
-            processes[leader].wait(SOON_S)
-            wait_until(lambda: [its.address for its in shop] == [other])
-            assert next(owner.value.decode() for owner in leaders if owner) == other
-    finally:
-        node.cleanup()
+        # One process writes the reports. When it ends, the other one does, and the first is no longer discovered.
+        wait_until(lambda: client.get("report") is not None)
+        leader = next(owner.value.decode() for owner in leaders if owner)
+        other = second if leader == first else first
+        processes[leader].terminate()
+        processes[leader].wait(SOON_S)
+        wait_until(lambda: [its.address for its in shop] == [other])
+        assert next(owner.value.decode() for owner in leaders if owner) == other

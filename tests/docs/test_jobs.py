@@ -14,57 +14,58 @@ ONCE, POOL = (code for _, code in examples("python", "docs/jobs.md"))
 ((_, CRONTAB),) = examples("crontab", "docs/jobs.md")
 
 
-def printed_by(code, endpoint):
-    ended = run([sys.executable, "-c", code], endpoint)
+def printed_by(code, access):
+    ended = run([sys.executable, "-c", code], access)
     assert (ended.returncode, ended.stderr) == (0, "")
     return ended.stdout
 
 
-def test_the_cron_job_succeeds_once_on_three_hosts(shell, endpoint, tmp_path):
+def test_the_cron_job_succeeds_once_on_three_hosts(client_shell, tmp_path):
     script = tmp_path / "report.sh"
     script.write_text('#!/bin/sh\nmkdir tried 2>/dev/null && exit 3\necho "$COORD_ONCE_ID" >>reports\n')
     script.chmod(0o755)
-    shell.run(f"export COORD_ENDPOINTS={endpoint}")
     host = f"({CRONTAB.splitlines()[-1].split(maxsplit=5)[5]}; echo $?)"
-    assert sorted(shell.run(f"({host} & {host} & wait); {host}").split()) == ["0", "0", "3"]
+    assert sorted(client_shell.run(f"({host} & {host} & wait); {host}").split()) == ["0", "0", "3"]
     # An hour may end between two hosts.
     reports = (tmp_path / "reports").read_text().split()
     assert len(reports) == len(set(reports)) > 0
-    assert re.search(r"Z +succeeded +coord.*\nreport .*Z +failed, exit status 3 ", shell.run("coord runs report"))
-    assert '"succeeded"' in shell.run("coord runs -w json")
+    assert re.search(
+        r"Z +succeeded +coord.*\nreport .*Z +failed, exit status 3 ", client_shell.run("coord runs report")
+    )
+    assert '"succeeded"' in client_shell.run("coord runs -w json")
 
 
-def test_the_commands_refuse_a_repeat_and_a_bad_period_and_put_with_a_ttl(shell, endpoint):
-    shell.run(f"export COORD_ENDPOINTS={endpoint}")
+def test_the_commands_refuse_a_repeat_and_a_bad_period_and_put_with_a_ttl(client_shell):
     pay = "coord once pay --id 7 --at-most-once --"
-    assert re.fullmatch(r"Error: .*at most once.*\n1\n", shell.run(f"{pay} false; {pay} echo paid; echo $?"))
-    assert re.fullmatch(r"Error: a period is .*'daily'\n", shell.run("coord once a --every daily -- echo ran; true"))
-    assert re.search(r'"lease":[1-9]', shell.run("coord put k v --ttl 30m; coord get k -w json"))
+    assert re.fullmatch(r"Error: .*at most once.*\n1\n", client_shell.run(f"{pay} false; {pay} echo paid; echo $?"))
+    assert re.fullmatch(
+        r"Error: a period is .*'daily'\n", client_shell.run("coord once a --every daily -- echo ran; true")
+    )
+    assert re.search(r'"lease":[1-9]', client_shell.run("coord put k v --ttl 30m; coord get k -w json"))
 
 
-def test_a_command_that_was_told_to_stop_is_no_success(shell, endpoint):
-    shell.run(f"export COORD_ENDPOINTS={endpoint}")
+def test_a_command_that_was_told_to_stop_is_no_success(client_shell):
     script = 'trap "exit 0" TERM; touch began; while :; do sleep 0.1; done 2>/dev/null'
     stop = "until [ -e began ]; do sleep 0.1; done; kill $!; wait $!; echo $?"
-    warning, error, status = shell.run(f"coord once stop --every 2d -- sh -c '{script}' & {stop}").splitlines()
+    warning, error, status = client_shell.run(f"coord once stop --every 2d -- sh -c '{script}' & {stop}").splitlines()
     assert re.fullmatch(r"Warning: .*--every 2d.*--cron\.", warning)
     assert (error, status) == ("Error: the command got SIGTERM, so its run is no success", "143")
-    assert "failed, SIGTERM" in shell.run("coord runs stop")
+    assert "failed, SIGTERM" in client_shell.run("coord runs stop")
 
 
-def test_the_migration_runs_once(endpoint):
-    assert [printed_by(ONCE, endpoint) for _ in range(2)] == ["migrating to v42\n", ""]
+def test_the_migration_runs_once(access):
+    assert [printed_by(ONCE, access) for _ in range(2)] == ["migrating to v42\n", ""]
 
 
 @pytest.mark.parametrize("translate", [str, on_asyncio])
-def test_the_worker_pool_shares_its_names(translate, shell, endpoint, tmp_path):
+def test_the_worker_pool_shares_its_names(translate, client_shell, tmp_path):
     (tmp_path / "pool.py").write_text(translate(POOL))
-    shell.run(f"export COORD_ENDPOINTS={endpoint}; touch a b")
+    client_shell.run("touch a b")
     wait = "until [ $(grep -c ^working {}) -ge {} ]; do sleep 0.1; done".format
     # A shell starts its background jobs with Ctrl-C ignored.
     main = "import runpy, signal; signal.signal(2, signal.default_int_handler); runpy.run_path('pool.py')"
     for host, names in (("a", 8), ("b", 4)):
-        shell.run(f'{sys.executable} -uc "{main}" >{host} 2>/dev/null & {host}=$!; {wait(host, names)}')
-    assert shell.run("wc -l <b").strip() == "4"
-    shell.run(f"kill -INT $a; {wait('b', 8)}; kill -INT $b; wait")
-    assert shell.run("sort a") == shell.run("sort b")
+        client_shell.run(f'{sys.executable} -uc "{main}" >{host} 2>/dev/null & {host}=$!; {wait(host, names)}')
+    assert client_shell.run("wc -l <b").strip() == "4"
+    client_shell.run(f"kill -INT $a; {wait('b', 8)}; kill -INT $b; wait")
+    assert client_shell.run("sort a") == client_shell.run("sort b")

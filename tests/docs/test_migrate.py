@@ -14,7 +14,7 @@ from fakeredis import TcpFakeServer
 
 from .small_consul import SmallConsul
 from .small_zookeeper import SmallZooKeeper
-from .test_examples import BLOCK, DEFAULT_ENDPOINT, ROOT, run
+from .test_examples import BLOCK, ROOT, Access, run
 
 PAGE = (ROOT / "docs" / "migrate.md").read_text(encoding="utf-8")
 SECTIONS = {part.partition("\n")[0]: part for part in re.split("^## ", PAGE, flags=re.MULTILINE) if BLOCK.search(part)}
@@ -60,7 +60,7 @@ def printed_before(library: str, code: str, endpoint: str) -> str:
     """Run an old program. Warnings and messages of its library do not matter."""
     port, make = SERVERS.get(library, (ETCD_PORT, None))
     with serving(make((HOST, 0))) if make else nullcontext(endpoint.rpartition(":")[2]) as real_port:
-        ended = run([sys.executable, "-W", "ignore", "-c", code.replace(port, real_port)], endpoint)
+        ended = run([sys.executable, "-W", "ignore", "-c", code.replace(port, real_port)], {})
     assert ended.returncode == 0, ended.stderr
     return ended.stdout
 
@@ -71,11 +71,11 @@ def test_each_library_has_a_section() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("library", SECTIONS)
-def test_both_programs_print_the_same(library: str, endpoint: str) -> None:
+def test_both_programs_print_the_same(library: str, endpoint: str, access: Access) -> None:
     before, after = (match["code"] for match in BLOCK.finditer(SECTIONS[library]))
     expected = printed_before(library, before, endpoint)
     assert expected
-    ended = run([sys.executable, "-c", after.replace(DEFAULT_ENDPOINT, endpoint)], endpoint)
+    ended = run([sys.executable, "-c", after], access)
     assert (ended.returncode, ended.stderr, ended.stdout) == (0, "", expected)
 
 
@@ -86,5 +86,5 @@ def test_the_calls_in_each_table_exist(library: str) -> None:
     before, now = ([call for row in rows for call in CALL.findall(row[column])] for column in (0, 1))
     assert before
     assert now
-    ended = run([sys.executable, "-W", "ignore", "-c", "\n".join([BEFORE[library], *before, NOW, *now])], "")
+    ended = run([sys.executable, "-W", "ignore", "-c", "\n".join([BEFORE[library], *before, NOW, *now])], {})
     assert ended.returncode == 0, ended.stderr

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 import coord
@@ -13,15 +15,19 @@ WORKER, OPERATOR = (code for _, code in examples("python", "docs/queues.md"))
 
 
 @pytest.mark.parametrize("translate", [str, on_asyncio, on_threads])
-def test_the_queue_gives_a_failed_item_again(translate, endpoint):
-    assert printed_by(translate(WORKER), endpoint) == "b'7.png' 1\nb'7.png' 2\n"
+def test_the_queue_gives_a_failed_item_again(translate, access):
+    assert printed_by(translate(WORKER), access) == "b'7.png' 1\nb'7.png' 2\n"
 
 
-def test_an_item_that_is_set_aside_is_listed_and_put_back(endpoint):
-    printed_by(WORKER.replace("claim(session)", "claim(session, attempts=1, wait=0)"), endpoint)
-    counts, item, moved = printed_by(OPERATOR, endpoint).splitlines()
+def test_an_item_that_is_set_aside_is_listed_and_put_back(access, client_shell):
+    printed_by(WORKER.replace("claim(session)", "claim(session, attempts=1, wait=0)"), access)
+    counts, item, moved = printed_by(OPERATOR, access).splitlines()
     assert counts == "QueueCounts(waiting=0, delayed=0, running=0, set_aside=1, oldest_age_s=None)"
     assert (item[16:], moved) == (" 1 OSError: the disk is busy", "1")
+    printed_by(WORKER.replace("claim(session)", "claim(session, attempts=1, wait=0)"), access)
+    ((_, commands),) = examples("sh", "docs/queues.md")
+    assert re.search(r"\nimages .*the disk is busy", client_shell.run(commands), re.DOTALL)
+    assert "set_aside=0" in printed_by(OPERATOR, access)
 
 
 def test_an_item_with_a_random_id_has_an_age(endpoint):

@@ -38,8 +38,8 @@ def status_of(port):
         return 0
 
 
-@pytest.mark.slow
-def test_nginx_and_dig_follow_a_service_through_an_outage(tmp_path):
+def blocks_in(tmp_path):
+    """Write the page's template, and return its ports and commands."""
     assert all(which(name, path=PATH) for name in ("nginx", "dig")), "apt-get install nginx bind9-dnsutils"
     ports = {port: free_port() for port in ("8001", "8080", "8600")}
     page = re.sub("|".join(ports), lambda found: str(ports[found[0]]), (ROOT / "docs/services.md").read_text())
@@ -48,6 +48,25 @@ def test_nginx_and_dig_follow_a_service_through_an_outage(tmp_path):
     # Only root may write where Debian's nginx keeps these.
     own = "".join(f"{kind}_temp_path temp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     (tmp_path / "nginx.conf.j2").write_text(template.replace("http {", "http {" + own))
+    return ports, register, once, nginx, follow, serve_dns, dig
+
+
+@pytest.mark.nightly
+def test_nginx_and_dig_follow_the_service_of_a_team(team, shell, tmp_path):
+    ports, register, once, nginx, follow, serve_dns, dig = blocks_in(tmp_path)
+    assert not shell.run(f"export COORD_PROFILE={team['COORD_PROFILE']} PATH=$PATH:/usr/sbin; {once} 2>/dev/null")
+    try:
+        for line in (f"{nginx} -g 'daemon off;'", follow, serve_dns, register):
+            shell.run(f"{line} >>log 2>&1 &")
+        until(lambda: status_of(ports["8080"]) == 200, WAIT_S, each_s=0.2)
+        until(lambda: shell.run(dig) == f"1 1 {ports['8001']} 7f000001.addr.coord.\n", WAIT_S, each_s=0.2)
+    finally:
+        shell.run("kill $(jobs -p); wait")
+
+
+@pytest.mark.slow
+def test_nginx_and_dig_follow_a_service_through_an_outage(tmp_path):
+    ports, register, once, nginx, follow, serve_dns, dig = blocks_in(tmp_path)
     node, log = runners.node(tmp_path / "node"), tmp_path / "log"
     options = {"cwd": tmp_path, "env": runners.clean_environ(PATH=PATH, COORD_ENDPOINTS=node.endpoint)}
 

@@ -21,6 +21,6 @@ def test_the_page_shows_each_file_whole_and_they_have_at_most_150_lines():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("translate", [str, on_asyncio, on_threads])
-def test_the_small_program_runs(translate, endpoint):
+def test_the_small_program_runs(translate, access):
     code = translate(examples("python", "docs/workers.md")[-1][1]).replace("_sync(lazy=True)", "_sync()")
-    assert printed_by(code, endpoint) == "hello world\n"
+    assert printed_by(code, access) == "hello world\n"

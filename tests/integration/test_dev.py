@@ -154,7 +154,7 @@ def test_the_readme_works_after_the_first_node_is_killed(terminal: Terminal) -> 
     script += f"{python} -c {shlex.quote(program)}"
     script = re.sub(r":([12]?7379)", lambda port: f":{int(port[1]) - 7379 + terminal.port}", script)
     # In place of the default endpoint, which is n1.
-    ended = run(["sh", "-ec", script], f"127.0.0.1:{terminal.port}")
+    ended = run(["sh", "-ec", script], {"COORD_ENDPOINTS": f"127.0.0.1:{terminal.port}"})
     assert (ended.returncode, ended.stderr) == (0, "")
     assert ended.stdout.count("greeting\nhello\n") == 2
     terminal.press("q")
