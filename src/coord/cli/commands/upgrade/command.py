@@ -13,6 +13,7 @@ from coord.cli.commands.quota import command_of, known_quotas
 from coord.cli.commands.upgrade.large_values import find_large_values
 from coord.cli.commands.upgrade.members import ClusterView, hashes, lags, query_members
 from coord.cli.commands.upgrade.plan import Finding, Goal, findings, next_step, rough_duration, to_replace, waits_for
+from coord.cli.commands.user_limit import limit_commands
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
@@ -20,7 +21,7 @@ from coord.cli.stdio import show, show_message
 from coord.client.endpoints import over_tcp
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ConfigError, OutcomeUnknown
-from coord.protocol.features import LARGE_WRITES, OLDEST, QUOTAS, RELEASES
+from coord.protocol.features import LARGE_WRITES, OLDEST, QUOTAS, RELEASES, USER_LIMITS
 from coord.protocol.release import known_by
 from coord.tools.errors import CommandError, bad_arguments, describe_error
 
@@ -126,12 +127,12 @@ def _change(settings: Settings, wanted: int) -> None:
             raise CommandError(f"the cluster version is only {current}", hint="'coord upgrade finish' raises it")
         if not wanted and any(status.known_version > current for _, status in view.answers):
             show_message("the members compare what they hold first: a minute for some 500 000 keys")
-        dropped = known_quotas(client) if wanted and not QUOTAS.is_on(version) else []
+        dropped = _dropped(client, version, current) if wanted else []
         if version != current:
             _refuse_large_values(settings, view, version, current)
             version = _set(client, version, current)
-        for one in dropped:
-            show_message(f"a quota is dropped; after the next upgrade, run: {command_of(one)}")
+        for what, command in dropped:
+            show_message(f"{what} dropped; after the next upgrade, run: {command}")
         view = _wait_for_version(client, version)
         if wanted:
             # Clients could write such values until now.
@@ -139,6 +140,16 @@ def _change(settings: Settings, wanted: int) -> None:
     meaning = _finished(version) if not wanted else _lowered(view, version)
     summary = _version(version) | {"meaning": meaning}
     show(printer.report(Report("members", (), (), summary, [_version_line(version), meaning])))
+
+
+def _dropped(client: BlockingClient, version: int, current: int) -> list[tuple[str, str]]:
+    """Return what the lower version cannot keep, each with the command that sets it again."""
+    found = []
+    if QUOTAS.is_on(current) and not QUOTAS.is_on(version):
+        found += [("a quota is", command_of(one)) for one in known_quotas(client)]
+    if USER_LIMITS.is_on(current) and not USER_LIMITS.is_on(version):
+        found += [("the limits of a user are", command) for command in limit_commands(client)]
+    return found
 
 
 def _large_values(settings: Settings, view: ClusterView, release: str) -> Finding | None:
