@@ -115,7 +115,7 @@ torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes u
 	@command -v strace >/dev/null || { echo 'needs strace, to make syncs fail: apt-get install strace'; exit 1; }
 	SEED=$(SEED) ROUNDS=$(ROUNDS) $(BIN)/python -m pytest -q --stage=$@
 
-lifecycle: $(VENV)/.dev ## take the manual's example through deploys and outages; STEPS="deploy revert" runs some (seven minutes)
+lifecycle: $(VENV)/.dev ## take the manual's example through deploys, outages and upkeep; STEPS="deploy ca" runs some (a quarter of an hour)
 	@$(BIN)/python -m tests.lifecycle.run $(STEPS)
 
 systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (half an hour); STEPS="…"

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import itertools
 import threading
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection, HTTPException
 
 PAUSE_S = 0.2
@@ -21,6 +22,7 @@ class Customers:
         self._port = port
         self._turns = itertools.count()
         self._has_ended = threading.Event()
+        self._locks = [threading.Lock() for _ in range(CUSTOMERS)]
 
     def request(self, method: str, path: str) -> tuple[int, str]:
         try:
@@ -41,12 +43,21 @@ class Customers:
             self.failures.append((status, text))
 
     def start(self) -> None:
-        for _ in range(CUSTOMERS):
-            threading.Thread(target=self._go_on, daemon=True).start()
+        for lock in self._locks:
+            threading.Thread(target=self._go_on, args=[lock], daemon=True).start()
 
     def stop(self) -> None:
         self._has_ended.set()
 
-    def _go_on(self) -> None:
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Wait for the orders that are on their way, and place none during the block."""
+        with ExitStack() as stack:
+            for lock in self._locks:
+                stack.enter_context(lock)
+            yield
+
+    def _go_on(self, lock: threading.Lock) -> None:
         while not self._has_ended.wait(PAUSE_S):
-            self.order()
+            with lock:
+                self.order()

@@ -6,15 +6,19 @@ import os
 import signal
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from attrs import define, field
 
-from bench.launcher import STOP_TIMEOUT_S
+from bench.launcher import STOP_TIMEOUT_S, until
 from scripts.needs import search_path
 
 ENVIRON = {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{search_path()}", "LANG": "C.UTF-8"}
+WAIT_S = 240
+"""Longer than the pauses after which items come back from a minute's outage."""
 
 
 @define(eq=False)
@@ -27,11 +31,17 @@ class Process:
     environ: dict[str, str] = field(factory=dict)
     user: str | None = None
     _running: subprocess.Popen | None = None
+    _started_at: int = 0
 
     @property
     def log(self) -> str:
         """The output of all its starts."""
         return self._log_path.read_text(errors="replace")
+
+    @property
+    def recent_log(self) -> str:
+        """The output of its last start."""
+        return self._log_path.read_bytes()[self._started_at :].decode(errors="replace")
 
     @property
     def _log_path(self) -> Path:
@@ -40,6 +50,7 @@ class Process:
     def start(self) -> None:
         assert self._running is None
         with self._log_path.open("ab") as log:
+            self._started_at = log.tell()
             self._running = subprocess.Popen(
                 ["sh", "-c", f"exec {self.command}"], cwd=self.directory, env=ENVIRON | self.environ, user=self.user,
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
@@ -49,6 +60,10 @@ class Process:
         """Send a signal, at which it must end well."""
         self.check()
         self._running.send_signal(number)
+        self.wait()
+
+    def wait(self) -> None:
+        """Wait until it has ended well."""
         status = self._running.wait(STOP_TIMEOUT_S)
         self._running = None
         assert status == 0, f"{self._log_path} ends with status {status}:\n{self.log[-2000:]}"
@@ -66,6 +81,31 @@ class Process:
         """Fail if it has ended by itself."""
         status = None if self._running is None else self._running.poll()
         assert status is None, f"{self._log_path} has ended by itself, with status {status}:\n{self.log[-2000:]}"
+
+
+class Processes:
+    """All processes of a run."""
+
+    def __init__(self) -> None:
+        self._all: list[Process] = []
+
+    def add(self, name: str, command: str, directory: Path, environ: dict[str, str], **more: Any) -> Process:
+        self._all.append(process := Process(name, command, directory, environ, **more))
+        return process
+
+    def kill(self) -> None:
+        for process in reversed(self._all):
+            process.kill()
+
+    def wait_until(self, is_so: Callable[[], Any], what: str, timeout_s: float = WAIT_S) -> Any:
+        """Wait for a condition. Fail at once if a process ends by itself."""
+
+        def checked() -> Any:
+            for process in self._all:
+                process.check()
+            return is_so()
+
+        return until(checked, timeout_s, what, each_s=0.25)
 
 
 def family_of(pid: int) -> set[int]:

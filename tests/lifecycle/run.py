@@ -11,8 +11,19 @@ import time
 from pathlib import Path
 
 from scripts.needs import find
+from tests.integration.releases import FOURTH, unpack
+from tests.lifecycle import neighbour, steps, upkeep
 from tests.lifecycle.shop import Shop
-from tests.lifecycle.steps import STEPS
+
+STEPS = {
+    step.__name__: step
+    for step in (
+        upkeep.upgrade,
+        *(steps.deploy, steps.shards, steps.database, steps.outage, steps.backlog, steps.revert),
+        neighbour.neighbour,
+        *(upkeep.hosts, upkeep.ca, upkeep.password, upkeep.renumber, upkeep.recover, upkeep.restore),
+    )
+}
 
 
 def play(shop: Shop, names: list[str]) -> None:
@@ -36,8 +47,12 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the processes end too
     directory = Path(tempfile.mkdtemp(prefix="coord-lifecycle-"))
     directory.chmod(0o711)  # for the database's user
+    release = {}
+    if "upgrade" in names:
+        unpack(FOURTH, directory / "0.4")
+        release = {"PYTHONPATH": str(directory / "0.4/src")}
     try:
-        with Shop(directory) as shop:
+        with Shop(directory, release) as shop:
             play(shop, names)
     except BaseException as error:
         error.add_note(f"The logs are in {directory}")

@@ -6,7 +6,7 @@ import os
 import re
 import shutil
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -14,18 +14,17 @@ from typing import Any
 import psycopg
 
 import coord
-from bench.launcher import free_port, until
+from bench.launcher import free_port
 from scripts.needs import ROOT, find
+from tests.lifecycle.cluster import Cluster
 from tests.lifecycle.customers import Customers
-from tests.lifecycle.processes import Process, output_of
+from tests.lifecycle.processes import WAIT_S, Processes, output_of
 
 EXAMPLE = ROOT / "examples/shop"
 PROCFILE = dict(re.findall(r"^(\w+): (.*)", (EXAMPLE / "Procfile").read_text(), re.MULTILINE))
 WAREHOUSES = ["north", "south", "east", "west"]
 QUANTITY_MAX = 50
 """Not the default, so that a page shows whether its process knows the settings."""
-WAIT_S = 240
-"""Longer than the pauses after which items come back from a minute's outage."""
 _TRIGGER = """
 CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql
     AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NEW; END';
@@ -38,31 +37,35 @@ class Host:
         self.directory, self.address = shop.directory / f"host{number}", f"127.0.3.{number}"
         self.web_address = f"{self.address}:{free_port()}"
         shutil.copytree(EXAMPLE, self.directory)
-        self.node_flags = f"--dir coord --address {self.address} --port {free_port()} --peer-port {free_port()}"
-        self.node = shop.process("node", "", self.directory, {})
         environ = shop.environ | {"ADDRESS": self.web_address, "WAREHOUSES": " ".join(WAREHOUSES)}
-        self.web = shop.process("web", PROCFILE["web"], self.directory, environ)
-        self.worker = shop.process("worker", PROCFILE["worker"], self.directory, environ)
+        self.web = shop.processes.add("web", PROCFILE["web"], self.directory, environ)
+        self.worker = shop.processes.add("worker", PROCFILE["worker"], self.directory, environ)
 
 
 class Shop(ExitStack):
     """Everything that runs. Its processes end with the `with` block."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, release: dict[str, str]) -> None:
+        """`release` has the variables with which the nodes start, if they are of an earlier one."""
         super().__init__()
         self.directory = directory
-        self._processes: list[Process] = []
+        self.processes = Processes()
+        self.callback(self.processes.kill)
+        self.wait_until = self.processes.wait_until
+        self.cluster, self._release = Cluster(directory, self.processes), release
         self._login = {"host": "127.0.0.1", "port": free_port(), "user": "postgres"}
         self.environ = {f"PG{name.upper()}": str(value) for name, value in self._login.items()}
-        self.environ |= {"COORD_PROFILE": str(directory / "shop.toml"), "HOME": str(directory)}
+        self.profile = str(directory / "shop.toml")
+        self.environ |= {"COORD_PROFILE": self.profile, "HOME": str(directory)}
         self.hosts = [Host(self, number) for number in (1, 2, 3)]
 
     def start(self) -> None:
         """Set it all up as the manual does, and let customers come."""
-        self._start_cluster()
+        self.cluster.found(environ=self._release)
+        self.cluster.coord(f"user add shop --namespace shop/ --save-profile {self.profile}")
         self._start_database()
-        self.client = self.enter_context(coord.connect_sync(profile=self.environ["COORD_PROFILE"], timeout=WAIT_S))
-        self.coord(f"put shop/settings/quantity_max {QUANTITY_MAX}")
+        self.client = self.enter_context(coord.connect_sync(profile=self.profile, timeout=WAIT_S))
+        self.coord(f"put settings/quantity_max {QUANTITY_MAX}")
         for host in self.hosts:
             host.web.start()
             host.worker.start()
@@ -73,24 +76,6 @@ class Shop(ExitStack):
         self.customers.start()
         self.callback(self.customers.stop)
 
-    def process(self, name: str, command: str, directory: Path, environ: dict[str, str], **more: Any) -> Process:
-        self._processes.append(process := Process(name, command, directory, environ, **more))
-        self.callback(process.kill)
-        return process
-
-    def _start_cluster(self) -> None:
-        first = self.hosts[0]
-        first.node.command = f"coord init {first.node_flags}"
-        first.node.start()
-        lines = re.compile(r"^coord join \w+$", re.MULTILINE)
-        self.wait_until(lambda: len(lines.findall(first.node.log)) == 2, "init prints two lines")
-        for host, join in zip(self.hosts[1:], lines.findall(first.node.log), strict=True):
-            host.node.command = f"{join} {host.node_flags}"
-            host.node.start()
-            self.wait_until(lambda host=host: " voters. " in host.node.log, "a host has joined")
-        root = first.directory / "coord/client.toml"
-        self.coord(f"user add shop --prefix shop/ --save-profile shop.toml --profile {root}")
-
     def _start_database(self) -> None:
         # PostgreSQL refuses to run as root.
         directory, user = self.directory / "database", "postgres" if os.geteuid() == 0 else None
@@ -100,7 +85,7 @@ class Shop(ExitStack):
         programs = Path(find("postgres")).resolve().parent
         output_of(f"{programs}/initdb --no-sync --username postgres data", directory, {}, user)
         command = f"{programs}/postgres -D data -h 127.0.0.1 -p {self._login['port']} -k '' -F"
-        self.database = self.process("postgres", command, directory, {}, user=user)
+        self.database = self.processes.add("postgres", command, directory, {}, user=user)
         self.start_database()
         self.sql((EXAMPLE / "schema.sql").read_text() + _TRIGGER)
 
@@ -110,7 +95,7 @@ class Shop(ExitStack):
         template.write_text(template.read_text().replace(":8080", f":{port}"))
         output_of("coord render nginx.conf.j2 nginx.conf --once", directory, self.environ)
         for name in ("nginx", "render"):
-            self.process(name, PROCFILE[name], directory, self.environ).start()
+            self.processes.add(name, PROCFILE[name], directory, self.environ).start()
         return port
 
     # -- for steps
@@ -148,18 +133,8 @@ class Shop(ExitStack):
 
     def owners(self) -> dict[str, int]:
         """Return the lease that owns each warehouse."""
-        prefix = "shop/shipping/partitions/owner/"
+        prefix = "shipping/partitions/owner/"
         return {kv.key.decode().removeprefix(prefix): kv.lease for kv in self.client.range(prefix, prefix=True)}
-
-    def wait_until(self, is_so: Callable[[], Any], what: str, timeout_s: float = WAIT_S) -> Any:
-        """Wait for a condition. Fail at once if a process ends by itself."""
-
-        def checked() -> Any:
-            for process in self._processes:
-                process.check()
-            return is_so()
-
-        return until(checked, timeout_s, what, each_s=0.25)
 
     def wait_for_setting(self, quantity_max: int) -> None:
         page, tries = (200, f"order up to {quantity_max}"), range(4 * len(self.hosts))
@@ -169,13 +144,24 @@ class Shop(ExitStack):
         """Wait until new orders are taken, and all that were acknowledged by then are shipped."""
         count = len(self.customers.acknowledged)
         self.wait_until(lambda: len(self.customers.acknowledged) > count + 10, "orders are taken")
+        self.wait_until_shipped()
+
+    def wait_until_shipped(self) -> None:
         acknowledged = set(self.customers.acknowledged)
 
         def are_shipped() -> bool:
-            assert not list(self.client.range("shop/orders/set-aside/", prefix=True)), "an order is set aside"
+            assert not list(self.client.range("orders/set-aside/", prefix=True)), "an order is set aside"
             return acknowledged <= set(self.sql("SELECT id FROM orders WHERE shipped"))
 
         self.wait_until(are_shipped, "every acknowledged order is shipped")
+
+    def excuse(self, status: int) -> int:
+        """Forget the orders that have failed with this status, once new ones are shipped. Return their number."""
+        self.wait_for_shipping()
+        failures = self.customers.failures
+        count = len(failures)
+        failures[:] = [failure for failure in failures if failure[0] != status]
+        return count - len(failures)
 
     def settle(self) -> None:
         """Check what must hold after every step, while customers go on."""

@@ -1,6 +1,6 @@
 """What happens to the shop. Each step can run alone, and `Shop.settle` follows it.
 
-No order may fail. A step in which some must fail removes those with `excuse`.
+No order may fail. A step in which some must fail removes those with `Shop.excuse`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import os
 import re
 import signal
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -20,15 +20,7 @@ BACKLOG = 2000
 HANDOVER_S = 5
 """Half the TTL, so that a handover is told apart from the end of a lease."""
 
-STEPS: dict[str, Callable[[Shop], None]] = {}
 
-
-def step(function: Callable[[Shop], None]) -> Callable[[Shop], None]:
-    STEPS[function.__name__] = function
-    return function
-
-
-@step
 def deploy(shop: Shop) -> None:
     """Restart the processes of each host by SIGTERM, while its worker is in the middle of items."""
     with no_repeated_report(shop), no_failed_work(shop):
@@ -46,7 +38,6 @@ def deploy(shop: Shop) -> None:
             shop.wait_until(lambda host=host: host.web_address in shop.upstreams(), "nginx has it again")
 
 
-@step
 def shards(shop: Shop) -> None:
     """Deploy a list with two new warehouses, and without an old one."""
     *kept, closed = shop.customers.warehouses
@@ -63,7 +54,6 @@ def shards(shop: Shop) -> None:
     shop.customers.warehouses = listed
 
 
-@step
 def database(shop: Shop) -> None:
     """Stop the database for a while."""
     shop.stop_database()
@@ -72,11 +62,10 @@ def database(shop: Shop) -> None:
     assert all("psycopg.OperationalError" in host.worker.log for host in shop.hosts), "a worker has kept silent"
 
 
-@step
 def outage(shop: Shop) -> None:
     """Kill all nodes for a while. Meanwhile gunicorn replaces its workers, and one host's worker starts."""
-    for host in shop.hosts:
-        host.node.kill()
+    for member in shop.cluster.members:
+        member.node.kill()
     ends_at = time.monotonic() + OUTAGE_S
     for host in shop.hosts:
         starts = host.web.log.count(" start from ")
@@ -87,15 +76,14 @@ def outage(shop: Shop) -> None:
     while time.monotonic() < ends_at:
         assert shop.customers.request("GET", "/") == (200, f"order up to {QUANTITY_MAX}")
         time.sleep(0.5)
-    for host in shop.hosts:
-        host.node.start()
+    for member in shop.cluster.members:
+        member.node.start()
     for quantity_max in (QUANTITY_MAX + 1, QUANTITY_MAX):
-        shop.client.put("shop/settings/quantity_max", b"%d" % quantity_max)
+        shop.client.put("settings/quantity_max", b"%d" % quantity_max)
         shop.wait_for_setting(quantity_max)
-    excuse(shop, 503)
+    assert shop.excuse(503), "no order has failed"
 
 
-@step
 def backlog(shop: Shop) -> None:
     """Take a rush of orders while the database is stuck."""
     with shop.stuck_inserts(), ThreadPoolExecutor(8) as pool:
@@ -105,22 +93,21 @@ def backlog(shop: Shop) -> None:
     print(f"   {BACKLOG} orders were shipped in {time.monotonic() - began_at:.0f} s", flush=True)
 
 
-@step
 def revert(shop: Shop) -> None:
     """Undo a wrong setting. Since then, items were finished and put, and the job has run."""
     with no_repeated_report(shop), no_failed_work(shop):
         with shop.stuck_inserts():
             shop.wait_until(lambda: held_items(shop) == 4 * len(shop.hosts), "all workers are busy")
-            before = shop.client.put("shop/settings/quantity_max", b"1") - 1
+            before = shop.client.put("settings/quantity_max", b"1") - 1
         shop.wait_for_setting(1)
         shop.settle()
-        runs = {run.id for run in shop.client.runs("shop/report")}
+        runs = {run.id for run in shop.client.runs("report")}
         with shop.stuck_inserts():
             count = len(shop.customers.acknowledged)
             shop.wait_until(lambda: len(shop.customers.acknowledged) > count + 20, "orders wait in the queue")
-            said = shop.coord(f"revert --to {before} shop/ --yes")
-        assert all(name in said for name in ("shop/orders", "shop/report")), said
-        assert max(runs) in {run.id for run in shop.client.runs("shop/report")}, "the job has forgotten a run"
+            said = shop.coord(f"revert --to {before} --yes")
+        assert all(name in said for name in ("orders", "report")), said
+        assert max(runs) in {run.id for run in shop.client.runs("report")}, "the job has forgotten a run"
         shop.wait_for_setting(QUANTITY_MAX)
         shop.settle()
 
@@ -137,15 +124,7 @@ def owning_workers(shop: Shop) -> int:
 
 
 def held_items(shop: Shop) -> int:
-    return len(list(shop.client.range("shop/orders/held/owner-", prefix=True)))
-
-
-def excuse(shop: Shop, status: int) -> None:
-    """Forget the orders that have failed with this status. There must be some."""
-    shop.wait_for_shipping()
-    failures = shop.customers.failures
-    assert status in dict(failures), f"no order has failed with {status}"
-    failures[:] = [failure for failure in failures if failure[0] != status]
+    return len(list(shop.client.range("orders/held/owner-", prefix=True)))
 
 
 @contextmanager
