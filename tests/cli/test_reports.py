@@ -25,7 +25,7 @@ REPORTS = (
     "discover api", "du", "endpoint hashkv", "endpoint health", "endpoint status", "explain", "get k", "history k",
     "lease list", "lease timetolive 1", "locks", "member list", "recover --show restored", "role get r", "role list",
     "snapshot diff backup backup", "snapshot status backup", "snapshot verify backup", "top", "upgrade check",
-    "upgrade status", "user get u", "user list", "services",
+    "upgrade status", "user get u", "user limit", "user list", "services",
 )  # fmt: skip
 OTHERS = {
     "add", "ca", "client", "cluster", "compaction", "completion", "del", "delete", "dev", "disable", "disarm", "elect",
@@ -34,7 +34,7 @@ OTHERS = {
     "once", "lock", "lower", "mirror", "move-leader", "node", "passwd", "promote", "put", "register", "remove",
     "reset-root", "require", "unregister", "init", "invite", "join", "leave",
     "restore", "revert", "revoke", "revoke-permission", "revoke-role", "save", "serve", "txn", "update", "version",
-    "watch", "dns", "render", "renumber", "put-back", "set",
+    "watch", "dns", "render", "renumber", "put-back", "set", "close",
 }  # fmt: skip
 """The last words of the commands that change something, go on running, or print a fixed text."""
 

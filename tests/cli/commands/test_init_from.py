@@ -157,7 +157,8 @@ def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     home.mkdir(parents=True)
     (home / "ca.crt").write_text(new_ca()[0])
     settings = f'data-dir = "{tmp_path}/data"\nmembers-file = "{tmp_path}/members.json"'
-    (home / "coord.toml").write_text(settings)
+    ca = f'peer-trusted-ca-file = "{home}/ca.crt"\nca-key-file = "{home}/ca.key"\npeer-client-cert-auth = true'
+    (home / "coord.toml").write_text(f"{settings}\n{ca}")
     Progress("join", Stage.DONE).save(home / "setup.json")
     make_directory(tmp_path / "data")
     monkeypatch.setattr(systemd.Systemd, "check", lambda *_: None)

@@ -24,7 +24,7 @@ def sent(code, arguments):
 def test_each_op_and_method_is_classified():
     assert sorted([*RULES, *WITHOUT_KEYS]) == sorted({*Op, *Method}), "add it to RULES or to WITHOUT_KEYS"
     with_bytes = {one.name for code in WITHOUT_KEYS for one in SHAPES[code].fields if one.kind is BYTES}
-    assert with_bytes == {"fingerprint"}, "a key needs a rule"
+    assert with_bytes == {"fingerprint", "ca", "prefix"}, "a key needs a rule; only a quota keeps its whole prefix"
 
 
 def test_a_request_without_a_rule_is_not_sent():

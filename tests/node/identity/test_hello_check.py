@@ -163,7 +163,7 @@ def test_a_release_that_cannot_rejoin_gets_another_remedy(change: dict[str, Any]
 
 def test_every_refusal_is_in_the_table() -> None:
     elsewhere = {RefusalCode.NOT_ADDED, RefusalCode.ALREADY_JOINED, RefusalCode.COPIED}
-    elsewhere |= {RefusalCode.EARLIER_START, RefusalCode.STOPPED}
+    elsewhere |= {RefusalCode.EARLIER_START, RefusalCode.STOPPED, RefusalCode.UNKNOWN_KEY}
     assert {param.values[2] for param in REFUSED} | elsewhere == set(RefusalCode)
 
 
@@ -231,6 +231,7 @@ def test_only_some_refusal_codes_are_temporary() -> None:
         RefusalCode.FLAGS_DIFFER,
         RefusalCode.UNKNOWN_MEMBER,
         RefusalCode.NOT_ADDED,
+        RefusalCode.UNKNOWN_KEY,
     }
 
 
