@@ -6,7 +6,7 @@ import re
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from threading import Event
 from urllib.parse import quote
@@ -115,10 +115,11 @@ def test_versions_on_different_pages_are_compared_and_reverted(
 @pytest.fixture
 def root(nodes: ProcessCluster, client: coord.BlockingClient) -> Iterator[coord.BlockingClient]:
     """A client of `root` while authentication is on. The user `guest` has no role."""
-    for user in ("root", "guest"):
-        client.user_add(user, f"password of {user}")
-    client.role_add("root")
-    client.user_grant("root", "root")
+    with suppress(coord.errors.FailedPrecondition):  # an earlier test has added them
+        for user in ("root", "guest"):
+            client.user_add(user, f"password of {user}")
+        client.role_add("root")
+        client.user_grant("root", "root")
     client.auth_enable(insecure=True)
     with coord.connect_sync(nodes.endpoints, user="root", password="password of root", timeout=PATIENCE_S) as root:
         yield root
@@ -150,7 +151,7 @@ def test_a_user_without_a_right_sees_nothing(
             "#/locks": "There is no lock that you may see",
             "#/keys": "There is no key that you may see",
             "#/keys?key=payroll/known": "You have no permission",
-            "#/incidents": "You have no permission",
+            "#/incidents": "You see only your lost locks",
             "#/clients": "There is nothing here that you may see",
         }.items():
             show(page, route)
@@ -162,6 +163,47 @@ def test_a_user_without_a_right_sees_nothing(
         log_in(page, "root", "password of root")
         expect(page.locator("main")).to_contain_text("payroll/")
         assert [frame for frame in frames if b"secret" in frame]
+
+
+def test_a_team_sees_its_own_and_no_names_of_others(
+    browser: Browser, nodes: ProcessCluster, root: coord.BlockingClient
+) -> None:
+    frames: list[bytes] = []
+    with ExitStack() as stack:
+        for team in ("ours", "theirs"):
+            root.user_add(team, "password")
+            root.role_add(team)
+            root.role_grant(team, "readwrite", f"{team}/", prefix=True)
+            root.user_grant(team, team)
+            root.quota_set(f"{team}/", keys_max=1000)
+            stack.callback(root.quota_remove, f"{team}/")
+            login = {"user": team, "password": "password", "namespace": f"{team}/", "name": f"{team}-program"}
+            client = stack.enter_context(coord.connect_sync(nodes.endpoints, timeout=PATIENCE_S, **login))
+            lease = client.lease_grant(TTL_S).id
+            client.put(f"broken/{lease:x}", b"", lease=lease)
+            root.break_lock(root.locks(f"{team}/broken").locks[0].holders[0])
+            session = stack.enter_context(client.session(TTL_S))
+            stack.enter_context(session.lock("lock"))
+            stack.enter_context(session.register("api", "10.0.0.5:80"))
+            client.queue("queue").put(b"")
+            session.once("job", lambda _: None, id="1")
+        page = stack.enter_context(page_of(browser, nodes["n2"]))  # n1 pauses after its last search for incidents
+        page.on("websocket", lambda socket: socket.on("framereceived", lambda frame: frames.append(frame)))
+        page.reload()
+        log_in(page, "ours", "password")
+        expect(page.get_by_role("button", name="Log out ours")).to_be_visible()
+        for route, texts in {
+            "#/cluster": ["n3"],
+            "#/locks": ["ours/lock", "ours/api", "ours/queue", "ours/job"],
+            "#/keys?open=ours/": ["queue/", "job/"],
+            "#/keys?search=queue": ["ours/queue"],
+            "#/incidents": ["broke the lock ours/broken"],
+            "#/clients": ["ours-program", "ours/", "of 1,000"],
+        }.items():
+            show(page, route)
+            for text in texts:
+                expect(page.locator("main")).to_contain_text(text)
+        assert not [frame for frame in frames if b"theirs" in frame]
 
 
 def test_keys_values_and_names_stay_text(page: Page, nodes: ProcessCluster) -> None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from attrs import frozen
+from attrs import field, frozen
 
 from coord.client.requests import Request
 from coord.client.responses import Header
-from coord.client.txn import integer
+from coord.client.txn import integer, key_bytes
 from coord.protocol.ops import Method
 
 
@@ -39,18 +39,21 @@ class Incident:
 class IncidentsResponse:
     """Incidents, the oldest first. `more` is True if older ones were left out.
 
-    `silent` names the members that gave no events, each with the reason.
+    `silent` names the members that gave no events, each with the reason. `unseen` says what else is missing.
     """
 
     header: Header
     incidents: list[Incident]
     more: bool
     silent: dict[str, str]
+    unseen: list[str] = field(factory=list)
 
 
-def request(limit: int, with_evidence: bool) -> Request[IncidentsResponse]:
+def request(limit: int, with_evidence: bool, lock: str = "") -> Request[IncidentsResponse]:
     """Ask one node for the incidents of all members."""
-    return Request(False, Method.INCIDENTS, [integer(limit), bool(with_evidence)], _response)
+    # Nodes before 0.5 refuse the field.
+    arguments = [integer(limit), bool(with_evidence), *([key_bytes(lock)] if lock else [])]
+    return Request(False, Method.INCIDENTS, arguments, _response)
 
 
 def _response(header: Header, wire: Any) -> IncidentsResponse:
@@ -58,4 +61,4 @@ def _response(header: Header, wire: Any) -> IncidentsResponse:
         Incident(kind, node, began, ended, summary, advice, [Evidence(*row[:4]) for row in evidence])
         for kind, node, began, ended, summary, advice, evidence, *_ in wire[0]
     ]
-    return IncidentsResponse(header, found, wire[1], {row[0]: row[1] for row in wire[2]})
+    return IncidentsResponse(header, found, wire[1], {row[0]: row[1] for row in wire[2]}, *wire[3:4])

@@ -368,13 +368,14 @@ class Methods:
         return await self._send_to(endpoint, logged.request(after_seq, boot), timeout)
 
     async def incidents(
-        self, *, limit: int = 0, evidence: bool = False, timeout: float | None = None
+        self, *, limit: int = 0, evidence: bool = False, lock: str = "", timeout: float | None = None
     ) -> explained.IncidentsResponse:
-        """Return what went wrong lately, as `coord explain` tells it. This needs no quorum, but the role `root`.
+        """Return what went wrong lately, as `coord explain` tells it. This needs no quorum.
 
-        `limit` keeps only the newest incidents. `evidence` adds the log events that show each.
+        `limit` keeps only the newest incidents. `evidence` adds the log events that show each. With `lock`,
+        only the losses of that lock count. A user without the role `root` gets only its own incidents.
         """
-        return await self._driver.send(explained.request(limit, evidence), timeout)
+        return await self._driver.send(explained.request(limit, evidence, lock), timeout)
 
     async def connections(
         self, *, sort: str = "requests", reverse: bool = False, limit: int = 0, timeout: float | None = None

@@ -220,6 +220,7 @@ PEER_CHECKSUMS: Final = Feature(
 )
 NESTED_LOCKS: Final = Feature("nested-locks", 1, ("coord.cddl contender",))
 INCIDENT_GAPS: Final = Feature("gaps-and-changes", 1, ("coord.cddl incidents-result",))
+OWN_INCIDENTS: Final = Feature("own-incidents", 1, ("coord.cddl incidents",))
 SUCCESSORS: Final = Feature(
     "successors",
     1,
@@ -342,6 +343,7 @@ FEATURES: Final = (
     NESTED_LOCKS,
     LEADER_NOTICES,
     INCIDENT_GAPS,
+    OWN_INCIDENTS,
     SUCCESSORS,
     FLUSH_TIMES,
     SHARED_TOKENS,

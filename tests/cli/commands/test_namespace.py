@@ -7,11 +7,12 @@ from contextlib import ExitStack, closing
 import pytest
 
 import coord
-from bench.launcher import free_port
+from bench.launcher import free_port, until
 from coord.cli.flags import parse
 from coord.cli.global_flags import GLOBAL_FLAGS, settings_of
 from coord.cli.main import main
 from coord.client.profile import Profile, read_profile, render_profile
+from coord.observe.explain.event import parse_time
 from coord.tools.profile_file import update_profile
 from tests.cli.commands.test_profile import PATIENT
 from tests.integration.test_init_and_join import Host
@@ -130,3 +131,27 @@ def test_export_import_and_revert_keep_within_the_namespace(host, shop, tmp_path
         assert root.range_response("shop/cfg/", prefix=True, count_only=True).count == 4101
         shop("revert", "cfg/", f"--to={revision}", "--yes")
         assert [kv.key for kv in root.range("shop/cfg/", prefix=True)] == [b"shop/cfg/a"]
+
+
+@pytest.mark.slow
+def test_explain_tells_a_team_how_its_own_lock_was_lost(host, shop, capsys):
+    assert "No incidents of yours" in shop("explain", "--lock=till", "--since=2099-01-01T00:00:00Z")
+    with host.client() as root:
+        for name in ("shop/till", "shop/door", "rival/till"):
+            lease = root.lease_grant(60).id
+            root.put(f"{name}/{lease:x}", b"", lease=lease)
+            root.break_lock(root.locks(name).locks[0].holders[0])
+    until(lambda: "broke the lock shop/door" in shop("explain"), 60, each_s=0.3)
+    printed = shop("explain", "--verbose")
+    assert re.search(r"(?s)^You see only.* The user root at .* broke the lock shop/till.* ends a lease.*Now: ", printed)
+    assert "rival" not in printed
+    (incident,) = json.loads(shop("explain", "--lock=till", "-w", "json"))["incidents"]
+    assert (incident["kind"], incident["node"], "shop/till" in incident["summary"]) == ("lock_lost", None, True)
+    assert abs(parse_time(incident["began"]) - parse_time(incident["evidence"][0]["at"])) < 0.01
+    assert incident["intervals"] == [{"began": incident["began"], "ended": incident["began"]}]
+    assert "No incidents of yours" in shop("explain", "--since=2099-01-01T00:00:00Z")
+
+    assert host.run("explain", "--namespace=rival/", "--lock=till") == 0
+    assert re.findall(r"broke the lock (\S+)", capsys.readouterr().out) == ["rival/till"]
+    with host.client() as root:
+        assert not [line for line in root.events().lines if b"client.read.denied" in line and b"events" in line]

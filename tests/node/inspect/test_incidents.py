@@ -43,7 +43,7 @@ def test_a_dead_member_is_explained_and_a_second_request_searches_nothing(monkey
 
 
 @pytest.mark.slow
-def test_only_root_may_ask() -> None:
+def test_only_root_may_read_events() -> None:
     async def main() -> None:
         async with open_cluster(1) as cluster:
             async with cluster.client() as client:
@@ -55,7 +55,8 @@ def test_only_root_may_ask() -> None:
             async with cluster.client(user="root", password="secret") as client:
                 assert (await client.incidents()).silent == {}
             async with cluster.client(user="ann", password="secret") as client:
+                assert (await client.incidents()).silent == {}
                 with pytest.raises(PermissionDenied):
-                    await client.incidents()
+                    await client.events()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -29,17 +29,20 @@ from coord.tools.logs.text import folded, report
 
 _PIPE_WAIT_S: Final = 2.0
 """A script may leave standard input open, and never write to it."""
+_Read = tuple[list[str], list[str], list[Incident] | None]
+"""What could not be read, how the cluster is now, and the incidents of a user that may read no events."""
 
 
 def _explain(line: Parsed, settings: Settings) -> None:
     if settings.format != "simple" and not settings.is_json:
         hint = "--write-out takes one of simple, json, jsonl here"
         raise CommandError(f"{settings.format} not supported as output format", status=EXIT_FEATURE, hint=hint)
-    explainer = _explainer(line)
+    explainer = _explainer(line, settings.namespace)
     reader = LineReader(explainer.feed, time.time())
-    unseen, now = _read(line, settings, reader, explainer)
-    incidents = explainer.incidents()
-    unseen, notes = [*unseen, *explainer.unseen], [*now, *_counts(reader), *explainer.notes]
+    unseen, now, own = _read(line, settings, reader, explainer)
+    incidents = explainer.incidents() if own is None else [one for one in own if explainer.is_in_time(one)]
+    counts = _counts(reader) if own is None else []
+    unseen, notes = [*unseen, *explainer.unseen], [*now, *counts, *explainer.notes]
     if settings.is_json:
         _show_json(settings.format, incidents, explainer, unseen, now)
         for note in (*unseen, *notes):
@@ -48,7 +51,8 @@ def _explain(line: Parsed, settings: Settings) -> None:
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     paragraphs = partial(report, width=width, has_evidence=line.on("verbose"))
     lines = [*map(printable, unseen), ""] if unseen else []
-    lines += list(paragraphs(incidents)) or [_nothing(line, reader, explainer, bool(unseen)), ""]
+    nothing = _nothing(line, reader, explainer, bool(unseen)) if own is None else "No incidents of yours were found."
+    lines += list(paragraphs(incidents)) or [nothing, ""]
     if explainer.changes:
         lines += ["Changes:", *paragraphs(explainer.changes)]
     if explainer.warnings:
@@ -58,7 +62,7 @@ def _explain(line: Parsed, settings: Settings) -> None:
     show(text_lines([*lines, *map(printable, notes)]))
 
 
-def _explainer(line: Parsed) -> Explainer:
+def _explainer(line: Parsed, namespace: str) -> Explainer:
     since_s, until_s = line.given.get("since"), line.given.get("until")
     if since_s is not None and until_s is not None and since_s > until_s:
         raise bad_arguments("--since is later than --until", "swap them")
@@ -69,22 +73,22 @@ def _explainer(line: Parsed) -> Explainer:
             show_message(understood(flag, round(at_s * 1000), time.time_ns() // 1_000_000))
     if until_s is not None:
         until_s = end_of_second_ms(round(until_s * 1000)) / 1000
-    return Explainer(since_s=since_s, until_s=until_s, lock=line.given.get("lock"))
+    lock = line.given.get("lock")
+    return Explainer(since_s=since_s, until_s=until_s, lock=lock and namespace + lock)
 
 
 def _time_value(text: str) -> float:
     return parse_time_ms(text, time.time_ns() // 1_000_000) / 1000
 
 
-def _read(line: Parsed, settings: Settings, reader: LineReader, explainer: Explainer) -> tuple[list[str], list[str]]:
-    """Return sentences about what could not be read, and about how the cluster is now."""
+def _read(line: Parsed, settings: Settings, reader: LineReader, explainer: Explainer) -> _Read:
     if line.words:
         if "endpoints" in line.given:
             show_message("Warning: --endpoints has no effect, because logs were named")
-        return read_logs(line.words, reader), []
+        return read_logs(line.words, reader), [], None
     if "endpoints" not in line.given and _has_input():
-        return read_logs([STANDARD_INPUT], reader), []
-    return _ask(settings, reader, explainer)
+        return read_logs([STANDARD_INPUT], reader), [], None
+    return _ask(settings, reader, explainer, line.given.get("lock", ""))
 
 
 def _has_input() -> bool:
@@ -101,7 +105,7 @@ def _has_input() -> bool:
     return bool(cast(io.BufferedReader, sys.stdin.buffer).peek(1))
 
 
-def _ask(settings: Settings, reader: LineReader, explainer: Explainer) -> tuple[list[str], list[str]]:
+def _ask(settings: Settings, reader: LineReader, explainer: Explainer, lock: str) -> _Read:
     import trio  # only here: reading files needs no event loop
 
     import coord
@@ -109,9 +113,9 @@ def _ask(settings: Settings, reader: LineReader, explainer: Explainer) -> tuple[
 
     connect = partial(coord.connect, timeout=settings.dial_timeout_s, exactly_once=False, **settings.access)
     with cluster_errors():
-        asked = trio.run(ask_nodes, settings.endpoints, connect, settings.command_timeout_s, reader)
+        asked = trio.run(ask_nodes, settings.endpoints, connect, settings.command_timeout_s, reader, lock)
     explainer.present = asked.present
-    return asked.unseen, asked.now
+    return asked.unseen, asked.now, asked.own
 
 
 def _counts(reader: LineReader) -> list[str]:
@@ -152,8 +156,9 @@ explain = Command(
     The report begins with what the logs do not cover. Incidents follow, then planned changes. One line names
     the warnings that healthy clusters log too.
 
-    Without a FILE, it asks all nodes for their recent events, and how they are now. That needs no quorum, but with
-    authentication the role root. Nodes keep their recent events through restarts.
+    Without a FILE, it asks all nodes for their recent events, and how they are now. That needs no quorum. Nodes
+    keep their recent events through restarts. A user without the role root learns only how its locks were lost, and
+    what quotas and limits did to it.
 
     A FILE is a log, a directory of logs, or - for standard input. Logs may be compressed and in any order, and one may
     be missing. Lines may have what journald, Docker or Kubernetes put around them. What systemd says about the end

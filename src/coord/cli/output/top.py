@@ -206,6 +206,8 @@ def _incidents(response: IncidentsResponse, columns: int) -> Iterator[Line]:
         yield from _wrapped(f"{began} {one.summary}", columns)
     if not response.incidents:
         yield "No incident.", ""
+    if response.unseen:
+        yield from _wrapped(" ".join(response.unseen), columns, _FAINT)
     if response.silent:
         yield f"without the events of {', '.join(response.silent)}", _FAINT
 

@@ -125,6 +125,11 @@ def _key_list(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
     return [space.prefix + arguments[0], space.prefix + (arguments[1] or _FIRST_KEY), *arguments[2:]]
 
 
+def _incidents(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
+    # The answer has only sentences, and a key in a sentence stays whole.
+    return [*arguments[:2], *(space.prefix + lock for lock in arguments[2:])]
+
+
 def _permission(before: int) -> Callable[[Namespace, Sequence[Any]], list[Any]]:
     def add(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
         keys = list(arguments[before:])
@@ -222,6 +227,7 @@ RULES: Final[Mapping[int, Rule]] = {
     Method.DISK_USAGE: Rule(_with_prefix, lambda space, result: _strip_each(space, [result[0], *result[1]])),
     Method.KEY_LIST: Rule(_key_list, _key_list_result),
     Method.HISTORY: Rule(_with_key, lambda space, result: _strip_each(space, [one[0] for one in result[0]])),
+    Method.INCIDENTS: Rule(_incidents),
     Method.DIFF: Rule(_with_interval, _diff_result),
 }
 """By `Op` or `Method`. Each of these is either here or in `WITHOUT_KEYS`."""
@@ -243,7 +249,7 @@ WITHOUT_KEYS: Final = frozenset(
         *(Op.QUOTA_SET, Method.QUOTA_LIST),
         *(Op.USER_LIMIT, Method.LIMIT_USE, Method.MEMBER_LIMIT_USE, Method.USER_LEASES),
         *(Method.CLIENT_CLOSE, Method.MEMBER_CLIENT_CLOSE),
-        # These describe the whole cluster. A key in a backup or in a sentence stays whole.
-        *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS, Method.INCIDENTS),
+        # These describe the whole cluster. A key in a backup or in a log line stays whole.
+        *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS),
     )
 )

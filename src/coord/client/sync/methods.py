@@ -348,13 +348,14 @@ class BlockingMethods:
         return self._send_to(endpoint, logged.request(after_seq, boot), timeout)
 
     def incidents(
-        self, *, limit: int = 0, evidence: bool = False, timeout: float | None = None
+        self, *, limit: int = 0, evidence: bool = False, lock: str = "", timeout: float | None = None
     ) -> explained.IncidentsResponse:
-        """Return what went wrong lately, as `coord explain` tells it. This needs no quorum, but the role `root`.
+        """Return what went wrong lately, as `coord explain` tells it. This needs no quorum.
 
-        `limit` keeps only the newest incidents. `evidence` adds the log events that show each.
+        `limit` keeps only the newest incidents. `evidence` adds the log events that show each. With `lock`,
+        only the losses of that lock count. A user without the role `root` gets only its own incidents.
         """
-        return self._driver.send(explained.request(limit, evidence), timeout)
+        return self._driver.send(explained.request(limit, evidence, lock), timeout)
 
     def connections(
         self, *, sort: str = "requests", reverse: bool = False, limit: int = 0, timeout: float | None = None

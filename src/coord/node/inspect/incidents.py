@@ -1,14 +1,16 @@
 """Answers `incidents`: fetches the new events of all members, and lets the rules of `coord explain` read them.
 
 Nothing runs while nobody asks. Requests that come together share one search.
+The members are asked in the node's own name, because each user gets its part of that search.
 """
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from math import inf
+from math import ceil, inf
 from typing import Any, Final
 
 import orjson
@@ -18,16 +20,21 @@ from coord import errors
 from coord.codec import array_head, encode
 from coord.errors import ApiError
 from coord.limits import INCIDENT_EVENTS_BYTES_MAX, INCIDENT_REQUESTS_MAX, INCIDENTS_MAX, SAVED_PROCESSES_MAX
-from coord.mvcc.auth.store import Login
+from coord.mvcc.auth.store import SYSTEM
+from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.inspect.fan_out import Answer, FanOut
 from coord.node.reads.reader import Reader
 from coord.node.request import Request, Serve
+from coord.observe.explain import own
 from coord.observe.explain.event import parse_time
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
+from coord.observe.explain.logs import Logs
 from coord.observe.explain.present import Present
+from coord.protocol.intervals import prefix_interval
 from coord.protocol.ops import Method
+from coord.protocol.requests import Access
 
 FRESH_S: Final = 0.5
 """The members are not asked more often."""
@@ -37,6 +44,8 @@ _PAUSE_S_MAX: Final = 30.0
 _PAGES_MAX: Final = 16 + SAVED_PROCESSES_MAX
 """A page has the lines of one process."""
 _LINE_WORK: Final = 4
+_OF_USERS: Final = re.compile("|".join(own.EVENTS).encode())
+_ONLY_OWN: Final = "You see only your lost locks, and what quotas and limits did to you. The role root sees all."
 
 
 @define
@@ -65,6 +74,7 @@ class Incidents:
 
     fan_out: FanOut
     reader: Reader
+    machine: StateMachine
     clock: Callable[[], float]
     judge: Callable[[list[Answer]], tuple[str, Present]]
     _present: dict[str, Present] = field(factory=dict)
@@ -74,6 +84,7 @@ class Incidents:
     _awaited: int = 0
     _fetched_at: float = -inf
     _has_news: bool = False
+    _has_news_of_users: bool = False
     _search: Steps[None] | None = None
     _search_s: float = 0.0
     _next_search_at: float = -inf
@@ -82,12 +93,15 @@ class Incidents:
     _count: int = 0
     _besides: bytes = encode([]) * 3
     """What the events do not cover, the changes and the warnings, on the wire."""
+    _read: list[Logs] = field(factory=list)
+    _unseen: list[str] = field(factory=list)
 
-    def handle(self, request: Request, limit: int = 0, has_evidence: bool = False) -> None:
+    def handle(self, request: Request, limit: int = 0, has_evidence: bool = False, lock: bytes = b"") -> None:
         """Answer a request, whose arguments and permissions have been checked."""
-        answer = partial(self._answer, min(limit or INCIDENTS_MAX, INCIDENTS_MAX), has_evidence)
+        limit = min(limit or INCIDENTS_MAX, INCIDENTS_MAX)
+        answer = partial(self._answer, request.sink.login.name, limit, has_evidence, lock)
         if not self._awaited and self.clock() - self._fetched_at >= FRESH_S:
-            self._fetch_all(request.sink.login)
+            self._fetch_all()
         if not self._awaited:
             self.reader.serializable(request, answer)
         elif len(self._waiting) < INCIDENT_REQUESTS_MAX:
@@ -95,19 +109,19 @@ class Incidents:
         else:
             raise errors.too_many_requests()
 
-    def _fetch_all(self, login: Login) -> None:
+    def _fetch_all(self) -> None:
         members = {*self.fan_out.members(), self.fan_out.member_id}
         self._events = {member: self._events.get(member) or _Events() for member in sorted(members)}
         self._silent = {}
         for member in self._events:
-            self._fetch(login, member, _PAGES_MAX)
-        self.fan_out.ask(login, Method.MEMBER_REPORT, [], partial(self._on_answers, self._take_reports))
+            self._fetch(member, _PAGES_MAX)
+        self.fan_out.ask(SYSTEM, Method.MEMBER_REPORT, [], partial(self._on_answers, self._take_reports))
         self._awaited += 1
 
-    def _fetch(self, login: Login, member: int, pages_left: int) -> None:
+    def _fetch(self, member: int, pages_left: int) -> None:
         known = self._events[member]
-        done = partial(self._on_answers, partial(self._take_pages, login, pages_left - 1))
-        self.fan_out.ask(login, Method.EVENTS, [known.seq, known.boot], done, members=[member])
+        done = partial(self._on_answers, partial(self._take_pages, pages_left - 1))
+        self.fan_out.ask(SYSTEM, Method.EVENTS, [known.seq, known.boot], done, members=[member])
         self._awaited += 1
 
     def _take_reports(self, answers: list[Answer]) -> None:
@@ -115,9 +129,9 @@ class Incidents:
         self._has_news |= present != self._present
         self._present = present
 
-    def _take_pages(self, login: Login, pages_left: int, answers: list[Answer]) -> None:
+    def _take_pages(self, pages_left: int, answers: list[Answer]) -> None:
         for page in answers:
-            if problem := page.problem or self._take(login, page, pages_left):
+            if problem := page.problem or self._take(page, pages_left):
                 self._silent[page.member] = [page.name, problem]
 
     def _on_answers(self, take: Callable[[list[Answer]], None], answers: list[Answer]) -> None:
@@ -134,29 +148,49 @@ class Incidents:
             for request, answer in waiting.items():
                 self.reader.serializable(request, answer)
 
-    def _take(self, login: Login, answer: Answer, pages_left: int) -> str:
+    def _take(self, answer: Answer, pages_left: int) -> str:
         try:
             boot, _, _, lines, has_more, *_ = answer.result
             self._events[answer.member].add(answer.name, boot, lines)
             self._has_news |= bool(lines)
+            self._has_news_of_users |= any(map(_OF_USERS.search, lines))
             if has_more and pages_left:
-                self._fetch(login, answer.member, pages_left)
+                self._fetch(answer.member, pages_left)
         except (KeyError, TypeError, ValueError):
             return "its answer cannot be read"
         except ApiError as error:
             return error.text
         return ""
 
-    def _answer(self, limit: int, has_evidence: bool) -> Steps[bytes | None]:
+    def _answer(self, user: str, limit: int, has_evidence: bool, lock: bytes) -> Steps[bytes | None]:
         if self._search is None and self._has_news and self.clock() >= self._next_search_at:
             self._search, self._search_s, self._has_news = self._find(), 0.0, False
+            self._has_news_of_users = False
         # The search belongs to no request. If this one is cancelled, the next one goes on with it.
         while self._search is not None:
             self._step(self._search)
             yield
+        auth = self.machine.auth
+        sees_all = not auth.is_enabled or auth.permissions_of(user).is_root
+        if lock or not sees_all:
+            viewer = own.Viewer(user, partial(self._may_see, user), lock.decode("utf-8", "backslashreplace"))
+            return (yield from self._own(viewer, limit, has_evidence, [] if lock else [_ONLY_OWN]))
         rows = self._encoded.get(has_evidence, [])[-limit:]
         tail = encode(self._count > len(rows)) + encode(sorted(self._silent.values())) + self._besides
         return array_head(6) + array_head(len(rows)) + b"".join(rows) + tail
+
+    def _may_see(self, user: str, lock: str) -> bool:
+        auth, keys = self.machine.auth, prefix_interval(lock.removesuffix("/").encode() + b"/")
+        return not auth.is_enabled or auth.permissions_of(user).has(Access.READ, *keys)
+
+    def _own(self, viewer: own.Viewer, limit: int, has_evidence: bool, unseen: list[str]) -> Steps[bytes]:
+        if self._has_news_of_users:
+            # Who has just lost a lock asks once, and must not conclude that the cluster knows nothing.
+            wait_s = max(1, ceil(self._next_search_at - self.clock()))
+            unseen.append(f"The newest events are not read yet. Ask again in {wait_s} s.")
+        found, omitted = yield from own.own_incidents(self._read, viewer, SliceBudget().should_yield)
+        rows = [_to_wire(one, has_evidence) for one in found[-limit:]]
+        return encode([rows, len(found) > limit, sorted(self._silent.values()), [*unseen, *self._unseen, *omitted]])
 
     def _step(self, search: Steps[None]) -> None:
         began = self.clock()
@@ -181,7 +215,7 @@ class Incidents:
             for has_evidence, rows in encoded.items():
                 rows.append(encode(_to_wire(incident, has_evidence)))
             yield
-        self._encoded, self._count = encoded, len(found)
+        self._encoded, self._count, self._read, self._unseen = encoded, len(found), explainer.read, explainer.unseen
         self._besides = encode(explainer.unseen) + b"".join(
             encode([_to_wire(one, False) for one in others[-INCIDENTS_MAX:]])
             for others in (explainer.changes, explainer.warnings)

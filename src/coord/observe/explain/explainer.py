@@ -87,7 +87,7 @@ class Explainer:
     """Collects log lines in bounded memory, and finds the incidents in them. It needs all lines, to see the gaps.
 
     Only incidents that overlap the time from `since_s` to `until_s` are returned. With `lock`, only those in which that
-    lock was lost, and their causes. `steps` also fills `unseen`, `changes`, `warnings` and `notes`.
+    lock was lost, and their causes. `steps` also fills `unseen`, `changes`, `warnings`, `notes` and `read`.
     """
 
     def __init__(self, *, since_s: float | None = None, until_s: float | None = None, lock: str | None = None) -> None:
@@ -110,6 +110,8 @@ class Explainer:
         """The warnings that belong to no incident, and that healthy clusters log too."""
         self.notes: list[str] = []
         """What else the reader should know, such as clocks that differ."""
+        self.read: list[Logs] = []
+        """For each cluster, with what the rules have found."""
 
     def feed(self, line: Mapping[str, object]) -> bool:
         """Take one decoded line. Return False if it is no event of coord. Never raises."""
@@ -174,7 +176,8 @@ class Explainer:
             # Lines that may be of several clusters prove nothing together.
             rules = RULES if name or not named else [starts.failed_starts]
             read[name] = yield from self._apply(rules, name, cluster)
-        successors.drop_retold(list(read.values()))
+        self.read = list(read.values())
+        successors.drop_retold(self.read)
         for name, logs in read.items():
             label = f"Cluster {name or 'unknown'}: " if len(named) > 1 else ""
             if name or not named:
@@ -229,7 +232,11 @@ class Explainer:
         if self._lock is not None:
             lost = {one for loss in wanted if loss.kind == "lock_lost" for one in (loss, loss.caused_by)}
             wanted = [one for one in wanted if one in lost]
-        return [one for one in wanted if one.began_s <= self._until_s and one.ended_s >= self._since_s]
+        return list(filter(self.is_in_time, wanted))
+
+    def is_in_time(self, one: Finding | Incident) -> bool:
+        """Return whether it overlaps the time from `since_s` to `until_s`."""
+        return one.began_s <= self._until_s and (one.ended_s is None or one.ended_s >= self._since_s)
 
     def _left_out(self, clusters: list[str]) -> Iterator[str]:
         if len(clusters) > 1:

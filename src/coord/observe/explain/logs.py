@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
+from copy import copy
 from heapq import merge
 from math import inf
 from operator import attrgetter
@@ -190,6 +191,14 @@ class Logs:
     def named(self, *names: str, since_s: float = -inf, until_s: float = inf) -> list[Event]:
         """Return the events with these names, in order."""
         return list(merge(*(_between(self._named[name], since_s, until_s) for name in names), key=_ORDER))
+
+    def narrowed(self, names: Iterable[str], events: Iterable[Event]) -> Logs:
+        """Return these logs with all their findings. But for `names`, `named` gives only `events`."""
+        narrowed = copy(self)
+        narrowed._named = defaultdict(list, self._named | {name: [] for name in names})
+        for event in events:
+            narrowed._named[event.name].append(event)
+        return narrowed
 
     def events_of(self, node: str, since_s: float = -inf, until_s: float = inf) -> list[Event]:
         """Return what a node has logged, in order."""

@@ -1,10 +1,13 @@
-"""Fetches the recent events from the endpoints, and from all members that those know. It needs no quorum."""
+"""Fetches the recent events from the endpoints, and from all members that those know. It needs no quorum.
+
+Only the role root may read events. Another user gets its own incidents, which a node finds.
+"""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Final
 
 import trio
@@ -12,9 +15,11 @@ from attrs import define, field
 
 from coord.client.client import Client
 from coord.client.endpoints import parse_endpoint, parse_endpoints
+from coord.client.incidents import IncidentsResponse
 from coord.client.overview import OverviewResponse
 from coord.errors import ApiError, ClientError, FailedPrecondition, Unimplemented
-from coord.observe.explain.event import parse_time, show_second
+from coord.observe.explain.event import parse_time, show_second, show_time
+from coord.observe.explain.incident import Incident
 from coord.observe.explain.present import Present, problem_of
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, describe_error
@@ -35,6 +40,8 @@ class Asked:
     unseen: list[str]
     present: dict[str, Present] = field(factory=dict)
     now: list[str] = field(factory=list)
+    own: list[Incident] | None = None
+    """For a user that may read no events."""
 
 
 @define
@@ -45,6 +52,8 @@ class _Asking:
     nursery: trio.Nursery
     is_tls: bool
     given: set[str]
+    lock: str
+    own: list[tuple[IncidentsResponse, OverviewResponse]] = field(factory=list)
     heard: set[tuple[int, int]] = field(factory=set)
     """The nodes that have given their events, as cluster and member. So are the keys of `members`."""
     members: dict[tuple[int, int], tuple[str, list[str]]] = field(factory=dict)
@@ -58,16 +67,26 @@ class _Asking:
     async def ask(self, urls: Sequence[str], cluster: int = 0) -> None:
         try:
             async with self.connect(urls) as client:
-                if not cluster:
+                # A node that waits for its cluster has no members to list, but it has events.
+                if not cluster and (await client.status(timeout=self.timeout_s)).header.cluster_id:
+                    if await self._fetch_own(client):
+                        return
                     await self._find_members(client, urls[0])
                 await self._fetch(client, cluster)
         except (ApiError, ClientError) as error:
             self.failures[tuple(urls)] = error
 
+    async def _fetch_own(self, client: Client) -> bool:
+        """Return False for root. The overview tells that: a refused request for events would be logged as a warning."""
+        view = None
+        with suppress(ApiError):
+            view = await client.overview(timeout=self.timeout_s)
+        if view is None or view.requests_per_s is not None:
+            return False
+        self.own.append((await client.incidents(evidence=True, lock=self.lock, timeout=self.timeout_s), view))
+        return True
+
     async def _find_members(self, client: Client, url: str) -> None:
-        # A node that waits for its cluster has no members to list, but it has events.
-        if not (await client.status(timeout=self.timeout_s)).header.cluster_id:
-            return
         listed = await client.member_list(linearizable=False, timeout=self.timeout_s)
         cluster = self.clusters[url] = listed.header.cluster_id
         for member in listed.members:
@@ -149,13 +168,32 @@ class _Asking:
         return notes + [f"{urls[0]} gave no events: {describe_error(failures[urls])[0]}." for urls in sorted(failures)]
 
 
+def _own(answer: IncidentsResponse, view: OverviewResponse) -> Asked:
+    unseen = [*answer.unseen, *(f"{name} gave no events: {why}." for name, why in answer.silent.items())]
+    unseen += [f"Only the newest {len(answer.incidents)} incidents were read."] * answer.more
+    incidents = []
+    for one in answer.incidents:
+        times = one.began_ms / 1000, one.ended_ms and one.ended_ms / 1000
+        evidence = tuple(
+            {"node": line.node, "event": line.event, "at": show_time(line.time_ms / 1000), "says": line.text}
+            for line in one.evidence
+        )
+        cluster = f"{answer.header.cluster_id:x}"
+        incidents.append(
+            Incident(one.kind, one.node or None, *times, one.summary, one.advice, evidence, cluster, (times,))
+        )
+    return Asked(unseen, now=[f"Now: {view.summary}."], own=incidents)
+
+
 def _url(text: str, is_tls: bool) -> str:
     endpoint = parse_endpoint(text)
     return f"{'https' if is_tls or endpoint.is_tls else 'http'}://{endpoint.description}"
 
 
-async def ask_nodes(endpoints: Sequence[str], connect: Connect, timeout_s: float, reader: LineReader) -> Asked:
-    """Give the events of all nodes to `reader`, and ask how they are now.
+async def ask_nodes(
+    endpoints: Sequence[str], connect: Connect, timeout_s: float, reader: LineReader, lock: str = ""
+) -> Asked:
+    """Give the events of all nodes to `reader`, and ask how they are now. `lock` narrows a user's own incidents.
 
     Raises `CommandError` if no node gave any, and `ValueError` for an endpoint that is malformed.
     """
@@ -164,9 +202,12 @@ async def ask_nodes(endpoints: Sequence[str], connect: Connect, timeout_s: float
     # Whoever chose TLS must not have the password sent in the clear to a member that advertises http.
     is_tls = any(endpoint.is_tls for endpoint in parsed)
     async with trio.open_nursery() as nursery:
-        asking = _Asking(connect, timeout_s, reader, nursery, is_tls, set(given))
+        asking = _Asking(connect, timeout_s, reader, nursery, is_tls, set(given), lock)
         for url in given:
             nursery.start_soon(asking.ask, [url])
+    if asking.own:
+        # A member that is cut off hears least.
+        return _own(*min(asking.own, key=lambda pair: len(pair[0].silent)))
     if asking.heard:
         return asking.result()
     errors = [asking.failures[urls] for urls in sorted(asking.failures)]

@@ -10,13 +10,14 @@ from coord.observe.explain.event import Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.losses import who_of
 
+EXCEEDED: Final = "client.quota.exceeded"
 _GAP_S: Final = 70.0
 
 
 def exceeded_quotas(logs: Logs) -> Iterator[Finding]:
     """`quota_exceeded`, for each prefix."""
     by_prefix: dict[str, list[Event]] = defaultdict(list)
-    for event in logs.named("client.quota.exceeded"):
+    for event in logs.named(EXCEEDED):
         by_prefix[event.text("prefix")].append(event)
     for prefix, events in by_prefix.items():
         for run in runs(events, _GAP_S, by_node=False):

@@ -11,13 +11,14 @@ from coord.observe.explain.logs import Finding, Logs, count_of, runs
 
 _DELAYED: Final = "client.limit.delayed"
 _REFUSED: Final = "client.limit.refused"
+EVENTS: Final = (_DELAYED, _REFUSED)
 _UNITS: Final = {"requests": "requests a second", "write_bytes": "written bytes a second"}
 
 
 def limited_users(logs: Logs) -> Iterator[Finding]:
     """`user_limited`, for each user and limit."""
     by_limit: dict[tuple[str, str], list[Event]] = defaultdict(list)
-    for event in logs.named(_DELAYED, _REFUSED):
+    for event in logs.named(*EVENTS):
         by_limit[event.text("user"), event.text("limit")].append(event)
     for (user, limit), events in by_limit.items():
         for run in runs(events, 70, by_node=False):

@@ -1,0 +1,129 @@
+"""`incidents` tells a user without the role root of its own losses, and names nobody else's."""
+
+import pytest
+import trio
+
+from coord.errors import ApiError, QuotaExceeded
+from coord.limits import EXPIRIES_WITH_LOCKS_LOGGED_PER_S
+from coord.protocol.ops import Method
+from tests.client.test_namespace import scene
+
+pytestmark = pytest.mark.slow
+ONLY_OWN = "You see only"
+
+
+async def abandon(client, *locks, ttl_s=2):
+    """Hold locks with a lease that nobody renews."""
+    lease = (await client.lease_grant(ttl_s)).id
+    await client.put_many({f"{name}/{lease:x}": b"" for name in locks}, lease=lease)
+
+
+async def told(client, **options):
+    """Return the summaries and the answer. `secret` is in the names of all that belongs to others."""
+    answer = await client.incidents(evidence=True, **options)
+    assert "secret" not in repr(answer)
+    # A simulated node numbers lines that it does not keep.
+    answer.unseen[:] = [text for text in answer.unseen if not text.startswith("The log of")]
+    return [one.summary for one in answer.incidents], answer
+
+
+@scene("ann")
+async def test_a_user_learns_of_the_locks_that_it_may_read(cluster, root, client):
+    async with cluster.client("secret-program", user="root", password="old") as other:
+        await abandon(other, "secret")
+        await abandon(other, "app0secret")
+    await abandon(client, "first")
+    await abandon(root, "app/second", "secret/too", ttl_s=5)
+    await trio.sleep(10)
+    (first, second), answer = await told(client)
+    assert "lost the lock app/first: no renewal" in first
+    assert "lost the lock app/second: " in second
+    assert second.endswith("so the client was away.")
+    assert [text.startswith(ONLY_OWN) for text in answer.unseen] == [True]
+    assert all(one.evidence for one in answer.incidents)
+    assert not answer.more
+    assert (await told(client, lock="second"))[0] == [second]
+    (of_root,) = (await root.incidents(lock="app/second/")).incidents
+    assert "app/second and secret/too" in of_root.summary
+    assert (await told(client, lock="secret"))[0] == []
+    summaries, answer = await told(client, limit=1)
+    assert (summaries, answer.more) == ([second], True)
+    assert not (await told(client, limit=2))[1].more
+    whole = repr(await root.incidents())
+    assert ("secret" in whole, ONLY_OWN in whole) == (True, False)
+
+
+@scene("ann")
+async def test_an_outage_is_named_as_the_cause(cluster, root, client):
+    await abandon(client, "l", ttl_s=10)
+    cluster.partition(*([name] for name in cluster.names))
+    await trio.sleep(15)
+    cluster.heal()
+    await trio.sleep(25)
+    (summary,), _ = await told(client)
+    assert "lost the lock app/l: " in summary
+    assert "The cluster was away" in summary
+
+
+@scene("ann")
+async def test_a_broken_lock_of_another_is_not_named(cluster, root, client):
+    await abandon(root, "secret", "app/beside", ttl_s=60)
+    await abandon(root, "secret2", ttl_s=60)
+    await abandon(root, "secret3", "app/own", ttl_s=60)
+    for name in ("secret", "secret2", "app/own"):
+        await root.break_lock((await root.locks(name)).locks[0].holders[0])
+        await trio.sleep(1)
+    (beside, own), _ = await told(client)
+    assert "broke the lock (of others) " in beside
+    assert beside.endswith("also held or awaited app/beside.")
+    assert own.endswith("broke the lock app/own ('coord locks break'), and so ended its session.")
+
+
+@scene("ann")
+async def test_a_mass_expiry_names_only_own_locks_and_says_what_the_log_lacks(cluster, root, client):
+    async with (
+        cluster.client("secret-program", user="root", password="old") as other,
+        trio.open_nursery() as nursery,
+    ):
+        for number in range(2 * EXPIRIES_WITH_LOCKS_LOGGED_PER_S):
+            nursery.start_soon(abandon, root, f"secret{number}" if number % 10 else f"app/{number}")
+        nursery.start_soon(abandon, other, "secret")
+    await trio.sleep(5)
+    _, answer = await told(client)
+    assert answer.incidents[0].evidence[-1].event == "lease.mass.expired"
+    assert " lost the locks app/" in answer.incidents[0].summary
+    assert answer.unseen[1:] == ["A mass expiry ended more locks than the log names."]
+
+
+@scene("ann")
+async def test_refusals_are_those_of_the_user(cluster, root, client):
+    await root.quota_set("app/", keys_max=1)
+    async with cluster.client("secret-program", user="bob", password="old", namespace="app/") as bob:
+        for name, one in (("ann", client), ("bob", bob)):
+            await root.user_limit(name, leases=1)
+            with pytest.raises(QuotaExceeded):
+                await one.put("more", b"")
+            await one.lease_grant(600)
+            with pytest.raises(ApiError, match="leases"):
+                await one.lease_grant(600)
+    await trio.sleep(90)
+    _, answer = await told(client)
+    assert [one.kind for one in answer.incidents] == ["quota_exceeded", "user_limited"]
+    assert all(one.ended_ms and "bob" not in repr(one) for one in answer.incidents)
+    assert (await told(client, lock="k"))[0] == []
+
+
+@scene("ann")
+async def test_an_answer_says_that_the_newest_events_are_not_read_yet(cluster, root, client):
+    await told(client)
+    for name in cluster.names:
+        # On a virtual clock a search takes no time, so the node would make no pause after it.
+        incidents = cluster.node(name).dispatcher._handlers[Method.INCIDENTS].__self__
+        incidents._next_search_at = incidents.clock() + 20.5
+    await abandon(client, "l")
+    await trio.sleep(5)
+    summaries, answer = await told(client)
+    assert (summaries, answer.unseen[1:]) == ([], ["The newest events are not read yet. Ask again in 16 s."])
+    await trio.sleep(16)
+    summaries, answer = await told(client)
+    assert (len(summaries), answer.unseen[1:]) == (1, [])
