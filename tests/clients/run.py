@@ -66,6 +66,7 @@ CLIENTS = {
     "go": Client(run_go.check, ("go",)),
     "go-secured": Client(run_go.check, ("go",), is_secured=True),
     "go-old": Client(run_go.check_old, ("go",)),
+    "go-namespace": Client(run_go.check_namespace, ("go",)),
     "etcdctl": Client(run_etcdctl.check_installed, ("etcdctl", "etcd")),
     "etcdctl-newest": Client(run_etcdctl.check_newest, ("go",)),
     "etcdctl-secured": Client(run_etcdctl.check_secured, ("go",), is_secured=True),
