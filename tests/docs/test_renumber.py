@@ -20,7 +20,7 @@ says() { until grep -qs "$2" $1.log || ! kill -0 $(cat $1.pid); do sleep 0.1; do
 on n1 coord init --address 127.0.0.1 --port 7379 --peer-port 7380
 until [ "$(grep -sc join n1.out)" = 2 ]; do sleep 0.1; done
 for n in 2 3; do on n$n $(sed -n $((n - 1))p n1.out) --name n$n --address 127.0.0.$n --port 7379 --peer-port 7380; done
-says n2 voters; says n3 voters; coord put greeting hello
+says n2 "as one of"; says n3 "as one of"; coord put greeting hello
 """
 
 

@@ -42,7 +42,7 @@ def test_hosts_with_names_get_new_ip_addresses_without_a_command(tmp_path: Path)
     leave() { for n in 1 2; do ip address del 10.0.$1.$n/32 dev lo; done; }
     number 0
     on n1 init --address h1.test --port 7100
-    on n2 join $(token 1) --address h2.test --port 7200; says n2 voters
+    on n2 join $(token 1) --address h2.test --port 7200; says n2 "as one of"
     leave 0; number 1
     coord put running yes
     kill -9 $(cat *.pid); wait
@@ -63,7 +63,7 @@ def test_a_host_behind_nat_is_set_up_and_a_typo_is_corrected(tmp_path: Path) -> 
     invited=$(coord invite 2> /dev/null | cut -d " " -f 3)
     ip address add 203.0.113.1/32 dev lo
     coord join $invited --address 203.0.113.7 --port 7200 --dir typo 2>&1 | grep -o "cannot reach 203.0.113.7:7201"
-    on n2 join $invited --address 10.0.0.1 --port 7200; says n2 voters
+    on n2 join $invited --address 10.0.0.1 --port 7200; says n2 "as one of"
     coord member list | cut -d , -f 4 | sort
     """
     listed = " https://10.0.0.1:7201\n https://203.0.113.1:7380\n"
@@ -82,7 +82,7 @@ def test_a_copy_of_a_running_host_is_refused(tmp_path: Path) -> None:
 def test_the_first_host_waits_for_the_others_and_finishes_after_a_crash(tmp_path: Path) -> None:
     script = """
     on n1 init --address 127.0.0.1
-    on n2 join $(token 1) --address 127.0.0.2; says n2 voters
+    on n2 join $(token 1) --address 127.0.0.2; says n2 "as one of"
     kill -9 $(cat *.pid); wait
     on n2 renumber --address 127.0.1.2 --member 127.0.1.1; says n2 "renumber --member 127.0.1.2:7380"
     kill -9 $(cat n2.pid); wait
@@ -96,7 +96,7 @@ def test_the_first_host_waits_for_the_others_and_finishes_after_a_crash(tmp_path
 def test_without_registered_keys_a_host_moves_with_a_quorum_and_else_says_why_not(tmp_path: Path) -> None:
     script = """
     on n1 init --address 127.0.0.1
-    for n in 2 3; do on n$n join $(token $((n - 1))) --address 127.0.0.$n; says n$n voters; done
+    for n in 2 3; do on n$n join $(token $((n - 1))) --address 127.0.0.$n; says n$n "as one of"; done
     coord upgrade lower > /dev/null
     on n3 renumber --address 127.0.1.3; says n3 "has its new address"
     kill -9 $(cat n3.pid)
