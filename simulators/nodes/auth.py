@@ -37,8 +37,11 @@ _RANGES: Final = ((b"a", b"b"), (b"b", b"d"), (b"a", b"c"), (b"l/", b"l0"), (b"l
 Step = tuple[Op, list[Any]]
 
 
-async def manage_users(caller: Caller, etcd: Caller, cluster: Cluster, version: int) -> None:
-    """Work as root, by both protocols. With a `version`, raise the cluster to it first, and lower it afterwards."""
+async def manage_users(caller: Caller, etcd: Caller, cluster: Cluster, version: int, keeps_auth: bool) -> None:
+    """Work as root, by both protocols. With a `version`, raise the cluster to it first, and lower it afterwards.
+
+    With `keeps_auth`, authentication is never disabled.
+    """
     randomness, world = caller.randomness, caller.world
     operator = Operator(cluster, randomness, lambda: world.is_over)
     removes_at = trio.current_time() + randomness.uniform(2, 10)
@@ -47,7 +50,7 @@ async def manage_users(caller: Caller, etcd: Caller, cluster: Cluster, version: 
         if (leader := cluster.leader_now()) is None:
             continue
         machine = cluster.node(leader).machine
-        if trio.current_time() < removes_at:
+        if keeps_auth or trio.current_time() < removes_at:
             step = next(_setup_steps(machine.auth, world, randomness), None)
             if version and not USERS.is_on(machine.version):
                 await operator.request(Method.CLUSTER_VERSION, version)
@@ -62,6 +65,8 @@ async def manage_users(caller: Caller, etcd: Caller, cluster: Cluster, version: 
             removes_at = trio.current_time() + randomness.uniform(2, 10)
             continue
         op, arguments = step
+        if keeps_auth and op == Op.AUTH_DISABLE:
+            continue
         # etcd knows no old passwords.
         is_for_etcd = op in WRITES and (op != Op.USER_PASSWORD or len(arguments) == 2) and randomness.random() < 0.5
         await (etcd if is_for_etcd else caller).write(op, arguments, exactly_once=randomness.random() < 0.5)

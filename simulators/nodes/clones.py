@@ -15,7 +15,9 @@ def clone_machine(cluster: Cluster, name: str) -> SimHost:
     """Return a machine with a copy of a member's disk and flags, like a cloned virtual machine."""
     copy = cluster.members[name].host.image()
     place = f"{name}-copy"
-    copy.settings = evolve(copy.settings, location=place)
+    copy.settings = evolve(copy.settings, location=place, beside=None)
+    copy.member_keys = cluster.members[name].host.member_keys
+    cluster.network.keys[place] = cluster.network.keys.get(name, b"")
     copy.log = TracingLog(place, cluster.trace, cluster.happened)
     return copy
 

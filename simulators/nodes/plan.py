@@ -45,6 +45,8 @@ class Plan:
     slice_s: float = 0.0
     """If it is not 0, a slice of work takes so long, and thresholds are small."""
     lock_names: tuple[bytes, ...] = (b"n/1", b"n/2")
+    has_keys: bool = False
+    """The cluster is as `coord init` makes it: see `keys.py`."""
 
     @property
     def election_s(self) -> float:
@@ -97,6 +99,17 @@ class Plan:
         # The features bring clients of their own.
         plan.workers = max(2, plan.workers - len(plan.features) // 2)
         plan.features += ("past",) * (seed % 2 == 0)
+        return plan
+
+    @staticmethod
+    def keyed(seed: int) -> Plan:
+        """Draw a plan for hosts with keys. It has few clients and other faults, so that members change often."""
+        plan, randomness = Plan.plain(seed), random.Random(f"keys {seed}")
+        plan.has_keys, plan.features = True, ("users", "restore")[: 1 + seed % 2]
+        plan.restore_method = (RestoreMethod.RECOVER, RestoreMethod.BACKUP)[seed // 2 % 2]
+        plan.size, plan.seconds, plan.tracks = randomness.choice((3, 4, 4)), 14.0, 2
+        plan.workers, plan.watchers, plan.holders, plan.leavers = 1, 1, 0, 0
+        plan.faults = tuple(randomness.sample([*FAULTS, *PARTIAL_FAULTS, *LOSSES, "move", "stop"], 4))
         return plan
 
     @staticmethod

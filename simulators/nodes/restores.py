@@ -161,6 +161,7 @@ class Disaster:
         host = self.cluster.members[name].host
         flags = host.settings.flags
         (own,) = (evolve(one, client_urls=flags.client_urls) for one in flags.members if one.id == flags.member_id)
+        own = evolve(own, key=host.settings.options.get("key", b""))
         founders = NewCluster(flags.token, own, [one for one in flags.members if one.id != own.id])
         read, clock = BytesIO(data).read, trio.current_time
         restored = restore(RealDisk(), read, "backup", work / "new", founders, self._random64, wall_clock=clock)
@@ -239,7 +240,8 @@ class Disaster:
     async def _return(self, host: SimHost, first: str) -> None:
         """S49: an old member boots on its old disk. If it knows the restored member's address, it must not serve."""
         cluster, name = self.cluster, host.settings.name
-        host.settings = evolve(host.settings, on_node=lambda name, node: None)
+        host.settings = evolve(host.settings, on_node=lambda name, node: None, beside=None)
+        host.member_keys = cluster.members[name].host.member_keys
         process.set(name)
         try:
             with trio.move_on_after(_RETURN_S):

@@ -7,6 +7,7 @@
     python -m simulators.nodes.sim --seeds 0:100 --losses     members lose their disks, and rejoin by themselves
     python -m simulators.nodes.sim --seeds 0:100 --degraded   a partial fault lasts, and progress is checked
     python -m simulators.nodes.sim --seeds 0:100 --successors a cluster meets the one that replaces it
+    python -m simulators.nodes.sim --seeds 0:100 --keys       hosts with keys join and are removed, and the CA changes
 
 A run fails if a check finds an error, if the members differ at the end, or if the cluster does not recover. It also
 fails if too little happened to check.
@@ -36,6 +37,7 @@ from simulators.nodes.convergence import check_end, converge
 from simulators.nodes.coverage import ALL_FEATURES, count_events, must_happen
 from simulators.nodes.faults import Nemesis
 from simulators.nodes.imports import check_imports
+from simulators.nodes.keys import KEY_EVENTS, Hosts, require_keys
 from simulators.nodes.lasting_faults import LASTING_FAULTS, Degradation
 from simulators.nodes.lost_disks import LOSSES
 from simulators.nodes.old_release import COMPARED, OldRelease
@@ -129,6 +131,11 @@ def run_degraded(seed: int, show: Callable[[str], None] | None = None) -> Report
     return run(seed, show, Plan.degraded(seed))
 
 
+def run_keys(seed: int, show: Callable[[str], None] | None = None) -> Report:
+    """Run a seed in which only registered keys count, with joins, removals and rotations of the CA."""
+    return run(seed, show, Plan.keyed(seed))
+
+
 def _plan_for(fault: str, seed: int) -> Plan:
     plan = Plan.plain(seed)
     # There are few other faults and few clients, so that this one happens often.
@@ -144,6 +151,7 @@ async def _play(report: Report, trace: Trace) -> None:
     async with open_cluster(plan.size, seed=plan.seed, trace=trace, **options_of(plan)) as cluster:
         if "users" in plan.features:
             cluster.login = Login(ROOT)
+        hosts = await require_keys(cluster, fork(randomness), report.found) if plan.has_keys else None
         world = World(cluster.processes, History(), fork(randomness), trace, trio.current_time() + plan.seconds)
         old = OldRelease()
         async with trio.open_nursery() as background:
@@ -154,10 +162,14 @@ async def _play(report: Report, trace: Trace) -> None:
                 background.start_soon(_note_applying, cluster, world, plan.election_s / 20)
             async with trio.open_nursery() as nursery:
                 workload.start(nursery)
-                disaster = await inject_faults(report, workload, randomness)
+                if hosts is not None:
+                    hosts.start(nursery, lambda: world.is_over)
+                disaster = await inject_faults(report, workload, randomness, hosts)
             if plan.lasting_fault:
                 await _degrade(report, workload, fork(randomness))
             background.cancel_scope.cancel()
+        if hosts is not None:
+            world.happened += await hosts.finish()
         report.found += await converge(cluster, world)
         if not report.found:
             _check_run(report, workload, disaster, old)
@@ -184,12 +196,16 @@ def options_of(plan: Plan) -> dict[str, Any]:
     return options
 
 
-async def inject_faults(report: Report, workload: Workload, randomness: random.Random) -> Disaster | None:
+async def inject_faults(
+    report: Report, workload: Workload, randomness: random.Random, hosts: Hosts | None = None
+) -> Disaster | None:
     """Run the faults until the end of the run. A restore comes between two series of them."""
     plan, cluster, world = report.plan, workload.cluster, workload.world
     faults = {kind: EVERYTHING[kind] for kind in plan.faults}
     if "releases" in plan.features:
         faults |= release_faults(plan.version)
+    if hosts is not None:
+        faults |= hosts.faults()
     disaster = None
     if "restore" in plan.features:
         world.ends_at = float("inf")
@@ -275,9 +291,10 @@ def main(arguments: list[str] | None = None) -> int:
         "losses": run_losses,
         "degraded": run_degraded,
         "successors": run_successors,
+        "keys": run_keys,
     }
     expected = () if any(f"--{mode}" in given for mode in modes) else must_happen()
-    return play(arguments, run, expected, COVERAGE_SEEDS, modes)
+    return play(arguments, run, KEY_EVENTS if "--keys" in given else expected, COVERAGE_SEEDS, modes)
 
 
 if __name__ == "__main__":

@@ -60,7 +60,7 @@ class Workload:
             start(body, user, is_etcd=self._draws("etcd"))
         if "users" in plan.features:
             etcd = self.caller("manage_users", ROOT, is_etcd=True)
-            start(manage_users, ROOT, etcd, cluster, plan.version if "releases" in plan.features else 0)
+            start(manage_users, ROOT, etcd, cluster, plan.version if "releases" in plan.features else 0, plan.has_keys)
             start(guess_passwords, GUESSED, is_etcd=self._draws("etcd"))
             start(clients.watch, LIMITED, is_etcd=self._draws("etcd"))
         if "locks" in plan.features:

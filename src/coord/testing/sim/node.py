@@ -113,6 +113,8 @@ class SimSettings:
     auto_rejoin: bool = False
     moved_to: str = ""
     """Its peer URL after `coord renumber`."""
+    beside: Callable[[Node], Awaitable[None]] | None = None
+    """A further task of its process, which starts with the node."""
 
     @property
     def flags(self) -> Flags:
@@ -297,6 +299,8 @@ class SimHost:
                 is_single_voter = node.election.is_single_voter and node.raft.log.last_index > 0
                 await check_not_a_clone(node.peers, node.peers.handler.local_view(), is_single_voter=is_single_voter)
             nursery.start_soon(node.run, name="node")
+            if settings.beside is not None:
+                nursery.start_soon(settings.beside, node)
             await node.ready.wait()
             await node.succession.wait_until_asked()
             if at is not None:
