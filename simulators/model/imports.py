@@ -43,6 +43,11 @@ class Imports:
         found.is_committed = True
         return count
 
+    def puts_with(self, lease: int) -> list[Any]:
+        """Return the puts that wait in an import, and in all that are committed."""
+        imports = [found for own, found in self.by_lease.items() if own == lease or found.is_committed]
+        return [put for found in imports for puts, _ in found.parts.values() for put in puts]
+
     def take(self, lease: int, number: int) -> Part | None:
         """Remove and return a part if it is the next one of a committed import."""
         found = self.by_lease.get(lease)

@@ -14,12 +14,13 @@ from attrs import define, field, frozen
 from coord.codec import decode
 from coord.mvcc.auth.store import SYSTEM
 from coord.protocol.entries import decode_entry, read_writes
-from coord.protocol.features import LEASE_HOLDERS, REVERTS, SESSION_OWNERS, USER_LIMITS, USERS
-from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_VERSION, EntryKind, Op, Resolved
+from coord.protocol.features import LEASE_HOLDERS, QUOTAS, REVERTS, SESSION_OWNERS, USER_LIMITS, USERS
+from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_COUNT, NOOP_VERSION, EntryKind, Op, Resolved
 from coord.protocol.write_batches import writes_of
 from coord.testing.checks.ledger import Ledger, LogDivergence
 from simulators.model.auth import ROOT, Users, leases_written, require
 from simulators.model.imports import Imports
+from simulators.model.quotas import Quotas
 from simulators.model.store import Answer, Model, Refused
 
 
@@ -64,6 +65,8 @@ class ReplayModel(Model):
         self.user = ""
         """Who makes the current write."""
         self.imports = Imports()
+        self.quotas = Quotas()
+        self._is_import = False
         self.last_revision = 0
         """If it is above 0, nothing is written after this revision."""
         self._alarms: set[tuple[int, int]] = set()
@@ -89,6 +92,10 @@ class ReplayModel(Model):
             require(op != Op.USER_LIMIT or USER_LIMITS.is_on(self.version), "a newer cluster version")
             if self.users.is_enabled and not is_automatic:
                 self._check_leases(op, arguments)
+            if op == Op.QUOTA_SET:
+                require(QUOTAS.is_on(self.version), "a newer cluster version")
+                self.quotas.change(self.now, *arguments)
+                return Answer(self.revision, True, None)
             if op in AUTH_CHANGES or op in IMPORTING:
                 require(USERS.is_on(self.version), "a newer cluster version")
                 return Answer(self.revision, True, self._change_users_or_imports(op, arguments))
@@ -103,6 +110,9 @@ class ReplayModel(Model):
         if op == Op.LEASE_GRANT and self.resolved is not None:
             return self._grant_resolved(guard, arguments, *self.resolved[1:3])
         return self._write_unchecked(op, guard, arguments)
+
+    def _charge(self, *, is_worker: bool) -> None:
+        self.quotas.charge(self.now, self._draft, is_worker=is_worker, is_import=self._is_import)
 
     def _check_leases(self, op: int, arguments: list[Any]) -> None:
         user = self.user
@@ -143,6 +153,7 @@ class ReplayModel(Model):
         require(not self.no_space, "space")
         authorized_by = self.user if users.is_enabled else "", users.is_enabled, users.changes
         if op == Op.IMPORT_COMMIT:
+            self.quotas.check_import(self.now, self.imports.puts_with(arguments[0]) if arguments[1] else ())
             return self.imports.commit(authorized_by, *arguments)
         lease, _, puts, others = arguments
         require(lease in self.leases, "a lease")
@@ -157,6 +168,7 @@ class ReplayModel(Model):
         part = None if self._alarms else self.imports.take(lease, number)
         if part is not None:
             puts, others = part
+            self._is_import = True
             for op, arguments in others:
                 if op not in AUTH_CHANGES:
                     self._write_unchecked(op, None, arguments)
@@ -165,6 +177,7 @@ class ReplayModel(Model):
                     self.users.change(op, arguments)
             writes = [[Op.PUT, put] if put[2] in (0, *self.leases) else [Op.DELETE_RANGE, put[:1]] for put in puts]
             self._write_unchecked(Op.TXN, None, [[], writes, []])
+            self._is_import = False
 
     def set_version(self, version: int) -> None:
         """Change the cluster version, unless the release of that version would not know all of the state."""
@@ -176,6 +189,8 @@ class ReplayModel(Model):
             self.holders.clear()
         if not USER_LIMITS.is_on(version):
             self.users.limits_of.clear()
+        if not QUOTAS.is_on(version):
+            self.quotas.by_prefix.clear()
         if not SESSION_OWNERS.is_on(version):
             self.sessions.clear()
         self.version = version
@@ -271,6 +286,8 @@ def _apply(played: Replay, index: int, term: int, data: bytes) -> bool:
         model.alarm(*decode(body))
     elif kind == EntryKind.NOOP and type(header) is list and header[0] == NOOP_VERSION:
         model.set_version(header[1])
+    elif kind == EntryKind.NOOP and header == [NOOP_COUNT]:
+        model.quotas.count_step(model.now)
     elif kind == EntryKind.IMPORT_STEP:
         model.import_step(*decode(body))
     elif kind == EntryKind.CLUSTER and index > 0:

@@ -146,6 +146,7 @@ class Model:
         leases = dict(self.leases)
         try:
             result = self._do(op, guard, arguments)
+            self._charge(is_worker=guard is not None or _leases_or_deletes(op, arguments))
         except Refused as refusal:
             self.leases = leases
             return Answer(self.revision, False, refusal.args)
@@ -153,6 +154,9 @@ class Model:
             self.revision += 1
             self.events[self.revision], self.past[self.revision] = self._changes, self._draft
         return Answer(self.revision, True, result)
+
+    def _charge(self, *, is_worker: bool) -> None:
+        """Raise `Refused` if the draft does not fit. Only the model of a replay has quotas."""
 
     def expire(self, leases: list[int]) -> None:
         """Apply an expiry that counts, because its term is right."""

@@ -148,6 +148,34 @@ MUTANTS: Final = (
         finds="has the time",
         setting="past",
     ),
+    Mutant(
+        "count a put of a run for a quota whose cursor has not reached it",
+        "S53",
+        (
+            Patch(
+                "coord.mvcc.quotas",
+                "key < quota.cursor:\n                    quota.size",
+                "key:\n                    quota.size",
+            ),
+        ),
+        SEEDS_MAX,
+        finds="a recount finds",
+        setting="quotas",
+    ),
+    Mutant(
+        "store the count of a quota only when its limits change",
+        "S53",
+        (
+            Patch(
+                "coord.mvcc.quotas",
+                "borrows=write is not None)\n                self._dirty[quota.prefix] = quota",
+                "borrows=write is not None)",
+            ),
+        ),
+        SEEDS_MAX,
+        finds="a recount finds",
+        setting="quotas restore",
+    ),
     # All members of a run agree on this, and so does the model. Only the old source knows better.
     Mutant(
         "change a row without a new cluster version",

@@ -91,11 +91,12 @@ async def _write_through(cluster: Cluster, world: World, name: str) -> None:
 
 
 def _has_converged(cluster: Cluster) -> bool:
-    """Return True if all members have applied all that is committed, and no import waits for its next part."""
+    """Return True if all members have applied all that is committed, and no import or quota waits for a step."""
     applied, *others = {_applied(cluster, name) for name in cluster.names}
     if others or applied[0] < max(cluster.ledger.entries):
         return False
-    return not cluster.node(cluster.names[0]).machine.imports.committed
+    machine = cluster.node(cluster.names[0]).machine
+    return not (machine.imports.committed or machine.quotas.counting)
 
 
 def _applied(cluster: Cluster, name: str) -> tuple[int, int]:
@@ -129,6 +130,7 @@ def check_end(cluster: Cluster, played: Replay) -> list[str]:
         "leases": dict(sorted(model.leases.items())),
         "attached": {lease: model.attached(lease) for lease in sorted(model.leases)},
         "holders": {lease: model.holders[lease] for lease in sorted(model.leases) if lease in model.holders},
+        "quotas": model.quotas.rows(model.now),
         "limits": model.users.limits_of,
         "sessions": {lease: user for lease, user in model.sessions.items() if lease in model.leases},
         "checkpoints": dict(sorted(model.checkpoints.items())),
@@ -176,6 +178,7 @@ def state_of(cluster: Cluster, name: str) -> dict[str, Any]:
         "version": machine.version,
         "times": list(machine.times),
         "users": _users_of(machine.auth),
+        "quotas": machine.quotas.copy(),
         "limits": {name: list(limits) for name, limits in machine.auth.limits.items()},
         "sessions": machine.auth.leases.sessions,
     }

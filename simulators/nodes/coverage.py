@@ -15,6 +15,7 @@ from simulators.model.replay import Replay
 from simulators.nodes.imports import ImportOutcome
 from simulators.nodes.old_release import COMMITS, COMPARED, old_source
 from simulators.nodes.plan import EVERYTHING
+from simulators.nodes.quotas import RECOUNTS
 from simulators.nodes.releases import release_faults
 from simulators.nodes.restores import RestoreMethod
 from simulators.nodes.verify import Lifetime
@@ -37,6 +38,8 @@ EVENTS: Final = {
     "watch.stream.ended": "watches ended without a leader",
     "store.compaction.finished": "compactions",
     "state.check.passed": "hash checks",
+    "client.quota.exceeded": "writes that a quota refused",
+    "cluster.quota.dropped": "quotas that a lower version dropped",
     "client.limit.delayed": "requests that a limit delayed",
     "client.limit.refused": "requests that a limit refused",
     "lease.checkpoint.proposed": "checkpoints of leases",
@@ -73,6 +76,7 @@ OF_FEATURES: Final = (
     "owners that had given up a call",
     "locks by coord's recipe",
     *(end.value for end in ImportOutcome),
+    *RECOUNTS,
     "backups",
     *(method.value for method in RestoreMethod),
     "versions raised",

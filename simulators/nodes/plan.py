@@ -17,7 +17,7 @@ from simulators.nodes.restores import RestoreMethod
 EVERYTHING: Final[dict[str, Fault]] = {**FAULTS, **CHANGES, **PARTIAL_FAULTS, **LOSSES}
 ALONE: Final = ("kill", "crash", "blackout", "pause", "slow disk", "fail disk", "stop", "grow", "silence", "starve")
 """The faults for a single member."""
-FEATURES: Final = ("users", "etcd", "locks", "imports", "restore", "releases", "slices", "past")
+FEATURES: Final = ("users", "etcd", "locks", "imports", "restore", "releases", "slices", "past", "quotas", "limits")
 
 
 @define
@@ -53,11 +53,6 @@ class Plan:
         """The election timeout of the members."""
         return float(self.options.get("election_s", 1.0))
 
-    @property
-    def has_limits(self) -> bool:
-        """True if users get limits. A refusal by one would look like a lack of progress under a lasting fault."""
-        return "users" in self.features and self.seed % 3 == 1 and not self.lasting_fault
-
     @staticmethod
     def plain(seed: int) -> Plan:
         """Draw a plan without features. Each seed has another subset of the faults, and other sizes."""
@@ -87,7 +82,7 @@ class Plan:
     def of(seed: int) -> Plan:
         """Draw a whole plan. Every fourth seed has all features at once, and the others have about half of them."""
         plan, randomness = Plan.plain(seed), random.Random(f"features {seed}")
-        plan.features = tuple(name for name in FEATURES[:-1] if randomness.random() < 0.5 or seed % 4 == 0)
+        plan.features = tuple(name for name in FEATURES[:-3] if randomness.random() < 0.5 or seed % 4 == 0)
         partial = [name for name in PARTIAL_FAULTS if randomness.random() < 0.5]
         plan.faults += tuple(name for name in partial if plan.size > 1 or name in ALONE)
         plan.restore_method, plan.version = (
@@ -98,7 +93,8 @@ class Plan:
             plan.faults += tuple(LOSSES)
         # The features bring clients of their own.
         plan.workers = max(2, plan.workers - len(plan.features) // 2)
-        plan.features += ("past",) * (seed % 2 == 0)
+        plan.features += ("past",) * (seed % 2 == 0) + ("quotas",) * (seed % 4 < 2)
+        plan.features += ("limits",) * ("users" in plan.features and seed % 4 in (0, 3))
         return plan
 
     @staticmethod
@@ -119,6 +115,8 @@ class Plan:
         plan.lasting_fault = fault or tuple(LASTING_FAULTS)[seed % len(LASTING_FAULTS)]
         plan.size, plan.seconds, plan.workers, plan.watchers = randomness.choice((3, 3, 3, 5)), 3.0, 2, 1
         plan.slice_s, plan.lock_names = randomness.choice((0.001, 0.005)), (b"n/1", b"n/1/a")
+        # A refusal by a quota or a limit would look like a lack of progress.
+        plan.features = tuple(name for name in plan.features if name not in ("quotas", "limits"))
         # All members stay voters, so that any majority of them is a quorum.
         plan.faults = tuple(name for name in plan.faults if name not in CHANGES)
         plan.options |= {"snapshot_count": randomness.choice((10, 30)), "catch_up_entries": 20}

@@ -43,6 +43,7 @@ from simulators.nodes.lost_disks import LOSSES
 from simulators.nodes.old_release import COMPARED, OldRelease
 from simulators.nodes.past import check_past_reads, check_times
 from simulators.nodes.plan import EVERYTHING, FEATURES, Plan
+from simulators.nodes.quotas import small_quotas
 from simulators.nodes.releases import release_faults
 from simulators.nodes.restores import ARCHIVE, Disaster
 from simulators.nodes.slices import small_slices, small_thresholds, timed_slices
@@ -97,6 +98,8 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
     """Run a seed and check it. Raises what a node raises."""
     report = Report(plan := plan or Plan.of(seed))
     with ExitStack() as scaled:
+        if "quotas" in plan.features:
+            scaled.enter_context(small_quotas(random.Random(seed)))
         if "slices" in plan.features or plan.slice_s:
             scaled.enter_context(small_slices(random.Random(seed)))
         if plan.slice_s:

@@ -26,6 +26,7 @@ from simulators.nodes.imports import ImportAttempt, import_often
 from simulators.nodes.limits import change_limits, take_sessions, write_in_bursts
 from simulators.nodes.past import PastRead, revert_often
 from simulators.nodes.plan import Plan
+from simulators.nodes.quotas import change_quotas, put_in_runs, recount
 from simulators.nodes.restores import Backup, back_up
 
 
@@ -74,7 +75,11 @@ class Workload:
             start(back_up, ROOT, cluster, self.backups)
         for _ in range(2 * ("past" in plan.features)):
             start(revert_often, ROOT, self.past_reads)
-        if plan.has_limits:
+        if "quotas" in plan.features:
+            start(change_quotas, ROOT)
+            start(put_in_runs, ROOT, cluster)
+            start(recount, ROOT, cluster)
+        if "limits" in plan.features:
             start(change_limits, ROOT)
             start(write_in_bursts, TRUSTED, cluster)
             start(take_sessions, LIMITED, cluster, is_etcd=self._draws("etcd"))
