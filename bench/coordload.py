@@ -12,6 +12,7 @@
   watchers.
 - `failover` puts while another process kills the leader. It prints `ready` when it has begun, and reports the longest
   time between two acknowledged writes.
+- `neighbour` and `neighbour-lists` are the second team of `neighbour.py`. They print `ready` too.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from itertools import count
 
 import trio
@@ -29,7 +31,7 @@ import trio
 import coord
 from coord import op
 from coord.client.requests import RangeOptions
-from coord.errors import CoordError
+from coord.errors import CoordError, ResourceExhausted
 from cycles import Cycles, arguments, key
 from secured import for_clients
 
@@ -42,6 +44,9 @@ WATCH_GIVE_UP_S = 60
 READY_AFTER = 100
 RANGE_KEYS = 10_000
 BATCH_PUTS = 100
+SHOP_ITEMS = "shop/items/"
+LIST_LOOPS = 8
+LARGE_BYTES = 100 << 10
 
 
 @asynccontextmanager
@@ -266,6 +271,37 @@ async def failover(options: argparse.Namespace) -> Cycles:
     return cycles
 
 
+async def neighbour(options: argparse.Namespace, *, only_lists: bool = False) -> Cycles:
+    large, cycles = bytes(LARGE_BYTES), Cycles()
+
+    async def watch_for_ever(client: coord.Client, task_status: trio.TaskStatus[None]) -> None:
+        async with client.watch(SHOP_ITEMS, prefix=True):
+            task_status.started()
+            await trio.sleep_forever()
+
+    async def repeat(call: Callable[[coord.Client], Awaitable[object]], client: coord.Client) -> None:
+        while True:
+            try:
+                await call(client)
+                cycles.operations += 1
+            except ResourceExhausted:
+                cycles.errors += 1
+
+    loops: list[Callable[[coord.Client], Awaitable[object]]] = [
+        lambda client: client.put("shop/large", large),
+        lambda client: client.put(f"shop/more/{random.getrandbits(63):x}", large),
+        lambda client: client.lease_grant(3_600),
+        lambda client: nursery.start(watch_for_ever, client),
+    ] * (not only_lists)
+    loops += [lambda client: client.range_response(SHOP_ITEMS, prefix=True)] * LIST_LOOPS
+    async with connected(options, options.conns) as clients, trio.open_nursery() as nursery:
+        print("ready", flush=True)
+        nursery.cancel_scope.deadline = trio.current_time() + options.seconds
+        for number, call in enumerate(loops):
+            nursery.start_soon(repeat, call, clients[number % len(clients)])
+    return cycles
+
+
 MODES = {
     "fill": fill,
     "put": puts,
@@ -280,6 +316,8 @@ MODES = {
     "handoff": handoff,
     "watch": watch,
     "failover": failover,
+    "neighbour": neighbour,
+    "neighbour-lists": partial(neighbour, only_lists=True),
 }
 
 

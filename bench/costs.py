@@ -2,6 +2,7 @@
 
     .venv/bin/python bench/costs.py
     .venv/bin/python bench/costs.py lock handoff --profile 40    # with the functions that cost most
+    .venv/bin/python bench/costs.py --quotas 1000                # with a quota on each key
 
 The nodes have their sockets, logs and stores. But the clock is virtual, and the log is not synced. So other programs
 and the disk do not change the counts, and hardly the CPU time. Sleeps and wake-ups of processes are left out: confirm a
@@ -267,6 +268,7 @@ def main() -> None:
     parser.add_argument("rows", nargs="*", help="default: all")
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--profile", type=int, default=0, metavar="LINES")
+    parser.add_argument("--quotas", type=int, default=0, metavar="N", help="so many of the keys get a quota")
     options = parser.parse_args()
     # Time jumps when nothing has happened for a moment. The threads of the stores need that moment.
     clock, nodes = MockClock(autojump_threshold=0.002), dict[int, Node]()
@@ -276,6 +278,9 @@ def main() -> None:
             for process in processes:
                 nursery.start_soon(process.run)
             async with connected(clock, nodes) as loads:
+                for key in KEYS[: options.quotas]:
+                    await loads.client.quota_set(key, bytes_max=1 << 30, keys_max=1_000_000)
+                await trio.sleep(1 if options.quotas else 0)  # all nodes apply and flush that
                 rows = loads.rows()
                 if unknown := set(options.rows) - rows.keys():
                     print(f"no such row: {', '.join(sorted(unknown))}; there are {', '.join(rows)}", file=sys.stderr)

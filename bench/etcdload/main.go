@@ -21,7 +21,7 @@ import (
 
 var (
 	endpoints  = flag.String("endpoints", "127.0.0.1:2379", "host:port,...; connections are spread over them")
-	mode       = flag.String("mode", "put", "fill, put, get, sget, range, put-many, txn, mixed, lock, handoff, watch, failover, k8s-create, k8s-list, k8s-pages, idle-clients or keys-only")
+	mode       = flag.String("mode", "put", "fill, put, get, sget, range, put-many, txn, mixed, lock, handoff, watch, failover, k8s-create, k8s-list, k8s-pages, idle-clients, keys-only, neighbour, neighbour-lists or neighbour-fill")
 	conns      = flag.Int("conns", 1, "connections")
 	clients    = flag.Int("clients", 1, "callers, contenders or watchers, which share the connections")
 	seconds    = flag.Float64("seconds", 5, "how long to run")
@@ -147,6 +147,7 @@ func main() {
 		"fill": fill, "put": puts, "get": gets, "sget": localGets, "range": ranges, "put-many": manyPuts, "txn": txns,
 		"mixed": mixed, "lock": lock, "handoff": handoff, "watch": watch, "failover": failover,
 		"k8s-create": creates, "k8s-list": lists, "keys-only": keyLists, "k8s-pages": pagedLists, "idle-clients": idleClients,
+		"neighbour": neighbour, "neighbour-lists": neighbourLists, "neighbour-fill": fillShop,
 	}
 	modes["lock-background"] = lock // etcd's Mutex always waits for its release
 	run, known := modes[*mode]
