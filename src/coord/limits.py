@@ -389,7 +389,7 @@ USER_REQUESTS_BURST_S: Final = 1.0
 USER_WRITE_BYTES_BURST_S: Final = 60.0
 """The rate that keeps a day of history is small. A deploy must still be able to write a few large values at once."""
 USER_WAIT_S_MAX: Final = 0.75
-"""How long a request waits for a rate. After a second, coord's client would ask another member too."""
+"""How long a request waits for a limit. After a second, coord's client would ask another member too."""
 USER_WAITING_MAX: Final = 512
 USER_WAITING_BYTES_MAX: Final = 8 * MIB
 """What may wait of one user at one member. More is refused at once."""

@@ -95,7 +95,8 @@ class Quota:
 
     def to_row(self) -> list[Any]:
         """Return all its state but the prefix."""
-        return [*([one.limit, one.used, one.borrowed] for one in (self.size, self.keys)), self.cursor]
+        size, keys = self.size, self.keys
+        return [[size.limit, size.used, size.borrowed], [keys.limit, keys.used, keys.borrowed], self.cursor]
 
     def to_wire(self) -> list[Any]:
         """Return `quota` of coord.cddl."""

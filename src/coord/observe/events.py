@@ -488,7 +488,7 @@ _warn("cluster.quota.dropped",
       "the next upgrade.",
       prefix=KEY, bytes=INT, keys=INT)
 _warn("client.limit.delayed",
-      "A request waits, because its user is above a rate of `coord user limit`. `limit` names it, and `allowed` is its "
+      "A request waits, because its user is at a limit of `coord user limit`. `limit` names it, and `allowed` is its "
       "value.",
       client=TEXT, user=TEXT, peer=TEXT, limit=TEXT, allowed=INT)
 _warn("client.limit.refused",

@@ -261,7 +261,7 @@ class Metrics:
         factory=dict, metadata=_describe("gauge", "What that user uses of it at this member.", "limit")
     )
     user_limit_delayed_total: dict[str, int] = field(
-        factory=dict, metadata=_describe("counter", "Requests that have waited for a rate of their user.", "limit")
+        factory=dict, metadata=_describe("counter", "Requests that have waited for a limit of their user.", "limit")
     )
     user_limit_refused_total: dict[str, int] = field(
         factory=dict,

@@ -117,7 +117,7 @@ def _collect_limits(metrics: Metrics, node: Node) -> None:
     nearest = node.user_limits.nearest()
     metrics.user_limit = {name: one.limit for name, one in nearest.items()}
     metrics.user_limit_use = {name: one.use for name, one in nearest.items()}
-    metrics.user_limit_delayed_total = {name: node.limiter.delayed[name] for name in Limits._fields[:2]}
+    metrics.user_limit_delayed_total = {name: node.limiter.delayed[name] for name in Limits._fields}
     metrics.user_limit_refused_total = {name: node.limiter.refused[name] for name in Limits._fields}
 
 

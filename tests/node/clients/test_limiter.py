@@ -310,12 +310,50 @@ def test_watches_and_leases_are_refused_at_the_limit_and_a_lock_outlasts_that() 
             assert (await timed(watch))[0]
             assert [(await timed(ann.lease_grant, 60))[0] for _ in range(2)] == [True, False]
             use = await team.use()
-            assert (use["leases"], use["watches"][0]) == ((2, 0, 1), 1)
+            assert (use["leases"], use["watches"][0]) == ((2, 1, 1), 1)
         await trio.sleep(1)
         assert not team.cluster.node("n1").watches.by_user
         assert team.logged("client.limit.refused") == {("ann", "watches"), ("ann", "leases")}
 
     play(scenario, watches=2, leases=2)
+
+
+@pytest.mark.parametrize("limit", ["leases", "watches", "connections"])
+def test_a_loop_of_refused_requests_is_slowed_and_one_that_waits_takes_a_place_that_gets_free(limit: str) -> None:
+    async def scenario(team: Team) -> None:
+        async def take(client: Client, hold_s: float = 0) -> None:
+            async with client.session(60) if limit == "leases" else client.watch("k", since=1):
+                await trio.sleep(hold_s)
+
+        async def hold() -> None:
+            async with team.connect("bob") as bob:
+                await take(bob, 2.5)
+
+        await team.root.user_limit("bob", **{limit: 1})
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(hold)
+            await trio.sleep(0.5)
+            async with team.connect("bob") as late:
+                for _ in range(2):
+                    with pytest.raises(ApiError, match=f"limit of 1 {limit}"):
+                        await take(late)
+                await take(late)
+
+    play(scenario)
+
+
+def test_new_watches_count_as_requests_and_those_that_resume_do_not() -> None:
+    async def scenario(team: Team) -> None:
+        async def watch(**options: int) -> None:
+            async with team.ann.watch("k", **options):
+                pass
+
+        async with flood(20, lambda _: watch()) as new, flood(20, lambda _: watch(since=1)) as resumed:
+            pass
+        assert sum(is_done for is_done, _ in new.values()) < 10
+        assert all(is_done and took_s < AT_ONCE_S for is_done, took_s in resumed.values())
+
+    play(scenario, requests_per_s=5)
 
 
 def test_a_connection_above_the_limit_only_renews_and_releases_and_an_idle_one_is_closed() -> None:

@@ -97,7 +97,7 @@ limit = Command(
     text="""
     Set the limits of a user. Without flags, show limits beside their use.
 
-    Above a rate, a request waits for up to 0.75 s, and is then refused. Renewals and releases never wait. The value
+    Above a limit, a request waits for up to 0.75 s, and is then refused. Renewals and releases never wait. The value
     'none' removes a limit, and a limit without a flag stays as it is.
     """,
     examples="""

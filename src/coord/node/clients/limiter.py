@@ -1,7 +1,8 @@
 """Holds each user to its limits of requests, written bytes and connections at this member.
 
-S53: a rate is judged before a write is proposed, so members need not agree on it. A request above a rate waits, and is
-refused only at the end of that time. That slows a loop down, while a refusal at once would speed it up.
+S53: a rate is judged before a write is proposed, so members need not agree on it. A request above a limit waits, and is
+refused only at the end of that time. That slows a loop down, while a refusal at once would speed it up. A lease or a
+watch only waits here: apply refuses the one, and the broadcaster the other.
 
 Renewals and releases pass those that wait. This keeps exactly-once (S18): a write that waits has not been proposed, its
 number is open, and apply takes open numbers in any order. A frame that has closed the number meanwhile ends the write.
@@ -140,6 +141,7 @@ class Limiter(Part):
     """Sees only the requests of users with limits. The callbacks take those that pass."""
 
     connected: ConnectedClients
+    watches_by_user: Counter[str]
     pass_writes: Callable[[Sink, int, int, Ids, bytes, list[Any]], None]
     pass_lock_note: Callable[[Sink, int, int, bool], None]
     pass_request: Callable[[Sink, int, int, int, list[Any]], None]
@@ -185,8 +187,7 @@ class Limiter(Part):
         account, request = self._account(sink.login.name), _Request(sink, request_id, timeout_ms, method, arguments)
         if method == Method.LIMIT_USE and account.take_spare():
             return True  # a refusal points to it
-        # Watches have their own limit. After a failover all of them resume at once, and a refusal would end them.
-        return self._has_place(account, request) if method == Method.WATCH_CREATE else self._admit(account, request)
+        return self._admit(account, request)
 
     def keeps_lock_note(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> bool:
         """Return True if the put of a contender waits here. Its note then goes on with it."""
@@ -218,7 +219,7 @@ class Limiter(Part):
             account, passed, late = self._account(name), list[_Request](), list[tuple[_Request, str]]()
             waiting, account.waiting, account.is_queueing, now = account.waiting, [], False, self.clock()
             for request in waiting:
-                if not (missing := account.take(request)):
+                if not (missing := self._take(account, request, is_late=request.deadline <= now)):
                     passed.append(request)
                 elif request.deadline <= now:
                     late.append((request, missing))
@@ -271,18 +272,23 @@ class Limiter(Part):
         for request in self._drop(account, chosen):
             self._refuse(account, request, request.missing)
 
-    def _has_place(self, account: Account, request: _Request) -> bool:
-        """Return True if the connection of a request is within the limit. Otherwise refuse the request."""
-        connection = _connection_of(request.sink)
-        if not isinstance(connection, Activity) or not connection.is_open or account.admits(connection):
-            return True
-        self._refuse(account, request, "connections")
-        return False
+    def _take(self, account: Account, request: _Request, *, is_late: bool = False) -> str:
+        """Return the name of the limit that a request has to wait for. If there is none, take its tokens."""
+        connection, limits = _connection_of(request.sink), account.limits
+        if isinstance(connection, Activity) and connection.is_open and not account.admits(connection):
+            return "connections"
+        if request.code == Op.LEASE_GRANT and not is_late:
+            if 0 < limits.leases <= len(self.machine.auth.leases.by_user.get(account.name, ())):
+                return "leases"
+        elif request.code == Method.WATCH_CREATE:
+            if not is_late and 0 < limits.watches <= self.watches_by_user[account.name]:
+                return "watches"
+            if any(request.arguments[2:3]):
+                return ""  # after a failover all watches resume at once, and a refusal would end them
+        return account.take(request)
 
     def _admit(self, account: Account, request: _Request) -> bool:
-        if not self._has_place(account, request):
-            return False
-        if not (missing := account.take(request)):
+        if not (missing := self._take(account, request)):
             return True
         self.backlog[account.name] = account
         if len(account.waiting) >= USER_WAITING_MAX or account.waiting_bytes >= USER_WAITING_BYTES_MAX:
