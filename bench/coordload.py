@@ -302,7 +302,7 @@ async def neighbour(options: argparse.Namespace, *, only_lists: bool = False) ->
     return cycles
 
 
-MODES = {
+MODES: dict[str, Callable[[argparse.Namespace], Awaitable[Cycles]]] = {
     "fill": fill,
     "put": puts,
     "get": gets,

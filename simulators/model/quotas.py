@@ -52,7 +52,7 @@ class Quotas:
         for prefix, quota in self.by_prefix.items():
             old, new = use_of(before, prefix, quota.cursor), use_of(after, prefix, quota.cursor)
             added = [one - other for one, other in zip(use_of(after, prefix), use_of(before, prefix), strict=True)]
-            for unit, least in enumerate((real.QUOTA_ALLOWANCE_BYTES_MIN, real.QUOTA_ALLOWANCE_KEYS_MIN)):
+            for unit, least in enumerate(vars(real)[f"QUOTA_ALLOWANCE_{name}_MIN"] for name in ("BYTES", "KEYS")):
                 if not (limit := quota.limits[unit]):
                     continue
                 beyond = quota.borrowed[unit] - max(0, old[unit] - limit)

@@ -93,7 +93,8 @@ class Plan:
             plan.faults += tuple(LOSSES)
         # The features bring clients of their own.
         plan.workers = max(2, plan.workers - len(plan.features) // 2)
-        plan.features += ("past",) * (seed % 2 == 0) + ("quotas",) * (seed % 4 < 2)
+        plan.features += ("past",) * (seed % 2 == 0)
+        plan.features += ("quotas",) * (bool(plan.features) and seed % 4 < 2)
         plan.features += ("limits",) * ("users" in plan.features and seed % 4 in (0, 3))
         return plan
 

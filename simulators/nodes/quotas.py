@@ -65,7 +65,7 @@ async def recount(caller: Caller, cluster: Cluster) -> None:
         await trio.sleep(0.1)
         for name in cluster.in_state(State.UP):
             node = cluster.members[name].node
-            if node is None or node.applier.is_held or node.applier._steps is not None:
+            if node is None or node.applier.is_held or node.machine.is_applying:
                 continue
             for prefix, quota in node.machine.quotas.by_prefix.items():
                 counted, found = [quota.size.used, quota.keys.used], _use_of(node.machine, prefix, quota.cursor)

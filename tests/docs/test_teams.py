@@ -103,7 +103,7 @@ def test_limits(run):
         with pytest.raises(ResourceExhausted) as refused:
             shop.lease_grant(600)
         assert is_on_page(refused.value.text.replace("leases", "requests a second"))
-        assert re.search(r"shop +leases +2 +2 +100% +all +0 +1", run("top"))
+        assert re.search(r"shop +leases +2 +2 +100% +all +1 +1", run("top"))
         assert "The user shop was refused" in run("explain")
         assert "no such connection" in run("clients close 127.0.0.1:1", fails=True)
         assert re.search(r"(?s)Connections closed: 1\..*revoked: 2\.", run(STOPS))

@@ -124,12 +124,31 @@ def root(nodes: ProcessCluster, client: coord.BlockingClient) -> Iterator[coord.
     with coord.connect_sync(nodes.endpoints, user="root", password="password of root", timeout=PATIENCE_S) as root:
         yield root
         root.auth_disable()
+        for user in ("root", "guest"):
+            root.user_delete(user)
+        root.role_delete("root")
 
 
 def log_in(page: Page, user: str, password: str) -> None:
     page.get_by_label("User").fill(user)
     page.get_by_label("Password").fill(password)
     page.keyboard.press("Enter")
+
+
+def test_a_user_sees_its_limits_beside_their_use(
+    browser: Browser, nodes: ProcessCluster, root: coord.BlockingClient
+) -> None:
+    root.user_limit("guest", write_bytes_per_s=2048, leases=4)
+    with (
+        coord.connect_sync(nodes.endpoints, user="guest", password="password of guest") as guest,
+        guest.session(TTL_S),
+        page_of(browser, nodes["n1"]) as page,
+    ):
+        log_in(page, "guest", "password of guest")
+        expect(page.get_by_role("button", name="Log out guest")).to_be_visible()
+        show(page, "#/clients")
+        expect(page.get_by_role("row").filter(has_text="25 %")).to_contain_text("guestleases14")
+        expect(page.get_by_role("row").filter(has_text="write bytes")).to_contain_text("KiB/s")
 
 
 def test_a_user_without_a_right_sees_nothing(
