@@ -18,13 +18,13 @@ MUTANTS: Final = (
     _mutant(
         "let any key speak for a member",
         "with the key of a removed host",
-        0,
+        13,
         Patch(_KEYRING, "return keys is None or keys.get(member) == key", "return True"),
     ),
     _mutant(
         "take no keys from other members",
         "has not come back",
-        0,
+        6,
         Patch(_KEYRING, "if not self.knows(key) or self.is_current():", "if True:"),
     ),
     _mutant(
@@ -36,7 +36,7 @@ MUTANTS: Final = (
     _mutant(
         "accept every key after a restore",
         "accepts the key",
-        1,
+        3,
         Patch("coord.store.offline.restore", "self._required_keys |= requires_keys_in(rows)", "pass"),
     ),
     _mutant(

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 import trio
 from attrs import evolve
 
 from coord.node.identity.clone_check import ask
+from coord.node.identity.key_monitor import applied_keys
+from coord.node.peers.links import Peers
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method
 from coord.protocol.peer.frames import decode_frame, encode_frame
@@ -18,7 +21,7 @@ from coord.protocol.peer.messages import Call, CallReply, Heartbeat
 from coord.protocol.peer.rollback_evidence import Knowledge
 from coord.protocol.peer.standing import Replacement, Standing
 from coord.testing.sim.node import peer_url
-from coord.transport.link import LinkClosed
+from coord.transport.link import LinkClosed, LinkFailed
 from tests.node.cluster_rig import NAMES, until
 from tests.node.test_removal_and_logins import found, key_of, play, remove, root
 from tests.node.test_users import NEW
@@ -81,7 +84,7 @@ def is_ready(node):
 def test_another_key_speaks_for_no_member_and_no_joiner():
     async def scenario(cluster):
         await found(cluster)
-        one, two, three = cluster.nodes.values()
+        one, two, three = map(cluster.nodes.get, NAMES)
         hello = evolve(two.peers.handler.hello(one.member_id, Purpose.MESSAGES), knowledge=FAR)
         await add(cluster, "n4")
         await cluster.agree()
@@ -98,7 +101,8 @@ def test_another_key_speaks_for_no_member_and_no_joiner():
         await trio.sleep(1.1)
         assert one.raft.known_committed < FAR.committed
         assert "a caller at other" in one.warnings["member keys"]
-        assert one.peers.is_authenticated(two.member_id)
+        assert one.peers.is_linked(two.member_id)
+        assert one.peers.is_dialed_by(two.member_id)
         assert not one.keyring.is_member(three.member_id, key_of("n2"))
         await trio.sleep(6)
         assert "member keys" not in one.warnings
@@ -149,7 +153,7 @@ def test_a_removed_member_gets_its_answer_and_is_not_heard_any_more():
         cluster.network.on_send = lambda link, data: link.peer == name and sent.append(data)
         link.send(encode_frame([Call(gone.member_id, leader.member_id, 1, Method.MEMBER_ADD, 0, [["http://x:1"]])]))
         leader.peers.send([Call(leader.member_id, gone.member_id, 1, Method.STATUS, 0, [])])
-        assert not leader.peers.is_authenticated(gone.member_id)
+        assert not leader.keyring.is_member(gone.member_id, key_of(name))
         await trio.sleep(0.5)
         assert all(type(one) in (CallReply, Heartbeat) for data in sent for one in decode_frame(data))
         await until(lambda: gone.removed.is_set() and link.closed is not None, 3)
@@ -167,7 +171,7 @@ def test_links_of_other_keys_end_when_keys_become_required():
         await trio.sleep(2)
         member = cluster.nodes[name].member_id
         assert leader.peers.is_linked(member)
-        assert not leader.peers.is_authenticated(member)
+        assert [leader.keyring.is_member(member, key) for key in (key_of(name), b"x" * 32)] == [True, False]
         link = await leader.peers.open_snapshot_link(member)
         inbound = cluster.nodes[name].peers.replicators[leader.member_id].link
         await root(leader).request(Method.REQUIRE_KEYS, [])
@@ -311,3 +315,48 @@ def test_the_leader_registers_the_key_that_answers_for_a_member_without_one(is_r
         assert one.machine.members[member].key == key_of("n4")
 
     play(scenario)
+
+
+@pytest.mark.parametrize("side", ["n1", "n2"])
+def test_a_key_that_ends_during_the_hello_gets_no_link(side, monkeypatch):
+    async def scenario(cluster):
+        await found(cluster)
+        one, two, _ = map(cluster.nodes.get, NAMES)
+        peers, wait = cluster.nodes[side].peers, Peers._wait_remembered
+
+        async def wait_and_end_keys(self, member):
+            if self is peers:
+                peers.keyring.learned = MemberKeys(one.cluster_id, 10**9, {})
+            return await wait(self, member)
+
+        monkeypatch.setattr(Peers, "_wait_remembered", wait_and_end_keys)
+        with pytest.raises(LinkFailed, match="the key of this link is not registered"):
+            await one.peers.open_snapshot_link(two.member_id)
+
+    play(scenario)
+
+
+def test_unknown_keys_cause_one_question_a_second_and_only_a_member_that_is_ahead_delays_elections(monkeypatch):
+    async def scenario(cluster):
+        await found(cluster)
+        one, two, _ = map(cluster.nodes.get, NAMES)
+        hello, calls = evolve(two.peers.handler.hello(one.member_id, Purpose.MESSAGES), knowledge=FAR), []
+        monkeypatch.setattr(Peers, "broadcast_hello", lambda _: calls.append("asked"))
+        monkeypatch.setattr(type(one.raft), "listen_longer", lambda *_: calls.append("delayed"))
+        one.key_monitor.on_unknown_key(None, "other")
+        assert not calls, "a member that is current has nothing to learn"
+        one.keyring.is_current = bool
+        for change in ({"knowledge": None}, {"knowledge": Knowledge()}, {"purpose": Purpose.PROBE}, {"cluster_id": 5}):
+            one.key_monitor.on_unknown_key(evolve(hello, **change), "other")
+        assert calls == ["asked"]
+        one.key_monitor.on_unknown_key(hello, "other")
+        assert calls == ["asked", "delayed"]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(("own", "registered"), [(b"own", b""), (b"", b"own"), (b"", b"")])
+def test_only_a_drill_without_any_key_checks_no_links(own, registered):
+    members = {1: SimpleNamespace(key=registered)}
+    machine = SimpleNamespace(members=members, requires_keys=True, cluster_id=5, applied_index=9)
+    assert (applied_keys(machine, SimpleNamespace(key=own, member_id=1)).keys is None) == (not own + registered)

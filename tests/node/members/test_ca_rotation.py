@@ -108,6 +108,40 @@ def test_a_repeated_request_takes_no_further_step_and_no_client_gets_the_key() -
     play(scenario)
 
 
+def test_no_ca_ends_if_a_host_has_joined_while_the_members_were_asked() -> None:
+    async def scenario(cluster: ClusterRig, cas: Cas) -> None:
+        leader, (asking, late) = await cluster.leader(), cluster.followers()
+        await step(cluster, cas, leader)
+        await trio.sleep(3)
+        cluster.network.slow(asking, late, 0.5)
+
+        async def add() -> None:
+            await trio.sleep(0.2)
+            await cluster.client(leader).request(Method.MEMBER_ADD, [[peer_url("n4")], True])
+
+        cluster.nursery.start_soon(add)
+        with pytest.raises(Unavailable, match=f"{late} may not have the new CA"):
+            await step(cluster, cas, asking)
+
+    play(scenario)
+
+
+def test_a_member_warns_below_version_4_that_its_settings_have_an_old_ca() -> None:
+    async def scenario(cluster: ClusterRig, cas: Cas) -> None:
+        cas.files["n1"].hint = "copy the files"
+        for _ in range(2):
+            await step(cluster, cas, "n1")
+            await trio.sleep(3)
+        assert not cluster.nodes["n1"].warnings
+        await cluster.client("n1").request(Method.CLUSTER_VERSION, [3])
+        await trio.sleep(3)
+        assert [node.warnings.get("CA") for node in cluster.nodes.values() if "CA" in node.warnings] == [
+            "release 0.4 would use an old CA: copy the files"
+        ]
+
+    play(scenario)
+
+
 def test_rotations_that_begin_at_once_end_with_one_ca() -> None:
     async def scenario(cluster: ClusterRig, cas: Cas) -> None:
         async with trio.open_nursery() as nursery:

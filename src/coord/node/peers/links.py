@@ -166,13 +166,6 @@ class Peers:
             if not allows(member, link.key):
                 link.abort()
 
-    def is_authenticated(self, member: int) -> bool:
-        """Return whether both links with a present member are up, and show its registered key (S52)."""
-        replicator, inbound = self._replicators.get(member), self._inbound.get(member)
-        if replicator is None or replicator.link is None or inbound is None:
-            return False
-        return all(self.keyring.is_member(member, link.key) for link in (replicator.link, inbound.link))
-
     def _track_snapshot_link(self, link: Link, member: int) -> None:
         self._snapshot_links = {one: other for one, other in self._snapshot_links.items() if one.closed is None}
         self._snapshot_links[link] = member
