@@ -96,11 +96,16 @@ def test_the_pages_have_examples() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("access", ["open", "team"], indirect=True)
 @pytest.mark.parametrize("code", [code for _, code in PROGRAMS], ids=[where for where, _ in PROGRAMS])
 def test_a_program_runs_unchanged(code: str, access: Access) -> None:
     ended = run([sys.executable, "-c", code], access)
     assert (ended.returncode, ended.stderr) == (0, "")
+
+
+@pytest.mark.slow
+def test_the_program_of_the_readme_runs_for_a_team(team: Access) -> None:
+    """The other examples run in this way only at night."""
+    test_a_program_runs_unchanged(PROGRAMS[0][1], team)
 
 
 @pytest.mark.slow
