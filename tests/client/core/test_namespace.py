@@ -36,6 +36,12 @@ def test_a_watch_of_the_empty_key_begins_in_the_namespace():
     assert sent(Method.WATCH_CREATE, [b"", b"\0", 7]) == [b"a/\0", b"a0", 7]
 
 
+def test_the_key_for_which_a_client_of_etcd_waits_loses_the_namespace():
+    waiter = [b"app/l/1", 2, 0, b"", [], "", b"app/l/older", False]
+    RULES[Method.LOCKS].remove(Namespace("app/"), [[[b"app/l", "lock", 1, [], [waiter], 0, 1]], False, 0])
+    assert (waiter[0], waiter[6]) == (b"l/1", b"l/older")
+
+
 def test_the_encoded_transaction_of_a_lock_follows():
     def contend(before):
         return requests.contend(before + b"l/1", b"v", 1, [(before + b"l/1", before + b"l/g")], 2).arguments

@@ -51,6 +51,9 @@ async def test_a_user_learns_of_the_locks_that_it_may_read(cluster, root, client
     assert not (await told(client, limit=2))[1].more
     whole = repr(await root.incidents())
     assert ("secret" in whole, ONLY_OWN in whole) == (True, False)
+    await root.auth_disable()
+    async with cluster.client("anybody") as anybody:
+        assert len((await anybody.incidents(lock="secret")).incidents) == 1
 
 
 @scene("ann")
