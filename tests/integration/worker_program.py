@@ -14,6 +14,7 @@ from itertools import count
 import trio
 
 import coord
+from coord.errors import RunFailed
 
 PAUSE_S = 0.02
 SHARDS = [f"shard-{number}" for number in range(6)]
@@ -46,7 +47,8 @@ async def call_jobs(client: coord.Client, session: coord.Session, name: str) -> 
         await client.put(f"ran/{run.id} {name} {run.fence}", b"", fence=run)
 
     for number in count():
-        await session.once("migration", work, id=str(number), at_most_once=True)
+        with suppress(RunFailed):  # the other program may end in the middle of its run
+            await session.once("migration", work, id=str(number), at_most_once=True)
         await session.once("report", work, every=1)
         # Without this, one caller could stay ahead for ever.
         await client.put(f"called/{name}", b"%d" % number)

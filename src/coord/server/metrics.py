@@ -114,9 +114,9 @@ def _collect_quotas(metrics: Metrics, quotas: Quotas) -> None:
 
 def _collect_limits(metrics: Metrics, node: Node) -> None:
     """Anybody may read the metrics, so they name no user."""
-    nearest = node.user_limits.nearest()
-    metrics.user_limit = {name: one.limit for name, one in nearest.items()}
-    metrics.user_limit_use = {name: one.use for name, one in nearest.items()}
+    nearest, zeros = node.user_limits.nearest(), dict.fromkeys(Limits._fields, 0)
+    metrics.user_limit = zeros | {name: one.limit for name, one in nearest.items()}
+    metrics.user_limit_use = zeros | {name: one.use for name, one in nearest.items()}
     metrics.user_limit_delayed_total = {name: node.limiter.delayed[name] for name in Limits._fields}
     metrics.user_limit_refused_total = {name: node.limiter.refused[name] for name in Limits._fields}
 
