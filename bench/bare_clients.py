@@ -119,7 +119,7 @@ class NativeClient:
 
 def _frame(code: int, requests: Sequence[Values], first: int) -> bytes:
     ids = range(first, first + len(requests))
-    if code < Op.RANGE or code in (Op.IMPORT_PART, Op.IMPORT_COMMIT):
+    if code < Op.RANGE or code in (Op.IMPORT_PART, Op.IMPORT_COMMIT, Op.QUOTA_SET):
         body = encode([[0, code, None, arguments] for arguments in requests])
         return encode([int(ClientMessage.WRITES), 0, 0, [[number, TIMEOUT_MS] for number in ids], body])
     numbered = [[number, code, TIMEOUT_MS, arguments] for number, arguments in zip(ids, requests, strict=True)]

@@ -8,6 +8,7 @@ import json
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -295,6 +296,19 @@ def _compact(at: Setting) -> Send:
     return at.connect().encoded("KV/Compact", [[at.count(1_000_000) + 2, True]])
 
 
+def _quota(at: Setting) -> Send:
+    def send() -> int:
+        size = at.own.ask(Op.QUOTA_SET, [ALL[0], 0, at.count(1_000_000)])
+        # One more key fits until all are counted.
+        with suppress(Refused):
+            while True:
+                at.own.ask(Op.PUT, [LAST_KEY, b""])
+                at.own.ask(Op.DELETE_RANGE, [LAST_KEY])
+        return size
+
+    return send
+
+
 _LOCKS: dict[str, Callable[[int], tuple[bytes, int]]] = {
     "one-lease": lambda number: (b"k/%x/" % (number * 7_919 % 100_003), 0),
     "workers": lambda number: (b"k/%d/" % number, number // 1_000),
@@ -403,6 +417,7 @@ ROWS = [
     Row("compares-million", "million", _txn([_WRITE], [_UNEQUAL] * OPS)),
     Row("lease-keys", "million", _call("Lease/LeaseTimeToLive", LEASE, True)),
     Row("hash", "million", _call("Maintenance/HashKV", 0), apis=_OWN),
+    Row("quota-million", "million", _quota, True, apis=("coord",)),
     Row("lease-revoke", "million", _call("Lease/LeaseRevoke", LEASE), True),
     Row("delete-million", "million", _call("KV/DeleteRange", *ALL, False), True),
     Row("txn-deletes", "million", _txn([_delete(*part) for part in _PARTS]), True),

@@ -55,7 +55,12 @@ async def put_in_runs(caller: Caller, cluster: Cluster) -> None:
                 keys = [b"q/%02d" % randomness.randrange(30) for _ in range(8)]
                 with suppress(CoordError):
                     await client.delete(keys[0][:-1], prefix=True)
+                    if randomness.random() < 0.4:
+                        # The puts then meet a count that has just begun.
+                        await client.quota_set(b"q", keys_max=1000)
                     await client.put_many({key: bytes(randomness.randrange(20)) for key in keys})
+                    await trio.sleep(0.1)
+                    await client.quota_remove(b"q")
 
 
 async def recount(caller: Caller, cluster: Cluster) -> None:

@@ -114,11 +114,12 @@ def test_limits(run):
 def test_grpc_and_the_json_gateway_meet_both(host, run):
     run("user add go:secret --prefix=go/ --quota=10\nuser limit go --leases=1")
     url, ca = f"https://127.0.0.1:{host.port}", host.dir / "ca.crt"
+    trust = read_profile(host.profile).tls().context()
 
     def post(path, token="", **body):
         request = urllib.request.Request(f"{url}/v3/{path}", json.dumps(body).encode(), {"Authorization": token})
         try:
-            answer = urllib.request.urlopen(request, timeout=WAIT_S, context=read_profile(host.profile).tls().context())
+            answer = urllib.request.urlopen(request, timeout=WAIT_S, context=trust)
         except urllib.error.HTTPError as error:
             answer = error
         with answer:
@@ -139,14 +140,25 @@ def test_grpc_and_the_json_gateway_meet_both(host, run):
                 channel.unary_unary(f"/etcdserverpb.{method}")(message, WAIT_S, [("token", token)])
             assert refused.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
             assert refused.value.details() == answer["message"]
+    with urllib.request.urlopen(f"{url}/metrics", timeout=WAIT_S, context=trust) as answer:
+        metrics = answer.read().decode()
+    assert 'coord_user_limit_use{limit="leases"} 1\n' in metrics
+    assert 'coord_quota_used{unit="keys"} 1\n' in metrics
     assert "'coord lease revoke --of-user go' ends all 1" in run("user delete go")
     assert "revoked: 1." in run("lease revoke --of-user go")
 
 
-def test_a_lower_version_prints_the_commands_that_set_both_again(run):
+def test_a_lower_version_prints_the_commands_that_set_both_again(run, monkeypatch):
+    run("user limit other --watches=3")
+    monkeypatch.setattr("coord.cli.commands.user_limit.LISTED_MAX", 2)  # the list of all limits seems to be cut
     said = run("upgrade lower")
     commands = re.findall("run: (coord .*)", said)
-    assert commands == [*commands[:1], "coord quota set --keys 1 -- shop/", "coord user limit shop --leases 2"]
+    assert commands == [
+        "coord quota set --bytes 10 -- go/",
+        "coord quota set --keys 1 -- shop/",
+        "coord user limit other --watches 3",
+        "coord user limit shop --leases 2",
+    ]
     assert "There is no quota" in run("quota list")
     assert "has no limits" in run("user limit shop")
-    assert run("\n".join(commands), fails=True).count("coord upgrade finish") == 3
+    assert run("\n".join(commands), fails=True).count("coord upgrade finish") == 4

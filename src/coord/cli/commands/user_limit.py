@@ -84,8 +84,10 @@ def _show(settings: Settings, name: str) -> None:
 
 def limit_commands(client: BlockingClient) -> list[str]:
     """Return the commands that would set the present limits again."""
-    flags: dict[str, str] = {}
-    for one in sorted(client.limit_use().limits):
+    flags, found = dict[str, str](), client.limit_use().limits
+    if len(found) >= LISTED_MAX:
+        found = [one for name in client.user_list().names for one in client.limit_use(name).limits]
+    for one in sorted(found):
         flags[one.user] = f"{flags.get(one.user, '')} --{flag_of(one.name)} {one.limit}"
     return [f"coord user limit {shlex.quote(user)}{text}" for user, text in flags.items()]
 
