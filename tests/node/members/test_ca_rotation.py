@@ -13,6 +13,8 @@ from attrs import evolve
 
 from coord.errors import FailedPrecondition, PermissionDenied, Unavailable
 from coord.mvcc.auth.store import SYSTEM
+from coord.node.members.ca_rotation import CaRotation
+from coord.node.node import Node
 from coord.node.peers.calls import serve_call
 from coord.node.reads.reader import Reader
 from coord.protocol.ca_state import CaState, Phase, parse_ca_state
@@ -87,6 +89,7 @@ def test_a_member_that_cannot_write_says_so_and_holds_the_rotation_back() -> Non
         assert (own, rows[0][:3], rows[1][:2]) == ("n1", ["n1", "", 2], ["n2", "the disk is full"])
         with pytest.raises(Unavailable, match="disk is full"):
             await step(cluster, cas, "n1")
+        assert len(cluster.hosts["n2"].log.of("tls.files.refused")) == 1
         cas.is_full = lambda: False
         await until(cas.agree)
         await until(lambda: "disk is full" not in str(cluster.nodes["n2"].warnings))
@@ -187,13 +190,36 @@ def test_only_a_member_with_a_registered_key_gets_the_key_or_gives_one() -> None
         (learner, *_), _ = await cluster.client("n1").request(Method.MEMBER_ADD, [[peer_url("n4")], True])
         await cluster.agree()
         for sender, is_trusted in ((learner, False), (77, False), (cluster.nodes["n2"].member_id, True)):
-            replies: list[bytes] = []
-            call = Call(sender, node.member_id, 1, Method.MEMBER_CA, 2000, first, SYSTEM.name)
-            serve_call(call, node.dispatcher.dispatch, lambda _, reply, replies=replies: replies.append(reply))
+            assert not await gets_key(node, sender, [])
+            assert not await gets_key(node, sender, list(rotation.state.rank))
+            assert await gets_key(node, sender, first) == is_trusted
             rotation._take(sender, evolve(first_state("own"), step=3))
-            await until(replies.__len__)
             await trio.sleep(2)
-            assert (b"PRIVATE KEY" in replies[0], cas.files["n1"].saved.step == 3) == (is_trusted, is_trusted)
+            assert (cas.files["n1"].saved.step == 3) == is_trusted
+        rotation._take(sender, first_state("first"))
+        await trio.sleep(2)
+        assert cas.files["n1"].saved.step == 3, "an answer that comes late brings an old CA back"
+        node.machine._cluster.requires_keys = False  # as after a return to release 0.4
+        assert not await gets_key(node, sender, first)
+
+    play(scenario)
+
+
+async def gets_key(node: Node, sender: int, rank: list[Any]) -> bool:
+    replies: list[bytes] = []
+    call = Call(sender, node.member_id, 1, Method.MEMBER_CA, 2000, rank, SYSTEM.name)
+    serve_call(call, node.dispatcher.dispatch, lambda _, reply: replies.append(reply))
+    await until(replies.__len__)
+    return b"PRIVATE KEY" in replies[0]
+
+
+def test_members_that_agree_stop_asking_and_log_each_step_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(cluster: ClusterRig, cas: Cas) -> None:
+        await step(cluster, cas, "n1")
+        await trio.sleep(5)
+        monkeypatch.setattr(CaRotation, "_answered", lambda *_: pytest.fail("a member still asks"))
+        await trio.sleep(3)
+        assert all([one["step"] for one in host.log.of("tls.ca.changed")] == [2] for host in cluster.hosts.values())
 
     play(scenario)
 
