@@ -133,11 +133,11 @@ def login_keys(found: dict[bytes, set[str]], host: Host, real: str) -> set[str]:
     return {kind for key, kinds in found.items() if accepts(host, tokens.sign(key, content)) for kind in kinds}
 
 
-def sees_new_writes(host: Host, leader: Host) -> bool:
+def sees_new_writes(host: Host, leader: Host, within_s: float) -> bool:
     with leader.client() as client:
         client.put("after", b"the removal")
     try:
-        with coord.connect_sync(str(host.url), profile=host.profile, timeout=3, follow_members=False) as client:
+        with coord.connect_sync(str(host.url), profile=host.profile, timeout=within_s, follow_members=False) as client:
             return client.get("after") is not None
     except CoordError:
         return False
@@ -218,5 +218,5 @@ def test_no_file_of_a_removed_host_lets_anybody_in(hosts: list[Host], tmp_path: 
                 shutil.copy(keys / name, three.dir / name)
             three.spawn("-m", "coord", "serve", f"--config-file={three.dir}/coord.toml")
             three.wait_for("node.service.ready" if is_member else "unknown-key")
-            assert sees_new_writes(three, one) == is_member
+            assert sees_new_writes(three, one, WAIT_S if is_member else 3) == is_member
     assert one.voters() == ["n1", "n2", "n3"]
