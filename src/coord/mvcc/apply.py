@@ -41,7 +41,7 @@ from coord.mvcc.imports import Imports
 from coord.mvcc.key_index import CREATE, LEASE
 from coord.mvcc.leases import LockNote
 from coord.mvcc.locks import Locks
-from coord.mvcc.notable import LIMIT_REFUSED, access_change, large_delete, quota_change, quota_refusal
+from coord.mvcc.notable import LIMIT_REFUSED, access_change, large_delete, quota_change, quota_refusal, revoked_locks
 from coord.mvcc.quotas import Quotas
 from coord.mvcc.ranges import RangeReader
 from coord.mvcc.revert import revert
@@ -86,6 +86,7 @@ class EntryContext:
     """Who makes the current write."""
     number: int = 0
     """The sequence number of the current write, or 0."""
+    is_fenced: bool = False
     is_large: bool = False
     """The current frame is larger than a KiB."""
     keys: list[bytes] = field(factory=list)
@@ -311,6 +312,7 @@ class WriteApplier:
         try:
             _check_again(context, write)
             context.number, op, guard, arguments = write
+            context.is_fenced = guard is not None
             if self.cluster.corrupt and op != _ALARM:
                 raise errors.corrupt()
             if self.auth.is_enabled:
@@ -450,10 +452,18 @@ class WriteApplier:
         lease, budget = arguments[0], self.writer.budget
         if lease not in self.writer.leases:
             raise errors.lease_not_found()
+        holder, suffix, locks = self.writer.leases.holders.get(lease), b"/%x" % lease, list[bytes]()
+        # An expiry has an event of its own. So has a revoke with a fence, which breaks a lock.
+        is_plain = self.auth.is_enabled and context.user != SYSTEM.name and not context.is_fenced
+        is_notable = is_plain and holder is not None and holder.user != context.user
         for key in (yield from self.writer.leases.keys_in_steps(lease, budget)):
             self.writer.delete(key)
+            if is_notable and key.endswith(suffix):
+                locks.append(key.removesuffix(suffix))
             if budget.should_yield():
                 yield
+        if locks:
+            context.add_notable(revoked_locks(lease, locks))
         self.writer.leases.revoke(lease)
         yield from self.imports.drop(lease, budget)
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), None)

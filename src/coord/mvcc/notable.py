@@ -20,6 +20,7 @@ LIMIT_REFUSED: Final = "client.limit.refused"
 _SLICE_ITEMS: Final = 4 * 8_000
 _PREFIX_BYTES_MAX: Final = 128
 _USERS_MAX: Final = 64
+_LOCKS_MAX: Final = 64
 _OF_USER: Final = (
     Op.USER_ADD,
     Op.USER_DELETE,
@@ -45,6 +46,12 @@ def large_delete(changes: Changes, op: int, arguments: list[Any]) -> Steps[Note 
     prefix = bytes(low for low, _ in takewhile(lambda pair: pair[0] == pair[1], zip(*ends, strict=False)))
     fields = {"operation": SHAPES[op].name, "keys": count, "revision": changes.revision, "prefix": prefix}
     return LARGE_DELETE, fields | {"lease": arguments[0] if op == Op.LEASE_REVOKE else None}
+
+
+def revoked_locks(lease: int, locks: list[bytes]) -> Note:
+    """Describe the revoke of another user's lease, which held or awaited these locks."""
+    names = [format_interval(*interval(name, b"")) for name in locks[:_LOCKS_MAX]]
+    return "client.lease.revoked", {"lease": lease, "locks": names, "unexamined": len(locks) - len(names) or None}
 
 
 def quota_change(prefix: bytes, bytes_max: int, keys_max: int) -> Note:

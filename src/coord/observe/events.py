@@ -472,6 +472,10 @@ _info("client.keys.deleted",
       "One write has deleted 1,000 keys or more, which all begin with `prefix`. The member of its client logs this. "
       "For a lease that expired, and for an import, the leader does.",
       client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, keys=INT, prefix=KEY, revision=INT, lease=ID)
+_info("client.lease.revoked",
+      "A client of this member has revoked a lease of another user, which held or awaited the `locks`. Of very many "
+      "locks, some stay `unexamined`.",
+      client=TEXT, user=TEXT, peer=TEXT, lease=ID, locks=TEXTS, unexamined=INT)
 _info("client.access.changed",
       "A client of this member has changed a user or a role. `users` are the first 64 whom that concerns. With "
       "`is_loss`, they have lost a permission or a password.",

@@ -83,6 +83,25 @@ async def test_a_broken_lock_of_another_is_not_named(cluster, root, client):
 
 
 @scene("ann")
+async def test_a_revoke_by_another_user_is_told_once(cluster, root, client):
+    for name in ("own", "first", "second", "broken"):
+        await abandon(client, name, ttl_s=60)
+    await abandon(root, "app/of-root", ttl_s=60)
+    holders = {lock.name: lock.holders[0] for lock in (await root.locks()).locks}
+    await client.lease_revoke(holders[b"app/own"].lease.id)
+    for name in (b"app/first", b"app/of-root", b"app/second"):
+        await root.lease_revoke(holders[name].lease.id)
+    await trio.sleep(10)
+    await root.break_lock(holders[b"app/broken"])
+    (revoked, broken), _ = await told(client)
+    assert revoked.startswith("The user root at ")
+    assert revoked.endswith("revoked 2 leases that held or awaited the locks app/first and app/second.")
+    assert "broke the lock app/broken " in broken
+    assert [one.summary for one in (await root.incidents()).incidents] == [revoked, broken]
+    assert (await told(client, lock="own"))[0] == []
+
+
+@scene("ann")
 async def test_a_mass_expiry_names_only_own_locks_and_says_what_the_log_lacks(cluster, root, client):
     async with (
         cluster.client("secret-program", user="root", password="old") as other,

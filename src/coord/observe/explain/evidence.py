@@ -42,6 +42,7 @@ SAYS: Final = {
     "alarm.corruption.applied": "applies a change of the alarm CORRUPT",
     "node.identity.loaded": "starts (boot {boot})",
     "node.downtime.measured": "was last alive {ms} ago, {state}",
+    "client.lease.revoked": "revokes the lease {lease} for {peer}",
     "client.keys.deleted": "deletes {keys} keys in revision {revision}",
     "client.quota.exceeded": "refuses a write to {prefix}, which uses {used} of {limit} {unit}",
     "client.access.changed": "applies {operation}",

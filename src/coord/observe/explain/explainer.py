@@ -66,6 +66,7 @@ RULES: Final[Sequence[Rule]] = (
     leaders.leader_changes,
     clients.lost_locks,
     clients.broken_locks,
+    clients.revoked_locks,
     clients.slow_readers,
     user_limits.limited_users,
     losses.dropped_history,
@@ -139,7 +140,7 @@ class Explainer:
             event.name = event.text("condition") or event.name
         if (
             self._lock is not None
-            and event.name in (*clients.EXPIRIES, clients.AUDITED)
+            and event.name in clients.LOSSES
             and self._lock.rstrip("/") not in (lock.rstrip("/") for lock in clients.locks_of(event))
         ):
             self._may_miss_lock |= clients.omits_locks(event) and self._since_s <= event.at_s <= self._until_s

@@ -17,8 +17,14 @@ from coord.observe.explain.logs import Logs
 from coord.observe.explain.rules import clients, quotas, user_limits
 from coord.observe.explain.wording import incident_of
 
-EVENTS: Final = (*clients.EXPIRIES, clients.AUDITED, quotas.EXCEEDED, *user_limits.EVENTS)
-_RULES: Final = (clients.lost_locks, clients.broken_locks, quotas.exceeded_quotas, user_limits.limited_users)
+EVENTS: Final = (*clients.LOSSES, quotas.EXCEEDED, *user_limits.EVENTS)
+_RULES: Final = (
+    clients.lost_locks,
+    clients.broken_locks,
+    clients.revoked_locks,
+    quotas.exceeded_quotas,
+    user_limits.limited_users,
+)
 _HIDDEN: Final = "(of others)"
 
 
@@ -32,7 +38,7 @@ class Viewer:
 
     def view_of(self, event: Event) -> Event | None:
         """Return what this user may know of an event, if it concerns the user."""
-        if event.name not in (*clients.EXPIRIES, clients.AUDITED):
+        if event.name not in clients.LOSSES:
             return event if event.text("user") == self.user and not self.lock else None
         names = clients.locks_of(event)
         seen = list(filter(self.may_see, names))

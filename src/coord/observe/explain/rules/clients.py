@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import groupby
 from typing import Final
 
 from coord.observe.event_spec import LIST_ITEMS_SHOWN
-from coord.observe.explain.event import DOWNTIME, STARTED, Event, listed, span
+from coord.observe.explain.event import DOWNTIME, STARTED, Event, counted, listed, span
 from coord.observe.explain.logs import Finding, Interval, Logs, runs
 from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S
 from coord.reasons import ReasonCode
 
 EXPIRIES: Final = ("lease.holder.expired", "lease.mass.expired")
 AUDITED: Final = "client.change.made"
+REVOKED: Final = "client.lease.revoked"
+LOSSES: Final = (*EXPIRIES, AUDITED, REVOKED)
 _ELECTION_S: Final = 5.0
 """A new leader may come so long after the end of a fault."""
 
@@ -23,7 +26,7 @@ def _who(event: Event) -> list[str]:
 
 
 def locks_of(event: Event) -> list[str]:
-    """Return the locks that an expiry or a break has ended."""
+    """Return the locks that an expiry, a revoke or a break has ended."""
     if event.name != AUDITED:
         return event.texts("locks")
     broken = event.text("lock")
@@ -127,6 +130,16 @@ def broken_locks(logs: Logs) -> Iterator[Finding]:
         cause += f" That session also held or awaited {listed(others)}." if others else ""
         advice = "Check whether the work under that lock was finished."
         yield Finding("lock_lost", None, event.at_s, event.at_s, cause, advice, [event])
+
+
+def revoked_locks(logs: Logs) -> Iterator[Finding]:
+    """`lock_lost`, by a revoke of another user."""
+    for _, events in groupby(logs.named(REVOKED), lambda one: (one.text("user"), one.text("peer"))):
+        for run in runs(events, _ELECTION_S, by_node=False):
+            who, leases = run[0].text("user"), counted(len(run), "lease")
+            cause = f"The user {who} at {run[0].text('peer')} revoked {leases} that held or awaited {_locks(run)}."
+            advice = "Check whether the work under those locks was finished."
+            yield Finding("lock_lost", None, run[0].at_s, run[-1].at_s, cause, advice, run)
 
 
 def slow_readers(logs: Logs) -> Iterator[Finding]:
