@@ -265,8 +265,8 @@ def two_hosts_are_lost(hosts: list[Host]) -> None:
 
 def all_data_is_lost(hosts: list[Host]) -> None:
     old, *others = hosts
-    old.run("""mkdir saved; coord snapshot save saved/backup
-        coord user add app --read-prefix greeting --save-profile saved/app.toml
+    old.run("""mkdir saved; coord user add app --read-prefix greeting --save-profile saved/app.toml
+        coord snapshot save saved/backup
         find /etc/coord /var/lib/coord-members -regex '.*[/.]ca.\\(crt\\|key\\)' -exec cp {} saved ';'""")
     hosts[0] = new = new_host(old.machine)
     old.machine.run(f"cp -r {old.home}/saved {new.home}")
