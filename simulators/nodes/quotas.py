@@ -13,11 +13,13 @@ from coord.codec import decode_trusted
 from coord.errors import CoordError
 from coord.mvcc.auth.store import ROOT
 from coord.mvcc.machine import StateMachine
-from coord.protocol.ops import Op
+from coord.protocol.features import QUOTAS
+from coord.protocol.ops import Method, Op
 from coord.testing.cluster import Cluster, State
 from simulators.model.quotas import use_of
 from simulators.nodes.auth import ROOT_PASSWORD
 from simulators.nodes.clients import Caller
+from simulators.nodes.operator import Operator
 
 RECOUNTS: Final = "quotas recounted", "quotas recounted before their count was finished", "allowances recounted"
 _PREFIXES: Final = (b"a/", b"i/", b"l/", b"l/1/", b"m", b"n/", b"q/", b"q/", b"q/1", b"w/", b"w/1")
@@ -34,11 +36,15 @@ def small_quotas(randomness: random.Random) -> AbstractContextManager[object]:
     )
 
 
-async def change_quotas(caller: Caller) -> None:
-    """Set and remove quotas that the clients of a run can reach."""
-    randomness = caller.randomness
-    while not caller.world.is_over:
+async def change_quotas(caller: Caller, cluster: Cluster) -> None:
+    """Set and remove quotas that the clients of a run can reach. Finish an upgrade now and then, if they need one."""
+    randomness, world = caller.randomness, caller.world
+    operator = Operator(cluster, randomness, lambda: world.is_over)
+    while not world.is_over:
         await trio.sleep(randomness.uniform(0.02, 0.5))
+        leader = cluster.leader_now()
+        if leader is not None and not QUOTAS.is_on(cluster.node(leader).machine.version) and randomness.random() < 0.2:
+            await operator.request(Method.CLUSTER_VERSION, QUOTAS.since)
         limits = [randomness.choice(some) for some in ((0, 0, 30, 150, 1000), (0, 0, 1, 5, 25))]
         await caller.write(
             Op.QUOTA_SET, [randomness.choice(_PREFIXES), *limits], exactly_once=randomness.random() < 0.5

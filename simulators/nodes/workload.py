@@ -76,7 +76,7 @@ class Workload:
         for _ in range(2 * ("past" in plan.features)):
             start(revert_often, ROOT, self.past_reads)
         if "quotas" in plan.features:
-            start(change_quotas, ROOT)
+            start(change_quotas, ROOT, cluster)
             start(put_in_runs, ROOT, cluster)
             start(recount, ROOT, cluster)
         if "limits" in plan.features:

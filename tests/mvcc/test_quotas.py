@@ -167,6 +167,38 @@ def test_keys_that_exist_are_counted_in_steps_beside_writes_and_restarts(monkeyp
     assert "uses 46 of 50 bytes" in rig.put(b"s/y", bytes(2)).result[1]
 
 
+def test_a_count_outlasts_a_restart_after_each_kind_of_change_and_a_removal_ends_it(monkeypatch):
+    monkeypatch.setattr(quotas, "COUNT_KEYS", 3)
+    rig = with_quota(100)
+    for change in (
+        lambda: rig.write(SET, b"s/", 200, 0),
+        lambda: rig.txn([], [[PUT, [b"s/a", b"long"]]]),
+        lambda: rig.entry(*[[0, PUT, None, [b"s/%c" % name, b""]] for name in b"abcd"]),
+    ):
+        rig.reload()
+        change()
+        before = rig.machine.quotas.copy()
+        rig.reload()
+        assert rig.machine.quotas.copy() == before
+    assert use(rig) == (12, 4)
+    rig.write(SET, b"s", 1, 0)
+    assert (use(rig, b"s"), rig.machine.quotas.counting) == ((9, 3), {b"s"})
+    assert rig.write(SET, b"s", 0, 0).ok
+    rig.apply(encode_count_step())
+    rig.reload()
+    assert list(rig.machine.quotas.by_prefix) == [b"s/"]
+
+
+def test_an_import_needs_room_for_the_bytes_that_it_adds_whatever_it_frees():
+    rig = with_quota(30)
+    rig.put(b"s/a", bytes(7))
+    rig.put(b"s/b", bytes(7))
+    for lease, size in ((6, 18), (7, 17)):
+        rig.write(GRANT, 60, lease)
+        assert rig.write(Op.IMPORT_PART, lease, 0, [[b"s/a", bytes(size), 0], [b"s/b", b"", 0]], []).ok
+        assert is_refused(rig.write(Op.IMPORT_COMMIT, lease, 1)) is (size == 18)
+
+
 def test_a_count_and_a_delete_read_no_record():
     rig = with_quota(1, prefix=b"other")
     rig.put(b"s/a", bytes(70_000))

@@ -16,6 +16,7 @@ from coord.client.recipes.outages import is_outage
 from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, SequenceClosed
 from coord.limits import CLIENT_WINDOW, USER_WAIT_S_MAX, USER_WAITING_MAX
 from coord.mvcc.auth.store import Login
+from coord.node.clients.token_bucket import TokenBucket
 from coord.node.clients.write_costs import VERSION_BYTES, written_bytes
 from coord.observe.metrics import Metrics, render
 from coord.protocol.ops import Method, Op
@@ -274,9 +275,33 @@ def test_a_large_write_that_waits_for_bytes_holds_up_neither_small_ones_nor_read
         assert (await timed(team.ann.put, "large", bytes(7000)))[0], "a full bucket takes any size"
         await trio.sleep(5)
         assert not (await timed(team.ann.put, "small", b""))[0], "until that is paid for"
+        assert (True, 0) <= await timed(team.ann.get, "k") < (True, AT_ONCE_S), "a read owes nothing"
         assert (await team.use())["write_bytes"][2] == 2
 
     play(scenario, write_bytes_per_s=100)
+
+
+def test_a_large_write_waits_for_all_its_bytes() -> None:
+    bucket = TokenBucket(burst_s=60)
+    bucket.fill(100, now=0)
+    bucket.tokens = 4999
+    assert not bucket.has(5000)
+
+
+def test_a_long_read_by_grpc_waits_while_its_user_rests() -> None:
+    async def scenario(team: Team) -> None:
+        for number in range(30):
+            await team.root.put(f"a/{number}", bytes(20_000))
+        shares = team.cluster.node("n1").reader.shares
+        async with team.etcd() as etcd:
+            shares.resting.add("ann")
+            async with flood(1, lambda _: etcd.request(Method.RANGE, [b"a/", b"a0"], 5)) as outcomes:
+                await trio.sleep(1)
+                assert not outcomes
+                shares.resting.clear()
+        assert outcomes[0][0]
+
+    play(scenario)
 
 
 def test_written_bytes_are_what_the_history_can_grow_by() -> None:

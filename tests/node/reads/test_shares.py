@@ -12,6 +12,7 @@ from coord.codec import NULL
 from coord.limits import LONG_READS_BURST_S, LONG_READS_SHARE
 from coord.mvcc.auth.store import SYSTEM, Login
 from coord.mvcc.slicing import Steps
+from coord.node.reads.shares import Shares
 from coord.node.request import CallbackSink, Request
 
 from .test_read_index import Rig
@@ -68,3 +69,20 @@ def test_one_loop_gets_as_much_as_eight_of_another_user() -> None:
     shares = loop_time({"shop": 8, "pay": 1}, None, 4)
     assert shares["pay"] > 0.4
     assert shares["shop"] > 0.4
+
+
+def test_time_alone_leaves_no_debt_and_the_bytes_of_a_reply_count() -> None:
+    now = 0.0
+    shares = Shares(lambda: now)
+    for _ in range(1000):
+        shares.charge("shop", 0.01)
+    shares.seen["pay"] = None
+    shares.charge("other", 0.0, sent_bytes=1 << 30)
+    shares.tick()
+    assert shares.resting == {"shop", "other"}
+    now, shares.seen["pay"] = 1.0, None
+    shares.tick()
+    assert shares.resting == {"other"}
+    now = 60.0
+    shares.tick()
+    assert not shares._paid_at
