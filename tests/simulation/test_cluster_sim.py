@@ -29,6 +29,7 @@ RARE = {
     "exactly-once writes that are in the log twice",
     "watches ended by compaction",
     "versions lowered",
+    "quotas that a lower version dropped",
     "members replaced after a lost disk",
     *(ImportOutcome.REFUSED, ImportOutcome.UNKNOWN, ImportOutcome.GIVEN_UP),
     *(RestoreMethod.ARCHIVE, RestoreMethod.REVISION, RestoreMethod.TIME, RestoreMethod.RECOVER),
