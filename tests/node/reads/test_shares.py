@@ -86,3 +86,16 @@ def test_time_alone_leaves_no_debt_and_the_bytes_of_a_reply_count() -> None:
     now = 60.0
     shares.tick()
     assert not shares._paid_at
+
+
+def test_a_rest_lasts_between_the_slow_requests_of_another_user_and_ends_after_them() -> None:
+    shares = Shares(lambda: 0.0)
+    shares.charge("shop", 1.0)
+    rests = []
+    for tick in range(60):
+        if tick < 40 and not tick % 8:
+            shares.seen["pay"] = None
+        shares.tick()
+        rests.append("shop" in shares.resting)
+    assert all(rests[:40])
+    assert not rests[-1]

@@ -18,6 +18,9 @@ _SHORT_S: Final = 0.0005
 """A read that takes less is an ordinary request, and is not counted."""
 _SEND_S_PER_BYTE: Final = 2e-9
 """A reply is copied and encrypted later, where nobody knows whose it is."""
+_SEEN_TICKS: Final = 10
+"""A user has work for one to two times so many ticks after a request. On a busy machine a lock takes several ticks. If
+rests ended between its requests, lists would make it slower still."""
 
 
 @define(eq=False)
@@ -26,9 +29,10 @@ class Shares:
 
     clock: Callable[[], float]
     seen: dict[str, None] = field(factory=dict)
-    """The users that had a request or an applied write in this tick. Others add to it."""
+    """The users that had a request or an applied write in the last ticks. Others add to it."""
     resting: set[str] = field(factory=set)
     _seen_before: list[str] = field(factory=list)
+    _ticks: int = 0
     _paid_at: dict[str, float] = field(factory=dict)
     """By user: when its share will have paid for all its long reads so far."""
 
@@ -44,9 +48,11 @@ class Shares:
             self.resting.add(user)
 
     def tick(self) -> None:
-        """Forget who had work before the last tick, and end the rests that are over."""
-        self._seen_before = [*self.seen]
-        self.seen.clear()
+        """Forget who has had no work for some time, and end the rests that are over."""
+        self._ticks += 1
+        if not self._ticks % _SEEN_TICKS:
+            self._seen_before = [*self.seen]
+            self.seen.clear()
         if self._paid_at:
             now = self.clock()
             self._paid_at = {user: paid_at for user, paid_at in self._paid_at.items() if paid_at > now}
