@@ -367,16 +367,17 @@ def test_a_loop_of_refused_requests_is_slowed_and_one_that_waits_takes_a_place_t
     play(scenario)
 
 
-def test_new_watches_count_as_requests_and_those_that_resume_do_not() -> None:
+def test_new_watches_count_as_requests_and_those_that_resume_only_wait() -> None:
     async def scenario(team: Team) -> None:
         async def watch(**options: int) -> None:
             async with team.ann.watch("k", **options):
                 pass
 
-        async with flood(20, lambda _: watch()) as new, flood(20, lambda _: watch(since=1)) as resumed:
+        async with flood(20, lambda _: watch()) as new, flood(600, lambda _: watch(since=1)) as resumed:
             pass
         assert sum(is_done for is_done, _ in new.values()) < 10
-        assert all(is_done and took_s < AT_ONCE_S for is_done, took_s in resumed.values())
+        assert all(is_done for is_done, _ in resumed.values())
+        assert 200 < sum(took_s > AT_ONCE_S for _, took_s in resumed.values()) <= USER_WAITING_MAX // 2
 
     play(scenario, requests_per_s=5)
 

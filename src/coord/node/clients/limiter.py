@@ -88,7 +88,7 @@ class Account:
     requests: TokenBucket = field(factory=lambda: TokenBucket(USER_REQUESTS_BURST_S))
     write_bytes: TokenBucket = field(factory=lambda: TokenBucket(USER_WRITE_BYTES_BURST_S))
     spare: TokenBucket = field(factory=lambda: TokenBucket(USER_REQUESTS_BURST_S))
-    """For releases that find nothing here. This member may lag, so they pass too, but a loop of them must not."""
+    """For watches that resume, and for releases that find nothing here, maybe because this member lags."""
     waiting: list[_Request] = field(factory=list)
     waiting_bytes: int = 0
     is_queueing: bool = False
@@ -284,7 +284,10 @@ class Limiter(Part):
             if not is_late and 0 < limits.watches <= self.watches_by_user[account.name]:
                 return "watches"
             if any(request.arguments[2:3]):
-                return ""  # after a failover all watches resume at once, and a refusal would end them
+                # After a failover all watches resume at once, and a refusal would end them. So these only wait.
+                is_crowded = len(account.waiting) >= USER_WAITING_MAX // 2
+                is_crowded |= account.waiting_bytes >= USER_WAITING_BYTES_MAX // 2
+                return "" if is_late or is_crowded or account.take_spare() else "requests"
         return account.take(request)
 
     def _admit(self, account: Account, request: _Request) -> bool:
