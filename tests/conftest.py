@@ -32,7 +32,7 @@ STAGES = ("test", "test-slow", "test-processes", "test-nightly", *LONG_RUNS)
 """The targets of the Makefile that share out the tests."""
 OF_PROCESSES = (
     "tests/integration/",
-    *(f"tests/docs/test_{name}.py" for name in ("walkthrough", "members", "runbooks")),
+    *(f"tests/docs/test_{name}.py" for name in ("walkthrough", "members", "runbooks", "teams")),
 )
 """These run clusters of processes, and mostly wait. Beside a simulator they would lack CPU."""
 
