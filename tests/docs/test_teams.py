@@ -158,7 +158,8 @@ def test_a_lower_version_prints_the_commands_that_set_both_again(run, monkeypatc
         "coord quota set --keys 1 -- shop/",
         "coord user limit other --watches 3",
         "coord user limit shop --leases 2",
+        "coord cert require",
     ]
     assert "There is no quota" in run("quota list")
     assert "has no limits" in run("user limit shop")
-    assert run("\n".join(commands), fails=True).count("coord upgrade finish") == 4
+    assert run("\n".join(commands), fails=True).count("coord upgrade finish") == 5

@@ -86,6 +86,9 @@ def test_the_profile_keeps_its_namespace(host, shop, monkeypatch, capsys):
     assert host.run("user", "passwd", "shop", f"--save-profile={path}") == 0
     assert host.run("user", "add", "new:secret", "--prefix=new/") == 0
     assert host.run("user", "passwd", "new", "--namespace=new/", f"--save-profile={copy}") == 0
+    assert "no namespace" not in capsys.readouterr().err
+    assert host.run("user", "passwd", "root", f"--save-profile={host.place / 'third'}") == 0
+    assert "is new, and has no namespace" in capsys.readouterr().err
     assert [read_profile(one).namespace for one in (path, copy)] == ["shop/", "new/"]
     monkeypatch.delenv("COORD_NAMESPACE")
     with host.client() as root:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from contextlib import suppress
+from pathlib import Path
 
 from coord.cli.command import Command, Group
 from coord.cli.commands.quota import limit_of
@@ -107,11 +108,15 @@ def _password_with_profile(line: Parsed, settings: Settings, name: str) -> None:
         raise bad_arguments("--save-profile keeps the old password", "end it with --end-old alone, afterwards")
     password, printer = "" if line.on("interactive") else new_password(line, name), settings.printer("auth_change")
     namespace, settings = line.text("namespace"), settings.whole_cluster
+    # Only a profile knows its namespace, so a new file may lack it.
+    may_lack_namespace = not namespace and not Path(file).exists()
     with settings.client() as client:
         is_new = renew_password(client, settings, name, password, file, namespace)
         response = AuthResponse(client.auth_status().header)
     text = f"Password updated, with the profile in {file}" if is_new else f"{file} has the newest password already"
     show(printer.auth_change(f"{text}. The old one is valid until 'coord user passwd {name} --end-old'", response))
+    if may_lack_namespace:
+        show_message(f"{file} is new, and has no namespace. If the old profile has one, copy that line into it")
 
 
 def _delete(line: Parsed, settings: Settings) -> None:

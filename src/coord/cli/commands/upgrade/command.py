@@ -21,9 +21,11 @@ from coord.cli.stdio import show, show_message
 from coord.client.endpoints import over_tcp
 from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ConfigError, OutcomeUnknown
-from coord.protocol.features import LARGE_WRITES, OLDEST, QUOTAS, RELEASES, USER_LIMITS
+from coord.protocol.ca_state import Phase
+from coord.protocol.features import LARGE_WRITES, OLDEST, QUOTAS, REGISTERED_KEYS, RELEASES, USER_LIMITS
 from coord.protocol.release import known_by
 from coord.tools.errors import CommandError, bad_arguments, describe_error
+from coord.tools.setup import keys, rotation
 
 FIRST_TIMEOUT_S: Final = 60.0
 """It doubles with each try, up to `CHANGE_TIMEOUT_S`."""
@@ -111,10 +113,10 @@ def _finish(line: Parsed, settings: Settings) -> None:
 
 def _lower(line: Parsed, settings: Settings) -> None:
     _no_words(line)
-    _change(settings, known_by(line.text("to")) if line.text("to") else -1)
+    _change(settings, known_by(line.text("to")) if line.text("to") else -1, line.text("to"))
 
 
-def _change(settings: Settings, wanted: int) -> None:
+def _change(settings: Settings, wanted: int, release: str = "") -> None:
     """Set the cluster version, 0 for the newest and -1 for the one before, and wait until all members have it."""
     printer = settings.printer("report")
     with settings.client() as client:
@@ -137,7 +139,9 @@ def _change(settings: Settings, wanted: int) -> None:
         if wanted:
             # Clients could write such values until now.
             _refuse_large_values(settings, view, version, version)
-    meaning = _finished(version) if not wanted else _lowered(view, version)
+        elif REGISTERED_KEYS.is_on(version) and keys.requires_keys(client) is False:
+            show_message(keys.STAYS_OPEN)
+    meaning = _finished(version) if not wanted else _lowered(view, release or RELEASES.get(version, ""))
     summary = _version(version) | {"meaning": meaning}
     show(printer.report(Report("members", (), (), summary, [_version_line(version), meaning])))
 
@@ -149,7 +153,18 @@ def _dropped(client: BlockingClient, version: int, current: int) -> list[tuple[s
         found += [("a quota is", command_of(one)) for one in known_quotas(client)]
     if USER_LIMITS.is_on(current) and not USER_LIMITS.is_on(version):
         found += [("the limits of a user are", command) for command in limit_commands(client)]
+    if REGISTERED_KEYS.is_on(current) and not REGISTERED_KEYS.is_on(version) and keys.requires_keys(client):
+        _refuse_during_rotation(client)
+        what = "a removed host can be root again, because all registered keys, also those of users, are"
+        found.append((what, "coord cert require"))
     return found
+
+
+def _refuse_during_rotation(client: BlockingClient) -> None:
+    """Without registered keys, the rotation could never end."""
+    if rotation.settled(client, PROPAGATION_TIMEOUT_S).phase is not Phase.DONE:
+        text = "the CA is being replaced, and a lower version cannot finish that"
+        raise CommandError(text, hint="'coord ca rotate' says how to end the old CA; then run this again")
 
 
 def _large_values(settings: Settings, view: ClusterView, release: str) -> Finding | None:
@@ -202,16 +217,16 @@ def _wait_for_version(client: BlockingClient, version: int) -> ClusterView:
 
 def _finished(version: int) -> str:
     """Return what holds from now on."""
-    earlier = RELEASES.get(version - 1)
-    if not earlier:
+    if version == OLDEST:
         return "nothing is new"
-    return f"coord {earlier} starts on no member now, until 'coord upgrade lower'; all later releases do"
+    first = RELEASES.get(version, "of this version")
+    return f"releases before coord {first} start on no member now, until 'coord upgrade lower'"
 
 
-def _lowered(view: ClusterView, version: int) -> str:
+def _lowered(view: ClusterView, release: str) -> str:
     soon_s = view.leader.rises_in_s if view.leader else -1
     until = f"; if none does, the cluster version rises again in {rough_duration(soon_s)}" if soon_s >= 0 else ""
-    return f"every member can run coord {RELEASES.get(version, '')} again{until}"
+    return f"every member can run coord {release} again{until}"
 
 
 def _version(version: int) -> dict[str, int | str]:
