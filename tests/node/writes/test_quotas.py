@@ -63,6 +63,7 @@ def test_a_full_team_takes_locks_runs_jobs_and_drains_its_queue(monkeypatch):
                     async with queue.claim(session) as item:
                         assert len(item.value) == 10_000
         assert (await client.quota_list()).quotas[0].size_bytes < 2_000
+        assert await client.get("s/job/once/~coord-job"), "or a revert of what filled the prefix repeats the job"
 
     play(scene)
     assert len(runs) == 1

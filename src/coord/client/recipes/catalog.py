@@ -14,6 +14,7 @@ from typing import Any, Final
 from attrs import Factory, field, frozen
 
 from coord.client import listings, op, requests
+from coord.client.fence import Fence
 from coord.client.recipes.runner.steps import Steps, call
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import RangeResponse
@@ -99,9 +100,9 @@ def declare_queue(prefix: bytes, user: str, ask: _Read) -> Steps[bool]:
     return (yield from _declare([beside, below] if may_lie_beside else [below], ask))
 
 
-def declare_job(prefix: bytes, ask: _Read) -> Steps[bool]:
-    """Make a job known."""
-    return _declare([prefix + _JOB_MARKER], ask)
+def declare_job(prefix: bytes, ask: _Read, fence: Fence | None = None) -> Steps[bool]:
+    """Make a job known. With a fence, that works in a full store or prefix too."""
+    return _declare([prefix + _JOB_MARKER], ask, fence)
 
 
 def index_job(name: str, user: str, ask: _Read) -> Steps[None]:
@@ -133,7 +134,7 @@ def _may_use(user: str, key: bytes, ask: _Read) -> Steps[bool]:
     return True
 
 
-def _declare(markers: Iterable[bytes], ask: _Read) -> Steps[bool]:
+def _declare(markers: Iterable[bytes], ask: _Read, fence: Fence | None = None) -> Steps[bool]:
     """Write the first marker that the user may write, unless it exists. Work goes on without one."""
     for key in markers:
         with suppress(PermissionDenied):
@@ -141,7 +142,7 @@ def _declare(markers: Iterable[bytes], ask: _Read) -> Steps[bool]:
                 return True
             try:
                 # Not by `ask`, which may wait until a full store has space again.
-                yield from call(requests.txn([create_revision(key) == 0], [op.put(key)], []))
+                yield from call(requests.txn([create_revision(key) == 0], [op.put(key)], [], fence=fence))
             except (Unavailable, DeadlineExceeded, ConnectionFailed, ResourceExhausted) as error:
                 return isinstance(error, ResourceExhausted) and error.kind in (Kind.NO_SPACE, Kind.QUOTA_EXCEEDED)
             return True

@@ -212,6 +212,8 @@ class Caller(Work):
             yield from self._ask(tries_once, requests.lease_time_to_live(self.lease_deadline.lease, False))
         ).holder
         if not earlier:
+            # A full prefix has refused the marker, but takes the records. Without it, a revert would repeat the job.
+            yield from catalog.declare_job(job.prefix, partial(self._ask, tries_once), self.guard)
             yield from catalog.index_job(job.name, holder.user if holder else "", partial(self._ask, tries_once))
         who, now_s = client_name(holder.name if holder else ""), job.unix_time()
         is_early = job.is_early(skew.ahead_s)
