@@ -64,6 +64,8 @@ def test_quotas(run):
     other = "user add other --no-password"
     assert "shop/ has another quota" in run(f"{other} --prefix=shop/ --quota=2Ki", fails=True)
     assert "at most 128 bytes" in run(f"{other} --prefix={'p' * 129} --quota=2Ki", fails=True)
+    assert "is missing" in run("user add b --namespace=b/ --quota=1Ki --save-profile=no/b.toml", fails=True)
+    assert "b/" not in run("quota list")
     run(f"{other} --prefix=rival/ --quota=2Ki")
     assert "a quota needs a prefix" in run("quota set '' --keys=1", fails=True)
 
@@ -100,11 +102,16 @@ def test_limits(run):
 
     with coord.connect_sync(profile="shop.toml", timeout=WAIT_S) as shop:
         leases = [shop.lease_grant(600).id for _ in range(2)]
+        foreign = run("lease grant 600").split()[1]
+        run(f"put rival/lock '' --lease={foreign}")
+        assert set(re.findall("[0-9a-f]{16}", run("lease list", "shop"))) == {f"{lease:016x}" for lease in leases}
+        assert "grant-permission" not in run("user limit other", "shop", fails=True)
         with pytest.raises(ResourceExhausted) as refused:
             shop.lease_grant(600)
         assert is_on_page(refused.value.text.replace("leases", "requests a second"))
         assert re.search(r"shop +leases +2 +2 +100% +all +1 +1", run("top"))
         assert "The user shop was refused" in run("explain")
+        assert "a limit of your user" in run("lease grant 600", "shop", fails=True)
         assert "no such connection" in run("clients close 127.0.0.1:1", fails=True)
         assert re.search(r"(?s)Connections closed: 1\..*revoked: 2\.", run(STOPS))
         until(lambda: shop.counters.connections_lost, WAIT_S)

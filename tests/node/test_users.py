@@ -187,7 +187,7 @@ def test_each_user_may_see_its_own_clients_and_root_all() -> None:
         ann = await user(node, "ann")
         assert await ann.request(Method.CLIENT_LIST, ["ann"]) == [False, []]
         for arguments in ([], ["root"]):
-            assert "others are shown to the role root alone" in await refused(ann, Method.CLIENT_LIST, *arguments)
+            assert "a look at others needs the role root" in await refused(ann, Method.CLIENT_LIST, *arguments)
 
     play(scenario, host())
 

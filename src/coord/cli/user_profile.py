@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 from collections.abc import Sequence
 from contextlib import suppress
@@ -53,6 +54,8 @@ def add_user(
     if grants and has_role and not has_user:
         # It may allow more than was asked for, and its other users would get the new permissions.
         raise CommandError(f"the role {name} exists already", hint=f"choose another, or 'coord role delete {name}'")
+    if file and not is_resumed and not os.access(Path(file).parent, os.W_OK):
+        raise CommandError(f"the directory of {file} is missing, or you may not write to it", hint="name another file")
     if quota is not None:
         add_quota(client, *quota)
     if file:

@@ -72,7 +72,7 @@ _HINTS: Final[Mapping[Kind, str]] = {
         "'coord alarm list' names the members without space. If a disk is full, free space on it. At the quota, "
         "run 'coord del' and 'coord compaction'. The alarm then clears by itself"
     ),
-    Kind.TOO_MANY_REQUESTS: "the node is overloaded; try again later",
+    Kind.TOO_MANY_REQUESTS: "try again later; unless this is a limit of your user, the node is overloaded",
     Kind.NO_LEADER: (
         "too few members live or reach each other; see 'coord endpoint status', or 'coord recover' if most are lost"
     ),

@@ -11,9 +11,10 @@ from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, plain_int, refuse_extra_arguments, seconds_value, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import Printer, Report
-from coord.cli.stdio import show
+from coord.cli.stdio import show, show_message
+from coord.client.responses import LeaseLeasesResponse
 from coord.client.sync.client import BlockingClient
-from coord.errors import ConnectionFailed, DeadlineExceeded, NotFound, Unavailable
+from coord.errors import ApiError, ConnectionFailed, DeadlineExceeded, NotFound, PermissionDenied, Unavailable
 from coord.moments import local_time
 from coord.printable import printable
 from coord.tools.errors import EXIT_CONNECTION, bad_arguments
@@ -99,7 +100,16 @@ def _list(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line)
     printer = settings.printer("leases")
     with settings.client() as client, cluster_errors(EXIT_CONNECTION):
-        response = client.leases_response()
+        try:
+            response = client.leases_response()
+        except PermissionDenied as refusal:
+            # etcd's rule refuses the whole list while another team holds a lock.
+            try:
+                own = client.user_leases(settings.user)
+            except ApiError:
+                raise refusal from None
+            response = LeaseLeasesResponse(own.header, list(map(LeaseId, own.leases)))
+            show_message(f"others have leases that you may not see: these are {len(own.leases)} of your {own.count}")
     show(printer.leases(response))
 
 

@@ -214,7 +214,7 @@ class AuthStore:
         elif privilege is Privilege.OWN:
             own = self.users[name].roles if code == Method.ROLE_GET else (name,)
             if not arguments or arguments[0] not in own:
-                raise _denied(name, f"others are shown to the role {ROOT} alone")
+                raise _denied(name, f"a look at others needs the role {ROOT}")
 
     def _check_access(self, name: str, code: int, arguments: list[Any], guard: list[Any] | None) -> None:
         permissions = self._permissions_of(name)
