@@ -34,7 +34,7 @@ from sides import ClusterSide
 ROWS: Final = ("lists", "grpc-lists", "all", "grpc-all")
 """Those without limits come first."""
 QUOTA: Final = "quota set shop/ --bytes 100Mi --keys 100000"
-LIMITS: Final = "user limit shop --requests 200 --write-bytes 16Ki --leases 1000 --watches 1000 --connections 100"
+LIMITS: Final = "user limit shop --requests 100 --write-bytes 16Ki --leases 200 --watches 200 --connections 100"
 KEPT_MIN: Final = 0.7
 PASSWORD: Final = "secret"
 SETTLE_S: Final = 2.0

@@ -93,7 +93,7 @@ def test_limits(run):
 
     assert "The user shop has no limits" in run("user limit shop")
     assert re.search(r"shop +write-bytes +0 B/s +16\.0 KiB/s +0%", run(LIMITS))
-    assert limits() == limits("shop") == {"requests": 200, "write_bytes": 16384, "leases": 1000, "connections": 100}
+    assert limits() == limits("shop") == {"requests": 100, "write_bytes": 16384, "leases": 200, "connections": 100}
     assert "needs the role root" in run("user limit shop --clear", "shop", fails=True)
     assert "user name not found" in run("user limit nobody --leases=1", fails=True)
     assert "root has no limits" in run("user limit root --leases=1", fails=True)

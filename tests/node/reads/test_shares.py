@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from functools import partial
+from itertools import cycle
 from math import inf
 
 import pytest
@@ -20,8 +21,10 @@ from .test_read_index import Rig
 TICK_S = 0.02
 
 
-def loop_time(loops: dict[str, int], busy: str | None, seconds: float = 20, slice_s: float = 0.005) -> Counter[str]:
-    """Let users list in so many loops each, beside one that has short requests. Return the share that each gets."""
+def loop_time(
+    loops: dict[str, int], busy: str | None, seconds: float = 20, slice_s: float = 0.005, each: int = 1
+) -> Counter[str]:
+    """Let users list in so many loops each, beside one that has a request in `each` tick. Return their shares."""
     rig, spent_s = Rig(), Counter[str]()
 
     def steps(user: str) -> Steps[bytes | None]:
@@ -39,9 +42,9 @@ def loop_time(loops: dict[str, int], busy: str | None, seconds: float = 20, slic
     for user, count in loops.items():
         for _ in range(count):
             start(user)
-    ends = rig.now + seconds
+    ends, ticks = rig.now + seconds, cycle(range(each))
     while rig.now < ends:
-        if busy is not None:
+        if busy is not None and not next(ticks):
             rig.reader.shares.seen[busy] = None
         tick_at = rig.now + TICK_S
         while rig.now < tick_at and rig.reader.turn():
@@ -53,6 +56,12 @@ def loop_time(loops: dict[str, int], busy: str | None, seconds: float = 20, slic
 
 def test_loops_of_lists_get_their_share_while_another_user_has_work() -> None:
     assert loop_time({"shop": 8}, "pay")["shop"] == pytest.approx(LONG_READS_SHARE + LONG_READS_BURST_S / 20, abs=0.005)
+
+
+def test_a_user_with_little_work_costs_them_little() -> None:
+    rare, frequent = (loop_time({"shop": 8}, "pay", each=each)["shop"] for each in (50, 2))
+    assert rare > 0.8
+    assert 0.1 < frequent < 0.25
 
 
 @pytest.mark.parametrize(("user", "busy"), [("shop", None), ("shop", "shop"), ("shop", SYSTEM.name), ("", "pay")])
@@ -76,20 +85,25 @@ def test_time_alone_leaves_no_debt_and_the_bytes_of_a_reply_count() -> None:
     shares = Shares(lambda: now)
     for _ in range(1000):
         shares.charge("shop", 0.01)
-    shares.seen["pay"] = None
+    for _ in range(10):
+        shares.seen["pay"] = None
+        shares.tick()
+    assert not shares.resting
+    shares.charge("shop", 0.01)
     shares.charge("other", 0.0, sent_bytes=1 << 30)
-    shares.tick()
     assert shares.resting == {"shop", "other"}
     now, shares.seen["pay"] = 1.0, None
     shares.tick()
     assert shares.resting == {"other"}
-    now = 60.0
+    now = 120.0
     shares.tick()
     assert not shares._paid_at
 
 
 def test_a_rest_lasts_between_the_slow_requests_of_another_user_and_ends_after_them() -> None:
     shares = Shares(lambda: 0.0)
+    shares.seen["pay"] = None
+    shares.tick()
     shares.charge("shop", 1.0)
     rests = []
     for tick in range(60):

@@ -103,7 +103,7 @@ limit = Command(
     'none' removes a limit, and a limit without a flag stays as it is.
     """,
     examples="""
-    coord user limit shop --requests 200 --write-bytes 16Ki --leases 1000 --watches 1000 --connections 100
+    coord user limit shop --requests 100 --write-bytes 16Ki --leases 200 --watches 200 --connections 100
     coord user limit shop --watches none
     coord user limit
     """,

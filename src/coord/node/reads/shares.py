@@ -1,11 +1,12 @@
 """Bounds the share of the loop that the long reads of one user get while other users have work. Pure.
 
 To take turns is not enough. A lock needs several passes of the loop, and would wait for a slice of a range in each. So
-a user whose long reads have used their share rests, for as long as requests of others keep coming.
+a user rests after a long read. The busier the others are, the longer it rests.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -19,8 +20,7 @@ _SHORT_S: Final = 0.0005
 _SEND_S_PER_BYTE: Final = 2e-9
 """A reply is copied and encrypted later, where nobody knows whose it is."""
 _SEEN_TICKS: Final = 10
-"""A user has work for one to two times so many ticks after a request. On a busy machine a lock takes several ticks. If
-rests ended between its requests, lists would make it slower still."""
+"""On a busy machine a lock takes several ticks. If rests ended between its requests, lists would slow it further."""
 
 
 @define(eq=False)
@@ -29,10 +29,9 @@ class Shares:
 
     clock: Callable[[], float]
     seen: dict[str, None] = field(factory=dict)
-    """The users that had a request or an applied write in the last ticks. Others add to it."""
+    """The users that had a request or an applied write in this tick. Others add to it."""
     resting: set[str] = field(factory=set)
-    _seen_before: list[str] = field(factory=list)
-    _ticks: int = 0
+    _seen_before: deque[list[str]] = field(factory=lambda: deque(maxlen=_SEEN_TICKS))
     _paid_at: dict[str, float] = field(factory=dict)
     """By user: when its share will have paid for all its long reads so far."""
 
@@ -40,25 +39,32 @@ class Shares:
         """Count a slice of a read."""
         if not user or (took_s := took_s + sent_bytes * _SEND_S_PER_BYTE) < _SHORT_S:
             return
-        now, cost_s = self.clock(), took_s / LONG_READS_SHARE
-        paid_at = max(self._paid_at.get(user, now), now)
-        # What a user reads while nobody else has work uses up its burst, but leaves no debt.
-        self._paid_at[user] = min(paid_at, now + LONG_READS_BURST_S / LONG_READS_SHARE) + cost_s
+        now = self.clock()
+        paid_at = max(self._paid_at.get(user, now), now) + took_s / LONG_READS_SHARE
+        # The share falls steeply. Else others who are slowed would look idle, and so stay slow.
+        rest_s = took_s / LONG_READS_SHARE ** self._busy_share(user) - took_s
+        # Every read uses up the burst, but its debt is only this rest.
+        self._paid_at[user] = min(paid_at, _burst_ends_at(now) + rest_s)
         if self._must_rest(user, now):
             self.resting.add(user)
 
     def tick(self) -> None:
-        """Forget who has had no work for some time, and end the rests that are over."""
-        self._ticks += 1
-        if not self._ticks % _SEEN_TICKS:
-            self._seen_before = [*self.seen]
-            self.seen.clear()
+        """Note who has had work, and end the rests that are over."""
+        self._seen_before.append([*self.seen])
+        self.seen.clear()
         if self._paid_at:
             now = self.clock()
             self._paid_at = {user: paid_at for user, paid_at in self._paid_at.items() if paid_at > now}
             self.resting = {user for user in self._paid_at if self._must_rest(user, now)}
 
     def _must_rest(self, user: str, now: float) -> bool:
-        if self._paid_at[user] <= now + LONG_READS_BURST_S / LONG_READS_SHARE:
-            return False
-        return any(other not in (user, "", SYSTEM.name) for other in (*self._seen_before, *self.seen))
+        return self._paid_at[user] > _burst_ends_at(now) and self._busy_share(user) > 0
+
+    def _busy_share(self, user: str) -> float:
+        """Return the share of the last ticks in which other users had work."""
+        own = user, "", SYSTEM.name
+        return sum(any(other not in own for other in users) for users in self._seen_before) / _SEEN_TICKS
+
+
+def _burst_ends_at(now: float) -> float:
+    return now + LONG_READS_BURST_S / LONG_READS_SHARE
