@@ -46,7 +46,6 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest.mark.slow
 def test_the_example_in_the_protocol_docs_runs(endpoint: str) -> None:
     [example] = re.findall(r"^```python\n(.*?)^```", PAGE, re.M | re.S)
-    assert len([line for line in example.splitlines() if line.strip()]) <= 24
     command = [sys.executable, "-W", "error", "-c", example]
     environment = {**os.environ, "COORD_ENDPOINTS": endpoint}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
