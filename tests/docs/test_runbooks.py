@@ -16,8 +16,6 @@ from tests.docs.test_walkthrough import SECTION
 
 BLOCK = re.compile(r"^ *```(?:sh|toml)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 NOT_RUN = {
-    # It installs from a package index.
-    "Install",
     # It shows a file, and has no commands.
     "Profiles",
     # They have a shell and nodes of their own: see test_operations.py and test_backups.py.
