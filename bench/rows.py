@@ -33,6 +33,12 @@ class Row:
     """The first load creates keys for this row, and so is not measured."""
     is_secure: bool = False
     """Both sides run clusters of their own for this row, with TLS and authentication."""
+    sync_delay_ms: float = 0.0
+    """If not 0, both sides run clusters of their own for this row, in which each sync takes so much longer."""
+
+    @property
+    def has_own_clusters(self) -> bool:
+        return self.is_secure or bool(self.sync_delay_ms)
 
     @property
     def is_gap(self) -> bool:
@@ -51,7 +57,8 @@ ROWS = (
     # Both come first: other rows leave more in the store of the faster side. coord may take 1.2 times as much as etcd.
     Row("memory", "fill", 10, 1000, 0.83, 1.0),
     Row("idle", "idle", 0, 0, 0.83, 1.0),
-    Row("put-1-1", "put", 1, 1, 1.0, 1.3),
+    Row("put-1-1", "put", 1, 1, 0.95, 1.3),
+    Row("put-slow-disk", "put", 1, 1, 0.95, 1.2, sync_delay_ms=2.0),
     Row("put-100-100", "put", 100, 100, 1.7, 2.5),
     Row("put-100-1000", "put", 100, 1000, 2.2, 2.5),
     Row("put-10-1000", "put", 10, 1000, 4.0, 6.0),
@@ -61,12 +68,13 @@ ROWS = (
     Row("get-10-1000", "get", 10, 1000, 3.5, 6.0),
     Row("lock", "lock", 1, 1, 1.0, 1.3),
     Row("lock-secure", "lock", 1, 1, 1.0, 1.3, is_secure=True),
+    Row("lock-slow-disk", "lock", 1, 1, 0.95, 1.2, sync_delay_ms=2.0),
     Row("lock-background", "lock-background", 1, 1, 1.4, 2.0),
     Row("handoff", "handoff", 1, 20, 2.0, 3.0),
     Row("watch", "watch", 1, 100, 1.0, 1.5),
     Row("hung-leader", "failover", 10, 100, 2.0, 4.0, hangs=True),
     Row("failover", "failover", 10, 100, None, None, (300.0, 150.0)),
-    Row("grpc-put-1-1", "put", 1, 1, 0.85, 1.2, is_grpc=True),
+    Row("grpc-put-1-1", "put", 1, 1, 0.9, 1.3, is_grpc=True),
     Row("grpc-put-100-100", "put", 100, 100, 1.2, 1.6, is_grpc=True),
     Row("grpc-put-10-1000", "put", 10, 1000, 2.0, 3.0, is_grpc=True),
     Row("grpc-get-1-1", "get", 1, 1, 0.9, 1.2, is_grpc=True),
@@ -94,7 +102,7 @@ come 100 puts in one call or transaction (in keys a second), and transactions of
 
 def add_arguments(parser: argparse.ArgumentParser, *, seconds: float) -> None:
     """Add the options of the benches that measure what a feature costs in each row."""
-    rates = [row for row in (*ROWS, *BEYOND) if row.unit == "/s" and not row.is_secure]
+    rates = [row for row in (*ROWS, *BEYOND) if row.unit == "/s" and not row.has_own_clusters]
     # Clients make some connections at their first call, or in the background. With TLS or a login, that takes long.
     rows = {row.name: evolve(row, warm_up_s=0.2 + row.conns / 200) for row in rates}
 

@@ -14,7 +14,8 @@ the same number of connections and callers, keys of 8 bytes and values of 256. I
 both. A single connection goes to the leader, and several go to all nodes in turn.
 
 CPU time is that of the three nodes, and of the load. Memory is the sum of the nodes' peaks of resident memory in
-that row. With `--check`, the exit status is 1 if a row misses its target.
+that row. The sync time is the mean of the syncs of the log, as the nodes measure them. With `--check`, the exit status
+is 1 if a row misses its target.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -68,6 +69,8 @@ class Sample:
     """The nodes' time for 1 000 operations, or None if a node died."""
     client_cpu_s: float
     peak_mib: float | None
+    sync_ms: float | None = None
+    """The mean time of a sync of the log, or None if there was none."""
 
 
 def load(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sample:
@@ -109,7 +112,7 @@ def measure_beside(side: Context, results: Sequence[Result], options: argparse.N
     """Measure another system alone on the machine, in the rows that it supports."""
     with running(side):
         for result in results:
-            if side.has(result.row) and not result.row.is_secure:
+            if side.has(result.row) and not result.row.has_own_clusters:
                 reports = result.context[side.name] = []
                 for _ in range(options.pairs):
                     reports.append(side.load(result.row, options.seconds))
@@ -141,10 +144,10 @@ def idle_clients(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sa
 
 def fill(side: ClusterSide, options: argparse.Namespace) -> Sample:
     """Put every key once into the empty store. The value is the peak of memory, the flushes afterwards included."""
-    usage = Usage(side.pids)
+    syncs, usage = side.syncs(), Usage(side.pids)
     sample = load(side, FILLING, options)
     time.sleep(SETTLE_S)
-    return evolve(sample, value=usage.peak_mib())
+    return evolve(sample, value=usage.peak_mib(), sync_ms=side.sync_ms_since(syncs))
 
 
 def command_of(side: ClusterSide, row: Row, options: argparse.Namespace, seconds: float) -> list[str]:
@@ -221,7 +224,7 @@ class Result:
 
 
 def side_summary(samples: Sequence[Sample]) -> dict[str, Any]:
-    names = ("value", "p50_ms", "p99_ms", "server_cpu_s", "client_cpu_s")
+    names = ("value", "p50_ms", "p99_ms", "server_cpu_s", "client_cpu_s", "sync_ms")
     values = {name: [getattr(sample, name) for sample in samples] for name in names}
     known = {name: some for name, some in values.items() if None not in some}
     return {
@@ -250,7 +253,9 @@ def measure(row: Row, coord: ClusterSide, etcd: ClusterSide, options: argparse.N
         load(side, row, options)
     for pair in range(pairs):
         for side, samples in ((etcd, result.theirs), (coord, result.ours)):
+            syncs = side.syncs()
             sample = run(side, row, options)
+            sample.sync_ms = side.sync_ms_since(syncs)
             samples.append(sample)
             print(
                 f"{row.name}, pair {pair + 1} of {pairs}: {side.name} {sample.value:.1f} {row.unit}"
@@ -261,12 +266,18 @@ def measure(row: Row, coord: ClusterSide, etcd: ClusterSide, options: argparse.N
     return result
 
 
-def measure_secure(row: Row, directory: Path, options: argparse.Namespace) -> Result:
-    """Measure a row on new clusters with TLS and authentication."""
-    with secured.with_tls(directory / "certificates"):
+def measure_on_own_clusters(row: Row, directory: Path, options: argparse.Namespace) -> Result:
+    """Measure a row on new clusters, which have TLS and authentication or slow disks."""
+    with ExitStack() as stack:
+        if row.is_secure:
+            stack.enter_context(secured.with_tls(directory / "certificates"))
         coord, etcd = sides.coord_side(directory, options.python), sides.etcd_side(directory)
-        with running(etcd, coord), secured.with_users(etcd.leader().endpoint, coord.leader().endpoint):
-            return measure(row, coord, etcd, options)
+        for side in (coord, etcd) if row.sync_delay_ms else ():
+            side.delay_syncs(row.sync_delay_ms)
+        stack.enter_context(running(etcd, coord))
+        if row.is_secure:
+            stack.enter_context(secured.with_users(etcd.leader().endpoint, coord.leader().endpoint))
+        return measure(row, coord, etcd, options)
 
 
 # -- output
@@ -274,6 +285,7 @@ def measure_secure(row: Row, directory: Path, options: argparse.Namespace) -> Re
 SPEED_HEAD = f"{'row':17} {'etcd':>26} {'coord':>26}      {'ratio':>19} {'must':>7} {'goal':>7}"
 COST_HEAD = (
     f"{'row':17} {'side':6} {'p50 ms':>8} {'p99 ms':>8} {'nodes, CPU s':>13} {'client, CPU s':>14} {'memory MiB':>11}"
+    f" {'sync ms':>8}"
 )
 
 
@@ -301,8 +313,10 @@ def cost_lines(result: Result) -> Iterator[str]:
         p50_ms, p99_ms, client_s = (table[key]["median"] for key in ("p50_ms", "p99_ms", "client_cpu_s"))
         server_s = f"{table['server_cpu_s']['median']:.3f}" if "server_cpu_s" in table else ""
         memory = "" if table["peak_mib"] is None else f"{table['peak_mib']:.0f}"
+        sync_ms = f"{table['sync_ms']['median']:.2f}" if "sync_ms" in table else ""
         yield (
             f"{result.row.name:17} {name:6} {p50_ms:>8.2f} {p99_ms:>8.2f} {server_s:>13} {client_s:>14.3f} {memory:>11}"
+            f" {sync_ms:>8}"
         )
 
 
@@ -407,9 +421,11 @@ def main() -> int:
             results = [
                 Result(row, *filled) if row.mode == "fill" else measure(row, coord, etcd, options)
                 for row in options.rows
-                if not row.is_secure
+                if not row.has_own_clusters
             ]
-        results += [measure_secure(row, directory / row.name, options) for row in options.rows if row.is_secure]
+        results += [
+            measure_on_own_clusters(row, directory / row.name, options) for row in options.rows if row.has_own_clusters
+        ]
         about["load_average_after"] = sides.machine(directory)["load_average"]
         print_all(results)
         keep(results, about, options)

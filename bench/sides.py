@@ -12,7 +12,7 @@ from attrs import define, field
 
 import coord
 import secured
-from cluster import STOP_TIMEOUT_S, leader_of
+from cluster import STOP_TIMEOUT_S, leader_of, metrics
 from interpreter import describe
 from launcher import Server
 from load import cpu_s
@@ -64,6 +64,25 @@ class ClusterSide:
 
     def restart(self, member: Server) -> None:
         member.start()
+
+    def delay_syncs(self, delay_ms: float) -> None:
+        """Make each sync take longer, from the next start on."""
+        for member in self.members:
+            member.wrapper = (sys.executable, str(BENCH / "slow_disk.py"), str(delay_ms))
+
+    def syncs(self) -> dict[int, tuple[float, float]]:
+        """Return how often each process has synced its log and how many seconds that took, by its own metrics."""
+        name = f"{self.name}_disk_wal_fsync_duration_seconds"
+        pages = {member.pid: metrics(member.endpoint) for member in self.members}
+        return {pid: (page[f"{name}_count"], page[f"{name}_sum"]) for pid, page in pages.items()}
+
+    def sync_ms_since(self, before: dict[int, tuple[float, float]]) -> float | None:
+        """Return the mean time of the syncs since `syncs` returned `before`, or None if there were none."""
+        count = took_s = 0.0
+        for pid, (count_now, took_now_s) in self.syncs().items():
+            count_before, took_before_s = before.get(pid, (0.0, 0.0))
+            count, took_s = count + count_now - count_before, took_s + took_now_s - took_before_s
+        return 1000 * took_s / count if count else None
 
 
 def coord_side(directory: Path, python: str = sys.executable) -> ClusterSide:
