@@ -10,7 +10,8 @@ from attrs import define, field
 
 from coord.codec import decode, encode
 from coord.errors import ApiError, ClientExpired, FenceLost, NotFound, SequenceClosed, compacted
-from coord.protocol.ops import CLUSTER_CHANGES, ClientMessage, Method, Op, ServerMessage
+from coord.protocol.ops import ClientMessage, Method, Op, ServerMessage
+from coord.protocol.requests import CLUSTER_CHANGES
 from coord.protocol.server_protocol import write_ids
 from coord.protocol.write_batches import writes_of
 

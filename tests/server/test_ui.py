@@ -18,7 +18,8 @@ from coord.config.etcd.translate import load_etcd
 from coord.errors import ConfigError
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
-from coord.protocol.ops import CLUSTER_CHANGES, Method
+from coord.protocol.ops import Method
+from coord.protocol.requests import CLUSTER_CHANGES
 from coord.server.client_listener import ClientListener
 from coord.server.ui import READING
 
@@ -217,4 +218,4 @@ def test_a_read_only_page_may_ask_all_that_its_views_need() -> None:
     source = (FILES / "page" / "methods.js").read_text(encoding="utf-8")
     numbers = {name: int(number) for name, number in re.findall(r"\b([A-Z_]+) = (\d+)", source)}
     assert len(numbers) > 5
-    assert numbers.items() <= {method.name: int(method) for method in READING}.items()
+    assert numbers.items() <= {Method(code).name: code for code in READING}.items()

@@ -42,9 +42,9 @@ from coord.node.watches.watch_broadcaster import WatchBroadcaster
 from coord.node.watches.watcher import Watch, WatchFilter, WatchSet
 from coord.node.writes.audit import Audit
 from coord.protocol.locks import LockWait, check_lock
-from coord.protocol.ops import CLUSTER_CHANGES, Method
+from coord.protocol.ops import Method
 from coord.protocol.ranges import RangeRequest, parse_range
-from coord.protocol.requests import SHAPES, Privilege, check_request
+from coord.protocol.requests import CLUSTER_CHANGES, SHAPES, Privilege, check_request
 
 _Handler = Callable[..., None]
 """Takes the `Request`, and then its checked arguments. Its defaults stand for those that the client left out."""

@@ -22,11 +22,11 @@ from coord.node.peers.links import Peers
 from coord.node.ports import Refused, Sink
 from coord.node.request import ByteBudget, Request, size_of
 from coord.node.slow_requests import LATE_S, SlowRequests
-from coord.protocol.ops import CLUSTER_CHANGES, Method
 from coord.protocol.peer.frames import check_call
 from coord.protocol.peer.messages import Call, CallReply
+from coord.protocol.requests import CLUSTER_CHANGES, Trait, methods_with
 
-IDEMPOTENT: Final = frozenset((Method.LEASE_KEEP_ALIVE, Method.LEASE_TIME_TO_LIVE, Method.LOCKS, Method.SERVICES))
+IDEMPOTENT: Final = methods_with(Trait.TO_LEADER)
 """Methods whose requests may be sent twice."""
 
 _IS_ERROR: Final = 0x84

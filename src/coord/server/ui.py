@@ -12,7 +12,7 @@ from attrs import define
 
 from coord.errors import PermissionDenied
 from coord.protocol.id_run import Ids
-from coord.protocol.ops import Method
+from coord.protocol.requests import Trait, methods_with
 from coord.server.connection import Connection
 from coord.transport.http import HttpRequest, HttpResponse
 
@@ -42,37 +42,8 @@ _TO_PAGE: Final = HttpResponse(302, b"the page is at /ui\n", headers=(("Location
 _NO_FILE: Final = HttpResponse(404, b"no such file: the page is at /ui\n", headers=_HEADERS)
 _OFF: Final = HttpResponse(404, b"this node serves no page: see --ui\n")
 
-READING: Final = frozenset(
-    (
-        Method.RANGE,
-        Method.RANGE_PAGE,
-        Method.TXN,
-        Method.LEASE_TIME_TO_LIVE,
-        Method.LEASE_LEASES,
-        Method.OVERVIEW,
-        Method.WATCH_CREATE,
-        Method.WATCH_CANCEL,
-        Method.WATCH_PROGRESS,
-        Method.CANCEL,
-        Method.STATUS,
-        Method.MEMBER_LIST,
-        Method.ALARM_LIST,
-        Method.AUTH_STATUS,
-        Method.AUTHENTICATE,
-        Method.LOCKS,
-        Method.SERVICES,
-        Method.INCIDENTS,
-        Method.QUOTA_LIST,
-        Method.DISK_USAGE,
-        Method.KEY_LIST,
-        Method.CONNECTIONS,
-        Method.LIMIT_USE,
-        Method.HISTORY,
-        Method.REVISION_AT,
-        Method.DIFF,
-    )
-)
-"""What a read-only page may ask. A new method is refused until it is listed, because some methods change things."""
+READING: Final = methods_with(Trait.READING)
+"""What a read-only page may ask. A new method is refused until its row allows it, because some change things."""
 
 
 @define

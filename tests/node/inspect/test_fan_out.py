@@ -38,7 +38,7 @@ def teach_echo(node: Node) -> None:
         node.reader.responder.answer(request, [node.name, request.sink.login.name, bytes(size)])
 
     node.dispatcher.add(ECHO, echo)
-    node.fan_out.methods.add(ECHO)
+    node.fan_out.methods |= {ECHO}
 
 
 async def ask(node: Node, size: Any = 0, login: Login = ANONYMOUS, **options: Any) -> list[Answer]:

@@ -16,7 +16,8 @@ from coord.client.fence import Guard
 from coord.client.responses import Batch, Header
 from coord.errors import ApiError
 from coord.protocol import client_protocol as protocol
-from coord.protocol.ops import CLUSTER_CHANGES, UNNUMBERED, Op
+from coord.protocol.ops import UNNUMBERED, Op
+from coord.protocol.requests import CLUSTER_CHANGES
 
 NEVER: Final = math.inf
 _REGISTER: Final = int(Op.REGISTER)

@@ -41,13 +41,11 @@ from coord.protocol.check import check_write
 from coord.protocol.id_run import Ids
 from coord.protocol.intervals import Interval
 from coord.protocol.ops import Method, Op
+from coord.protocol.requests import Trait, methods_with
 from coord.protocol.user_limits import NO_LIMITS, Limits, limit_text
 from coord.protocol.write_batches import is_run, writes_of
 
-_FREE: Final = frozenset(
-    map(int, (Method.LEASE_KEEP_ALIVE, Method.CANCEL, Method.WATCH_CANCEL, Method.WATCH_PROGRESS, Method.AUTHENTICATE))
-)
-"""A renewal may need a login first."""
+_FREE: Final = methods_with(Trait.FREE)
 _WAIT_SHARE: Final = 0.18
 """Of its timeout. After a quarter, coord's client asks another member too, and could not trust a refusal any more."""
 _SPAN_MAX: Final = CLIENT_WINDOW * 3 // 4

@@ -21,9 +21,9 @@ from coord.node.context import Part
 from coord.node.peers.calls import Dispatch, serve_call
 from coord.node.peers.links import Peers
 from coord.protocol.entries import Member
-from coord.protocol.ops import Method
 from coord.protocol.peer.frames import check_call
 from coord.protocol.peer.messages import Call, CallReply
+from coord.protocol.requests import Trait, methods_with
 
 TIMEOUT_S: Final = 0.5
 """A view that is drawn each second must not wait longer for a paused member."""
@@ -72,16 +72,7 @@ class FanOut(Part):
     members: Callable[[], Mapping[int, Member]]
     peers: Peers
     serve: Dispatch
-    methods: set[int] = field(
-        factory=lambda: {
-            Method.MEMBER_REPORT,
-            Method.MEMBER_CONNECTIONS,
-            Method.EVENTS,
-            Method.TOKENS_USED,
-            Method.MEMBER_CA,
-        }
-    )
-    """The methods that members may send each other this way. Their handlers answer for one node."""
+    methods: frozenset[int] = methods_with(Trait.FAN_OUT)
     _rounds: dict[int, _Round] = field(factory=dict)
     _calls: deque[Call] = field(factory=lambda: deque(maxlen=4 * FAN_OUTS_OPEN_MAX))
     """After a pause, the oldest calls are dropped. Nobody waits for them any more."""

@@ -21,8 +21,9 @@ from coord.node.ports import Sink
 from coord.node.request import Request, size_of
 from coord.node.storage.worker import ignore
 from coord.protocol.ops import Method
+from coord.protocol.requests import Trait, methods_with
 
-_WITHOUT_DATA: Final = frozenset((Method.STATUS, Method.CANCEL, Method.WATCH_CANCEL))
+_WITHOUT_DATA: Final = methods_with(Trait.WITHOUT_DATA)
 
 
 @define(eq=False, repr=False)
