@@ -11,7 +11,7 @@ from .markdown import prose, table
 
 OPENING: Final = """# Settings of a node
 
-*This page is made from `src/coord/config/options.py` by `make docs`.*
+*This page is made from `src/coord/config/serve.py` by `make docs`.*
 
 `coord serve` takes each setting as a flag, as an environment variable, or as a line of the TOML file that
 `--config-file` names.

@@ -14,8 +14,8 @@ import coord
 from coord.cli.command import Command
 from coord.cli.global_flags import GLOBAL_FLAGS
 from coord.client.profile import Profile
+from coord.config import OPTIONS
 from coord.config.etcd.flags import NAMES
-from coord.config.options import OPTIONS
 from coord.errors import ConnectionFailed
 from coord.observe.event_spec import clip
 from coord.protocol.invites import Token

@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from coord.config.options import ENVIRONMENT_PREFIX, OPTIONS, Option
+from coord.config.options import ENVIRONMENT_PREFIX, Option
 from coord.config.quantities import duration_ms, duration_text
-from coord.config.serve import ServeConfig, check
+from coord.config.serve import OPTIONS, ServeConfig, check
 from coord.config.text import decode_text, repetition_hint, typography_hint
 from coord.errors import ConfigError
 from coord.limits import KIB

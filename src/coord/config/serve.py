@@ -1,14 +1,29 @@
-"""`ServeConfig`: the settings of a node, and the checks of their combinations."""
+"""`ServeConfig`: the settings of a node, with etcd's names, and the checks of their combinations.
+
+A field declares its flag, its variable and its key in the TOML file, with their default and their help.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+from typing import Final
 
-from attrs import field, frozen
+from attrs import Factory, field, frozen
 
-from coord.config.addresses import Url
-from coord.config.options import CLIENT_URL_DEFAULT, PEER_URL_DEFAULT
+from coord.config import parse
+from coord.config.addresses import (
+    Url,
+    parse_client_urls,
+    parse_cluster,
+    parse_hosts,
+    parse_optional_urls,
+    parse_origins,
+    parse_peer_urls,
+    parse_urls,
+)
+from coord.config.options import Option, option, optional_list, optional_path, options_in, switch
+from coord.config.quantities import duration_text
 from coord.host_files import HostFiles
 from coord.limits import (
     BACKUP_INTERVAL_S_DEFAULT,
@@ -16,16 +31,44 @@ from coord.limits import (
     CONNECTIONS_MAX,
     FINISH_UPGRADE_AFTER_S_DEFAULT,
     HASH_CHECK_INTERVAL_S_DEFAULT,
+    KIB,
     MAX_REQUEST_BYTES_DEFAULT,
+    MAX_REQUEST_BYTES_MAX,
     MAX_TXN_OPS_DEFAULT,
     QUOTA_BACKEND_BYTES_DEFAULT,
+    STORE_SYNC_ENTRIES_MAX,
     SUSPICION_S_DEFAULT,
     TOKEN_TTL_S_DEFAULT,
     WATCH_PROGRESS_INTERVAL_S_DEFAULT,
 )
+from coord.sizes import size_text
 
+CLIENT_URL_DEFAULT: Final = Url("127.0.0.1", 7379)
+PEER_URL_DEFAULT: Final = Url("127.0.0.1", 7380)
 HEARTBEATS_PER_ELECTION_TIMEOUT = 5
 """Fewer, and one late heartbeat would cost a leader its term (Raft thesis §9.2)."""
+_RELOADED: Final = "If the file changes, the node reads it again."
+
+
+def _seconds(seconds: float) -> str:
+    return duration_text(int(seconds * 1000))
+
+
+def _default_client_urls(config: ServeConfig) -> tuple[Url, ...]:
+    return tuple(url for url in config.listen_client_urls if not url.path) or config.listen_client_urls
+
+
+def _default_peer_urls(config: ServeConfig) -> tuple[Url, ...]:
+    return tuple(url.plain for url in config.listen_peer_urls)
+
+
+def _default_cluster(config: ServeConfig) -> tuple[tuple[str, tuple[Url, ...]], ...]:
+    return ((config.name, config.initial_advertise_peer_urls),)
+
+
+def _default_suspicion(config: ServeConfig) -> int:
+    # Whoever raises the election timeout expects a leader to survive a pause of that length.
+    return int(SUSPICION_S_DEFAULT * 1000) if config.election_timeout_ms <= 1_000 else config.election_timeout_ms
 
 
 @frozen
@@ -37,71 +80,277 @@ class ServeConfig:
     and revisions if it is `revision`; 0 is off.
     """
 
-    config_file: str = ""
-    name: str = "default"
-    data_dir: str = "./coord.data"
-    listen_client_urls: tuple[Url, ...] = (CLIENT_URL_DEFAULT,)
-    advertise_client_urls: tuple[Url, ...] = field()
-    listen_peer_urls: tuple[Url, ...] = (PEER_URL_DEFAULT,)
-    listen_metrics_urls: tuple[Url, ...] = ()
-    feature_gates: tuple[str, ...] = ()
-    initial_advertise_peer_urls: tuple[Url, ...] = field()
-    initial_cluster: tuple[tuple[str, tuple[Url, ...]], ...] = field()
-    initial_cluster_token: str = "coord-cluster"
-    initial_cluster_state: str = "new"
-    members_file: str = ""
-    auto_rejoin: bool = False
-    heartbeat_interval_ms: int = 100
-    election_timeout_ms: int = 1_000
-    suspicion_timeout_ms: int = field()
-    snapshot_count: int = 10_000
-    corrupt_check_time_ms: int = int(HASH_CHECK_INTERVAL_S_DEFAULT * 1000)
-    max_request_bytes: int = MAX_REQUEST_BYTES_DEFAULT
-    max_connections: int = CONNECTIONS_MAX
-    max_txn_ops: int = MAX_TXN_OPS_DEFAULT
-    quota_backend_bytes: int = QUOTA_BACKEND_BYTES_DEFAULT
-    auto_compaction_mode: str = "periodic"
-    auto_compaction_retention: int = 0
-    auto_compaction_before_quota: bool = False
-    watch_progress_notify_interval_ms: int = int(WATCH_PROGRESS_INTERVAL_S_DEFAULT * 1000)
-    finish_upgrade_after_ms: int = int(FINISH_UPGRADE_AFTER_S_DEFAULT * 1000)
-    backup_dir: str = ""
-    backup_interval_ms: int = int(BACKUP_INTERVAL_S_DEFAULT * 1000)
-    backup_keep: int = BACKUPS_KEPT_DEFAULT
-    cert_file: str = ""
-    key_file: str = ""
-    trusted_ca_file: str = ""
-    client_cert_auth: bool = False
-    client_cert_allowed_hostname: tuple[str, ...] = ()
-    client_crl_file: str = ""
-    peer_cert_file: str = ""
-    peer_key_file: str = ""
-    peer_client_cert_file: str = ""
-    peer_client_key_file: str = ""
-    peer_trusted_ca_file: str = ""
-    peer_client_cert_auth: bool = True
-    peer_cert_allowed_cn: tuple[str, ...] = ()
-    peer_cert_allowed_hostname: tuple[str, ...] = ()
-    peer_crl_file: str = ""
-    ca_key_file: str = ""
-    client_cert_optional: bool = False
-    auto_tls: bool = False
-    peer_auto_tls: bool = False
-    self_signed_cert_validity_years: int = 1
-    peer_tls: str = "require"
-    tls_min_version: str = "tls1.2"
-    cipher_suites: tuple[str, ...] = ()
-    archive_dir: str = ""
-    insecure: bool = False
-    auth_token_ttl_ms: int = int(TOKEN_TTL_S_DEFAULT * 1000)
-    audit: bool = False
-    audit_strict: bool = False
-    host_whitelist: tuple[str, ...] = ()
-    cors: tuple[str, ...] = ()
-    ui: str = "on"
-    log_level: str = "info"
-    log_format: str = "auto"
-    etcd_metrics: bool = False
+    config_file: str = optional_path("Member", "FILE", "TOML file with these settings, under the names of the flags.")
+    name: str = option("Member", "TEXT", "default", parse.member_name, "Name of this member, unique in the cluster.")
+    data_dir: str = option(
+        "Member", "DIR", "./coord.data", parse.path,
+        "Directory of the log and the store, created if missing. Never start a member on a copy of another one's.",
+    )  # fmt: skip
+    listen_client_urls: tuple[Url, ...] = option(
+        "Member", "URLS", str(CLIENT_URL_DEFAULT), parse_client_urls,
+        "Addresses to listen on for clients: IP addresses, localhost or unix://PATH, comma separated.",
+    )  # fmt: skip
+    advertise_client_urls: tuple[Url, ...] = option(
+        "Member", "URLS", "as --listen-client-urls", parse_client_urls,
+        "URLs that clients use to reach this member.",
+        value=Factory(_default_client_urls, takes_self=True),
+    )  # fmt: skip
+    listen_peer_urls: tuple[Url, ...] = option(
+        "Member", "URLS", str(PEER_URL_DEFAULT), parse_urls,
+        "Addresses to listen on for other members: IP addresses or localhost, comma separated.",
+    )  # fmt: skip
+    listen_metrics_urls: tuple[Url, ...] = optional_list(
+        "Member", "URLS", parse_optional_urls,
+        "More addresses for /livez, /readyz, /health and /metrics. They serve no keys, so they need no TLS. https:// "
+        "uses the certificate for clients.",
+    )  # fmt: skip
+    feature_gates: tuple[str, ...] = optional_list(
+        "Member", "NAME=BOOL,…", parse.feature_gates,
+        "For command lines written for etcd. No gate changes anything: a node always checks its data after a start, "
+        "and keeps the remaining time of leases.",
+    )  # fmt: skip
+    initial_advertise_peer_urls: tuple[Url, ...] = option(
+        "Cluster", "URLS", "as --listen-peer-urls", parse_peer_urls,
+        "URLs that other members use to reach this one. To change them later, run 'coord member update' first.",
+        value=Factory(_default_peer_urls, takes_self=True),
+    )  # fmt: skip
+    initial_cluster: tuple[tuple[str, tuple[Url, ...]], ...] = option(
+        "Cluster", "NAME=URL,…", "this member alone", parse_cluster,
+        "All members at the first start, such as n1=http://10.0.0.1:7380,n2=http://10.0.0.2:7380. Ignored once the "
+        "member belongs to a cluster.",
+        value=Factory(_default_cluster, takes_self=True),
+    )  # fmt: skip
+    initial_cluster_token: str = option(
+        "Cluster", "TEXT", "coord-cluster", parse.token,
+        "Distinguishes clusters that were started with the same names and URLs.",
+    )  # fmt: skip
+    initial_cluster_state: str = option(
+        "Cluster", "STATE", "new", parse.choice("new", "existing"),
+        "new starts a cluster with the members of --initial-cluster; existing joins one.",
+    )  # fmt: skip
+    members_file: str = optional_path(
+        "Cluster", "FILE",
+        "The node lists the cluster's members in this file, outside --data-dir. Without --initial-cluster, a restore "
+        "and a node with an empty data directory take the members from it.",
+    )  # fmt: skip
+    auto_rejoin: bool = switch(
+        "Cluster",
+        "A member that has lost its data directory rejoins by itself, as a learner. A new cluster begins only when "
+        "every member of --initial-cluster answers as empty. Set it on all members.",
+    )  # fmt: skip
+    heartbeat_interval_ms: int = option(
+        "Consensus", "DURATION", "100ms", parse.milliseconds(10, 10_000),
+        "Time between two heartbeats of the leader. Use the round-trip time between the members if that is longer. A "
+        "plain number is milliseconds.",
+    )  # fmt: skip
+    election_timeout_ms: int = option(
+        "Consensus", "DURATION", "1s", parse.milliseconds(50, 50_000),
+        "A leader that is silent for so long is always replaced; at least five heartbeat intervals. A plain "
+        "number is milliseconds.",
+    )  # fmt: skip
+    suspicion_timeout_ms: int = option(
+        "Consensus", "DURATION", _seconds(SUSPICION_S_DEFAULT), parse.milliseconds(20, 50_000),
+        "A leader that has been punctual is replaced after so long a silence, but not before two heartbeat intervals. "
+        "The value of --election-timeout turns that off, and is the default if it is above 1s.",
+        value=Factory(_default_suspicion, takes_self=True),
+    )  # fmt: skip
+    snapshot_count: int = option(
+        "Consensus", "ENTRIES", "10000", parse.integer(1, 10**9),
+        "Number of applied entries after which the store is synced to disk. A restart replays about as many. Values "
+        f"above {STORE_SYNC_ENTRIES_MAX} have the effect of {STORE_SYNC_ENTRIES_MAX}.",
+    )  # fmt: skip
+    corrupt_check_time_ms: int = option(
+        "Consensus", "DURATION", _seconds(HASH_CHECK_INTERVAL_S_DEFAULT), parse.milliseconds(0, 30 * 86_400_000),
+        "Time between two hash checks of the members' data. A difference raises the CORRUPT alarm. With 0 they run "
+        "only after a member has started.",
+    )  # fmt: skip
+    max_request_bytes: int = option(
+        "Limits", "SIZE", size_text(MAX_REQUEST_BYTES_DEFAULT), parse.size(1 * KIB, MAX_REQUEST_BYTES_MAX),
+        "Largest request that a client may send.",
+    )  # fmt: skip
+    max_connections: int = option(
+        "Limits", "COUNT", str(CONNECTIONS_MAX), parse.integer(1, 1_000_000),
+        "Most connections of clients to this node. Near it, the address that holds the most is refused first. The "
+        "coord command and the page still get in.",
+    )  # fmt: skip
+    max_txn_ops: int = option(
+        "Limits", "COUNT", str(MAX_TXN_OPS_DEFAULT), parse.integer(1, 10_000),
+        "Most compares, and most operations in each branch, of one transaction.",
+    )  # fmt: skip
+    quota_backend_bytes: int = option(
+        "Limits", "SIZE", size_text(QUOTA_BACKEND_BYTES_DEFAULT), parse.quota,
+        "Size of the stored data that raises the NOSPACE alarm: puts and new leases are then refused. 0 is the "
+        "default; a negative number turns the quota off.",
+    )  # fmt: skip
+    watch_progress_notify_interval_ms: int = option(
+        "Limits", "DURATION", _seconds(WATCH_PROGRESS_INTERVAL_S_DEFAULT), parse.milliseconds(100, 86_400_000),
+        "Time between two progress notifications to an idle watch that asked for them. A plain number is milliseconds.",
+    )  # fmt: skip
+    auto_compaction_mode: str = option(
+        "Compaction", "MODE", "periodic", parse.choice("periodic", "revision"),
+        "What --auto-compaction-retention means: a time (periodic) or a number of revisions (revision).",
+    )  # fmt: skip
+    auto_compaction_retention: int = option(
+        "Compaction", "AMOUNT", "0", parse.retention_text,
+        "How much history to keep. With periodic a duration such as 90m, where a plain number is hours; with revision "
+        "a number of revisions. 0 keeps everything.",
+        value=0,
+    )  # fmt: skip
+    auto_compaction_before_quota: bool = switch(
+        "Compaction",
+        "Compact the oldest history when a member uses three quarters of --quota-backend-bytes, even if "
+        "--auto-compaction-retention would keep it. Set it on all members.",
+    )  # fmt: skip
+    backup_dir: str = optional_path(
+        "Backups", "DIR",
+        "Directory for this member's scheduled backups, best on another disk. It must exist. Members take "
+        "turns, so they may have the same directory.",
+    )  # fmt: skip
+    backup_interval_ms: int = option(
+        "Backups", "DURATION", _seconds(BACKUP_INTERVAL_S_DEFAULT), parse.milliseconds(60_000, 30 * 86_400_000),
+        "Time between two backups of this member.",
+    )  # fmt: skip
+    backup_keep: int = option(
+        "Backups", "COUNT", str(BACKUPS_KEPT_DEFAULT), parse.integer(1, 10_000),
+        "How many backups of this member to keep. Other files are never removed.",
+    )  # fmt: skip
+    archive_dir: str = optional_path(
+        "Backups", "DIR",
+        "Copy the log to this directory, so that a restore can go on from a backup to any later moment. Use another "
+        "disk than that of --data-dir. Members may share the directory.",
+    )  # fmt: skip
+    finish_upgrade_after_ms: int = option(
+        "Upgrades", "DURATION", _seconds(FINISH_UPGRADE_AFTER_S_DEFAULT), parse.milliseconds(0, 30 * 86_400_000),
+        "How long all members run a new release before the upgrade finishes by itself. From then on the old release "
+        "cannot be reinstalled without 'coord upgrade lower'. With 0 it waits for 'coord upgrade finish'.",
+    )  # fmt: skip
+    cert_file: str = optional_path(
+        "Security", "FILE",
+        "Certificate for clients, in PEM format, with its chain. Where --listen-client-urls says https://, clients "
+        f"need TLS; where it says http://, they may use it. {_RELOADED}",
+    )  # fmt: skip
+    key_file: str = optional_path("Security", "FILE", "Key of that certificate, without a password.")
+    trusted_ca_file: str = optional_path(
+        "Security", "FILE",
+        "CAs that may sign client certificates. At https:// URLs, each client then needs one. "
+        f"{_RELOADED}",
+    )  # fmt: skip
+    client_cert_auth: bool = switch(
+        "Security", "Use the common name in a client's certificate as its user name. This needs --trusted-ca-file."
+    )
+    client_cert_allowed_hostname: tuple[str, ...] = optional_list(
+        "Security", "HOSTS", parse_hosts, "Accept only client certificates that are for one of these hosts."
+    )
+    client_crl_file: str = optional_path(
+        "Security", "FILE",
+        f"Revocation list (CRL) for client certificates. An expired list refuses all of them. {_RELOADED}",
+    )  # fmt: skip
+    peer_cert_file: str = optional_path(
+        "Security", "FILE",
+        "Certificate of this member, for links with others. It needs the hosts of this member's peer URLs, and both "
+        f"key usages, server and client. {_RELOADED}",
+    )  # fmt: skip
+    peer_key_file: str = optional_path("Security", "FILE", "Key of that certificate, without a password.")
+    peer_client_cert_file: str = optional_path(
+        "Security", "FILE",
+        "Certificate with which this member dials others, if --peer-cert-file is for servers only. It needs the same "
+        f"hosts. {_RELOADED}",
+    )  # fmt: skip
+    peer_client_key_file: str = optional_path("Security", "FILE", "Key of that certificate, without a password.")
+    peer_trusted_ca_file: str = optional_path(
+        "Security", "FILE", f"CA that signs the certificates of members. {_RELOADED}"
+    )
+    peer_client_cert_auth: bool = switch(
+        "Security", "For files written for etcd. Members always need a certificate here.", default="true"
+    )
+    peer_cert_allowed_cn: tuple[str, ...] = optional_list(
+        "Security", "NAMES", parse.names,
+        "Accept only peer certificates that have one of these common names. Set this if their CA also signs "
+        "certificates for other hosts.",
+    )  # fmt: skip
+    peer_cert_allowed_hostname: tuple[str, ...] = optional_list(
+        "Security", "HOSTS", parse_hosts, "Accept only peer certificates that are for one of these hosts."
+    )
+    peer_crl_file: str = optional_path("Security", "FILE", "Revocation list (CRL) for peer certificates.")
+    ca_key_file: str = optional_path(
+        "Security", "FILE",
+        "The key of the CA in --peer-trusted-ca-file. The node signs and renews its own certificate with it, and gives "
+        "it to hosts that have a token of 'coord invite'.",
+    )  # fmt: skip
+    client_cert_optional: bool = switch(
+        "Security",
+        "While authentication is enabled, clients need no certificate despite --trusted-ca-file. They log in with a "
+        "password.",
+    )  # fmt: skip
+    auto_tls: bool = switch(
+        "Security",
+        "Without --cert-file, the node makes its own certificate for clients. They can trust the CA "
+        "certificates/ca.crt in its data directory.",
+    )  # fmt: skip
+    peer_auto_tls: bool = switch(
+        "Security",
+        "Without --peer-cert-file, the same between members. They do not check each other's certificates, so whoever "
+        "reaches the port can impersonate a member.",
+    )  # fmt: skip
+    self_signed_cert_validity_years: int = option(
+        "Security", "YEARS", "1", parse.integer(1, 100),
+        "How long such a certificate is valid. The node renews it 30 days before its expiry.",
+    )  # fmt: skip
+    tls_min_version: str = option(
+        "Security", "VERSION", "TLS1.2", parse.choice("tls1.2", "tls1.3"), "Oldest TLS version that is accepted."
+    )
+    cipher_suites: tuple[str, ...] = optional_list(
+        "Security", "NAMES", parse.cipher_suites,
+        "Accept only these suites of TLS 1.2, such as TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384. Only those with ECDHE and "
+        "AES-GCM or ChaCha20 are ever accepted, whatever the list has.",
+    )  # fmt: skip
+    peer_tls: str = option(
+        "Security", "MODE", "require", parse.choice("accept", "prefer", "require"),
+        "For moving a running cluster to TLS or back. accept: accept both kinds of link, dial without TLS. prefer: "
+        "accept both, dial with TLS first. require: only TLS.",
+    )  # fmt: skip
+    insecure: bool = switch(
+        "Security",
+        "Listen without TLS on addresses that other machines reach. Whoever reaches the port can read and write "
+        "everything.",
+    )  # fmt: skip
+    auth_token_ttl_ms: int = option(
+        "Security", "DURATION", _seconds(TOKEN_TTL_S_DEFAULT), parse.token_ttl,
+        "How long an auth token is valid after its login, or its last use on this node. A plain number is seconds.",
+    )  # fmt: skip
+    audit: bool = switch(
+        "Security",
+        "Log each change that a client makes or is refused, with its user, address and keys. Values are left out.",
+    )  # fmt: skip
+    audit_strict: bool = switch(
+        "Security",
+        "Refuse writes at this node while its log cannot be written. Without it, lost lines are only counted.",
+    )  # fmt: skip
+    host_whitelist: tuple[str, ...] = optional_list(
+        "Security", "HOSTS", parse_hosts,
+        "More names that a request may have in its Host header. IP addresses, localhost, and the names in the "
+        "advertised URLs and in the node's certificate are always allowed. * allows any name, and with it DNS "
+        "rebinding.",
+    )  # fmt: skip
+    cors: tuple[str, ...] = optional_list(
+        "Security", "ORIGINS", parse_origins,
+        "Web origins whose pages may connect, such as https://ui.example. * allows any.",
+    )  # fmt: skip
+    ui: str = option(
+        "Security", "MODE", "on", parse.choice("on", "read-only", "off"),
+        "The web page at /ui of the client URLs. on: it may do what its user may. read-only: the node refuses its "
+        "writes. off: there is no page.",
+    )  # fmt: skip
+    log_level: str = option(
+        "Logging", "LEVEL", "info", parse.choice("debug", "info", "warn", "error"), "Lowest level that is logged."
+    )
+    log_format: str = option(
+        "Logging", "FORMAT", "auto", parse.choice("auto", "json", "console"),
+        "json: one object a line. console: text for people. auto: console on a terminal, else json.",
+    )  # fmt: skip
+    etcd_metrics: bool = switch(
+        "Logging", "Also export the metrics that etcd has under etcd's names, so that its alerts and dashboards work."
+    )
     sources: Mapping[str, str] = field(factory=dict, eq=False)
     """Option -> `flag`, `environment` or `file`, for those that were set."""
     unrecognized: tuple[str, ...] = field(default=(), eq=False)
@@ -119,23 +368,6 @@ class ServeConfig:
     force_new_cluster: bool = field(default=False, eq=False)
     etcd_wal_dir: str = field(default="", eq=False)
     """etcd's `--wal-dir`. It is only read, to recognize a restore."""
-
-    @advertise_client_urls.default
-    def _default_client_urls(self) -> tuple[Url, ...]:
-        return tuple(url for url in self.listen_client_urls if not url.path) or self.listen_client_urls
-
-    @initial_advertise_peer_urls.default
-    def _default_peer_urls(self) -> tuple[Url, ...]:
-        return tuple(url.plain for url in self.listen_peer_urls)
-
-    @suspicion_timeout_ms.default
-    def _default_suspicion(self) -> int:
-        # Whoever raises the election timeout expects a leader to survive a pause of that length.
-        return int(SUSPICION_S_DEFAULT * 1000) if self.election_timeout_ms <= 1_000 else self.election_timeout_ms
-
-    @initial_cluster.default
-    def _default_cluster(self) -> tuple[tuple[str, tuple[Url, ...]], ...]:
-        return ((self.name, self.initial_advertise_peer_urls),)
 
     @property
     def has_own_client_certificate(self) -> bool:
@@ -165,6 +397,10 @@ class ServeConfig:
         return bool(self.peer_cert_file or self.has_own_peer_certificate) and self.peer_tls == "require"
 
 
+OPTIONS: Final[tuple[Option, ...]] = tuple(options_in(ServeConfig))
+"""All options, in the order in which the help shows them."""
+
+
 def check(config: ServeConfig) -> Iterator[tuple[str, str]]:
     """Yield `(option, what is allowed)` for values that are each fine but do not go together."""
     least_ms = HEARTBEATS_PER_ELECTION_TIMEOUT * config.heartbeat_interval_ms
@@ -190,17 +426,17 @@ def check(config: ServeConfig) -> Iterator[tuple[str, str]]:
 
 
 def _check_listening(config: ServeConfig) -> Iterator[tuple[str, str]]:
-    for option, urls, how in (
+    for name, urls, how in (
         ("listen-client-urls", config.listen_client_urls, "https:// with --cert-file and --key-file"),
         ("listen-peer-urls", config.listen_peer_urls, "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file"),
     ):
         for url in urls:
-            is_safe = config.is_peer_tls_required if option == "listen-peer-urls" else url.is_tls
+            is_safe = config.is_peer_tls_required if name == "listen-peer-urls" else url.is_tls
             if not url.is_bindable:
-                yield option, f"allowed are IP addresses and localhost, not the name {url.host}"
+                yield name, f"allowed are IP addresses and localhost, not the name {url.host}"
             elif not url.is_loopback and not is_safe and not config.insecure:
                 yield (
-                    option,
+                    name,
                     f"{url} can be reached from other machines without TLS: use {how}, or a loopback address, or "
                     "--insecure in a network that you trust",
                 )
@@ -216,13 +452,13 @@ def _check_listening(config: ServeConfig) -> Iterator[tuple[str, str]]:
 
 
 def _check_advertised(config: ServeConfig) -> Iterator[tuple[str, str]]:
-    for option, urls in (
+    for name, urls in (
         ("advertise-client-urls", config.advertise_client_urls),
         ("initial-advertise-peer-urls", config.initial_advertise_peer_urls),
     ):
         for url in urls:
             if url.is_unspecified:
-                yield option, f"nobody can connect to {url}: allowed are addresses that reach this machine"
+                yield name, f"nobody can connect to {url}: allowed are addresses that reach this machine"
 
 
 def _check_cluster(config: ServeConfig) -> Iterator[tuple[str, str]]:
@@ -249,12 +485,12 @@ def _check_cluster(config: ServeConfig) -> Iterator[tuple[str, str]]:
 def _check_tls(config: ServeConfig) -> Iterator[tuple[str, str]]:
     """Yield `(option, what is allowed)` for settings of TLS that do not go together."""
     has_certificate = bool(config.cert_file and config.key_file) or config.has_own_client_certificate
-    for option, urls in (
+    for name, urls in (
         ("listen-client-urls", config.listen_client_urls),
         ("listen-metrics-urls", config.listen_metrics_urls),
     ):
         if any(url.is_tls for url in urls) and not has_certificate:
-            yield option, "https:// needs --cert-file and --key-file, which `coord cert` makes, or --auto-tls"
+            yield name, "https:// needs --cert-file and --key-file, which `coord cert` makes, or --auto-tls"
     if bool(config.cert_file) != bool(config.key_file):
         yield "cert-file", "a certificate needs its key: give both --cert-file and --key-file"
     files = (config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
@@ -278,19 +514,19 @@ def _check_tls(config: ServeConfig) -> Iterator[tuple[str, str]]:
 
 def _check_ca_files(config: ServeConfig) -> Iterator[tuple[str, str]]:
     """Without a CA, nobody is asked for a certificate. These settings would then keep nobody out."""
-    for option, is_set in (
+    for name, is_set in (
         ("client-cert-optional", config.client_cert_optional),
         ("client-cert-auth", config.client_cert_auth),
         ("client-cert-allowed-hostname", config.client_cert_allowed_hostname),
         ("client-crl-file", config.client_crl_file),
     ):
         if is_set and not config.trusted_ca_file:
-            yield option, "it needs --trusted-ca-file, the CA that signs the certificates of clients"
-    for option, is_set in (
+            yield name, "it needs --trusted-ca-file, the CA that signs the certificates of clients"
+    for name, is_set in (
         ("ca-key-file", config.ca_key_file),
         ("peer-cert-allowed-cn", config.peer_cert_allowed_cn),
         ("peer-cert-allowed-hostname", config.peer_cert_allowed_hostname),
         ("peer-crl-file", config.peer_crl_file),
     ):
         if is_set and not config.peer_trusted_ca_file:
-            yield option, "it needs --peer-trusted-ca-file, the CA that signs the certificates of members"
+            yield name, "it needs --peer-trusted-ca-file, the CA that signs the certificates of members"

@@ -18,7 +18,7 @@ from coord.cli.join_token import HINT, read_token
 from coord.cli.stdio import report_ignored, show, show_message
 from coord.client.profile import render_profile
 from coord.config import OPTIONS, ServeConfig, Url, load, read_file
-from coord.config.options import CLIENT_URL_DEFAULT
+from coord.config.serve import CLIENT_URL_DEFAULT
 from coord.protocol.invites import Token
 from coord.tools.cert_subjects import read_host
 from coord.tools.errors import CommandError, bad_arguments, file_errors

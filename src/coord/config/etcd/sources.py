@@ -11,7 +11,7 @@ from attrs import define, field
 from coord.config.etcd.flags import EXPERIMENTAL, NAMES, SWITCHES
 from coord.config.etcd.yaml_file import read_yaml
 from coord.config.load import Setting
-from coord.config.options import OPTIONS
+from coord.config.serve import OPTIONS
 from coord.errors import ConfigError
 
 _PREFIX: Final = "ETCD_"

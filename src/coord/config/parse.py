@@ -1,0 +1,147 @@
+"""Reads the values of options. Each parser raises a `ValueError` that says what is allowed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from coord.config.quantities import duration_ms, duration_text
+from coord.limits import QUOTA_BACKEND_BYTES_DEFAULT
+from coord.sizes import size_bytes, size_text
+
+QUOTA_OFF: Final = -1
+"""`quota_backend_bytes` of a node without a quota."""
+_CIPHER_SUITES: Final = {
+    f"TLS_ECDHE_{key}_WITH_{in_iana}": f"ECDHE-{key}-{in_openssl}"
+    for key in ("ECDSA", "RSA")
+    for in_iana, in_openssl in (
+        ("AES_128_GCM_SHA256", "AES128-GCM-SHA256"),
+        ("AES_256_GCM_SHA384", "AES256-GCM-SHA384"),
+        ("CHACHA20_POLY1305_SHA256", "CHACHA20-POLY1305"),
+    )
+}
+_FEATURE_GATES: Final = (
+    "AllAlpha", "AllBeta", "CompactHashCheck", "FastLeaseKeepAlive", "InitialCorruptCheck", "LeaseCheckpoint",
+    "LeaseCheckpointPersist", "PriorityRequest", "SetMemberLocalAddr", "StopGRPCServiceOnDefrag",
+    "TxnModeWriteWithSharedBuffer",
+)  # fmt: skip
+
+
+def path(text: str) -> str:
+    """Read a path."""
+    if not text or not text.isprintable():
+        raise ValueError("a path")
+    if text != text.strip():
+        raise ValueError("a path without a blank before or behind it: take that out")
+    return text
+
+
+def member_name(text: str) -> str:
+    """Read the name of a member."""
+    if not text or not text.isprintable() or "," in text or "=" in text:
+        raise ValueError("a name, not empty, without comma, equals sign or control character")
+    return text
+
+
+def token(text: str) -> str:
+    """Read the token of a cluster."""
+    if not text or not text.isprintable():
+        raise ValueError("a text, not empty, without control character")
+    return text
+
+
+def names(text: str) -> tuple[str, ...]:
+    """Read a list with commas."""
+    return tuple(item.strip() for item in text.split(",") if item.strip())
+
+
+def choice(*choices: str) -> Callable[[str], str]:
+    """Return a parser for one of these words, in any case."""
+
+    def parse(text: str) -> str:
+        if text.lower() not in choices:
+            raise ValueError(f"one of {', '.join(choices)}")
+        return text.lower()
+
+    return parse
+
+
+def integer(low: int, high: int) -> Callable[[str], int]:
+    """Return a parser for a whole number within these bounds."""
+
+    def parse(text: str) -> int:
+        if not (text.isascii() and text.isdigit()) or not low <= int(text) <= high:
+            raise ValueError(f"a whole number from {low} to {high}")
+        return int(text)
+
+    return parse
+
+
+def boolean(text: str) -> bool:
+    """Read true or false."""
+    if text.lower() not in ("true", "false", "1", "0"):
+        raise ValueError("true or false")
+    return text.lower() in ("true", "1")
+
+
+def milliseconds(low: int, high: int) -> Callable[[str], int]:
+    """Return a parser for a duration within these bounds."""
+
+    def parse(text: str) -> int:
+        value = duration_ms(text, plain_ms=1)
+        if not low <= value <= high:
+            unit = f"; without a unit {text} is milliseconds: is {text}s meant?" if text.isdigit() else ""
+            raise ValueError(f"from {duration_text(low)} to {duration_text(high)}{unit}")
+        return value
+
+    return parse
+
+
+def token_ttl(text: str) -> int:
+    """Read the life of an auth token, as milliseconds."""
+    value = duration_ms(text, plain_ms=1_000)
+    if not 1_000 <= value <= 30 * 86_400_000:
+        raise ValueError("from 1s to 720h")
+    return value
+
+
+def size(low: int, high: int) -> Callable[[str], int]:
+    """Return a parser for a number of bytes within these bounds."""
+
+    def parse(text: str) -> int:
+        value = size_bytes(text)
+        if not low <= value <= high:
+            raise ValueError(f"from {size_text(low)} to {size_text(high)}")
+        return value
+
+    return parse
+
+
+def quota(text: str) -> int:
+    """Read a quota as etcd does: 0 is the default, a negative number turns it off."""
+    if text.startswith("-") and text[1:].isdigit():
+        return QUOTA_OFF
+    return size_bytes(text) or QUOTA_BACKEND_BYTES_DEFAULT
+
+
+def feature_gates(text: str) -> tuple[str, ...]:
+    """Read etcd's feature gates."""
+    for gate in names(text):
+        name, _, value = (part.strip() for part in gate.partition("="))
+        if name not in _FEATURE_GATES or value.lower() not in ("true", "false", "t", "f", "1", "0"):
+            raise ValueError(f"a list such as InitialCorruptCheck=true, of the gates {', '.join(_FEATURE_GATES)}")
+    return names(text)
+
+
+def cipher_suites(text: str) -> tuple[str, ...]:
+    """Return OpenSSL's names. Suites that coord never offers are left out, which only narrows the choice."""
+    given = (f"{name}_SHA256" if name.endswith("POLY1305") else name for name in names(text))
+    suites = tuple(_CIPHER_SUITES[name] for name in given if name in _CIPHER_SUITES)
+    if text and not suites:
+        raise ValueError(f"a list with at least one of {', '.join(_CIPHER_SUITES)}")
+    return suites
+
+
+def retention_text(text: str) -> str:
+    """Keep the text. Its syntax depends on the mode, so `load` reads it."""
+    return text
