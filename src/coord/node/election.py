@@ -44,9 +44,17 @@ class _Term:
     duties: Duties = field(init=False)
 
 
+@frozen
+class _Transfer:
+    """A leadership transfer whose end somebody waits for."""
+
+    deadline: float
+    ended: Callable[[int], None]
+
+
 @define(eq=False, repr=False)
 class Election(Part):
-    """Owns this member's leadership, and hands it over. `founders` returns the first members of a new cluster."""
+    """Owns this member's leadership, and each transfer of it. `founders` returns the first members of a new cluster."""
 
     leases: Lessor
     snapshotter: Snapshotter
@@ -57,6 +65,7 @@ class Election(Part):
     """This member leads, has committed an entry of its own term, and has applied everything before that entry."""
     is_stopping: bool = False
     _term: _Term | None = None
+    _transfer: _Transfer | None = None
     _is_elected: trio.Event = field(factory=trio.Event)
     _bootstrapped_term: int = 0
     replay_to: int = field(init=False)
@@ -69,6 +78,11 @@ class Election(Part):
         """True if this member is the only voter."""
         configuration = self.raft.configuration
         return configuration.all_voters == {self.raft.member_id} and self.raft.member_id not in configuration.blank
+
+    @property
+    def is_awaiting_transfer(self) -> bool:
+        """True from a call of `transfer` until its end is reported."""
+        return self._transfer is not None
 
     async def run(self) -> None:
         """Run one leader after the other, until cancelled."""
@@ -108,9 +122,22 @@ class Election(Part):
         """Start a leadership transfer, by default to the best voter. Return False if none can start now."""
         return not self.raft.transferee and self.raft.transfer(to) != 0
 
+    def transfer(self, to: int, ended: Callable[[int], None]) -> bool:
+        """Like `hand_over`, but for an operator's request, which overrides a transfer that has begun.
+
+        A later turn calls `ended` with the new leader, or with 0 if there is none in time.
+        """
+        if not self.raft.transfer(to):
+            return False
+        # Raft gives up after one election timeout (S12). A new leader then still has to make itself known.
+        self._transfer = _Transfer(self.clock() + 2 * self.options.election_s, ended)
+        return True
+
     def turn(self) -> bool:
         """Follow Raft's role."""
         raft = self.raft
+        if self._transfer is not None:
+            self._check_transfer(self._transfer)
         if raft.role is Role.FOLLOWER and not self.is_stopping and self.is_single_voter:
             self._campaign()
         if self.machine.is_applying:
@@ -133,6 +160,12 @@ class Election(Part):
             for turn in self._term.duties.turns:
                 turn()
         return False
+
+    def _check_transfer(self, transfer: _Transfer) -> None:
+        leader_id = self.raft.leader_id if self.raft.leader_id != self.member_id else 0
+        if leader_id or self.clock() >= transfer.deadline:
+            self._transfer = None
+            transfer.ended(leader_id)
 
     def _step_down(self, term: _Term) -> None:
         self.is_leading, self._term = False, None

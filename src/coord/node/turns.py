@@ -66,6 +66,7 @@ def is_steady(node: Node) -> bool:
         node.replay.caught_up.is_set()
         and node.ready.is_set()
         and node.election.is_leading == (node.raft.role is Role.LEADER)
+        and not node.election.is_awaiting_transfer
         and node.installation.is_idle
         and node.membership.is_idle
         and node.leader_proxy.is_empty

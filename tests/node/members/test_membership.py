@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ from attrs import define, evolve, field
 from coord.errors import ApiError, OutcomeUnknown
 from coord.limits import LEARNERS_MAX, MEMBER_CHANGES_PENDING_MAX
 from coord.mvcc.machine import StateMachine
+from coord.node.election import Duties, Election
 from coord.node.members.conf_change import NotLeader
 from coord.node.members.membership import MembershipManager, configuration_of, initial_members, is_member
 from coord.observe.events import check_event
@@ -49,10 +51,19 @@ class FakeRaft:
     proposed: list[tuple[int, bytes]] = field(factory=list)
     transferees: list[int] = field(factory=list)
     refuses_transfer: bool = False
+    member_id: int = N1
+    committed: int = 1
 
     @property
     def log(self) -> FakeRaft:
         return self
+
+    @property
+    def configuration(self) -> Configuration:
+        return configuration_of(self.machine, None, N1)
+
+    def term_at(self, index: int) -> int:
+        return self.term
 
     def propose_configuration(self, data: bytes) -> tuple[int, int] | None:
         if self.is_busy:
@@ -87,15 +98,14 @@ class Rig:
         self.answers: list[Any] = []
         self.apply(encode_cluster(99, 10, members or [member(N1), member(N2), member(N3)]))
         own = self.machine.members[N1]
+        context = fake_context(
+            member_id=N1, machine=self.machine, raft=self.raft, clock=lambda: self.now, log=self.log, wake=lambda: None
+        )
+        leases = SimpleNamespace(elected=bool, promote=bool, demote=bool)
+        self.election = Election(context, leases, None, bool, list, lambda: Duties(None, (), (), bool))
         self.membership = MembershipManager(
-            fake_context(
-                member_id=N1,
-                machine=self.machine,
-                raft=self.raft,
-                clock=lambda: self.now,
-                log=self.log,
-                wake=lambda: None,
-            ),
+            context,
+            self.election,
             own=(101, own.name, own.client_urls),
             new_id=lambda: next(self.ids),
             election_s=1.0,
@@ -113,6 +123,7 @@ class Rig:
             self.membership.on_applied(applied)
 
     def turn(self, *, is_applying: bool = True) -> None:
+        self.election.turn()
         self.membership.turn()
         while is_applying and self.raft.proposed:
             self.commit()

@@ -17,6 +17,7 @@ from coord.limits import MEMBER_CHANGES_PENDING_MAX
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.machine import StateMachine
 from coord.node.context import Part
+from coord.node.election import Election
 from coord.node.members import conf_change
 from coord.node.members.conf_change import Introduced, Move, View
 from coord.node.members.listing import Listing
@@ -87,18 +88,11 @@ class _Pending:
     answer: Callable[[], Any]
 
 
-@define
-class _Transfer:
-    """A leadership transfer. `ended` gets the new leader, or 0 if there is none by the deadline."""
-
-    deadline: float
-    ended: Callable[[int], None]
-
-
 @define(eq=False, repr=False)
 class MembershipManager(Part):
     """Owned by the node's loop. `own` is what this member says of itself. `new_id` draws from 1 … 2⁶³−1."""
 
+    election: Election
     own: Introduced
     new_id: Callable[[], int]
     election_s: float
@@ -117,7 +111,6 @@ class MembershipManager(Part):
     """The argument of `on_moved`, until this leader has judged it."""
     _queue: deque[tuple[int, list[Any], Done]] = field(factory=deque)
     _pending: _Pending | None = None
-    _transfer: _Transfer | None = None
     _is_dirty: bool = True
     """There may be work that nobody asked for."""
     _next_poll_at: float | None = None
@@ -131,8 +124,8 @@ class MembershipManager(Part):
 
     @property
     def is_idle(self) -> bool:
-        """True if no change and no transfer is under way."""
-        return not self._queue and self._pending is None and self._transfer is None and self._next_poll_at is None
+        """True if no change is under way."""
+        return not self._queue and self._pending is None and self._next_poll_at is None
 
     def introduced(self, member: int, incarnation: int, name: str, client_urls: tuple[str, ...]) -> None:
         """Record what a member said in an accepted hello. A leader publishes it (S1)."""
@@ -224,7 +217,7 @@ class MembershipManager(Part):
             while self._queue:
                 self._queue.popleft()[2](conf_change.NotLeader())
             return False
-        if self._has_work() and self._pending is None and self._transfer is None and self._is_ready():
+        if self._has_work() and self._pending is None and not self.election.is_awaiting_transfer and self._is_ready():
             self._step()
         return False
 
@@ -324,7 +317,7 @@ class MembershipManager(Part):
             is_there = leader_id and to in (0, leader_id)
             done(leader_id if is_there else conf_change.transfer_failed(leader_id))
 
-        if not self._start_transfer(to, ended):
+        if not self.election.transfer(to, ended):
             raise conf_change.bad_transferee()
 
     def _transfer_before_removal(self, changed: Membership, done: Done) -> None:
@@ -340,30 +333,18 @@ class MembershipManager(Part):
             done(conf_change.NotLeader() if leader_id else failed)
 
         to = max(staying, key=lambda voter: heard.match.get(voter, 0), default=0)
-        if not to or not self._start_transfer(to, ended):
+        if not to or not self.election.transfer(to, ended):
             self._refuse(Method.MEMBER_REMOVE, failed, done)
 
-    def _start_transfer(self, to: int, ended: Callable[[int], None]) -> bool:
-        chosen = self.raft.transfer(to)
-        if chosen:
-            # Raft gives up after one election timeout (S12). A new leader then still has to make itself known.
-            self._transfer = _Transfer(self.clock() + 2 * self.election_s, ended)
-        return bool(chosen)
-
     def _expire(self) -> None:
-        """End a change or a transfer that no entry will end any more."""
-        pending, transfer, machine = self._pending, self._transfer, self.machine
+        """End a change that no entry will end any more."""
+        pending, machine = self._pending, self.machine
         if pending is not None and (machine.applied_index >= pending.index or machine.applied_term > pending.term):
             # S13: another leader's entry took its place, or a snapshot replaced it.
             self._pending = None
             self._is_dirty = True
             if pending.done is not None:
                 pending.done(OutcomeUnknown("etcdserver: leader changed: the change may still happen"))
-        if transfer is not None:
-            leader_id = self.raft.leader_id if self.raft.leader_id != self.member_id else 0
-            if leader_id or self.clock() >= transfer.deadline:
-                self._transfer = None
-                transfer.ended(leader_id)
 
     def _propose(self, membership: Membership, done: Done | None = None, answer: Callable[[], Any] = list) -> bool:
         proposal = self.raft.propose_configuration(encode_members(membership.at_version(self.machine.version)))
