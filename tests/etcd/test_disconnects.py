@@ -7,9 +7,11 @@ from typing import Any
 
 import pytest
 import trio
+from attrs import astuple
 
 from coord.errors import FailedPrecondition, ResourceExhausted
 from coord.limits import BACKUP_DISCONNECTED_S, BACKUP_IDLE_S, BACKUPS_MAX, MIB
+from coord.node.context import Part
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost
@@ -35,6 +37,14 @@ on_reset_and_hang_up = pytest.mark.parametrize("leave", [reset, hang_up])
 async def begin_backup(client: SimClient) -> int:
     backup, _, _ = await client.request(Method.SNAPSHOT, [])
     return int(backup)
+
+
+def test_each_part_that_can_forget_a_client_learns_of_disconnects() -> None:
+    async def scenario(host: SimHost, node: Node) -> None:
+        parts = [part for part in astuple(node, recurse=False) if isinstance(part, Part) and hasattr(part, "forget")]
+        assert {part.forget for part in (*parts, node.waiters, node.audit.orders)} == set(node.context.on_disconnect)
+
+    play(scenario)
 
 
 def test_a_disconnect_frees_the_slots_of_its_backups_at_once() -> None:

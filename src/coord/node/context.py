@@ -12,7 +12,7 @@ from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
 from coord.node.loop import Loop
 from coord.node.options import Environment, Options
-from coord.node.ports import Log
+from coord.node.ports import Log, Sink
 from coord.node.schedule import Schedule
 from coord.raft.core import Raft
 from coord.store.port import StorePort
@@ -32,6 +32,8 @@ class Context:
     outbox: Outbox
     new_number: Callable[[], int]
     """Makes the id of a ReadIndex round or a call. It is never used again, not even after a restart."""
+    on_disconnect: list[Callable[[Sink], None]] = field(factory=list)
+    """Each is called when a client has gone. A part that keeps something for clients adds its `forget` here."""
 
 
 def _copied(path: str) -> Any:

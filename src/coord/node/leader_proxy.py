@@ -66,6 +66,7 @@ class LeaderProxy(Part):
     _budget: ByteBudget = field(init=False)
 
     def __attrs_post_init__(self) -> None:
+        self.context.on_disconnect.append(self.forget)
         self.schedule.tick.add(self.expire)
         self._budget = ByteBudget(
             lambda: sum(pending.request.size_bytes for pending in (*self._waiting, *self._open.values())), self.clock

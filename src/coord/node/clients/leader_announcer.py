@@ -49,6 +49,7 @@ class Announcer(Part):
     _spread_from: int = 0
 
     def __attrs_post_init__(self) -> None:
+        self.context.on_disconnect.append(self.forget)
         self.schedule.tick.add(self._tick)
 
     def subscribe(self, sink: Sink, send: Callable[[bytes], None], wants_members: bool) -> None:

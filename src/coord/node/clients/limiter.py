@@ -152,6 +152,7 @@ class Limiter(Part):
     _counted_at: float = 0.0
 
     def __attrs_post_init__(self) -> None:
+        self.context.on_disconnect.append(self.forget)
         self.connected.on_closed = self._on_closed
         self.schedule.tick.add(self._tick)
         self.schedule.second.add(self._count)

@@ -96,6 +96,7 @@ class Logins(Part):
     throttle: LoginThrottle = field(init=False)
 
     def __attrs_post_init__(self) -> None:
+        self.context.on_disconnect.append(self.forget)
         self.connected, self.throttle = ConnectedClients(self.clock), LoginThrottle(self.env.login_worker)
         self.schedule.second.add(lambda: self.throttle.tick(self.env.clock()))
         self.schedule.second.add(lambda: self.connected.tick(self.env.clock(), self.machine.is_lease_applied))

@@ -114,19 +114,8 @@ class Service:
         return self.node.repacker.defragment()
 
     def forget(self, sink: Sink) -> None:
-        parts = (
-            self.node.watches,
-            self.node.reader,
-            self.node.leader_proxy,
-            self.node.changes,
-            self.node.consensus,
-            self.node.backups,
-            self.node.announcer,
-            self.logins,
-            self.limiter,
-        )
-        for part in (*parts, self.node.audit.orders, self.node.locks):
-            part.forget(sink)
+        for forget in self.node.context.on_disconnect:
+            forget(sink)
 
     def status(self) -> dict[str, Any]:
         return status(self.node)

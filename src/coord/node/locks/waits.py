@@ -54,6 +54,9 @@ class LockWaits(Part):
     _by_key: WatchIndex[Queue | LockWaiter] = field(factory=WatchIndex)
     """The queues by their prefixes, and the queued waiters by their own keys."""
 
+    def __attrs_post_init__(self) -> None:
+        self.context.on_disconnect.append(self.forget)
+
     def add(self, sink: Sink, request_id: int, wait: LockWait) -> None:
         """Begin a checked wait. Call it earlier in a pass than `turn`, because it does not wake the loop."""
         if sink in self._waiters and request_id in self._waiters[sink]:

@@ -31,6 +31,7 @@ class ChangeRequests(Part):
     _waiting: list[Request] = field(factory=list)
 
     def __attrs_post_init__(self) -> None:
+        self.context.on_disconnect.append(self.forget)
         self.schedule.tick.add(self.expire)
 
     def submit(self, request: Request) -> None:

@@ -78,6 +78,7 @@ class Backups(Part):
     _backups: dict[int, _Backup] = field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
+        self.context.on_disconnect.append(self.forget)
         self.schedule.second.add(self.check)
 
     def begin(self, sink: Sink | None = None, *, is_for_etcd: bool = False) -> bytes:

@@ -79,6 +79,7 @@ class WatchBroadcaster(Part):
     """Watches that start below the compacted revision. They end in the next turn, after the reply that creates them."""
 
     def __attrs_post_init__(self) -> None:
+        self.context.on_disconnect.append(self.forget)
         self.delivery = Delivery(self.machine, self.outbox, self.clock)
         self.unsynced = UnsyncedWatchers(
             self.machine, self.delivery, self.clock, self.wake, self._make_synced, self._end

@@ -61,6 +61,9 @@ class Audit(Part):
     """Called when apply has refused a client of this member by a limit of its user."""
     orders: Orders = field(init=False, default=Factory(lambda self: Orders(self.log, self.outbox), takes_self=True))
 
+    def __attrs_post_init__(self) -> None:
+        self.context.on_disconnect.append(self.orders.forget)
+
     def allows_writes(self, sink: Sink, ids: Ids) -> bool:
         """Return whether writes may be made. Refuse them if a strict audit could not log them."""
         if self.is_stuck is None or not self.is_stuck():

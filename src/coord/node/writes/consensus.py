@@ -95,6 +95,7 @@ class Consensus(Part):
     """Steps to run, each with its arguments, in order."""
 
     def __attrs_post_init__(self) -> None:
+        self.context.on_disconnect.append(self.waiters.forget)
         self._last_number = self.options.first_number
         self._copies = CopyLimiter(
             self.machine.value_bytes, self._fits, self.forwarder.pending, self.options.max_request_bytes
@@ -208,11 +209,6 @@ class Consensus(Part):
         """Answer writes past their deadline."""
         self.waiters.expire(now, self.raft.role is Role.LEADER)
         self.forwarder.expire(now)
-
-    def forget(self, sink: Sink) -> None:
-        """Send no more answers to `sink`. Its writes are still applied."""
-        self.waiters.forget(sink)
-        self.forwarder.forget(sink)
 
     def _dispatch(self, ready: Ready) -> None:
         handlers = self.handlers

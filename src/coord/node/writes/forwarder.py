@@ -78,6 +78,9 @@ class Forwarder(Part):
     _refusal: ApiError | None = None
     """If set, frames no longer wait for a leader, and this answers those that are not proposed."""
 
+    def __attrs_post_init__(self) -> None:
+        self.context.on_disconnect.append(self.forget)
+
     @property
     def bytes(self) -> int:
         """The size of what waits to be proposed, or to be answered by the leader."""
