@@ -17,6 +17,7 @@ from coord.node.identity.hello_check import LocalView, Responder, boot_id_of, ch
 from coord.protocol.entries import Member as Row
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
 from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
+from coord.protocol.release import FIRST
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions
 from coord.raft.state import State
@@ -269,8 +270,11 @@ def _local_view(member: Member, fault: Fault) -> LocalView:
         peers={other: (under, 2, 1) for other, under in seen.rows.items()},
         leader_id=0,
         acknowledged={other: place for other, _, place in disk.acknowledged},
+        knowledge=None,
         rolled_back={other: tuple(under for one, under in disk.rolled_back if one == other) for other in IDS},
         went_on_without=_log_of(disk).went_on_without,
+        cluster_version=1,
+        release=FIRST,
         has_majority_without=lambda other: 2 * len((seen.rolled_back | {other}) & voters) < len(voters),
         counts_rolled_back=member.counts_rolled_back,
         applied_index=disk.commit,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import trio
@@ -11,6 +12,7 @@ from attrs import define, field
 from trio.testing import MockClock
 
 from coord.node.identity.hello_check import BootId, Introduction, LocalView
+from coord.node.identity.keyring import Keyring
 from coord.node.peers.links import Peers
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.observe.log import RecordingLog
@@ -19,12 +21,27 @@ from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, encode_hello
 from coord.protocol.peer.messages import Heartbeat, PeerMessage
 from coord.protocol.peer.rollback_evidence import Knowledge
+from coord.protocol.release import FIRST
 from coord.testing.sim.network import SimNetwork
 from coord.transport.link import Link, PingTimeouts
 
 CLUSTER = 0xC1
 TIMEOUTS = PeerTimeouts(heartbeat_s=0.1, election_s=1.0)
 PING_TIMEOUTS = TIMEOUTS.pings
+
+plain_view = partial(
+    LocalView,
+    acknowledged={},
+    knowledge=None,
+    rolled_back={},
+    went_on_without=lambda term, index: False,
+    cluster_version=1,
+    release=FIRST,
+    has_majority_without=lambda member: True,
+    counts_rolled_back=False,
+    applied_index=0,
+)
+"""Makes the view of a member of the first release that knows of no rolled-back disk."""
 
 
 def url_of(number: int) -> str:
@@ -92,7 +109,9 @@ class Rig:
         self.known = dict(self.known)
         self.members = {number: member_row(number) for number in range(1, self.cluster.size + 1)}
         endpoint = self.cluster.network.endpoint(self.name, PEER_SUBPROTOCOL)
-        self.peers = Peers(endpoint, self, self.log, trio.current_time, random.Random(self.number), TIMEOUTS)
+        self.peers = Peers(
+            endpoint, self, self.log, trio.current_time, random.Random(self.number), TIMEOUTS, Keyring.without_state()
+        )
         others = {number: row.peer_urls for number, row in self.members.items() if number != self.number}
         self.peers.set_members(others, {number: f"n{number}" for number in others})
 
@@ -132,7 +151,7 @@ class Rig:
     # PeerHandler
 
     def local_view(self) -> LocalView:
-        return LocalView(
+        return plain_view(
             cluster_id=self.cluster_id,
             bootstrap_id=self.bootstrap_id,
             member_id=self.member_id,

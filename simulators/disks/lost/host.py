@@ -137,8 +137,15 @@ def answer(host: Host, sender: Host, *, is_joining: bool = False) -> Welcome | R
         removed=applied(host).removed,
         peers={member: (incarnation, 1, 1) for member, incarnation in host.peers},
         leader_id=0,
+        acknowledged={},
         knowledge=Knowledge(last=host.last),
+        rolled_back={},
+        went_on_without=lambda term, index: False,
+        cluster_version=1,
         release=OWN,
+        has_majority_without=lambda member: True,
+        counts_rolled_back=False,
+        applied_index=0,
     )
     return check_hello(hello, local)
 

@@ -79,7 +79,7 @@ class Arrival:
         timeouts = peer_timeouts_of(self.config)
         dial, what = SocketNetwork(timeouts, self.tls.members).dial, f"{self.config.name} has an empty data directory"
         empty = EmptyMember(
-            self.directory, self.flags, partial(dial_known, dial, Keyring(self.keys)), self.log, timeouts
+            self.directory, self.flags, partial(dial_known, dial, Keyring.without_state(self.keys)), self.log, timeouts
         )
         hint = f"{what}, and serves no clients yet: /readyz says why"
         await self._listen(empty, empty.run, hint, lambda asked: answer_while_starting(asked, f"{what}: {empty.why}"))

@@ -21,6 +21,7 @@ from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.peer.rollback_evidence import Knowledge
 from coord.protocol.release import FIRST, OWN
+from tests.node.peer_rig import plain_view
 
 CLUSTER, FLAGS = 0xC0FFEE, 0xF1A65
 N1, N2, N3, N4 = 1, 2, 3, 4
@@ -31,7 +32,7 @@ def member(number: int, incarnation: int | None = None, **more: Any) -> Member:
     return Member(number, f"n{number}", (f"http://n{number}:7380",), (), incarnation=boot_id, **more)
 
 
-LOCAL = LocalView(
+LOCAL = plain_view(
     cluster_id=CLUSTER,
     bootstrap_id=FLAGS,
     member_id=N1,

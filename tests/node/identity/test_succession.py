@@ -9,7 +9,7 @@ from attrs import evolve
 from coord.codec import decode, encode
 from coord.errors import DecodeError, DiskFullError
 from coord.node.identity.clone_check import ask
-from coord.node.identity.hello_check import LocalView, check_hello
+from coord.node.identity.hello_check import check_hello
 from coord.node.identity.succession import ClusterStopped, question
 from coord.node.identity.succession_rule import joined, learned, merged
 from coord.protocol.cluster_ids import is_related, is_successor, replaces, restored_id
@@ -25,6 +25,7 @@ from coord.testing.cluster import open_cluster
 from coord.testing.deterministic import run_seeded
 from coord.testing.sim.node import peer_url
 from simulators.nodes.clones import clone_machine, run_clone
+from tests.node.peer_rig import plain_view
 
 OLD = 0x1234_0000_0077
 NEW, SIBLING = restored_id(OLD, 500), restored_id(OLD, 1)
@@ -165,7 +166,7 @@ async def answer_as_earlier_release(cluster, name: str, up_s: int) -> None:
     old_id, port = cluster.node("n1").cluster_id, cluster.network.listen(name, peer_url(name))
     members = {1: Member(1, "n1", (peer_url("n1"),), ())}
     empty, release = frozenset(), Release("0.4.0", 3, up_s)
-    view = LocalView(restored_id(old_id, 1), 0, 3, 3, 1, 1, members, empty, empty, {}, 3, release=release)
+    view = plain_view(restored_id(old_id, 1), 0, 3, 3, 1, 1, members, empty, empty, {}, 3, release=release)
     while True:
         link = await port.accept()
         link.send(encode_answer(check_hello(decode_hello(await link.recv()), view)))

@@ -10,7 +10,7 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from attrs import evolve, field, frozen
+from attrs import evolve, frozen
 
 from coord.protocol.entries import Member
 from coord.protocol.features import RELEASES
@@ -39,6 +39,8 @@ class LocalView:
     `bootstrap_id` is 0 if this node joined an existing cluster. `cluster_id` is 0 while it has no cluster, and
     `member_id` is 0 until it has an id. `members` are the applied ones; before there are any, they come from the
     flags or from other members. `peers` are the boot ids on this node's disk.
+
+    No field has a default, because a forgotten one would turn a check off.
     """
 
     cluster_id: int
@@ -52,20 +54,20 @@ class LocalView:
     removed: frozenset[int]
     peers: Mapping[int, BootId]
     leader_id: int
-    acknowledged: Mapping[int, EntryId] = field(factory=dict)
+    acknowledged: Mapping[int, EntryId]
     """By member: the last committed entry that it was known to have acknowledged when this view was made."""
-    knowledge: Knowledge | None = None
-    rolled_back: Mapping[int, tuple[int, ...]] = field(factory=dict)
+    knowledge: Knowledge | None
+    rolled_back: Mapping[int, tuple[int, ...]]
     """By member: the incarnations whose disks are known to have been rolled back."""
-    went_on_without: Callable[[int, int], bool] = lambda term, index: False
+    went_on_without: Callable[[int, int], bool]
     """Returns whether the log here has later terms, but not the entry `(term, index)`."""
-    cluster_version: int = 1
-    release: Release = FIRST
-    has_majority_without: Callable[[int], bool] = lambda member: True
+    cluster_version: int
+    release: Release
+    has_majority_without: Callable[[int], bool]
     """False if the cluster could never publish that member again, because too few others remember what was decided."""
-    counts_rolled_back: bool = False
+    counts_rolled_back: bool
     """True if rolled-back members are accepted before they are published again (S35)."""
-    applied_index: int = 0
+    applied_index: int
     """The last applied entry, which `members` already reflect."""
 
 

@@ -20,13 +20,18 @@ from coord.protocol.peer.member_keys import MemberKeys
 class Keyring:
     """`learned` comes from the host's file or from another member. It counts while the applied state is older."""
 
-    learned: MemberKeys | None = None
-    own_key: bytes = b""
-    applied: Callable[[], MemberKeys] = MemberKeys
-    is_current: Callable[[], bool] = bool
+    learned: MemberKeys | None
+    own_key: bytes
+    applied: Callable[[], MemberKeys]
+    is_current: Callable[[], bool]
     """Returns whether a leader confirms that the applied state is current."""
-    is_registered: Callable[[int, bytes], bool] = lambda member, key: False
+    is_registered: Callable[[int, bytes], bool]
     """Returns whether the applied state has this key for a member that stays."""
+
+    @classmethod
+    def without_state(cls, learned: MemberKeys | None = None) -> Keyring:
+        """Return the keyring of a process that applies no log: it has no cluster yet, or has stopped serving."""
+        return cls(learned, b"", MemberKeys, is_current=lambda: False, is_registered=lambda member, key: False)
 
     @property
     def newest(self) -> MemberKeys:

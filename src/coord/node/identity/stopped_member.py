@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
 import trio
@@ -53,9 +54,19 @@ class StoppedMember:
     def __attrs_post_init__(self) -> None:
         lineage = self.directory.lineage
         hello = evolve(hello_of(self.flags, self.directory.identity, OWN), cluster_id=lineage.stopped)
-        own = (lambda: hello), (lambda: lineage.stopped), (lambda: lineage.member_urls)
-        self._succession = Succession(self.directory, self.dial, self.log, self.wall_clock, self.timeouts, *own)
-        self._succession.keyring = Keyring(self.keys if self.keys and self.keys.cluster_id == lineage.stopped else None)
+        keys = self.keys if self.keys and self.keys.cluster_id == lineage.stopped else None
+        self._succession = Succession(
+            self.directory,
+            self.dial,
+            self.log,
+            self.wall_clock,
+            self.timeouts,
+            hello=lambda: hello,
+            cluster_id=lambda: lineage.stopped,
+            member_urls=lambda: lineage.member_urls,
+            unconfirmed_s=lambda: inf,
+            keyring=Keyring.without_state(keys),
+        )
         self.cause = next(one for one in lineage.replacements if one.stopped == lineage.stopped)
 
     @property

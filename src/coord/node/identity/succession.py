@@ -7,7 +7,6 @@ when its quorum returns, and whenever it refuses another cluster or is refused b
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from math import inf
 from typing import Final
 
 import trio
@@ -58,9 +57,9 @@ class Succession:
     cluster_id: Callable[[], int]
     member_urls: Callable[[], Collection[str]]
     """Returns the peer URLs of the other members."""
-    unconfirmed_s: Callable[[], float] = lambda: inf
+    unconfirmed_s: Callable[[], float]
     """Returns how long ago a quorum has last confirmed a read of this member."""
-    keyring: Keyring = field(factory=Keyring)
+    keyring: Keyring
     may_serve: bool = False
     _started_ms: int = field(init=False)
     _served: Interval | None = None

@@ -182,7 +182,15 @@ class _ProbeHandler:
             removed=frozenset(),
             peers=self.directory.peers,
             leader_id=0,
+            acknowledged={},
+            knowledge=None,
+            rolled_back={},
+            went_on_without=lambda term, index: False,
+            cluster_version=1,
             release=self.release,
+            has_majority_without=lambda member: True,
+            counts_rolled_back=False,
+            applied_index=0,
         )
 
     def hello(self, to: int, purpose: Purpose) -> Hello:
@@ -270,7 +278,8 @@ async def found_or_join(
     """
     if try_decide_alone(directory, flags):
         return
-    peers = Peers(network, _ProbeHandler(flags, directory, release), log, clock, randomness, timeouts, Keyring(keys))
+    handler = _ProbeHandler(flags, directory, release)
+    peers = Peers(network, handler, log, clock, randomness, timeouts, Keyring.without_state(keys))
     is_logged = False
     while True:
         answers = await peers.probe(flags.other_urls, timeouts.election_s)

@@ -87,7 +87,7 @@ class Peers:
     clock: Callable[[], float]
     randomness: random.Random
     timeouts: PeerTimeouts
-    keyring: Keyring = field(factory=Keyring)
+    keyring: Keyring
     snapshots: SnapshotLinkHandler | None = None
     is_stopping: bool = False
     _replicators: dict[int, Replicator] = field(factory=dict)

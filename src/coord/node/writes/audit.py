@@ -57,7 +57,7 @@ class Audit(Part):
     is_leader: Callable[[], bool]
     is_stuck: Callable[[], bool] | None
     """Returns whether the log loses lines. With None, writes are accepted even then."""
-    on_limit_refused: Callable[[str, str], None] = lambda user, limit: None
+    on_limit_refused: Callable[[str, str], None]
     """Called when apply has refused a client of this member by a limit of its user."""
     orders: Orders = field(init=False, default=Factory(lambda self: Orders(self.log, self.outbox), takes_self=True))
 

@@ -321,7 +321,7 @@ class SimHost:
             await found_or_join(directory, flags, *surroundings, release=self.release, keys=keys)
             return
         else:
-            dial = partial(dial_known, network.dial, Keyring(keys))
+            dial = partial(dial_known, network.dial, Keyring.without_state(keys))
             waiting = EmptyMember(directory, flags, dial, self.log, timeouts, self.release)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._accept, waiting.accept, at.listen(settings.location, url))
