@@ -22,6 +22,8 @@ SYSTEM_CALLS = {
     "x86_64": {"seccomp": 317, "fsync": 74, "fdatasync": 75, "msync": 26, "pwritev2": 328},
     "aarch64": {"seccomp": 277, "fsync": 82, "fdatasync": 83, "msync": 227, "pwritev2": 287},
 }
+PIDFD_OPEN, RWF_DSYNC, RWF_SYNC = 434, 2, 4
+"""A Python that was built for an old C library lacks these, as that of conda-forge does."""
 PR_SET_TIMERSLACK, PR_SET_NO_NEW_PRIVS = 29, 38
 SET_MODE_FILTER = 1
 SPEC_ALLOW, NEW_LISTENER, WAIT_KILLABLE_RECV = 4, 8, 32
@@ -46,7 +48,7 @@ def report_syncs() -> int:
         (JUMP_IF_EQUAL, 3, 0, calls["msync"]),
         (JUMP_IF_EQUAL, 0, 3, calls["pwritev2"]),
         (LOAD, 0, 0, SIXTH_ARGUMENT_OFFSET),
-        (JUMP_IF_SET, 0, 1, os.RWF_DSYNC | os.RWF_SYNC),
+        (JUMP_IF_SET, 0, 1, RWF_DSYNC | RWF_SYNC),
         (RETURN, 0, 0, RET_USER_NOTIF),
         (RETURN, 0, 0, RET_ALLOW),
     ]
@@ -83,7 +85,7 @@ def main() -> None:
     if len(sys.argv) < 3:
         sys.exit(__doc__)
     delay_s, command = float(sys.argv[1]) / 1000, sys.argv[2:]
-    listener, program = report_syncs(), os.pidfd_open(os.getpid())
+    listener, program = report_syncs(), libc.syscall(PIDFD_OPEN, os.getpid(), 0)
     if os.fork():
         os.execvp(command[0], command)
     delay_syncs(listener, delay_s, program)
