@@ -1,1 +1,1 @@
-"""One node and its actors."""
+"""One node and its parts."""

@@ -68,7 +68,7 @@ _AUTHORIZED_LATER: Final = frozenset(
 
 @define(eq=False, repr=False)
 class Dispatcher(Part):
-    """Gives each request to the actor that serves it. `status` returns the result of `Method.STATUS`.
+    """Gives each request to the part that serves it. `status` returns the result of `Method.STATUS`.
 
     `alarms` returns the active alarms, as `(member, alarm)`.
     """

@@ -1,8 +1,8 @@
-"""Runs all actors of a node in one task.
+"""Runs the turns of all parts of a node in one task.
 
-An actor is not a task. It has state, an inbox and a synchronous turn. Filling an inbox calls `wake`. The loop then runs
-the turns in a fixed order, once per pass of Trio's scheduler. So connections that became readable in one pass share one
-batch, one write to the log, and one frame of replies each.
+A part has state, an inbox and a synchronous turn. Filling an inbox calls `wake`. The loop then runs the turns in a
+fixed order, once per pass of Trio's scheduler. So connections that became readable in one pass share one batch, one
+write to the log, and one frame of replies each.
 
 Most passes only serve clients' puts and gets. These wake the loop by `wake_for_requests`, and run only the turns whose
 inbox is filled. Everything else is rare, and runs all turns.
@@ -25,7 +25,7 @@ STALL_S = 0.05
 """Ten times a turn's budget. A longer one is only reported."""
 
 Turn = Callable[[], bool]
-"""Handles what is in an actor's inbox. Returns True if it stopped early to let others run."""
+"""Handles what is in a part's inbox. Returns True if it stopped early to let others run."""
 Step = tuple[object, Turn]
 """A turn, and before it the inbox that must be true for it to run in a pass for requests."""
 
@@ -80,7 +80,7 @@ class Loop:
     async def run(self, steps: Sequence[Step], is_steady: Callable[[], bool]) -> None:
         """Run until cancelled. An exception from a turn ends the node (law 7).
 
-        `is_steady` returns False while an actor waits for the progress of others. Then every pass runs all turns.
+        `is_steady` returns False while a part waits for the progress of others. Then every pass runs all turns.
         """
         self._steps, self._is_steady = steps, is_steady
         while True:

@@ -1,6 +1,6 @@
 """Logs slow requests, with where their time went.
 
-The actors read the clock for each frame, entry or ReadIndex round. Only a request that is late already gets a record
+The parts read the clock for each frame, entry or ReadIndex round. Only a request that is late already gets a record
 here. It is logged once its answer has left, or its client has not read for long.
 """
 

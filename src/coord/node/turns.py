@@ -61,7 +61,7 @@ def steps(node: Node) -> Sequence[Step]:
 
 
 def is_steady(node: Node) -> bool:
-    """Return True if no actor but those for puts and gets waits for Raft, for apply or for the disk."""
+    """Return True if no part but those for puts and gets waits for Raft, for apply or for the disk."""
     return (
         node.replay.caught_up.is_set()
         and node.ready.is_set()

@@ -1,4 +1,4 @@
-"""Sends what the other actors buffered for clients, as one frame for each connection."""
+"""Sends what the other parts buffered for clients, as one frame for each connection."""
 
 from __future__ import annotations
 

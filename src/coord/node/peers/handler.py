@@ -1,4 +1,4 @@
-"""Passes what happens on the peer links to the actors of a node."""
+"""Passes what happens on the peer links to the parts of a node."""
 # ruff: noqa: D102  # `PeerHandler` and `SnapshotNode` document the methods.
 
 from __future__ import annotations

@@ -522,7 +522,7 @@ class Peers:
         return hello
 
     def _admit(self, member: int) -> bool:
-        """Return whether the node may hear of this member. Many actors keep a row for each, so this bounds all."""
+        """Return whether the node may hear of this member. Many parts keep a row for each, so this bounds all."""
         local = self.handler.local_view()
         applied = {0, *local.members, *local.removed} if local.cluster_id else {0}
         self._unknown -= applied

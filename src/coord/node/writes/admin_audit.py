@@ -26,7 +26,7 @@ _Order = dict[str, Any]
 
 @define
 class Orders:
-    """Learns how orders end from their replies, which many actors can give. It sees replies only while it must."""
+    """Learns how orders end from their replies, which many parts can give. It sees replies only while it must."""
 
     log: Log
     outbox: Outbox

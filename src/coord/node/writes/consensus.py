@@ -1,4 +1,4 @@
-"""The consensus actor owns Raft, and turns clients' writes into log entries.
+"""Consensus owns Raft, and turns clients' writes into log entries.
 
 Each turn handles everything that waits, messages of other members first, and starts one ReadIndex for all reads. Then
 it dispatches Raft's `Ready`: messages to the peers, entries to the log writer, committed entries to the applier, and
@@ -63,7 +63,7 @@ class ReadyHandlers:
 
 @define(eq=False, repr=False)
 class Consensus(Part):
-    """The consensus actor."""
+    """Drives Raft."""
 
     handlers: ReadyHandlers
     start_read_index: Callable[[], int]
@@ -158,7 +158,7 @@ class Consensus(Part):
             self._is_tick_due = True
             self.loop.wake_for_requests()
             return
-        # Most ticks change nothing. A pass over all actors for each tick would be half the cost of an idle node.
+        # Most ticks change nothing. A pass over all parts for each tick would be half the cost of an idle node.
         self.raft.tick()
         if self.dispatch_ready():
             self.loop.wake_for_requests()
@@ -214,7 +214,7 @@ class Consensus(Part):
         handlers = self.handlers
         for name, fields in ready.notes:
             self.log(name, **fields)
-            self.wake()  # other actors follow the role and the leader, and each change of them is an event
+            self.wake()  # other parts follow the role and the leader, and each change of them is an event
         if ready.messages:
             # Thesis §10.2.1: the leader's appends need not wait for its own disk.
             handlers.send(ready.messages)
