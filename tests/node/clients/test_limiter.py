@@ -11,6 +11,7 @@ import trio
 import trio.testing
 from attrs import define
 
+import coord
 from coord.client.client import Client
 from coord.client.recipes.outages import is_outage
 from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, SequenceClosed
@@ -231,6 +232,23 @@ def test_a_loop_of_deletes_that_free_nothing_is_slowed() -> None:
         for _ in range(40):
             await team.ann.delete("absent")
         assert trio.current_time() - began > 2.5
+
+    play(scenario, requests_per_s=5)
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_transaction_is_a_release_only_if_its_compares_lead_to_the_delete(is_nested: bool) -> None:
+    async def scenario(team: Team) -> None:
+        async def delete_if(value: bytes) -> None:
+            release = {"when": [coord.value("k") == value], "then": [coord.op.delete("k")]}
+            await (team.ann.txn(then=[coord.op.txn(**release)]) if is_nested else team.ann.txn(**release))
+
+        async with flood(40, lambda _: delete_if(b"of another holder")) as outcomes:
+            assert len(outcomes) == 10, "the rest waits"
+            is_passed, took_s = await timed(delete_if, b"")
+            assert is_passed
+            assert took_s < AT_ONCE_S
+        assert await team.root.get("k") is None
 
     play(scenario, requests_per_s=5)
 

@@ -32,7 +32,7 @@ from coord.node.clients.activity import Activity
 from coord.node.clients.connected import ConnectedClients, users_of
 from coord.node.clients.sink import ClientSink
 from coord.node.clients.token_bucket import TokenBucket
-from coord.node.clients.write_costs import deletes_of, puts_of, written_bytes
+from coord.node.clients.write_costs import deletes_of, puts_of, taken_deletes_of, written_bytes
 from coord.node.context import Part
 from coord.node.ports import ConnectedClient, Sink
 from coord.node.request import size_of
@@ -244,12 +244,24 @@ class Limiter(Part):
             frees = request.arguments[0] in self.machine.auth.leases
         elif deleted := deletes_of(request.code, request.arguments):
             self._refuse_overtaken(account, request.sink, deleted)
+            if request.code == Op.TXN:
+                deleted = self._taken_deletes(request.arguments, deleted)
             frees = any(self.machine.index.keys.slice(start, end, 1) for start, end in deleted)
         elif request.code == Op.REGISTER:
             frees = False
         else:
             return False
         return frees or account.take_spare()
+
+    def _taken_deletes(self, arguments: list[Any], possible: list[Interval]) -> list[Interval]:
+        """Return what a transaction would delete now. If one slice of work does not show that, any branch may run."""
+        try:
+            next(self.machine.read_branch(arguments))
+        except StopIteration as stop:
+            return [*taken_deletes_of(stop.value[0])]
+        except ApiError:
+            return []
+        return possible
 
     def _refuse_overtaken(self, account: Account, sink: Sink, deleted: list[Interval]) -> None:
         """Refuse the waiting puts of a connection that a delete was meant to follow.

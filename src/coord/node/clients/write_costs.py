@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from coord.mvcc.txn import Plan
 from coord.protocol.intervals import Interval, each_operation, interval
 from coord.protocol.ops import Op
 
@@ -27,6 +28,12 @@ def deletes_of(op: int, arguments: list[Any]) -> list[Interval]:
     """Return the keys that a write may delete."""
     found = (inner for one, inner in each_operation([[op, arguments]]) if one == _DELETE)
     return [interval(inner[0], inner[1] if len(inner) > 1 else b"") for inner in found]
+
+
+def taken_deletes_of(plan: Plan) -> Iterator[Interval]:
+    """Yield the keys that a transaction deletes once its compares are evaluated."""
+    for op, inner in plan[1]:
+        yield from taken_deletes_of(inner) if op == _TXN else deletes_of(op, inner)
 
 
 def written_bytes(op: int, arguments: list[Any], value_bytes: Callable[[bytes], int]) -> int:
