@@ -23,7 +23,7 @@ STAGES: Final = {
     "test-nightly": (*_OF_TESTS, "ip", "mount", "unshare"),
     "libraries": _OF_TESTS,
     "clients": (
-        *("cargo", "curl", "etcd", "etcdctl", "go", "java", "javac", "mvn", "node", "npm", "promtool"),
+        *("cargo", "curl", "etcd", "etcdctl", "go", "java", "javac", "mvn", "node", "npm", "prometheus", "promtool"),
         *("protoc", needs.PROTO_FILES, "patroni", "postgres", "psql"),
         *("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl"),
         *("ip", "mount", "nsenter", "pgrep", "unshare"),

@@ -38,6 +38,7 @@ DEBIAN: Final = {
     "patroni": "patroni python3-etcd python3-idna",  # Patroni needs idna for TLS, but does not declare it
     "pgrep": "procps",
     "postgres": "postgresql",
+    "prometheus": "prometheus",
     "promtool": "prometheus",
     "protoc": "protobuf-compiler",
     "ps": "procps",

@@ -39,6 +39,7 @@ from . import (
     run_node,
     run_patroni,
     run_pods,
+    run_prometheus,
     run_promtool,
     run_rust,
 )
@@ -78,6 +79,7 @@ CLIENTS = {
     "curl": Client(run_curl.check, ("curl", "etcd")),
     "h2spec": Client(run_h2spec.check, ("go",)),
     "promtool": Client(run_promtool.check, ("promtool",)),
+    "prometheus": Client(run_prometheus.check, ("prometheus",), nodes=0),
     "node": Client(run_node.check, ("node", "npm")),
     "java": Client(run_java.check, ("java", "mvn")),
     "rust": Client(run_rust.check, ("cargo", "protoc"), run_rust.lacks),
