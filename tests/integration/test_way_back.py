@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -13,9 +15,10 @@ from bench.launcher import until
 from coord.config import Url
 from coord.errors import ConnectionFailed
 from coord.tools.setup.layout import Layout, render_settings
+from tests.docs.hosts import ROOT
 from tests.docs.test_runbooks import Page
 
-from .releases import FOURTH, THIRD, TODAY, Release, unpack
+from .releases import FIRST, FOURTH, SECOND, THIRD, TODAY, Release, unpack
 from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
 from .test_leave import application, form, leave, secrets_of
 from .test_registered_keys import certificate, put
@@ -74,6 +77,19 @@ def test_earlier_releases_take_the_settings_of_init(tmp_path: Path) -> None:
     for commit, block in ((FOURTH, ""), (THIRD, SETTINGS_OF_THIRD)):
         run(block, tmp_path)
         subprocess.run([*unpack(commit, tmp_path / commit).wrapper, sys.executable, "-c", program], check=True)
+
+
+def test_the_page_names_the_first_release_of_each_setting(tmp_path: Path) -> None:
+    def settings(release: Release) -> set[str]:
+        program = "from coord.config import OPTIONS; print(*(one.name for one in OPTIONS))"
+        return set(subprocess.check_output([*release.wrapper, sys.executable, "-c", program], text=True).split())
+
+    releases = [*(unpack(commit, tmp_path / commit) for commit in (FIRST, SECOND, THIRD, FOURTH)), TODAY]
+    added = {f"0.{minor}": new - old for minor, (old, new) in enumerate(pairwise(map(settings, releases)), 2)}
+    rows = re.findall(r"^\| (0\.\d+) \| `(.*)` \|$", (ROOT / "docs/upgrades.md").read_text("utf-8"), re.MULTILINE)
+    assert {release: set(names.split("`, `")) for release, names in rows} == {
+        release: names for release, names in added.items() if names
+    }
 
 
 @pytest.mark.nightly
