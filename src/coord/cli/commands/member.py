@@ -128,8 +128,8 @@ member = Group(
             Add a member to the cluster, and print the settings to start it with.
 
             Start it at once, with an empty data directory. It receives all data as a learner, and gets its vote when
-            it has caught up. With --learner it stays a learner until 'coord member promote'. The cluster refuses
-            while a voter cannot be reached: remove a dead member first.
+            it has caught up. With --learner it stays a learner until 'coord member promote'. Without that flag, the
+            cluster refuses while a voter cannot be reached: remove a dead member first.
             """,
             examples="""
             coord member add n4 --peer-urls=http://10.0.0.4:7380

@@ -316,9 +316,9 @@ upgrade = Group(
             text="""
             Take 'coord upgrade finish' back, so that the old release can be installed again.
 
-            Quotas are dropped, and the command prints how to set them again.
+            Quotas, limits of users and registered keys are dropped, and the command prints how to set them again.
 
-            Release 0.3 needs no such step. For earlier ones, the command reads all data and refuses values above 3 MiB.
+            For a release before 0.3, the command reads all data and refuses values above 3 MiB.
             The exit status is 0 when every data directory is ready for the old release, and 1 if the cluster refuses.
             """,
             examples="coord upgrade lower --to 0.1",
