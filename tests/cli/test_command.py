@@ -138,6 +138,10 @@ def test_a_config_file_is_read(tmp_path: Path) -> None:
     assert "bogus" in stderr
 
 
+def test_the_version_is_a_flag_too() -> None:
+    assert coord("--version") == coord("version")
+
+
 def test_commands_may_be_abbreviated_if_unambiguous() -> None:
     assert coord("ver")[:2] == coord("version")[:2]
     assert coord("c")[0] == 1

@@ -155,6 +155,9 @@ def _exit_on_signals_as_init() -> None:
 def _run(arguments: Sequence[str]) -> int:
     if COMPLETE_VARIABLE in os.environ:
         root.main(arguments, prog_name="coord", complete_var=COMPLETE_VARIABLE)
+    # It is no flag of the group, because each command would inherit that.
+    if arguments and arguments[0] == "--version":
+        arguments = ["version", *arguments[1:]]
     # Not by click's own `main`, which makes an exit of its own of Ctrl-C and of a reader that has gone.
     try:
         with root.make_context("coord", list(arguments)) as context:

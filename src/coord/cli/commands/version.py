@@ -20,4 +20,13 @@ def _version(line: Parsed, settings: Settings) -> None:
     show(f"coord version: {coord.__version__}\nAPI version: {API_VERSION}\n".encode())
 
 
-version = Command("version", _version, usage="", text="Print the version.", examples="coord version")
+version = Command(
+    "version",
+    _version,
+    usage="",
+    text="Print the version.",
+    examples="""
+    coord version
+    coord --version
+    """,
+)
