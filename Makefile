@@ -49,6 +49,14 @@ test-all: test test-slow test-processes ui test-nightly ## run what CI runs, and
 release-check: ## install what the checks need, run all, and fail on a skip; STAGES="clients sim" runs some (hours)
 	@$(PYTHON) -m scripts.checks --release $(STAGES)
 
+.PHONY: release workflows
+release: $(VENV)/.dev ## build wheel, sdist and Debian package into dist/, and try each; TRIAL=1 before the changelog has a date
+	@$(BIN)/python -m scripts.release $(if $(TRIAL),--trial)
+
+workflows: ## check the hosted workflows; needs actionlint
+	@command -v actionlint >/dev/null || { echo 'needs actionlint: make release-check STAGES=workflows installs it'; exit 1; }
+	actionlint .github/workflows/*.yml
+
 ui: ## lint the web page, and test it in Chromium against three real nodes (a minute)
 	@command -v chromium >/dev/null || command -v chromium-browser >/dev/null || \
 		{ echo 'needs Chromium on the PATH: apt-get install chromium'; exit 1; }

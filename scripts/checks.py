@@ -37,6 +37,8 @@ STAGES: Final = {
     "sim": ("ps",),
     "explain": _OF_TESTS,
     "soak": ("ps",),
+    "workflows": ("actionlint",),
+    "release": ("dh", needs.SYSTEM_PYTHON),
     "systemd": ("debootstrap", "mke2fs", "qemu-system-x86_64"),
 }
 """The programs that each stage needs."""

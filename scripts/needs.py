@@ -13,11 +13,13 @@ ROOT: Final = Path(__file__).parents[1]
 DOWNLOAD: Final = str(ROOT / "scripts" / "download")
 CONDA_PREFIXES: Final = ROOT / "build" / "conda"
 PROTO_FILES: Final = "/usr/include/google/protobuf/empty.proto"
+SYSTEM_PYTHON: Final = "/usr/bin/python3"
 
 DEBIAN: Final = {
     "chromium": "chromium",
     "curl": "curl",
     "debootstrap": "debootstrap",
+    "dh": "debhelper",
     "dig": "bind9-dnsutils",
     "dnsmasq": "dnsmasq-base",
     "etcd": "etcd-server",
@@ -49,9 +51,11 @@ DEBIAN: Final = {
     "unbound": "unbound",
     "unshare": "util-linux",
     PROTO_FILES: "libprotobuf-dev",
+    SYSTEM_PYTHON: "python3",
 }
 """The packages for each program or file."""
 CONDA: Final = {
+    "actionlint": "actionlint",
     "cargo": "rust",
     "go": "go-nocgo>=1.26",
     "kube-apiserver": "kubernetes-server=1.34",

@@ -1,4 +1,4 @@
-"""Makes the disks of the virtual machine: Debian, with this checkout installed as the manual says.
+"""Makes the disks of the virtual machine: Debian, with the package of this checkout installed.
 
 All of this runs outside the machine, because emulation is some twenty times slower.
 """
@@ -11,15 +11,16 @@ import subprocess
 import sys
 from pathlib import Path
 
+from scripts import debian_package
 from scripts.needs import DOWNLOAD
 
 ROOT = Path(__file__).parents[2]
 BUILD = ROOT / "build" / "systemd"
-DEBIAN = BUILD / "debian"
-"""It is kept from run to run. Remove it to get new packages."""
+DEBIAN, _BUILDER = BUILD / "host", BUILD / "builder"
+"""They are kept from run to run. Remove them to get new packages. A host has neither pip nor the tools of a build."""
 DISKS = BUILD / "root.img", BUILD / "hosts.img"
-_SUITE, _PYTHON = "trixie", "3.13"
-_PACKAGES = "systemd,systemd-sysv,systemd-container,dbus,iproute2,kmod,jq,curl,python3-venv,linux-image-cloud-amd64"
+_SUITE = "trixie"
+_PACKAGES = "systemd,systemd-sysv,systemd-container,dbus,iproute2,kmod,jq,curl,python3,tzdata,linux-image-cloud-amd64"
 _MASKED = (
     "timers.target",
     "getty.target",
@@ -29,6 +30,12 @@ _MASKED = (
     "systemd-journal-catalog-update.service",
 )
 """These only lengthen a boot."""
+_MAKE_NEXT = """rm -rf /next; dpkg-deb --raw-extract /coord.deb /next
+    sed -i '/^Version:/s/$/+next/' /next/DEBIAN/control
+    cd /next/usr/lib/coord/package/lib/*/site-packages/coord
+    echo '__version__ += "+next"' >> _version.py; rm __pycache__/_version.*
+    cd /; dpkg-deb -Zzstd --build /next /next.deb; rm -r /next"""
+"""Makes the package of a later release, whose code names another version."""
 
 
 def run(*command: str | Path) -> str:
@@ -39,11 +46,11 @@ def run(*command: str | Path) -> str:
 
 
 def build() -> None:
-    if not DEBIAN.exists():
-        _bootstrap()
+    _bootstrap(DEBIAN, _PACKAGES)
+    _bootstrap(_BUILDER, "debhelper,python3")
     _install_coord()
     for unit in _MASKED:
-        _inside("ln", "-sf", "/dev/null", f"/etc/systemd/system/{unit}")
+        _inside(f"ln -sf /dev/null /etc/systemd/system/{unit}")
     shutil.copy(Path(__file__).with_name("guest.sh"), DEBIAN)
     (DEBIAN / "etc/machine-id").write_text("")
     (DEBIAN / "var/lib/dbus/machine-id").unlink(missing_ok=True)
@@ -58,33 +65,31 @@ def remove_disks() -> None:
         disk.unlink(missing_ok=True)
 
 
-def _bootstrap() -> None:
+def _bootstrap(root: Path, packages: str) -> None:
+    if root.exists():
+        return
     ask_apt = "apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"
     mirrors = (os.environ.get("MIRROR") or run(*ask_apt)).split()
     if not mirrors:
         sys.exit("apt knows no mirror of Debian: run 'apt-get update', or name one with MIRROR=URL")
-    partial = DEBIAN.with_suffix(".new")
+    partial = root.with_suffix(".new")
     # An interrupted debootstrap can leave /proc mounted there.
     run("rm", "-rf", "--one-file-system", partial)
     partial.mkdir(parents=True)
-    run(DOWNLOAD, "debootstrap", "--variant=minbase", f"--include={_PACKAGES}", _SUITE, partial, mirrors[0])
-    partial.rename(DEBIAN)
+    run(DOWNLOAD, "debootstrap", "--variant=minbase", f"--include={packages}", _SUITE, partial, mirrors[0])
+    partial.rename(root)
 
 
 def _install_coord() -> None:
-    wheels = DEBIAN / "wheels"
-    shutil.rmtree(wheels, ignore_errors=True)
-    pip = sys.executable, "-m", "pip", "--disable-pip-version-check"
-    run(*pip, "wheel", "--no-deps", "--wheel-dir", wheels, ROOT)
-    (wheel,) = wheels.iterdir()
-    run(DOWNLOAD, *pip, "download", "--only-binary=:all:", f"--python-version={_PYTHON}", "--dest", wheels, wheel)
-    if not (DEBIAN / "opt/coord/bin/pip").exists():
-        _inside("python3", "-m", "venv", "/opt/coord")
-    _inside("/opt/coord/bin/pip", "-qq", "uninstall", "--yes", "coord")
-    # pip compiles the bytecode too.
-    _inside("/opt/coord/bin/pip", "install", "--no-index", "--find-links=/wheels", f"/wheels/{wheel.name}")
-    _inside("ln", "-sf", "/opt/coord/bin/coord", "/usr/local/bin/coord")
+    work = _BUILDER / "work"
+    shutil.rmtree(work, ignore_errors=True)
+    run(DOWNLOAD, sys.executable, "-m", "build", "--quiet", "--wheel", "--outdir", work, ROOT)
+    (wheel,) = work.iterdir()
+    shutil.copy(debian_package.build(wheel, work / "package", is_trial=True, root=_BUILDER), DEBIAN / "coord.deb")
+    _inside(_MAKE_NEXT)
+    # Each host would take minutes for this under emulation. One step does it there.
+    _inside("dpkg --purge coord 2> /dev/null; apt-get install --yes /coord.deb")
 
 
-def _inside(*command: str) -> None:
-    run("chroot", DEBIAN, "/usr/bin/env", "-i", "PATH=/usr/sbin:/usr/bin", *command)
+def _inside(script: str) -> None:
+    run("chroot", DEBIAN, "/usr/bin/env", "-i", "PATH=/usr/sbin:/usr/bin", "sh", "-ec", script)

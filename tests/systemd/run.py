@@ -53,7 +53,7 @@ def let_disks_come(host: Host, *places: str) -> None:
 def a_waiting_node_says_why(host: Host) -> None:
     host.create()
     host.run(f"""useradd --system --user-group --no-create-home coord
-        cp /opt/coord/share/coord/coord.service /etc/systemd/system/; mkdir /etc/coord
+        mkdir /etc/coord
         printf '%s\\n' 'auto-rejoin = true' \
             'initial-cluster = "default=http://127.0.0.1:7380,late=http://127.0.0.1:17380"' > {SETTINGS}
         systemctl enable --now coord; systemctl reload coord; sleep 12""")
@@ -82,7 +82,7 @@ def bad_directories_are_reported(host: Host) -> None:
 def the_journal_keeps_the_whole_audit(host: Host) -> None:
     # With a low limit, a few writes are enough.
     host.run("""echo RateLimitBurst=10 >> /etc/systemd/journald.conf; systemctl restart systemd-journald
-        /opt/coord/bin/python -c 'import coord
+        /usr/lib/coord/current/bin/python -c 'import coord
 with coord.connect_sync() as client: [client.put(f"audited/{n}", b"") for n in range(300)]'""")
     lines = host.run("sleep 1; journalctl --sync; journalctl -u coord -o cat | grep -c client.change.made.*audited/")
     host.run("sed -i /^RateLimit/d /etc/systemd/journald.conf; systemctl restart systemd-journald")
@@ -141,6 +141,8 @@ def init_and_join_make_a_secure_cluster(hosts: list[Host]) -> None:
     first, *others = hosts
     for host in hosts:
         host.create()
+        assert (host.unit("ActiveState"), host.unit("UnitFileState")) == ("inactive", "disabled")
+    first.run("if systemctl start coord; then exit 1; fi; test ! -e /var/lib/coord")
     output = first.run(f"coord init --address {first.address}")
     join_all(others, output)
     first.run("coord put greeting hello")
@@ -153,6 +155,41 @@ def init_and_join_make_a_secure_cluster(hosts: list[Host]) -> None:
         assert not any(join.split()[-1] in journal for join in invitations(output))
         assert '"level":"error"' not in journal
         host.logs("info", "config.reload.finished")
+
+
+def apt(host: Host, words: str) -> None:
+    """Run apt-get as a unit, because it may take longer than one script is allowed."""
+    host.run(f"systemd-run --unit=apt-get --remain-after-exit -p RuntimeMaxSec=900 apt-get --yes {words}")
+    while (state := host.run("sleep 5; systemctl show apt-get --value -p SubState")) == "running":
+        pass
+    assert state == "exited", host.run("journalctl -u apt-get -o cat")
+    host.run("systemctl stop apt-get")
+
+
+def an_upgrade_restarts_no_node(hosts: list[Host]) -> None:
+    host = hosts[0]
+    pid, copy = host.unit("MainPID"), host.run("realpath /usr/lib/coord/current")
+    apt(host, "install /next.deb")
+    assert "+next" in host.run("coord --version")
+    assert host.unit("MainPID") == pid
+    assert host.run(f"head -zn1 /proc/{pid}/cmdline | tr -d '\\0'") == f"{copy}/bin/python"
+    assert "+next" not in host.run(f"{copy}/bin/python -m coord --version")
+    check_data(host)
+    assert "+next" not in host.run("coord endpoint status --cluster")
+    host.run("systemctl restart coord")
+    check_cluster(hosts)
+    assert host.run("coord endpoint status --cluster").count("+next") == 1
+
+
+def a_purge_keeps_data_and_ca(hosts: list[Host]) -> None:
+    host = hosts[0]
+    apt(host, "purge coord")
+    assert host.unit("ActiveState") == "inactive"
+    host.run("test ! -e /usr/lib/coord; ls /etc/coord/ca.key /var/lib/coord/store/data.mdb")
+    apt(host, "install /coord.deb")
+    assert host.unit("ActiveState") == "inactive"
+    host.run("systemctl start coord")
+    check_cluster(hosts)
 
 
 def all_hosts_reboot_and_one_has_late_disks(hosts: list[Host]) -> None:
@@ -208,7 +245,7 @@ def new_host(machine: Machine) -> Host:
 
 
 def check_no_unit_and_no_key(host: Host, *kept_keys: str) -> None:
-    assert host.unit("LoadState") == "not-found"
+    assert (host.unit("ActiveState"), host.unit("UnitFileState")) == ("inactive", "disabled")
     assert not host.run("find /etc/systemd/system /etc/coord /var/lib/coord-members -name '*coord*' 2> /dev/null || :")
     keys = host.run("grep -rlI 'PRIVATE KEY' /var/lib/coord /var/lib/coord-backups || :").split()
     assert [key.rpartition("/")[2] for key in keys] == list(kept_keys), keys
@@ -304,6 +341,8 @@ BY_HAND = (
 )
 BY_INIT = (
     init_and_join_make_a_secure_cluster,
+    an_upgrade_restarts_no_node,
+    a_purge_keeps_data_and_ca,
     all_hosts_reboot_and_one_has_late_disks,
     the_first_host_is_replaced,
     a_host_leaves_and_joins_again,

@@ -53,20 +53,31 @@ class Systemd:
         return [path] if path.is_dir() and any(path.iterdir()) else []
 
     def files(self, settings: Path, places: Sequence[Path]) -> dict[Path, str]:
-        """Return the shipped unit, and a drop-in with this host's paths."""
-        script = Path(sysconfig.get_path("scripts"), "coord")
+        """Return a drop-in with this host's paths, and the shipped unit unless the Debian package has installed it."""
+        unit, drop_in = self.paths()
+        # The package's own script lies in a directory that an upgrade removes.
+        script = self.root / "usr/bin/coord" if self._is_packaged else Path(sysconfig.get_path("scripts"), "coord")
         command = _quoted(script) if script.exists() else f"{_quoted(Path(sys.executable))} -P -m coord"
         paths = " ".join(map(_quoted, places))
-        drop_in = (
+        text = (
             "# The paths of this host. Change them together with those in coord.toml.\n\n"
             f"[Unit]\nRequiresMountsFor={paths}\n\n"
             f"[Service]\nExecStart=\nExecStart={command} serve --config-file {_quoted(settings)}\n"
             f"DynamicUser=no\nReadWritePaths={paths}\n"
         )
-        return dict(zip(self.paths(), (_shipped_unit(), drop_in), strict=True))
+        # A copy would hide the unit of each later package.
+        return {drop_in: text} if self._is_packaged else {unit: _shipped_unit(), drop_in: text}
+
+    @property
+    def _is_packaged(self) -> bool:
+        return Path(sys.prefix).parent == self.root / "usr/lib/coord"
+
+    @property
+    def _has_unit(self) -> bool:
+        return self._is_packaged or self.paths()[0].exists()
 
     def paths(self) -> tuple[Path, Path]:
-        """Return where the unit and its drop-in are."""
+        """Return where `init` and `join` write the unit and its drop-in."""
         units = self.root / "etc/systemd/system"
         return units / UNIT, units / f"{UNIT}.d/10-init.conf"
 
@@ -87,13 +98,13 @@ class Systemd:
 
     def stop(self) -> None:
         """Stop the node, if it has a unit."""
-        if self.paths()[0].exists():
+        if self._has_unit:
             _run("systemctl", "stop", UNIT)
 
     def remove(self) -> None:
-        """Disable the stopped unit, and delete it. Drop-ins of the operator stay, and so does the user."""
+        """Disable the stopped unit, and delete it. The package's unit, the operator's drop-ins and the user stay."""
         unit, drop_in = self.paths()
-        if unit.exists():
+        if self._has_unit:
             with suppress(CommandError):  # systemd has unloaded a unit that has not failed
                 _run("systemctl", "reset-failed", UNIT)
             _run("systemctl", "disable", UNIT)
