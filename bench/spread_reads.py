@@ -1,10 +1,12 @@
-"""Measures the CPU time of a get at the busiest of three members, with spread reads and without.
+"""Measures the rate and the CPU time of gets on three members, with clients that may spread their reads and without.
 
-    python bench/spread_reads.py                          10 connections with 1 000 callers
+    python bench/spread_reads.py --cpus 0.2               each member is limited to a fifth of a CPU; needs root
+    python bench/spread_reads.py                          no limit
     python bench/spread_reads.py --conns 1 --clients 1    a lone get
 
 The loads alternate. In one, clients know only the leader, and so cannot spread. In the other, they know all members.
-With `--check`, the exit status is 1 if the busiest member then takes more than half the time.
+They spread only if the leader is saturated. Limits give each member CPU time of its own, as separate hosts would.
+With `--check`, the exit status is 1 unless the second load has 1.2 times the rate, or 0.9 times without a limit.
 """
 
 from __future__ import annotations
@@ -12,8 +14,12 @@ from __future__ import annotations
 import argparse
 import statistics
 import sys
+import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from operator import sub
+from pathlib import Path
 
 import trio
 
@@ -23,7 +29,23 @@ from coordload import callers, connected, fill
 from cycles import key
 from load import cpu_s
 
-SHARE_MAX = 0.5
+RATE_MIN_WITH_LIMIT = 1.2
+RATE_MIN = 0.9
+CGROUPS = Path("/sys/fs/cgroup")
+PERIOD_US = 100_000
+"""That of Docker, Kubernetes and systemd."""
+
+
+@contextmanager
+def cpu_limit(cpus: float) -> Iterator[Path]:
+    """Make a cgroup with a CPU quota, and yield the file that takes its processes. They must end before it does."""
+    is_v1 = (CGROUPS / "cpu").is_dir()
+    group = Path(tempfile.mkdtemp(prefix="coord-bench-", dir=CGROUPS / "cpu" if is_v1 else CGROUPS))
+    try:
+        (group / ("cpu.cfs_quota_us" if is_v1 else "cpu.max")).write_text(str(round(cpus * PERIOD_US)))
+        yield group / "cgroup.procs"
+    finally:
+        group.rmdir()
 
 
 async def load(cluster: Cluster, endpoints: str, options: argparse.Namespace) -> dict[str, float]:
@@ -57,6 +79,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--conns", type=int, default=10)
     parser.add_argument("--clients", type=int, default=1000)
+    parser.add_argument("--cpus", type=float, default=0.0, help="the limit of each member")
     parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--seconds", type=float, default=3.0, help="of each load")
     parser.add_argument("--warm-up", type=float, default=2.0, help="seconds before those")
@@ -65,11 +88,18 @@ def main() -> int:
     options = parser.parse_args()
     pairs = []
     print("gets a second, and microseconds of CPU time for each: without spreading, and with it")
-    with running(3) as cluster:
+    with ExitStack() as stack:
+        try:
+            limits = [stack.enter_context(cpu_limit(options.cpus)) for _ in range(3 if options.cpus else 0)]
+        except OSError as error:
+            parser.error(f"--cpus needs root and cgroups with the cpu controller: {error}")
+        cluster = stack.enter_context(running(3))
         trio.run(
             fill,
             argparse.Namespace(endpoints=cluster.endpoints, conns=1, clients=100, keys=options.keys, value_bytes=256),
         )
+        for limit, node in zip(limits, cluster.nodes, strict=False):
+            limit.write_text(str(node.pid))
         for _ in range(options.pairs):
             alone, spread = (
                 trio.run(load, cluster, to, options) for to in (cluster.leader().endpoint, cluster.endpoints)
@@ -78,7 +108,7 @@ def main() -> int:
             pairs.append({name: spread[name] / alone[name] for name in alone})
     ratios = {name: statistics.median(pair[name] for pair in pairs) for name in pairs[0]}
     print("median ratios:", "; ".join(f"{name} {ratio:.2f}" for name, ratio in ratios.items()))
-    return int(options.check and ratios["busiest"] > SHARE_MAX)
+    return int(options.check and ratios["gets"] < (RATE_MIN_WITH_LIMIT if options.cpus else RATE_MIN))
 
 
 if __name__ == "__main__":
