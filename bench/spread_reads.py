@@ -82,7 +82,7 @@ def main() -> int:
     parser.add_argument("--cpus", type=float, default=0.0, help="the limit of each member")
     parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--seconds", type=float, default=3.0, help="of each load")
-    parser.add_argument("--warm-up", type=float, default=2.0, help="seconds before those")
+    parser.add_argument("--warm-up", type=float, default=3.0, help="seconds before those")
     parser.add_argument("--pairs", type=int, default=5)
     parser.add_argument("--check", action="store_true")
     options = parser.parse_args()

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from coord.errors import InvalidArgument
+from coord.node.clients import leader_announcer
 from coord.node.reads.reader import Reader
 from coord.protocol import client_protocol
 from coord.testing.cluster import Cluster
@@ -92,5 +94,22 @@ def test_a_user_logs_in_at_a_busy_leader_and_sees_no_error_of_a_follower(monkeyp
             for _ in range(20):
                 assert await client.get("k") is None
         assert len(refused) == 1
+
+    play(scenario)
+
+
+def test_reads_are_spread_from_when_the_leader_is_saturated_until_it_could_serve_all(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(leader_announcer, "_CALM_S", 0.3)
+
+    async def scenario(cluster: Cluster) -> None:
+        leader, share = await cluster.leader(), 0.8
+        announcer = cluster.node(leader).announcer
+        announcer.env = evolve(announcer.env, cpu_share=lambda: share)
+        async with cluster.client() as client, scenarios._crowd(cluster, client, scenarios._CALLERS) as crowd:
+            for share, is_spread in ((0.8, False), (0.85, True), (0.2, True), (0.15, False)):
+                await cluster.advance(0.6)
+                assert ((await crowd.shares(0.1))[leader] < 0.7) is is_spread, share
 
     play(scenario)
