@@ -230,6 +230,8 @@ this took 5 % of a busy member's event loop."""
 VALUE_CACHE_BYTES: Final = 32 * MIB
 STORE_MAPPED_BYTES_MAX: Final = 96 * MIB
 """How much of the store's file, and of code, may stay mapped in memory."""
+STORE_SCAN_MAPPED_BYTES_MAX: Final = 2 * MIB
+"""How much a hash check may add to that."""
 LOG_BYTES_IN_MEMORY_MAX: Final = 64 * MIB
 """Flushed entries that stay in memory while a member is away, so that a restart costs it no snapshot."""
 LOG_BYTES_ALL_PRESENT_MAX: Final = 8 * MIB

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import coord
 from bench.launcher import STOP_TIMEOUT_S, until
 from coord.disk import RealDisk
 from coord.errors import CoordError
+from coord.limits import MIB
 from coord.mvcc.records import decode_record, encode_record
 from coord.store.lmdb.engine import open_engine
 from coord.store.overlay import Segment
@@ -38,6 +40,10 @@ def change_last_value(node: NodeProcess, value: bytes) -> None:
     engine.commit([Segment(records={place: changed}, size_bytes=len(changed), index=index, term=term)])
     engine.sync()
     engine.close()
+
+
+def resident_file_bytes(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/statm").read_text().split()[2]) * resource.getpagesize()
 
 
 def test_a_member_with_another_value_is_named_and_replaced(make_cluster: Callable[..., ProcessCluster]) -> None:
@@ -76,6 +82,19 @@ def test_a_member_with_another_value_is_named_and_replaced(make_cluster: Callabl
     assert cluster[leader].events("state.check.passed")[-1]["silent"] == []
     node.wait_ready()
     cluster.check_agreement()
+
+
+@pytest.mark.nightly
+def test_a_check_does_not_leave_the_store_in_memory(make_cluster: Callable[..., ProcessCluster]) -> None:
+    cluster = make_cluster(2, "--corrupt-check-time=1s")
+    cluster.start()
+    leader = cluster[cluster.leader()]
+    before = resident_file_bytes(leader.pid)
+    with coord.connect_sync(leader.endpoint, timeout=TIMEOUT_S) as client:
+        client.put_many((str(number), bytes(4_000)) for number in range(8_000))
+    passed = len(leader.events("state.check.passed"))
+    until(lambda: len(leader.events("state.check.passed")) > passed + 2, TIMEOUT_S, "checks of the full store")
+    assert resident_file_bytes(leader.pid) - before < 16 * MIB
 
 
 @pytest.mark.nightly

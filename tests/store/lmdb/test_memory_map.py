@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.limits import MIB
+from coord.limits import MIB, STORE_SCAN_MAPPED_BYTES_MAX
 from coord.store.lmdb import memory_map
 from coord.store.lmdb.memory_map import StoreMap, mapped_bytes
 from coord.store.store import Store
@@ -46,12 +46,22 @@ def test_mapped_pages_are_released_and_can_be_read_again(
     assert len(found) == RECORDS
 
 
+def test_a_scan_may_add_little_to_what_was_mapped_before_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    store_map, limits = StoreMap(tmp_path), []
+    monkeypatch.setattr(StoreMap, "trim", lambda _, bytes_max: limits.append(bytes_max - STORE_SCAN_MAPPED_BYTES_MAX))
+    for is_scanning, mapped in ((False, 1), (True, 2), (True, 3), (True, 4), (False, 5), (True, 6), (True, 7)):
+        monkeypatch.setattr(memory_map, "mapped_bytes", lambda mapped=mapped: mapped)
+        store_map.trim_scan(is_scanning=is_scanning)
+    assert limits == [2, 2, 6]
+
+
 def test_a_small_map_is_not_released(
     directory: Path, open_lmdb: Callable[..., Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(open_lmdb())
     monkeypatch.setattr(memory_map, "STORE_MAPPED_BYTES_MAX", 2**20 * MIB)
     assert not StoreMap(directory).trim()
+    assert StoreMap(directory).trim(1) is IS_KNOWN
 
 
 def test_a_store_that_is_not_open_has_no_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,12 +12,13 @@ import mmap
 import resource
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from attrs import field, frozen
+from attrs import define, field
 
-from coord.limits import STORE_MAPPED_BYTES_MAX
+from coord.limits import STORE_MAPPED_BYTES_MAX, STORE_SCAN_MAPPED_BYTES_MAX
 from coord.store.lmdb.engine import DATA_FILE
 from coord.store.lmdb.env import UNMAPPING
 
@@ -25,14 +26,25 @@ _MAPS: Final = Path("/proc/self/maps")
 _SIZES: Final = Path("/proc/self/statm")
 
 
-@frozen
+@define
 class StoreMap:
     """The map of the store in `directory`. It does nothing on systems without `/proc`, such as macOS."""
 
     directory: Path
     _process: ctypes.CDLL = field(factory=lambda: ctypes.CDLL(None))
+    _before_scan_bytes: int | None = None
 
-    def trim(self) -> bool:
+    def trim_scan(self, *, is_scanning: bool) -> None:
+        """Release the pages that a scan of the whole store adds, because it reads each only once. Call it often."""
+        if not is_scanning:
+            self._before_scan_bytes = None
+        elif self._before_scan_bytes is not None:
+            self.trim(self._before_scan_bytes + STORE_SCAN_MAPPED_BYTES_MAX)
+        else:
+            with suppress(OSError):
+                self._before_scan_bytes = mapped_bytes()
+
+    def trim(self, bytes_max: int | None = None) -> bool:
         """Release the map's pages if too many are in memory. Return True if they were released.
 
         Call this on the thread that opens, switches and closes the store, because the map must not change meanwhile. It
@@ -41,7 +53,7 @@ class StoreMap:
         if not sys.platform.startswith("linux") or not UNMAPPING.acquire(blocking=False):
             return False
         try:
-            found = self._find() if mapped_bytes() > STORE_MAPPED_BYTES_MAX else ()
+            found = self._find() if mapped_bytes() > (bytes_max or STORE_MAPPED_BYTES_MAX) else ()
             return 0 in [
                 self._process.madvise(ctypes.c_void_p(first), ctypes.c_size_t(size), mmap.MADV_DONTNEED)
                 for first, size in found
