@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import math
 import os
 import re
@@ -21,7 +23,7 @@ import pytest
 from coord.cli.command import Command, Group
 from coord.cli.flags import Parsed, parse
 from coord.cli.global_flags import GLOBAL_FLAGS, settings_of
-from coord.cli.main import COMMANDS, root
+from coord.cli.main import COMMANDS, _skip_collections_at_start_and_exit, root
 from coord.config import OPTIONS
 from coord.errors import (
     ConnectionFailed,
@@ -39,6 +41,8 @@ from tests.cli.runners import clean_environ, run_here
 
 GET_COST_MAX = 5.0
 """The most CPU time that a `get` may take, as a multiple of importing asyncio. With Trio it would be twice as much."""
+CLASSES_MAX = {"get looped": 70, "put looped b": 70, "lock looped true": 85}
+"""How many classes of attrs a command may load. Each takes about a millisecond."""
 PROGRAM = [sys.executable, "-m", "coord"]
 
 
@@ -386,3 +390,37 @@ def test_client_commands_load_neither_trio_nor_the_server(command: str) -> None:
 def test_a_new_command_takes_no_abbreviation_from_an_older_one(prefix, name):
     found = root.get_command(click.Context(root), prefix)
     assert (found and found.name) == name
+
+
+@pytest.mark.parametrize("command", CLASSES_MAX)
+def test_commands_for_loops_load_little_and_skip_collections(node: runners.Server, command: str) -> None:
+    script = """
+import gc, sys
+from coord.cli.main import main
+from coord.transport.websocket import link
+link._LIBRARY_TICKS = 1_000  # or a busy machine could make this a command that runs on
+gc.collect()
+before = gc.get_stats()
+assert main() == 0
+assert gc.get_stats() == before, "the collector has run"
+modules = [module for name, module in sys.modules.items() if name.startswith("coord.")]
+kinds = {one for module in modules for one in vars(module).values() if isinstance(one, type)}
+print(sum(hasattr(kind, "__attrs_attrs__") for kind in kinds), *sys.modules)
+"""
+    words = [sys.executable, "-c", script, *command.split()]
+    done = subprocess.run(words, env=environ_of(node), stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    assert done.returncode == 0, done.stderr
+    classes, *loaded = done.stdout.decode().splitlines()[-1].split()
+    rare = ["admin_responses", "events", "history", "incidents", "listings", "locks", "overview", "recipes.once.steps"]
+    heavy = {"ssl", "trio", "asyncio", "websockets", "importlib.metadata", *(f"coord.client.{one}" for one in rare)}
+    assert not heavy.intersection(loaded)
+    assert int(classes) <= CLASSES_MAX[command]
+
+
+def test_a_command_that_runs_on_collects_garbage_as_usual(monkeypatch: pytest.MonkeyPatch) -> None:
+    at_exit, usual, callbacks = [], gc.get_threshold(), list(gc.callbacks)
+    monkeypatch.setattr(atexit, "register", at_exit.append)
+    _skip_collections_at_start_and_exit()
+    assert gc.get_threshold()[0] > 10 * usual[0]
+    gc.collect(0)
+    assert (gc.get_threshold(), gc.callbacks, at_exit) == (usual, callbacks, [gc.freeze])

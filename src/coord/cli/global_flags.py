@@ -238,6 +238,7 @@ class Settings:
                 **(self.lasting_access if is_lasting else self.access),
             )
             client._driver.refused_timeout = self.refused_timeout_s
+            client._driver.is_command = True
             with client:
                 yield client
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import signal
 import sys
@@ -18,6 +20,8 @@ from coord.redaction import redact
 from coord.tools.errors import EXIT_ARGUMENTS, SHOWN_MAX, CommandError
 
 _OUT_OF_MEMORY: Final = -1
+_START_OBJECTS: Final = 100_000
+"""More than the imports of a client command make."""
 COMMANDS: Final = {
     "alarm": ("coord.cli.commands.alarm:alarm", "List or disarm alarms."),
     "auth": ("coord.cli.commands.auth:auth", "Enable or disable authentication."),
@@ -118,6 +122,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command line, that of the process by default, and return the exit status."""
     if arguments is None:
         arguments = ["etcd", *sys.argv[1:]] if sys.argv[0].rpartition("/")[2] == "etcd" else sys.argv[1:]
+        _skip_collections_at_start_and_exit()
         prepare_stdio()
         _exit_on_signals_as_init()
     try:
@@ -141,6 +146,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if status == _OUT_OF_MEMORY:
         return _report(CommandError("the command has run out of memory", hint="give it more memory, or less input"))
     return status
+
+
+def _skip_collections_at_start_and_exit() -> None:
+    """They take a tenth of a `coord get`. A command that runs on gets the usual thresholds at its first collection."""
+    usual = gc.get_threshold()
+
+    def restore(*_: object) -> None:
+        gc.set_threshold(*usual)
+        gc.callbacks.remove(restore)
+
+    gc.set_threshold(_START_OBJECTS)
+    gc.callbacks.append(restore)
+    atexit.register(gc.freeze)
 
 
 def _exit_on_signals_as_init() -> None:

@@ -43,6 +43,7 @@ from coord.client.watch import Watch
 from coord.errors import CoordError, PermissionDenied
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Event, Nursery
+from coord.transport.websocket import library
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import Tls
@@ -106,6 +107,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         self._dial = dial if tls is None else partial(dial_websocket, tls=tls)
         self._clock = clock
         self._is_lazy = lazy
+        library.load()
 
     async def __aenter__(self) -> Client:
         loop = current_loop()

@@ -8,18 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import Final, Unpack
+from typing import TYPE_CHECKING, Final, Unpack
 
-from coord.client import events as logged
-from coord.client import history as past
-from coord.client import incidents as explained
-from coord.client import listings, quotas, requests, user_limits
-from coord.client import locks as held
-from coord.client import overview as overviews
+from coord.client import requests
 from coord.client import responses as r
 from coord.client.core.counters import Counters
 from coord.client.driver import Driver
 from coord.client.fence import Fence
+from coord.client.lazy import LazyModule
 from coord.client.pages import is_too_large, read_all, read_async
 from coord.client.requests import Answer, Pairs, RangeOptions, Request
 from coord.client.txn import Compare, Key, Operation, integer, key_bytes, value_bytes
@@ -35,6 +31,19 @@ from coord.errors import (
 from coord.limits import DISK_USAGE_TIMEOUT_S
 from coord.protocol.ops import AlarmAction, Method, Op
 from coord.types import AlarmType, KeyValue, LeaseId, Revision
+
+if TYPE_CHECKING:
+    from coord.client import events as logged
+    from coord.client import history as past
+    from coord.client import incidents as explained
+    from coord.client import listings, quotas, user_limits
+    from coord.client import locks as held
+    from coord.client import overview as overviews
+else:
+    logged, past, explained, listings, quotas, user_limits, held, overviews = (
+        LazyModule(f"coord.client.{name}")
+        for name in ("events", "history", "incidents", "listings", "quotas", "user_limits", "locks", "overview")
+    )
 
 _PUT: Final = int(Op.PUT)
 _RANGE: Final = int(Method.RANGE)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import socket
 import sys
-from pathlib import PurePath
 from typing import Final
 
 from coord.limits import PROGRAM_NAME_CHARACTERS_MAX
@@ -26,6 +25,6 @@ def client_name(given: str = "") -> str:
 
 
 def _program() -> str:
-    path = PurePath(sys.argv[0] if sys.argv else "")
-    name = path.parent.name if path.name == "__main__.py" else path.name
-    return name[:_PROGRAM_CHARACTERS_MAX] if name not in ("", "-", "-c", "-m") else "python"
+    # Without pathlib, which loads slowly.
+    name = os.path.normpath(sys.argv[0] if sys.argv else "").removesuffix("/__main__.py").rpartition("/")[2]
+    return name[:_PROGRAM_CHARACTERS_MAX] if name not in ("", ".", "__main__.py", "-", "-c", "-m") else "python"

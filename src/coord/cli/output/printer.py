@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
-
-from attrs import frozen
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from coord.client import responses as r
 from coord.printable import printable
@@ -15,8 +13,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.discovery.instances import Instance
 
 
-@frozen
-class WatchEvents:
+class WatchEvents(NamedTuple):
     """One response of a watch: the events of one revision, or none for a progress notification.
 
     `canceled` ends the watch. `compact_revision` above 0 says that its next revision is compacted.
@@ -28,24 +25,21 @@ class WatchEvents:
     compact_revision: int = 0
 
 
-@frozen
-class EndpointStatus:
+class EndpointStatus(NamedTuple):
     """An endpoint, and the status of its node."""
 
     endpoint: str
     status: r.StatusResponse
 
 
-@frozen
-class EndpointHash:
+class EndpointHash(NamedTuple):
     """An endpoint, and the hash of the history there."""
 
     endpoint: str
     answer: r.HashKVResponse
 
 
-@frozen
-class RegistrationUpdate:
+class RegistrationUpdate(NamedTuple):
     """Whether an instance is registered now, and if not, why."""
 
     service: str
@@ -54,8 +48,7 @@ class RegistrationUpdate:
     why_not: str
 
 
-@frozen
-class ServiceUpdate:
+class ServiceUpdate(NamedTuple):
     """The instances of a service. `came` are the new and changed ones, and `gone` the removed ones."""
 
     instances: Sequence[Instance]
@@ -63,8 +56,7 @@ class ServiceUpdate:
     gone: Sequence[Instance]
 
 
-@frozen
-class Report:
+class Report(NamedTuple):
     """The result of a command that etcdctl lacks: rows, a summary for programs, and sentences for people."""
 
     name: str

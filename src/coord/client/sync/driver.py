@@ -31,6 +31,7 @@ from coord.client.sync import threads
 from coord.client.sync.portal import Failed, Portal
 from coord.errors import ClientClosed
 from coord.protocol.client_protocol import bad_timeout
+from coord.transport.websocket import library
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import Tls
@@ -62,6 +63,8 @@ class BlockingDriver(forks.Unpicklable):
     counters: Counters = field(factory=Counters, init=False)
     refused_timeout: float = field(default=NEVER, init=False)
     """Takes the place of a longer `connect_timeout` if every endpoint has failed by then."""
+    is_command: bool = field(default=False, init=False)
+    """True in coord's own commands. They do not fork, so the client's thread may load `websockets`."""
     is_closed: bool = field(default=False, init=False)
     core: ClientCore = field(init=False)
     _portal: Portal | None = field(default=None, init=False)
@@ -97,6 +100,8 @@ class BlockingDriver(forks.Unpicklable):
         return core
 
     def _new_portal(self, *, has_thread: bool) -> Portal:
+        if not self.is_command:
+            library.load()
         core = self._new_core(self.core.cluster_id, self.core.revision)
         dial = dial_websocket if self.tls is None else partial(dial_websocket, tls=self.tls)
         return Portal(core, self.timeout, self.name, dial, self.profile, has_thread=has_thread)

@@ -2,31 +2,31 @@
 
 from __future__ import annotations
 
+import os
 import re
 import socket
+from binascii import b2a_base64
 from collections.abc import Awaitable, Callable
+from hashlib import sha1
 from math import inf
 from typing import TYPE_CHECKING, Final
-
-from websockets.client import ClientProtocol
-from websockets.protocol import State
-from websockets.typing import Subprotocol
-from websockets.uri import WebSocketURI
 
 from coord.errors import ConnectionCause
 from coord.reasons import Reason, code_of
 from coord.runtime.current import current_loop
 from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, LinkFailed, PingTimeouts, TlsFailed
 from coord.transport.tcp import HeadTooLargeError, connect, host_and_port, is_refused, read_head, write_all
-from coord.transport.websocket.link import SILENT_LOGGER, WebSocketLink
+from coord.transport.websocket.link import WebSocketLink
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import ReloadingContext, Tls
 
 Handshake = Callable[[socket.socket, str, int, str], Awaitable[tuple[bool, bytes, bytes]]]
 """Asks a host and port for a subprotocol. Returns whether the server agreed, its HTTP head, and the bytes after it."""
+_ACCEPT_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _NO_HTTP: Final = tuple(bytes([first]) for first in range(256) if first not in b"H\r")
 """A server of another protocol may greet and then wait, and would pass for one that is slow."""
+_HEAD_ENDS: Final = (b"\n\r\n", b"\n\n")
 _TLS_ALERT: Final = b"\x15\x03"
 _WANTS_TLS: Final = re.compile(rb"takes only TLS|HTTP request (?:to an|was sent to) HTTPS")
 """The words of coord, Go and nginx. HTTP has no status for it."""
@@ -35,14 +35,35 @@ _BUSY: Final = {408, 429, 500, 502, 503, 504}
 
 
 async def _handshake(sock: socket.socket, host: str, port: int, subprotocol: str) -> tuple[bool, bytes, bytes]:
-    uri = WebSocketURI(False, host, port, "/", "")
-    protocol = ClientProtocol(uri, subprotocols=[Subprotocol(subprotocol)], logger=SILENT_LOGGER)
-    protocol.send_request(protocol.connect())
-    await write_all(sock, b"".join(protocol.data_to_send()))
+    """RFC 6455 §4.1, without `websockets`: see `library.py`."""
+    key = b2a_base64(os.urandom(16), newline=False)
+    request = (
+        f"GET / HTTP/1.1\r\nHost: {host_and_port(host, port).removesuffix(':80')}\r\n"
+        f"Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: {key.decode()}\r\n"
+        f"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: {subprotocol}\r\n\r\n"
+    )
+    await write_all(sock, request.encode())
     answer, received = await read_head(sock, _NO_HTTP)
-    if status_of(answer) == 101:
-        protocol.receive_data(answer)
-    return protocol.state is State.OPEN and protocol.subprotocol == subprotocol, answer, received
+    return is_accepted(answer, key, subprotocol), answer, received
+
+
+def is_accepted(answer: bytes, key: bytes, subprotocol: str) -> bool:
+    """Return whether an HTTP head opens the WebSocket that was asked for with `key`."""
+    fields = [line.partition(b":") for line in answer.splitlines()[1:]]
+
+    def values(name: bytes) -> list[bytes]:
+        return [one.strip() for found, _, value in fields if found.lower() == name for one in value.split(b",")]
+
+    accept = b2a_base64(sha1(key + _ACCEPT_SUFFIX, usedforsecurity=False).digest(), newline=False)
+    return (
+        status_of(answer) == 101
+        and answer.endswith(_HEAD_ENDS)
+        and b"upgrade" in map(bytes.lower, values(b"connection"))
+        and [one.lower() for one in values(b"upgrade")] == [b"websocket"]
+        and values(b"sec-websocket-accept") == [accept]
+        and values(b"sec-websocket-protocol") == [subprotocol.encode()]
+        and not any(values(b"sec-websocket-extensions"))
+    )
 
 
 async def open_link(
@@ -133,7 +154,7 @@ def status_of(answer: bytes | bytearray) -> int:
 def _cause_of(answer: bytes, received: bytes) -> ConnectionCause:
     """Classify the answer of a server that has declined the handshake. `received` is the start of its body."""
     status = status_of(answer)
-    if b"HTTP/1.".startswith(answer[:7]) and not answer.endswith((b"\n\r\n", b"\n\n")):
+    if b"HTTP/1.".startswith(answer[:7]) and not answer.endswith(_HEAD_ENDS):
         return ConnectionCause.UNREACHABLE  # it has hung up early, as does a proxy without a node behind it
     if answer.startswith(_TLS_ALERT) or _WANTS_TLS.search(received):
         return ConnectionCause.TLS_REQUIRED

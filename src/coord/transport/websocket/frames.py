@@ -8,18 +8,13 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Callable
 from typing import Final
 
-try:
-    from websockets.speedups import apply_mask
-except ImportError:  # no wheel for this platform
-    from websockets.utils import apply_mask
-
-unmask: Final[Callable[[bytes, bytes], bytes]] = apply_mask
+from coord.transport.websocket import library
 
 BINARY: Final = 0x82
 """The first byte of a frame with a whole binary message."""
+_CLOSE: Final = b"\x88"
 MASKED: Final = 0x80
 """A bit of the second byte: the payload is masked."""
 LENGTH_16: Final = 126
@@ -70,12 +65,18 @@ def masked_binary_frame(message: bytes) -> bytes:
         head = struct.pack("!BBH", BINARY, MASKED | LENGTH_16, length)
     else:
         head = struct.pack("!BBQ", BINARY, MASKED | LENGTH_64, length)
-    return b"".join((head, mask, apply_mask(message, mask)))
+    return b"".join((head, mask, library.apply_mask(message, mask)))
 
 
 def close_reason(text: str) -> str:
     """Return as much of `text` as fits into a close frame, without cutting a character."""
     return text.encode("utf-8", "replace")[:_REASON_BYTES_MAX].decode("utf-8", "ignore")
+
+
+def close_frame(code: int, reason: str, *, is_masked: bool) -> bytes:
+    """Return the frame that closes a link (RFC 6455 §5.5.1)."""
+    frame = masked_binary_frame if is_masked else binary_frame
+    return _CLOSE + frame(code.to_bytes(2) + close_reason(reason).encode())[1:]
 
 
 def frame_size(data: bytes | bytearray, start: int) -> tuple[int, int]:

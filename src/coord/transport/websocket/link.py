@@ -10,11 +10,7 @@ import logging
 import socket
 import time
 from collections.abc import Callable, Sequence
-from typing import Final
-
-from websockets.exceptions import PayloadTooBig
-from websockets.frames import Opcode
-from websockets.protocol import Protocol, Side, State
+from typing import TYPE_CHECKING, Final
 
 from coord.limits import (
     CONTROL_FRAMES_PER_SECOND,
@@ -37,32 +33,33 @@ from coord.transport.link import (
 )
 from coord.transport.socket_stream import SocketStream
 from coord.transport.timer import TICK_S, ticks
+from coord.transport.websocket import library
 from coord.transport.websocket.frames import (
     BINARY,
     MASK_BYTES,
     MASKED,
     binary_frame,
+    close_frame,
     close_reason,
     frame_size,
     long_frame_head,
     masked_binary_frame,
-    unmask,
 )
+
+if TYPE_CHECKING:
+    from websockets.protocol import Protocol
 
 _MESSAGE_COMPLETE_TICKS: Final = ticks(MESSAGE_COMPLETE_TIMEOUT_S)
 _CONTROL_FRAMES_PER_TICK: Final = int(CONTROL_FRAMES_PER_SECOND * TICK_S)
 _ROUND_TRIP_TICKS: Final = ticks(5.0)
 """How often the metric gets a sample. Nothing waits for it."""
+_LIBRARY_TICKS: Final = ticks(2.0)
+"""A command that runs on loads `websockets` now. At a first ping after days, its files might be gone."""
 _TIMED_PING: Final = b"timed"
 
 # `websockets` logs each connection. coord has its own events for that.
 SILENT_LOGGER: Final = logging.getLogger("coord.transport.machine")
 SILENT_LOGGER.setLevel(logging.CRITICAL + 1)
-
-_BINARY: Final = Opcode.BINARY
-_CONTINUATION: Final = Opcode.CONT
-_TEXT: Final = Opcode.TEXT
-_CLOSE_FRAME: Final = Opcode.CLOSE
 
 
 class WebSocketLink(SocketStream):
@@ -122,6 +119,8 @@ class WebSocketLink(SocketStream):
     def _protocol(self) -> Protocol:
         """It is made when it is first needed, so that a crowd of new links costs less."""
         if self._lazy_protocol is None:
+            from websockets.protocol import Protocol, Side
+
             side = Side.SERVER if self._mask_bit else Side.CLIENT
             self._lazy_protocol = Protocol(side, max_size=self._max_message_bytes, logger=SILENT_LOGGER)
         return self._lazy_protocol
@@ -203,7 +202,9 @@ class WebSocketLink(SocketStream):
             if data[start] == BINARY and self._fragments is None:
                 # A long message arrives in many reads. Avoiding one copy makes a difference.
                 message = data[body:after] if type(data) is bytes else bytes(memoryview(data)[body:after])
-                self._inbox.append(unmask(message, bytes(data[body - mask_bytes : body])) if mask_bit else message)
+                if mask_bit:
+                    message = library.apply_mask(message, bytes(data[body - mask_bytes : body]))
+                self._inbox.append(message)
             else:
                 self._feed_protocol(bytes(data[start:after]))
                 if self.closed is not None:
@@ -223,15 +224,18 @@ class WebSocketLink(SocketStream):
         return len(self._rest) if self._fragments is None else len(self._rest) + sum(map(len, self._fragments))
 
     def _feed_protocol(self, data: bytes) -> None:
+        from websockets.frames import Opcode
+        from websockets.protocol import State
+
         protocol = self._protocol
         protocol.receive_data(data)
         for frame in protocol.events_received():
             opcode = frame.opcode  # type: ignore[union-attr]  # no handshake events after the handshake
-            if opcode is _BINARY or opcode is _CONTINUATION:
+            if opcode is Opcode.BINARY or opcode is Opcode.CONT:
                 self._add_fragment(bytes(frame.data), frame.fin)  # type: ignore[union-attr]
-            elif opcode is _TEXT:
+            elif opcode is Opcode.TEXT:
                 self._fail(CLOSE_UNSUPPORTED, "text messages are not part of the protocol, send binary ones")
-            elif opcode is not _CLOSE_FRAME:
+            elif opcode is not Opcode.CLOSE:
                 self._control_frames += 1
                 if opcode is Opcode.PONG and frame.data == _TIMED_PING:  # type: ignore[union-attr]
                     self._on_timed_pong()
@@ -282,6 +286,8 @@ class WebSocketLink(SocketStream):
 
     def _finish_by_protocol(self) -> None:
         """Note that `_protocol` has closed the link: a close message came, or the other side broke the rules."""
+        from websockets.exceptions import PayloadTooBig
+
         protocol = self._protocol
         if protocol.parser_exc is None and protocol.close_rcvd is not None:
             self._finish(int(protocol.close_rcvd.code), protocol.close_rcvd.reason, LinkEnd.PEER)
@@ -296,8 +302,7 @@ class WebSocketLink(SocketStream):
         self._rest, self._fragments = bytearray(), None
 
     def _send_close(self, code: int, reason: str) -> None:
-        self._protocol.send_close(code, close_reason(reason))
-        self._push_protocol()
+        self._push(close_frame(code, reason, is_masked=not self._mask_bit))
 
     def _ping(self) -> None:
         self._protocol.send_ping(b"")
@@ -315,6 +320,8 @@ class WebSocketLink(SocketStream):
     def on_tick(self, tick: int) -> None:
         """End the link if a message makes no progress, and check the other timeouts."""
         self._control_frames = 0
+        if tick > _LIBRARY_TICKS:
+            library.load()
         if self._observe_round_trip is not None and not tick % _ROUND_TRIP_TICKS:
             self._send_timed_ping()
         if self.closed is None and self._partial_since is not None:

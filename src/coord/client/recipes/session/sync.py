@@ -1,4 +1,7 @@
-"""The session of the blocking client, with a method for each recipe that needs a lease."""
+"""The session of the blocking client, with a method for each recipe that needs a lease.
+
+The larger recipes are loaded when they are used, so that a script that only locks starts sooner.
+"""
 
 from __future__ import annotations
 
@@ -6,24 +9,21 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
 from datetime import timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from coord.client.recipes.barrier.steps import party_of
-from coord.client.recipes.barrier.sync import BlockingDoubleBarrier
 from coord.client.recipes.election.sync import BlockingLeadership
 from coord.client.recipes.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
 from coord.client.recipes.lock.sync import BlockingLock, BlockingLockContext
-from coord.client.recipes.once.steps import AlreadyDone, caller_of, class_name, job_of
 from coord.client.recipes.once.sync import BlockingRun
-from coord.client.recipes.partitions.steps import worker_of
-from coord.client.recipes.partitions.sync import BlockingPartition, work_on_share
-from coord.client.recipes.registration.checks import Health, schedule_of
 from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
-from coord.client.recipes.registration.sync import BlockingRegistration
-from coord.client.recipes.work.sync import BlockingWorkContext, require_done, require_plain
 from coord.client.txn import Key
 from coord.errors import LockLost
+
+if TYPE_CHECKING:
+    from coord.client.recipes.barrier.sync import BlockingDoubleBarrier
+    from coord.client.recipes.partitions.sync import BlockingPartition
+    from coord.client.recipes.registration.sync import BlockingRegistration
 
 
 class BlockingSession(BlockingLeaseHolder):
@@ -121,6 +121,9 @@ class BlockingSession(BlockingLeaseHolder):
         A party whose block raises leaves at once, without waiting. One that crashes leaves when its lease expires.
         Entering raises `SessionLost` if the session is lost; a loss inside the block does not end it.
         """
+        from coord.client.recipes.barrier.steps import party_of
+        from coord.client.recipes.barrier.sync import BlockingDoubleBarrier
+
         return BlockingDoubleBarrier(self, party_of(self.lease_deadline, name, parties))
 
     # -- elections
@@ -165,6 +168,9 @@ class BlockingSession(BlockingLeaseHolder):
         A crash between the work and its record repeats the work. A period or id that the job may have forgotten raises
         `RunFailed`.
         """
+        from coord.client.recipes.once.steps import AlreadyDone, caller_of, class_name, job_of
+        from coord.client.recipes.work.sync import BlockingWorkContext, require_done, require_plain
+
         require_plain(work)
         job = job_of(name, every, id, at_most_once, time.time, cron)
         caller, wait = caller_of(self.lease_deadline, job, class_name), job.default_wait_s if wait is None else wait
@@ -185,6 +191,10 @@ class BlockingSession(BlockingLeaseHolder):
 
         The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the session is lost.
         """
+        from coord.client.recipes.partitions.steps import worker_of
+        from coord.client.recipes.partitions.sync import work_on_share
+        from coord.client.recipes.work.sync import require_plain
+
         require_plain(work)
         worker = worker_of(self.lease_deadline, group, names)
         try:
@@ -229,6 +239,9 @@ class BlockingSession(BlockingLeaseHolder):
         soon as it can. If the session is lost, the client registers the instance again under a new lease. Entering
         raises `SessionLost` if the session was lost before.
         """
+        from coord.client.recipes.registration.checks import Health, schedule_of
+        from coord.client.recipes.registration.sync import BlockingRegistration
+
         registrar = Registrar(service, address, metadata, is_healthy=check is None)
         schedule = None if check is None else schedule_of(check, check_interval, check_timeout)
         return BlockingRegistration(self, registrar, Health(fail_after, pass_after), schedule)

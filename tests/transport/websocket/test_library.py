@@ -1,0 +1,118 @@
+"""What a link does without `websockets` is what that library does. It is loaded in time for the rest."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from collections.abc import Iterator
+
+import pytest
+from websockets import speedups, utils
+from websockets.protocol import Protocol, Side
+
+import coord
+from coord.errors import CoordError
+from coord.transport.websocket import library
+from coord.transport.websocket.dial import is_accepted
+from coord.transport.websocket.frames import close_frame
+from coord.transport.websocket.link import WebSocketLink
+from tests.transport.helpers import run
+
+KEY = b"a2V5IG9mIDE2IGJ5dGVzLg=="
+ANSWER = (
+    "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    f"Sec-WebSocket-Accept: {utils.accept_key(KEY.decode())}\r\nSec-WebSocket-Protocol: coord.v1\r\n\r\n"
+)
+
+
+@pytest.fixture(autouse=True)
+def not_loaded(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr(library, "apply_mask", library._apply_mask_at_first)
+    library.load.cache_clear()
+    yield
+    library.load.cache_clear()
+
+
+def is_loaded() -> bool:
+    return library.apply_mask is speedups.apply_mask
+
+
+@pytest.mark.parametrize("size", [0, 1, 3, 4, 5, 126, 16_384, 16_385])
+@pytest.mark.parametrize("is_imported", [False, True])
+def test_only_short_messages_are_masked_without_the_library(
+    size: int, is_imported: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not is_imported:
+        monkeypatch.delitem(sys.modules, "websockets")
+    mask = os.urandom(4)
+    message = (mask + os.urandom(size))[:size]  # so the result begins with zeros
+    assert library.apply_mask(message, mask) == utils.apply_mask(message, mask)
+    assert is_loaded() is (is_imported or size > 16_384)
+
+
+def test_a_platform_without_a_wheel_masks_in_python(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "websockets.speedups", None)
+    library.load()
+    assert library.apply_mask is utils.apply_mask
+
+
+def test_the_async_client_loads_it_at_once() -> None:
+    coord.connect("127.0.0.1:1")
+    assert is_loaded()
+
+
+@pytest.mark.parametrize("is_command", [False, True])
+def test_the_blocking_client_of_a_program_loads_it_before_its_thread(is_command: bool) -> None:
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        with coord.connect_sync(f"127.0.0.1:{unused.getsockname()[1]}", timeout=0.001) as client:
+            client._driver.is_command = is_command
+            with pytest.raises(CoordError):
+                client.get("a")
+    assert is_loaded() is not is_command
+
+
+def test_a_link_that_lasts_loads_it() -> None:
+    async def main() -> None:
+        ours, theirs = socket.socketpair()
+        ours.setblocking(False)
+        with theirs:
+            link = WebSocketLink(ours, is_client=True, subprotocol="")
+            link.on_tick(4)
+            assert not is_loaded()
+            link.on_tick(5)
+            assert is_loaded()
+            link.abort()
+
+    run(main)
+
+
+@pytest.mark.parametrize("reader", Side)
+@pytest.mark.parametrize(("reason", "kept"), [("", ""), ("restart", "restart"), ("é" * 100, "é" * 61)])
+def test_the_library_reads_a_close_frame(reader: Side, reason: str, kept: str) -> None:
+    protocol = Protocol(reader)
+    protocol.receive_data(close_frame(1012, reason, is_masked=reader is Side.SERVER))
+    assert protocol.close_rcvd is not None
+    assert (protocol.close_rcvd.code, protocol.close_rcvd.reason) == (1012, kept)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_good"),
+    [
+        ("", "", True),
+        ("Upgrade: websocket", "upgrade:WebSocket ", True),
+        ("Connection: Upgrade", "CONNECTION: keep-alive, upgrade", True),
+        ("\r\n\r\n", "\r\nServer: a proxy\r\n\r\n", True),
+        ("101", "200", False),
+        ("\r\n\r\n", "\r\n", False),
+        ("Upgrade: websocket", "Upgrade: h2c", False),
+        ("Connection: Upgrade", "Connection: close", False),
+        ("Accept: ", "Accept: A", False),
+        ("coord.v1", "coord.v2", False),
+        ("coord.v1", "coord.v1, other", False),
+        ("\r\n\r\n", "\r\nSec-WebSocket-Extensions: permessage-deflate\r\n\r\n", False),
+    ],
+)
+def test_only_a_valid_answer_opens_a_link(old: str, new: str, is_good: bool) -> None:
+    assert is_accepted(ANSWER.replace(old, new).encode(), KEY, "coord.v1") is is_good
