@@ -71,9 +71,7 @@ class Process:
     def kill(self) -> None:
         """End it and its children, as a power cut does."""
         if self._running is not None:
-            for pid in family_of(self._running.pid):
-                with suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
+            kill_family(self._running.pid)
             self._running.wait()
             self._running = None
 
@@ -115,6 +113,12 @@ def family_of(pid: int) -> set[int]:
     while children := {child for child, parent in rows if parent in family} - family:
         family |= children
     return family
+
+
+def kill_family(pid: int) -> None:
+    for member in family_of(pid):
+        with suppress(ProcessLookupError):
+            os.kill(member, signal.SIGKILL)
 
 
 def output_of(command: str, directory: Path, environ: dict[str, str], user: str | None = None) -> str:

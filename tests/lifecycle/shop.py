@@ -63,7 +63,7 @@ class Shop(ExitStack):
         """Set it all up as the manual does, and let customers come."""
         self.cluster.found(environ=self._release)
         self.cluster.coord(f"user add shop --namespace shop/ --save-profile {self.profile}")
-        self._start_database()
+        self.create_database()
         self.client = self.enter_context(coord.connect_sync(profile=self.profile, timeout=WAIT_S))
         self.coord(f"put settings/quantity_max {QUANTITY_MAX}")
         for host in self.hosts:
@@ -76,7 +76,7 @@ class Shop(ExitStack):
         self.customers.start()
         self.callback(self.customers.stop)
 
-    def _start_database(self) -> None:
+    def create_database(self) -> None:
         # PostgreSQL refuses to run as root.
         directory, user = self.directory / "database", "postgres" if os.geteuid() == 0 else None
         directory.mkdir()
