@@ -175,6 +175,13 @@ docs: $(VENV)/.dev ## rewrite the pages that are generated from the code
 	$(BIN)/python -m docs.make
 	$(BIN)/python -m tests.conformance.document
 
+# Always from nothing: Sphinx would not check the links of unchanged pages again.
+.PHONY: site
+site: $(VENV)/.site ## build the manual, with navigation and search, into build/site; a broken link fails
+	@rm -rf build/site build/doctrees
+	@$(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site --doctree-dir build/doctrees . build/site
+	@echo 'To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site'
+
 clean: ## remove .venv and caches, but no data
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist
 	find src tests bench docs -name __pycache__ -type d -prune -exec rm -rf {} +
@@ -193,6 +200,11 @@ $(VENV)/.dev: pyproject.toml | $(VENV)/.made
 	@echo 'Installing coord and the development tools into $(VENV) (once) ...'
 	@'$(DOWNLOAD)' $(PIP) --editable '.[dev]'
 	@touch $(VENV)/.base $@
+
+$(VENV)/.site: pyproject.toml | $(VENV)/.made
+	@echo 'Installing coord and Sphinx into $(VENV) (once) ...'
+	@'$(DOWNLOAD)' $(PIP) --editable '.[site]'
+	@touch $@
 
 $(VENV)/.ui: $(VENV)/.dev
 	@echo 'Installing the driver of the browser into $(VENV) (once) ...'

@@ -20,7 +20,8 @@ STAGES: Final = {
     "test-slow": _OF_TESTS,
     "test-processes": _OF_TESTS,
     "ui": ("ps", "chromium", "npm"),
-    "test-nightly": (*_OF_TESTS, "ip", "mount", "unshare"),
+    "site": ("make",),
+    "test-nightly": (*_OF_TESTS, "ip", "mount", "unshare", "postgres", "psql"),
     "libraries": _OF_TESTS,
     "clients": (
         *("cargo", "curl", "etcd", "etcdctl", "go", "java", "javac", "mvn", "node", "npm", "prometheus", "promtool"),

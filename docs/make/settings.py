@@ -30,7 +30,7 @@ echo 'election-timeout = "3s"' > coord.toml && coord serve --config-file=coord.t
   allowed.
 
 [configs/coord.toml](../../configs/coord.toml) has all settings with examples.
-[configs/three-hosts/](../../configs/three-hosts) has the files of a cluster.
+`configs/three-hosts/` has the files of a cluster, such as [n1.toml](../../configs/three-hosts/n1.toml).
 """
 
 _OUT_OF_BOUNDS: Final = {"DURATION": "1000000h", "SIZE": "1000TiB"}
