@@ -44,7 +44,7 @@ test-processes: $(VENV)/.dev ## test each feature, and an upgrade, on clusters o
 test-nightly: $(VENV)/.dev ## run the slow tests that CI leaves out
 	@$(PYTEST) --dist loadfile --stage=$@ </dev/null
 
-test-all: test test-slow test-processes ui test-nightly ## run what CI runs, and then test-nightly
+test-all: test test-slow test-processes ui site test-nightly ## run what CI runs, and then test-nightly
 
 release-check: ## install what the checks need, run all, and fail on a skip; STAGES="clients sim" runs some (hours)
 	@$(PYTHON) -m scripts.checks --release $(STAGES)
