@@ -26,7 +26,7 @@ jobs:
         stages: [test, test-slow test-processes]
         include:
           - { os: macos-latest, python: "3.14", stages: test }
-          - { os: ubuntu-24.04, python: "3.11", stages: ui }
+          - { os: ubuntu-24.04, python: "3.11", stages: ui site }
           - { os: ubuntu-24.04, python: "3.11", stages: release }
     env:
       STAGES: ${{ matrix.stages }}

@@ -107,6 +107,7 @@ def test_the_edits_lead_to_the_whole_program() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_each_step_prints_what_the_page_shows(tmp_path: Path) -> None:
     assert sum(kind == "text" for kind, _ in STEPS) > 20
     with ExitStack() as stack:
