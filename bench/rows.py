@@ -81,8 +81,11 @@ ROWS = (
     Row("grpc-get-100-100", "get", 100, 100, 1.2, 1.6, is_grpc=True),
     Row("grpc-get-10-1000", "get", 10, 1000, 1.5, 2.2, is_grpc=True),
     Row("grpc-watch", "watch", 1, 100, 1.2, 1.6, is_grpc=True),
-    Row("k8s-list", "k8s-list", 1, 1, 0.75, 1.2, is_grpc=True, has_own_keys=True),
-    Row("keys-only", "keys-only", 1, 1, 0.75, 1.2, is_grpc=True, has_own_keys=True),
+    Row("k8s-list", "k8s-list", 1, 1, 1.1, 1.5, is_grpc=True, has_own_keys=True),
+    Row("keys-only", "keys-only", 1, 1, 1.1, 1.5, is_grpc=True, has_own_keys=True),
+    # These show what is left of the two above when writes drop what a node has cached.
+    Row("k8s-list-writer", "k8s-list-writer", 1, 1, None, None, is_grpc=True, has_own_keys=True),
+    Row("keys-only-writer", "keys-only-writer", 1, 1, None, None, is_grpc=True, has_own_keys=True),
     Row("k8s-pages", "k8s-pages", 1, 1, 1.5, 4.0, is_grpc=True),
     Row("idle-clients", "idle-clients", 5000, 5000, 0.9, 1.5, is_grpc=True),
     # This row is the last, because it leaves a large store behind.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -27,12 +28,18 @@ var objectBytes = func() []byte {
 	return content
 }()
 
+func objectName(prefix string, number int64) string {
+	return fmt.Sprintf("%sobject-%07d", prefix, number)
+}
+
+func object(number int64) []byte {
+	return objectBytes[:objectBytesMin+number*7919%(objectBytesMax-objectBytesMin)]
+}
+
 // create puts an object unless it exists.
 func create(client *clientv3.Client, prefix string, number int64) error {
-	size := objectBytesMin + number*7919%(objectBytesMax-objectBytesMin)
-	name := fmt.Sprintf("%sobject-%07d", prefix, number)
 	_, err := kubernetes.Client{Client: client}.OptimisticPut(
-		context.Background(), name, objectBytes[:size], 0, kubernetes.PutOptions{})
+		context.Background(), objectName(prefix, number), object(number), 0, kubernetes.PutOptions{})
 	return err
 }
 
@@ -45,22 +52,33 @@ func creates(length time.Duration) report {
 	})
 }
 
-// lists reads all objects of a namespace at once, as the apiserver does without its cache.
-func lists(length time.Duration) report { return listing(length) }
-
-// keyLists reads only their keys. The apiserver estimates the size of a resource so.
-func keyLists(length time.Duration) report { return listing(length, clientv3.WithKeysOnly()) }
-
-func listing(length time.Duration, options ...clientv3.OpOption) report {
-	createListed()
-	options = append(options, clientv3.WithPrefix())
-	return closedLoop(length, func(client *clientv3.Client, _ string) error {
-		found, err := client.Get(context.Background(), listedPrefix, options...)
-		if err == nil && len(found.Kvs) != rangeKeys {
-			check(fmt.Errorf("a list has %d objects of %d", len(found.Kvs), rangeKeys))
+// lists reads all objects of a namespace at once, as the apiserver does without its cache. With WithKeysOnly, it
+// reads their keys, as the apiserver does to estimate the size of a resource. A write runs beside it, unless it is nil.
+func lists(write func(*clientv3.Client), options ...clientv3.OpOption) func(time.Duration) report {
+	return func(length time.Duration) report {
+		createListed()
+		if write != nil {
+			// No write waits for the one before. Else a side that lets writes wait would list beside fewer of them.
+			var writes sync.WaitGroup
+			defer writes.Wait()
+			defer beside(func(client *clientv3.Client) { writes.Go(func() { write(client) }) })()
 		}
-		return err
-	})
+		return closedLoop(length, func(client *clientv3.Client, _ string) error {
+			found, err := client.Get(context.Background(), listedPrefix, append(options, clientv3.WithPrefix())...)
+			if err == nil && (len(found.Kvs) < rangeKeys || write == nil && len(found.Kvs) > rangeKeys) {
+				check(fmt.Errorf("a list has %d objects of %d", len(found.Kvs), rangeKeys))
+			}
+			return err
+		})
+	}
+}
+
+// changeListed updates one of the listed objects. Then it creates one elsewhere among them, and deletes that again.
+func changeListed(client *clientv3.Client) {
+	number := rand.Int63n(rangeKeys)
+	_, err := client.Put(context.Background(), objectName(listedPrefix, number), string(object(number)))
+	check(err)
+	churn(client, objectName(listedPrefix, rand.Int63n(rangeKeys)), string(object(number)))
 }
 
 // createListed makes the objects of the lists, unless an earlier run has.
@@ -81,9 +99,7 @@ func createListed() {
 
 // pagedLists reads the filled key space in pages at one revision, as the apiserver does, beside a writer.
 func pagedLists(length time.Duration) report {
-	stop, stopped := make(chan struct{}), make(chan struct{})
-	go churn(connect(1)[0], stop, stopped)
-	defer func() { close(stop); <-stopped }()
+	defer beside(func(client *clientv3.Client) { churn(client, key(rand.Intn(*keys)), value()) })()
 	return closedLoop(length, func(client *clientv3.Client, _ string) error {
 		start, revision, left := key(0), int64(0), int64(0)
 		for {
@@ -104,19 +120,27 @@ func pagedLists(length time.Duration) report {
 	})
 }
 
-// churn creates keys among the listed ones, and deletes each again.
-func churn(client *clientv3.Client, stop <-chan struct{}, stopped chan<- struct{}) {
-	defer close(stopped)
-	for ticks := time.Tick(churnInterval); ; {
-		select {
-		case <-stop:
-			return
-		case <-ticks:
-			name := key(rand.Intn(*keys)) + "-new"
-			_, err := client.Put(context.Background(), name, value())
-			check(err)
-			_, err = client.Delete(context.Background(), name)
-			check(err)
+// churn creates a key after the given one, and deletes it again.
+func churn(client *clientv3.Client, after, content string) {
+	_, err := client.Put(context.Background(), after+"-new", content)
+	check(err)
+	_, err = client.Delete(context.Background(), after+"-new")
+	check(err)
+}
+
+// beside runs a write at each churnInterval, on a connection of its own, until stop is called.
+func beside(write func(*clientv3.Client)) (stop func()) {
+	client, stopping, stopped := connect(1)[0], make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(stopped)
+		for ticks := time.Tick(churnInterval); ; {
+			select {
+			case <-stopping:
+				return
+			case <-ticks:
+				write(client)
+			}
 		}
-	}
+	}()
+	return func() { close(stopping); <-stopped }
 }
