@@ -40,9 +40,11 @@ class MemoryBackend:
         """Return records. Raises `DamageError` if one is missing."""
         return [self.read(*position) for position in positions]
 
-    def join_ends(self, positions: Sequence[Position], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
+    def join_ends(self, positions: Sequence[bytes], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
         """See `Backend`."""
-        pairs = zip(heads, self.read_many(positions), sizes, strict=True)
+        pairs = zip(
+            heads, self.read_many([divmod(int.from_bytes(one), 1 << 32) for one in positions]), sizes, strict=True
+        )
         return b"".join(head + record[len(record) - size :] for head, record, size in pairs)
 
     def sizes(self, positions: Sequence[Position]) -> list[int]:

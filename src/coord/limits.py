@@ -408,6 +408,9 @@ DISK_USAGE_TIMEOUT_S: Final = 120.0
 """A client's default. The usual one is too short for millions of keys."""
 RANGE_SLICE_KEYS: Final = 2_000
 RANGE_SLICE_BYTES: Final = 256 * KIB
+VALUES_SLICE_BYTES: Final = 2 * RANGE_SLICE_BYTES
+"""A slice whose values are only copied from the store to a client of gRPC. Half of this makes a list a tenth slower.
+More gains nothing, and a slow client would keep more memory."""
 RANGE_PAGE_BYTES: Final = 4 * MIB
 """A page for coord's clients ends with the slice that reaches this size."""
 PAST_COUNTS_KEPT: Final = 256

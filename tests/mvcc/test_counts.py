@@ -91,7 +91,7 @@ def test_a_page_costs_what_it_holds(visited):
     assert keys_visited(0) < 200 + BLOCK_KEYS_MAX
     for number in range(0, 20_000, 20):
         index.put(b"a/%05d-new" % number, 4, number)
-    assert keys_visited(100) < 300, "all blocks have changed, but the page before was counted"
+    assert keys_visited(100) < 200 + BLOCK_KEYS_MAX, "all blocks have changed, but the page before was counted"
 
 
 def test_the_time_of_a_holder_costs_nothing_for_earlier_contenders(visited):

@@ -8,6 +8,7 @@ import pytest
 
 from coord.errors import DamageError
 from coord.mvcc.backend import Table
+from coord.mvcc.key_index import POSITION
 from coord.store.port import StorePort
 from coord.store.store import Store
 from simulators.stores.model import Medium
@@ -155,6 +156,20 @@ def test_a_batched_read_finds_records_wherever_they_are_stored(medium: Medium, m
     assert store.sizes([*wanted, (30, 0)]) == [len(b"record %d" % revision) for revision, _ in (*wanted, (30, 0))]
     with pytest.raises(DamageError, match=r"lacks record 99\.0"):
         store.read_many([(60, 0), (3, 0), (99, 0)])
+
+
+def test_the_ends_of_records_are_joined_wherever_they_are_stored(store: Store) -> None:
+    def joined(*revisions: int) -> bytes:
+        positions = [POSITION.pack(revision, 0) for revision in revisions]
+        return store.join_ends(positions, [b"<"] * len(positions), [2, 0, 3][: len(positions)])
+
+    fill(store, 10, 10)
+    store.seal(1, 1)
+    flush(store)
+    fill(store, 20, 5)
+    assert [joined(19, 10, 12), joined(11, 12, 20), joined(24)] == [b"<19<< 12", b"<11<< 20", b"<24"]
+    with pytest.raises(DamageError, match=r"lacks record 9\.0"):
+        joined(10, 9)
 
 
 def test_only_what_the_own_log_has_made_durable_is_flushed(store: Store) -> None:

@@ -55,8 +55,11 @@ class Backend(Protocol):
     def read_many(self, positions: Sequence[Position]) -> list[bytes]:
         """Return records that exist. This is faster than `read` for each."""
 
-    def join_ends(self, positions: Sequence[Position], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
-        """Return each head, followed by so many last bytes of a record that exists. They are copied only once."""
+    def join_ends(self, positions: Sequence[bytes], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
+        """Return each head, followed by so many last bytes of a record that exists. They are copied only once.
+
+        The positions are packed as in the key index, which is how the store spells them too.
+        """
 
     def sizes(self, positions: Sequence[Position]) -> list[int]:
         """Return the sizes of records that exist. This copies no value, and leaves the cache as it is."""

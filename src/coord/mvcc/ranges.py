@@ -53,6 +53,15 @@ def encode_range(result: RangeResult) -> bytes:
     return b"".join((b"\x83", array_head(len(records)), *records, *tail))
 
 
+def _slice_sizes(wanted: int) -> Iterator[int]:
+    """Yield how many keys to take from the index at each step, for a range that expects to need `wanted`, or all."""
+    # A few more make up for keys that were created later.
+    count = wanted + wanted // 8 + 8 if wanted > 0 else RANGE_SLICE_KEYS
+    while True:
+        yield (count := min(count, RANGE_SLICE_KEYS))
+        count *= 2
+
+
 class RangeReader:
     """Reads ranges from an index. `compacted` returns the compacted revision."""
 
@@ -82,7 +91,11 @@ class RangeReader:
         """
         if request.count_only:
             return self._only_count(request, revision)
-        return self._in_key_order(request, revision) if is_in_key_order(request) else self._sorted(request, revision)
+        if not is_in_key_order(request):
+            return self._sorted(request, revision)
+        if request.keys_only and request.range_end and not request.has_filter:
+            return self._only_keys(request, revision)
+        return self._in_key_order(request, revision)
 
     def steps(self, request: RangeRequest, revision: int) -> RangeSteps:
         """Collect the slices of a range for one reply. Raises `answer_too_large`."""
@@ -131,13 +144,12 @@ class RangeReader:
             yield [request.key]
             return
         start, end = request.interval
-        # A few more make up for keys that were created later.
-        count = min(wanted + wanted // 8 + 8, RANGE_SLICE_KEYS) if wanted > 0 else RANGE_SLICE_KEYS
-        while keys := self._index.slice(start, end, count, revision):
-            yield keys
+        for count in _slice_sizes(wanted):
+            if keys := self._index.slice(start, end, count, revision):
+                yield keys
             if len(keys) < count:
                 return
-            start, count = keys[-1] + b"\0", min(2 * count, RANGE_SLICE_KEYS)
+            start = keys[-1] + b"\0"
 
     def _found(self, keys: list[bytes], revision: int) -> list[Found]:
         """Return the keys that exist at the revision, with their positions. S7: each step checks for compaction."""
@@ -149,15 +161,14 @@ class RangeReader:
         self._check_compacted(revision)
         return self._index.positions_at(keys, revision)
 
-    def _living(self, request: RangeRequest, keys: list[bytes], revision: int) -> list[bytes]:
+    def _living(self, keys: list[bytes], revision: int) -> list[bytes]:
         """Return only the keys of what `_found` finds."""
         self._check_compacted(revision)
-        is_known = request.range_end and self._index.has_same_keys(revision)
-        return keys if is_known else self._index.keys_at(keys, revision)
+        return self._index.keys_at(keys, revision)
 
     def _count(self, request: RangeRequest, revision: int, pause: _Pause) -> Generator[_Pause, None, int]:
         if not request.range_end:
-            return len(self._living(request, [request.key], revision))
+            return len(self._living([request.key], revision))
         return (yield from self._paused(count_keys(self._index, *request.interval, revision), revision, pause))
 
     def _paused(self, steps: Steps[_Result], revision: int, pause: _Pause) -> Generator[_Pause, None, _Result]:
@@ -173,6 +184,23 @@ class RangeReader:
     def _only_count(self, request: RangeRequest, revision: int) -> RangeSlices:
         return False, (yield from self._count(request, revision, list[bytes]()))
 
+    def _only_keys(self, request: RangeRequest, revision: int) -> RangeSlices:
+        start, end = request.interval
+        count, sizes = 0, _slice_sizes(request.limit)
+        while True:
+            self._check_compacted(revision)
+            found, changed, stop = self._index.list_at(start, end, next(sizes), revision)
+            count += len(found)
+            if 0 < request.limit < count:
+                found = found[: request.limit - count]
+                yield from self._batches(found, changed[: bisect_left(changed, len(found))], revision)
+                return True, (yield from self._count(request, revision, list[bytes]()))
+            yield from self._batches(found, changed, revision)
+            if stop is None or stop == end:
+                return False, count
+            start = stop
+            yield []
+
     def _in_key_order(self, request: RangeRequest, revision: int) -> RangeSlices:
         count = taken = 0
         # The chosen items are keys if only those are wanted, or else positions.
@@ -186,7 +214,7 @@ class RangeReader:
                 found = yield from self._filtered(request, found, revision)
                 chosen: list[Any] = [key if request.keys_only else position for key, position, _, _ in found]
             else:
-                chosen = self._living(request, keys, revision) if request.keys_only else self._positions(keys, revision)
+                chosen = self._living(keys, revision) if request.keys_only else self._positions(keys, revision)
                 count += len(chosen)
             left = request.limit - taken if request.limit > 0 else len(chosen)
             taken += len(chosen)
@@ -283,28 +311,35 @@ class RangeReader:
             runs.add_numbers([one[2] if target == SortTarget.CREATE else one[3] for one in found], positions)
 
     def _states(self, keys: list[bytes], revision: int) -> Iterator[Batch]:
-        """Yield keys that exist at the revision, with their states and a pause after each `RANGE_SLICE_BYTES`.
+        """Yield keys that exist at the revision, with their states."""
+        self._check_compacted(revision)
+        return self._batches(*self._index.states_at(keys, revision), revision)
 
-        The index has the newest state of a key. A record is read only if its key has changed since the revision.
+    def _batches(self, found: KeyStates, changed: list[int], revision: int) -> Iterator[Batch]:
+        """Yield keys with their states at the revision, and a pause after each `RANGE_SLICE_BYTES`.
+
+        The index has the newest state of a key. A record is read only if its key has `changed` since the revision.
         """
-        while keys:
-            count = len(keys)
-            if sum(map(len, keys)) > RANGE_SLICE_BYTES:
-                count = bisect_left(list(accumulate(map(len, keys))), RANGE_SLICE_BYTES) + 1
-            some, keys = keys[:count], keys[count:]
-            self._check_compacted(revision)
-            states, changed = self._index.states_at(some, revision)
-            positions = self._positions([some[place] for place in changed], revision)
-            places = zip(changed, positions, strict=True)
-            for batch in self._records(positions, revision):
-                for _, create, _, version, lease, _ in map(decode_record, batch):
-                    place, position = next(places)
-                    states[place] = pack_state((*position, create, version, lease))
-                if not batch:
-                    yield []
-            yield KeyStates(some, b"".join(states))
-            if keys:
+        if changed:
+            older = yield from self._older_states([found.keys[place] for place in changed], revision)
+            found = found.with_states(dict(zip(changed, older, strict=True)))
+        while sum(found.key_sizes) > RANGE_SLICE_BYTES:
+            count = bisect_left(list(accumulate(found.key_sizes)), RANGE_SLICE_BYTES) + 1
+            yield found[:count]
+            if found := found[count:]:
                 yield []
+        if found:
+            yield found
+
+    def _older_states(self, keys: list[bytes], revision: int) -> _Pauses[list[bytes]]:
+        positions = self._positions(keys, revision)
+        states: list[bytes] = []
+        for batch in self._records(positions, revision):
+            for key, create, _, version, lease, value in map(decode_record, batch):
+                states.append(pack_state((*positions[len(states)], create, version, lease), len(key) + len(value)))
+            if not batch:
+                yield []
+        return states
 
     def _records(self, positions: Sequence[Position], revision: int) -> Iterator[list[bytes]]:
         """Yield the records at `positions`, with a pause after each `RANGE_SLICE_BYTES`."""

@@ -5,9 +5,6 @@ The record of a delete has version, create revision and lease 0, and an empty va
 
 from __future__ import annotations
 
-from bisect import bisect
-from collections.abc import Sequence
-from operator import sub
 from struct import Struct
 from typing import Final
 
@@ -18,10 +15,6 @@ _REVISIONS_EARLY: Final = Struct(">BHBI")
 _VERSIONS: Final = tuple(uint(version) + b"\0" for version in range(1024))
 """Encoded versions, followed by lease 0."""
 _HEADS: Final = tuple(b"\x86" + bytes_head(length) for length in range(256))
-_UINT_BYTES: Final = (1, 2, 3, 5, 9)
-_UINT_BOUNDS: Final = (24, 1 << 8, 1 << 16, 1 << 32)
-"""From these numbers on, CBOR takes the next of `_UINT_BYTES`."""
-_STRING_BOUNDS: Final = tuple(map(sum, zip(_UINT_BOUNDS, _UINT_BYTES, strict=False)))
 
 Fields = tuple[bytes, int, int, int, int, bytes]
 """`(key, create_revision, mod_revision, version, lease, value)`."""
@@ -54,17 +47,6 @@ def encode_record(key: bytes, create: int, mod: int, version: int, lease: int, v
 def encode_tombstone(key: bytes, mod: int) -> bytes:
     """Return the record of a delete."""
     return b"".join((b"\x86", bytes_head(len(key)), key, b"\0", uint(mod), b"\0\0\x40"))
-
-
-def value_sizes(record_sizes: Sequence[int], key_sizes: Sequence[int], numbers: Sequence[Sequence[int]]) -> list[int]:
-    """Return the sizes of the values that end some records, from all else. `numbers` has a column for each field."""
-    sizes, common = list(map(sub, record_sizes, key_sizes)), 1
-    for column in (key_sizes, *numbers):
-        if (kind := bisect(_UINT_BOUNDS, min(column))) == bisect(_UINT_BOUNDS, max(column)):
-            common += _UINT_BYTES[kind]
-        else:
-            sizes = [size - _UINT_BYTES[bisect(_UINT_BOUNDS, one)] for size, one in zip(sizes, column, strict=True)]
-    return [size - common - _UINT_BYTES[bisect(_STRING_BOUNDS, size - common)] for size in sizes]
 
 
 def decode_record(record: bytes) -> Fields:

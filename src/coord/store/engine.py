@@ -62,7 +62,7 @@ class Engine(Protocol):
     def get_many(self, keys: Sequence[int]) -> list[bytes]:
         """Return records that exist. Raises `DamageError` if one is missing, or its checksum is wrong."""
 
-    def join_ends(self, keys: Sequence[int], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
+    def join_ends(self, positions: Sequence[bytes], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
         """See `Backend.join_ends`."""
 
     def sizes(self, keys: Sequence[int]) -> list[int]:

@@ -32,6 +32,8 @@ FORMAT_KEY: Final = b"format"
 RECORD_KEY: Final = Struct(">QI")
 CHECKSUM: Final = Struct(">I")
 CHECKSUM_BYTES: Final = CHECKSUM.size
+_CHECKSUM: Final = slice(CHECKSUM_BYTES)
+_VALUE: Final = slice(CHECKSUM_BYTES, None)
 _APPLIED: Final = Struct(">QQ")
 _FORMAT: Final = Struct(">I")
 
@@ -56,12 +58,12 @@ def open_value(name: str, key: bytes, stored: bytes) -> bytes:
 
 def check_values(name: str, keys: Sequence[bytes], stored: Sequence[bytes | memoryview]) -> None:
     """Raise `DamageError` for the first damaged value. This takes a third of the time of `open_value` for each."""
-    _check(name, keys, stored, [one[CHECKSUM_BYTES:] for one in stored])
+    _check(name, keys, stored, [one[_VALUE] for one in stored])
 
 
 def open_values(name: str, keys: Sequence[bytes], stored: Sequence[bytes | memoryview]) -> list[bytes]:
     """Check values, and return them. From views, each is copied only once."""
-    values = [bytes(one[CHECKSUM_BYTES:]) for one in stored]
+    values = [bytes(one[_VALUE]) for one in stored]
     _check(name, keys, stored, values)
     return values
 
@@ -71,7 +73,7 @@ def _check(
 ) -> None:
     sums = struct_pack(f">{len(keys)}I", *map(crc32c, values, map(crc32c, keys)))
     # One comparison for all checksums. A value that is too short for a checksum makes the joined bytes shorter.
-    if sums != b"".join([one[:CHECKSUM_BYTES] for one in stored]):
+    if sums != b"".join([one[_CHECKSUM] for one in stored]):
         for key, one in zip(keys, stored, strict=True):
             open_value(name, key, bytes(one))
 

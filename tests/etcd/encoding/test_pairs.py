@@ -42,7 +42,7 @@ def test_pairs_with_numbers_and_keys_of_every_width(has_leases: bool) -> None:
         assert RESPONSE.FromString(write_pairs(keys[:2]) + write_pairs(keys[2:])) == RESPONSE.FromString(plain)
 
 
-def test_pairs_that_are_encoded_from_the_sizes_of_their_records():
+def test_pairs_that_are_encoded_from_the_sizes_in_the_index():
     rng = random.Random(1)
     lengths = (0, 1, 23, 24, 127, 128, 255, 256, 16_384, 65_535, 65_536, 300_000)
     for bits in range(1, 64):
@@ -50,8 +50,9 @@ def test_pairs_that_are_encoded_from_the_sizes_of_their_records():
         for sub, mod in enumerate(sorted(rng.getrandbits(bits) or 1 for _ in range(rng.choice((1, 9))))):
             numbers = [rng.randint(1, mod), rng.getrandbits(bits) or 1, rng.getrandbits(rng.choice((0, bits)))]
             keys.append(rng.randbytes(rng.choice(lengths[1:])))
-            states.append(pack_state((mod, sub, *numbers)))
-            records.append(encode_record(keys[-1], numbers[0], mod, *numbers[1:], rng.randbytes(rng.choice(lengths))))
+            value = rng.randbytes(rng.choice(lengths))
+            states.append(pack_state((mod, sub, *numbers), len(keys[-1]) + len(value)))
+            records.append(encode_record(keys[-1], numbers[0], mod, *numbers[1:], value))
             backend.append(mod, sub, records[-1])
         parts = list(unread_pairs(KeyStates(keys, b"".join(states)), backend))
         assert [len(bytes(part)) for part in parts] == list(map(len, parts))

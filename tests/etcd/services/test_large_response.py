@@ -6,10 +6,12 @@ import json
 import socket
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import pairwise
 from typing import Any
 
 import grpc
 import pytest
+import trio
 
 from coord.codec import encode
 from coord.etcd.encoding.base import Encoding
@@ -19,8 +21,10 @@ from coord.etcd.encoding.pairs import UnreadPairs, write_pairs
 from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
 from coord.etcd.services.unary import UNARY_CALLS
 from coord.limits import MIB, REPLY_BYTES_MAX
+from coord.mvcc.auth.store import Login
 from coord.mvcc.slicing import run
 from coord.node.node import Node
+from coord.node.reads.shares import SHORT_READ_S, Shares
 from coord.node.reads.views import Views
 from coord.protocol.ops import Op
 from coord.protocol.ranges import RangeRequest
@@ -139,8 +143,8 @@ def test_a_second_run_has_the_bytes_of_the_first_whatever_was_written(keys_only,
 @pytest.mark.parametrize("kept_bytes", [0, 3_000, MIB])
 def test_the_values_of_a_range_in_key_order_are_read_once(kept_bytes, monkeypatch):
     monkeypatch.setattr("coord.etcd.services.large_response.LARGE_ANSWERS_KEPT_BYTES", kept_bytes)
-    for module in ("etcd.encoding.pairs", "etcd.services.large_response"):
-        monkeypatch.setattr(f"coord.{module}.RANGE_SLICE_BYTES", 2000)
+    for name in ("encoding.pairs.VALUES_SLICE_BYTES", "services.large_response.RANGE_SLICE_BYTES"):
+        monkeypatch.setattr(f"coord.etcd.{name}", 2000)
     positions, join = [], UnreadPairs.__bytes__
     monkeypatch.setattr(UnreadPairs, "__bytes__", lambda pairs: positions.extend(pairs.positions) or join(pairs))
     monkeypatch.setattr("coord.node.dispatch._VIEW_KEYS", 5)
@@ -155,6 +159,69 @@ def test_the_values_of_a_range_in_key_order_are_read_once(kept_bytes, monkeypatc
         assert [(pair[0], pair[4]) for pair in found] == [(key, key * 250) for key in keys]
         assert len(positions) == count == len(keys)
         assert not node.reader.views.open_views
+
+    play(scenario)
+
+
+@pytest.fixture
+def slices(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Small slices. For each whose values are read, the list gets their size."""
+    for name in ("encoding.pairs.VALUES_SLICE_BYTES", "services.large_response.RANGE_SLICE_BYTES"):
+        monkeypatch.setattr(f"coord.etcd.{name}", 2000)
+    monkeypatch.setattr("coord.node.dispatch._VIEW_KEYS", 5)
+    sizes, join = list[int](), UnreadPairs.__bytes__
+    monkeypatch.setattr(UnreadPairs, "__bytes__", lambda pairs: sizes.append(len(pairs)) or join(pairs))
+    return sizes
+
+
+async def open_list(node: Node, count: int = 1) -> GrpcClient:
+    await fill(SimClient(node), [b"k%03d" % number for number in range(100)])
+    client = GrpcClient(node)
+    for _ in range(count):
+        client.open("/etcdserverpb.KV/Range", "RangeRequest", b"k", b"l", end=True)
+    return client
+
+
+@pytest.mark.parametrize(("count", "slice_s", "per_turn"), [(1, 0, 4), (3, 0, 4), (1, 0.0011, 2), (1, 0.0021, 1)])
+def test_other_tasks_run_after_four_slices_or_two_milliseconds(count, slice_s, per_turn, slices):
+    async def scenario(host, node):
+        client, seen = await open_list(node, count), [0]
+        node.reader.shares.clock = lambda: len(slices) * slice_s
+        client.socket.take([client.machine.data_to_send()])
+        for _ in range(300):
+            await trio.lowlevel.checkpoint()
+            seen.append(len(slices))
+        assert len(slices) == 50 * count
+        # Trio runs the tasks of a pass in any order, so this one may be first in a pass and last in the next.
+        assert max(later - earlier for earlier, later in pairwise(seen)) in (per_turn, 2 * per_turn)
+
+    play(scenario)
+
+
+def test_a_client_that_does_not_read_gets_one_slice_above_its_buffer(slices, monkeypatch):
+    monkeypatch.setattr("coord.transport.http2.output.SEND_BUFFER_HIGH_BYTES", 10_000)
+
+    async def scenario(host, node):
+        client = await open_list(node)
+        client.socket.take([client.machine.data_to_send()])
+        await trio.sleep(1)
+        assert sum(slices[:-1]) <= 10_000 < sum(slices) + 200
+        await client.run(0.5)
+        assert len(slices) == 50
+
+    play(scenario)
+
+
+def test_slices_that_are_too_short_to_count_alone_are_charged_together(slices, monkeypatch):
+    took_s, charged = SHORT_READ_S * 0.15, []
+    monkeypatch.setattr(Shares, "charge", lambda _, user, spent_s: charged.append(spent_s))
+
+    async def scenario(host, node):
+        node.reader.shares.clock = lambda: len(slices) * took_s
+        client = await open_list(node)
+        client.connection.requester.login = Login("ann")
+        await client.run(0.1)
+        assert charged == pytest.approx([8 * took_s] * 6)
 
     play(scenario)
 

@@ -43,6 +43,12 @@ class Connection:
     def finish(self, stream: int, status: int, text: str, explanation: str = "") -> None:
         self.statuses[stream] = status
 
+    def is_slow(self, stream: int) -> bool:
+        return stream != 3
+
+    def is_open(self, stream: int) -> bool:
+        return True
+
     async def wait_for_capacity(self, stream: int) -> bool:
         await trio.sleep(0 if stream == 3 else float("inf"))
         return True

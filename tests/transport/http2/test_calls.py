@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import os
+from itertools import chain
 
 import pytest
+from h2.events import DataReceived
 
 from coord.transport.http2 import Called, Cancelled, Ended, HalfClosed, Http2Server, Message
 from coord.transport.http2.frames import (
     CONTINUATION,
     DATA,
+    FRAME_BYTES_MAX,
     GOAWAY,
     HEADERS,
     PRIORITY,
     RST_STREAM,
     frame,
 )
-from coord.transport.http2.output import LATE_FRAME_BYTES
+from coord.transport.http2.output import LATE_FRAME_BYTES, TAKEN_BYTES
 from coord.transport.http2.server import BANDWIDTH_PING
 from tests.transport.http2.helpers import CALL, HEADERS_OF_CALL, Client, call_frame, greeted, prefixed
 
@@ -163,6 +166,21 @@ def test_large_answers_wait_for_the_client_and_hold_up_nobody() -> None:
     for stream in (slow, other):
         assert (client.answers[stream].data, client.answers[stream].status) == (prefixed(content), ("0", ""))
     assert (client.server.buffered_bytes, client.server.open_count) == (0, 0)
+
+
+@pytest.mark.parametrize("size", [FRAME_BYTES_MAX + 1, 3 * FRAME_BYTES_MAX, TAKEN_BYTES, 3 * TAKEN_BYTES + 1])
+def test_a_lone_stream_gets_full_frames_and_leaves_room_for_newer_answers(size: int) -> None:
+    client, content = Client(reads=False), os.urandom(size)
+    stream = client.call(b"")
+    for number in None, stream:
+        client.machine.increment_flow_control_window(10_000_000, number)
+    client.exchange()
+    client.server.send_part(stream, content)
+    writes: list[list[bytes]] = []
+    while chunks := client.server.data_to_send():
+        writes.append([event.data for event in client.machine.receive_data(*chunks) if isinstance(event, DataReceived)])
+    assert len(writes) == -(-size // TAKEN_BYTES)
+    assert list(chain(*writes)) == [content[at : at + FRAME_BYTES_MAX] for at in range(0, size, FRAME_BYTES_MAX)]
 
 
 def test_a_changed_initial_window_applies_to_open_streams() -> None:

@@ -217,10 +217,10 @@ def _regrouped(batches: Iterable[Batch]) -> Iterator[Batch]:
             yield batch
             continue
         held = held + batch if held else batch
-        while (is_large := sum(map(len, held.keys)) > RANGE_SLICE_BYTES) or len(held) >= RANGE_SLICE_KEYS:
+        while (is_large := sum(held.key_sizes) > RANGE_SLICE_BYTES) or len(held) >= RANGE_SLICE_KEYS:
             count = RANGE_SLICE_KEYS
             if is_large:
-                count = min(count, bisect_left(list(accumulate(map(len, held.keys))), RANGE_SLICE_BYTES + 1) + 1)
+                count = min(count, bisect_left(list(accumulate(held.key_sizes)), RANGE_SLICE_BYTES + 1) + 1)
             yield held[:count]
             held = held[count:]
     if held:

@@ -70,6 +70,9 @@ class Connection(Protocol):
     def is_budget_full(self) -> bool:
         """True if the buffers of all clients are full. Every stream is then slow, however fast its client reads."""
 
+    def is_open(self, stream: int) -> bool:
+        """Return True if the client still waits for something on a stream."""
+
     def is_slow(self, stream: int = 0) -> bool:
         """Return True if so much waits to be sent that a stream should get no more. 0 stands for a new stream."""
 

@@ -15,7 +15,7 @@ from attrs import define, field
 from coord.limits import LONG_READS_BURST_S, LONG_READS_SHARE
 from coord.mvcc.auth.store import SYSTEM
 
-_SHORT_S: Final = 0.0005
+SHORT_READ_S: Final = 0.0005
 """A read that takes less is an ordinary request, and is not counted."""
 _SEND_S_PER_BYTE: Final = 2e-9
 """A reply is copied and encrypted later, where nobody knows whose it is."""
@@ -37,7 +37,7 @@ class Shares:
 
     def charge(self, user: str, took_s: float, sent_bytes: int = 0) -> None:
         """Count a slice of a read."""
-        if not user or (took_s := took_s + sent_bytes * _SEND_S_PER_BYTE) < _SHORT_S:
+        if not user or (took_s := took_s + sent_bytes * _SEND_S_PER_BYTE) < SHORT_READ_S:
             return
         now = self.clock()
         paid_at = max(self._paid_at.get(user, now), now) + took_s / LONG_READS_SHARE

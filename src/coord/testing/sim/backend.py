@@ -197,8 +197,8 @@ class SimEngine:
                 raise missing(key)
         return [records[key] for key in keys]
 
-    def join_ends(self, keys: Sequence[int], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
-        return join_ends(self.get_many(keys), heads, sizes)
+    def join_ends(self, positions: Sequence[bytes], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
+        return join_ends(self.get_many(list(map(int.from_bytes, positions))), heads, sizes)
 
     def sizes(self, keys: Sequence[int]) -> list[int]:
         return list(map(len, self.get_many(keys)))
