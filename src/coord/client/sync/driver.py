@@ -68,7 +68,7 @@ class BlockingDriver(forks.Unpicklable):
     is_closed: bool = field(default=False, init=False)
     core: ClientCore = field(init=False)
     _portal: Portal | None = field(default=None, init=False)
-    _portal_lock: threading.RLock = field(factory=threading.RLock, init=False)
+    _portal_lock: threading.RLock = field(factory=threads.rlock, init=False)
     """Held while a portal is made."""
 
     def __attrs_post_init__(self) -> None:
@@ -84,7 +84,7 @@ class BlockingDriver(forks.Unpicklable):
     def reset_after_fork(self) -> None:
         """S21: connections, client id, locks and the thread are the parent's. Random numbers must differ from its."""
         self.rotation.random.seed()
-        self._portal_lock = threading.RLock()
+        self._portal_lock = threads.rlock()
         portal, self._portal = self._portal, None
         if portal is not None:
             portal.close_after_fork()

@@ -32,3 +32,18 @@ def start(work: Callable[..., object], *arguments: object, name: str | None = No
     # If a signal handler raises while a thread starts, the thread stays half started. Signal handlers run only in the
     # main thread, so another thread starts it.
     _thread.start_new_thread(begin, ())
+
+
+class _RLock(_thread.RLock):  # type: ignore[misc]
+    def __enter__(self) -> bool:  # type: ignore[override]
+        # Python 3.14 runs signal handlers after it has called an `__enter__` in C, and before `with` protects the
+        # block. It runs none after unpacking, or after a function in Python. `__exit__` must stay the one in C.
+        (is_acquired,) = map(self.acquire, [True])
+        return is_acquired
+
+
+def rlock() -> threading.RLock:
+    """Return a reentrant lock that `with` releases, wherever Ctrl-C comes."""
+    lock = threading.RLock()
+    # Green threads need the kind that their library has put in its place.
+    return _RLock() if type(lock) is _thread.RLock else lock  # type: ignore[redundant-expr]

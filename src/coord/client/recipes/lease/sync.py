@@ -159,7 +159,7 @@ class BlockingClaims:
         self._claims = Claims()
         self._pending_deletes: dict[bytes, Claimant] = {}
         """Keys that are still to be removed, and that no thread works on yet."""
-        self.lock: threading.RLock = threading.RLock()
+        self.lock: threading.RLock = threads.rlock()
         """Held while the claims are used. Reentrant, because a signal handler may use them too."""
 
     def _reset_if_forked(self) -> None:
