@@ -88,8 +88,9 @@ def _install_coord() -> None:
     shutil.copy(debian_package.build(wheel, work / "package", is_trial=True, root=_BUILDER), DEBIAN / "coord.deb")
     _inside(_MAKE_NEXT)
     # Each host would take minutes for this under emulation. One step does it there.
-    _inside("dpkg --purge coord 2> /dev/null; apt-get install --yes /coord.deb")
+    _inside("dpkg --purge coord; apt-get install --yes /coord.deb")
 
 
 def _inside(script: str) -> None:
-    run("chroot", DEBIAN, "/usr/bin/env", "-i", "PATH=/usr/sbin:/usr/bin", "sh", "-ec", script)
+    # Without a terminal, apt reports errors that are none. `run` shows the output only after a failure.
+    run("chroot", DEBIAN, "/usr/bin/env", "-i", "PATH=/usr/sbin:/usr/bin", "sh", "-ec", f"exec 2>&1; {script}")
