@@ -721,7 +721,7 @@ def test_poller_does_not_linger_by_default() -> None:
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_lingering_poller_is_woken_by_a_kick(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lingering_poller_is_woken_by_the_end_of_a_job(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(echo: Echo) -> None:
         done = trio.Event()
         worker = ThreadWorker("test")
@@ -736,6 +736,84 @@ def test_lingering_poller_is_woken_by_a_kick(monkeypatch: pytest.MonkeyPatch) ->
         assert worker.close()
 
     assert lingering(monkeypatch, body) < 10
+
+
+@pytest.mark.usefixtures("only_with_poller")
+def test_a_completion_and_the_work_that_it_brings_share_a_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+    order: list[object] = []
+
+    async def body(_: Echo) -> None:
+        worker, poller, done = ThreadWorker("test"), current_poller(), trio.Event()
+        for number in range(3):
+            worker.submit(lambda: None, lambda _, number=number: order.append((number, poller.after_reading(done.set))))
+        assert worker.close()
+        await done.wait()
+        await wait_all_tasks_blocked()
+
+    lingering(monkeypatch, body, linger_s=0.001)
+    assert order == [(0, True), (1, True), (2, True)]
+
+
+@pytest.mark.usefixtures("only_with_poller")
+def test_calls_that_bring_more_calls_let_sockets_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    calls: list[None] = []
+
+    async def body(echo: Echo) -> None:
+        poller, served = current_poller(), trio.Event()
+        echo.on_served = lambda _: served.set()
+
+        def call() -> None:
+            calls.append(None)
+            if len(calls) == 1:
+                echo.far.send(b"x")
+            if not echo.served and len(calls) < 100:
+                poller.call_soon(call)
+
+        await wait_all_tasks_blocked()
+        poller.call_soon(call)
+        await served.wait()
+
+    lingering(monkeypatch, body)
+    assert len(calls) <= 3
+
+
+@pytest.mark.usefixtures("only_with_poller")
+def test_a_poller_that_ends_runs_the_calls_that_it_took_and_takes_no_more() -> None:
+    calls: list[str] = []
+
+    async def main() -> None:
+        poller = Poller()
+        assert not poller.call_soon(lambda: calls.append("early"))
+        poller.let_linger(unless=bool)
+        descriptor = poller._calls_fd
+        assert poller.call_soon(lambda: calls.append("taken"))
+        with trio.move_on_after(0):
+            await poller.run()
+        assert not poller.call_soon(lambda: calls.append("late"))
+        with pytest.raises(OSError, match="Bad file descriptor"):
+            os.fstat(descriptor)
+
+    trio.run(main)
+    assert calls == ["taken"]
+
+
+@pytest.mark.usefixtures("only_with_poller")
+def test_the_time_of_a_short_job_does_not_end_lingering(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Events come 3 ms apart. The poller waits for a job until it must return to Trio, and once more after the job."""
+    polls = FakeEpoll(0, 0.0)
+
+    async def main() -> None:
+        poller = Poller()
+        poller._poll.close()
+        monkeypatch.setattr(poller, "_poll", polls)
+        monkeypatch.setattr(poller, "_must_not_linger", bool)
+        monkeypatch.setattr(poller_module, "monotonic", lambda: polls.now_s)
+        for now_s, short_jobs in ((1.0, 0), (1.003, 1), (1.006, 0), (1.009, 0), (1.012, 1)):
+            polls.now_s, poller.short_jobs = now_s, short_jobs
+            poller._linger(ends=1.01)
+
+    trio.run(main)
+    assert polls.sleeps == pytest.approx([0.007, poller_module.LINGER_S])
 
 
 @pytest.mark.usefixtures("only_with_poller")
@@ -767,7 +845,7 @@ def test_lingering_poller_returns_to_trio_regularly(monkeypatch: pytest.MonkeyPa
     async def body(echo: Echo) -> None:
         mine, other = socket.socketpair()
         is_over, ended = threading.Event(), trio.Event()
-        token, poller = trio.lowlevel.current_trio_token(), current_poller()
+        poller = current_poller()
         assert poller is not None
 
         def play() -> None:
@@ -775,8 +853,7 @@ def test_lingering_poller_returns_to_trio_regularly(monkeypatch: pytest.MonkeyPa
             other.send(b"x")
             while not is_over.is_set():
                 echo.play(1)
-            token.run_sync_soon(ended.set)
-            poller.kick()
+            poller.call_soon(ended.set)
 
         player = threading.Thread(target=play)
         player.start()

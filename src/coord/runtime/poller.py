@@ -2,13 +2,16 @@
 
 If each socket had its own task, every message would cost a step of that task and a system call to register the socket
 again. Here, all sockets stay registered in the poller's own `epoll`. Trio waits only for that, and messages are handled
-by plain function calls.
+by plain function calls. In a node, the completions of worker threads arrive in the same way.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import select
+import threading
+from collections import deque
 from collections.abc import Callable
 from time import monotonic
 from typing import Final
@@ -44,15 +47,17 @@ class Poller:
 
     __slots__ = (
         "_after_reading",
-        "_is_lingering",
+        "_calls",
+        "_calls_fd",
+        "_calls_lock",
         "_is_reading",
-        "_kick_fd",
         "_last_event_at",
         "_left",
         "_must_not_linger",
         "_poll",
         "_readers",
         "busy_poll",
+        "short_jobs",
         "thread_jobs",
     )
 
@@ -62,11 +67,15 @@ class Poller:
         self._is_reading = False
         self._after_reading: list[Callable[[], None]] = []
         self._must_not_linger: Callable[[], bool] = lambda: True
-        self._is_lingering = False
         self._last_event_at = 0.0
-        self._kick_fd = -1
+        self._calls: deque[Callable[[], None]] = deque()
+        self._calls_fd = -1
+        self._calls_lock = threading.Lock()
+        """Without it, a thread could write to the number of `_calls_fd` when another file has got it."""
         self.thread_jobs = 0
         """How many jobs run on threads for this thread."""
+        self.short_jobs = 0
+        """How many of them a request waits for."""
         self.busy_poll = BusyPoll()
 
         self._left: list[tuple[int, int]] = []
@@ -133,22 +142,26 @@ class Poller:
                     found = self._linger(ends)
         finally:
             poll.close()
-            if self._kick_fd >= 0:
-                os.close(self._kick_fd)
+            with self._calls_lock:
+                if self._calls_fd >= 0:
+                    os.close(self._calls_fd)
+                self._calls_fd = -1
+            self._run_calls()
 
     def _read(self, found: list[tuple[int, int]]) -> list[tuple[int, int]]:
         """Handle the events, and then the calls that wait for that. Return what is left for the next pass."""
         readers = self._readers
         # A node lingers, and has no tasks that wait for messages.
-        wakes_tasks = self._kick_fd < 0
+        wakes_tasks = self._calls_fd < 0
         left: list[tuple[int, int]] = []
         self._is_reading = True
         for count, (fd, _) in enumerate(found, 1):
             # An earlier handler may have closed this socket. If its number is in use again, there is just nothing to
             # read.
             reader = readers.get(fd)
-            if fd == self._kick_fd:
+            if fd == self._calls_fd:
                 os.eventfd_read(fd)
+                self._run_calls()
             elif reader is not None:
                 try:
                     reader.on_readable()
@@ -171,41 +184,51 @@ class Poller:
     def let_linger(self, unless: Callable[[], bool]) -> None:
         """Let the poller wait in its own poll for the next message, while there is nothing else to do.
 
-        This is for programs such as a node, where other things that Trio waits for may be `LINGER_S` late. Other
-        threads must call `kick` after `run_sync_soon`. `unless` returns True if a task must run now, because Trio's
-        statistics leave out tasks of the current pass.
+        This is for programs such as a node, where other things that Trio waits for may be `RUN_S_MAX` late. Other
+        threads should use `call_soon`. `unless` returns True if a task must run now, because Trio's statistics leave
+        out tasks of the current pass.
         """
         self._must_not_linger = unless
-        self._kick_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._poll.register(self._kick_fd, select.EPOLLIN)
+        self._calls_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._poll.register(self._calls_fd, select.EPOLLIN)
 
-    def kick(self) -> None:
-        """Make the poller notice a call of `run_sync_soon`. Any thread may call this."""
-        if self._is_lingering:
-            os.eventfd_write(self._kick_fd, 1)
+    def call_soon(self, call: Callable[[], None]) -> bool:
+        """Run `call` like the handler of a socket. Any thread may call this. Return False unless the poller lingers.
+
+        With Trio's `run_sync_soon`, the call and the work that it brings would each take a pass of the scheduler.
+        """
+        with self._calls_lock:
+            if self._calls_fd < 0:
+                return False
+            self._calls.append(call)
+            os.eventfd_write(self._calls_fd, 1)
+            return True
+
+    def _run_calls(self) -> None:
+        # Only those that are there now. A call may start a job that ends at once, and so on.
+        for _ in range(len(self._calls)):
+            self._calls.popleft()()
 
     def _linger(self, ends: float) -> list[tuple[int, int]]:
         """Wait a moment for readable sockets. Return nothing if there is something else to do.
 
         If requests follow each other closely, returning to Trio and back is a large part of the time for a message.
+        The time of a short job is no gap between requests, or each message beside a slow disk would pass Trio.
         """
         now, before = monotonic(), self._last_event_at
-        self._last_event_at = now
-        if now >= ends or now - before > LINGER_S or self._must_not_linger():
+        self._last_event_at = math.inf if self.short_jobs else now
+        if now >= ends or (now - before > LINGER_S and not self.short_jobs) or self._must_not_linger():
             return []
-        self._is_lingering = True
         statistics = trio.lowlevel.current_statistics()
-        wait_s = min(LINGER_S, statistics.seconds_to_next_deadline)
-        found = []
-        if wait_s > 0 and not statistics.tasks_runnable and not statistics.run_sync_soon_queue_size:
-            found = self._wait(wait_s, now)
-        self._is_lingering = False
-        return found
+        wait_s = min(ends - now if self.short_jobs else LINGER_S, statistics.seconds_to_next_deadline)
+        if wait_s <= 0 or statistics.tasks_runnable or statistics.run_sync_soon_queue_size:
+            return []
+        return self._wait(wait_s, now)
 
     def _wait(self, wait_s: float, began: float) -> list[tuple[int, int]]:
         poll, busy_poll = self._poll.poll, self.busy_poll
         now, shared = began, 0
-        # A worker thread of this process needs the interpreter when it is done. It then calls `kick`.
+        # A worker thread of this process needs the interpreter when it is done.
         while busy_poll.is_active and not self.thread_jobs and now - began < min(wait_s, BUSY_POLL_S):
             found = poll(0, SOCKETS_PER_PASS)
             before, now = now, monotonic()

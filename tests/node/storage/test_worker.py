@@ -61,15 +61,19 @@ def test_the_poller_counts_each_job_until_its_completion() -> None:
     async def main() -> None:
         worker, poller = ThreadWorker("test"), current_poller()
         assert poller is not None
-        completions: list[int] = []
+        completions: list[tuple[int, int]] = []
         finished = trio.Event()
         go_on = threading.Event()
-        worker.submit(go_on.wait, lambda _: completions.append(poller.thread_jobs))
-        worker.submit(lambda: None, lambda _: (completions.append(poller.thread_jobs), finished.set()))
-        assert poller.thread_jobs == 2
+
+        def counts() -> tuple[int, int]:
+            return poller.thread_jobs, poller.short_jobs
+
+        worker.submit(go_on.wait, lambda _: completions.append(counts()))
+        worker.submit(lambda: None, lambda _: (completions.append(counts()), finished.set()), is_short=True)
+        assert counts() == (2, 1)
         go_on.set()
         await finished.wait()
-        assert completions == [1, 0]
+        assert completions == [(1, 1), (0, 0)]
         assert worker.close()
 
     trio.run(main)

@@ -96,6 +96,7 @@ class ThreadWorker:
         self._open += 1
         if self._poller is not None:
             self._poller.thread_jobs += 1
+            self._poller.short_jobs += is_short
         self._jobs.put((job, done, is_short))
 
     def close(self) -> bool:
@@ -107,13 +108,12 @@ class ThreadWorker:
     def _run(self) -> None:
         while (item := self._jobs.get()) is not None:
             job, done, is_short = item
-            outcome = self._execute(job, is_short)
-            try:
-                self._token.run_sync_soon(self._finish, done, *outcome)
-            except trio.RunFinishedError:
-                return
-            if self._poller is not None:
-                self._poller.kick()
+            finish = partial(self._finish, done, is_short, *self._execute(job, is_short))
+            if self._poller is None or not self._poller.call_soon(finish):
+                try:
+                    self._token.run_sync_soon(finish)
+                except trio.RunFinishedError:
+                    return
 
     def _execute(self, job: Job, is_short: bool) -> tuple[BaseException | None, float]:
         began = self._began = perf_counter()
@@ -128,9 +128,10 @@ class ThreadWorker:
             self._credit_s = max(least, min(most, self._credit_s + QUICK_S - took_s))
         return error, took_s
 
-    def _finish(self, done: Done, error: BaseException | None, took_s: float) -> None:
+    def _finish(self, done: Done, is_short: bool, error: BaseException | None, took_s: float) -> None:
         self.took_s = took_s
         self._open -= 1
         if self._poller is not None:
             self._poller.thread_jobs -= 1
+            self._poller.short_jobs -= is_short
         done(error)
