@@ -15,9 +15,10 @@ from tests.bench.test_loads import result
 
 SYNCS = """
 import json, mmap, os, sys, timeit
+from coord.disk import RealFile
 file = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
 calls = {
-    "pwritev2": lambda: os.pwritev(file, [b"x"], 0, os.RWF_DSYNC),
+    "log": lambda: RealFile(sys.argv[1], file).write_synced(0, [b"x"]),
     "fsync": lambda: os.fsync(file),
     "fdatasync": lambda: os.fdatasync(file),
     "msync": lambda: mmap.mmap(file, 1).flush(),
@@ -29,11 +30,11 @@ print(json.dumps({name: timeit.timeit(call, number=1) for name, call in calls.it
 @pytest.mark.slow
 def test_each_kind_of_sync_is_delayed(tmp_path: Path) -> None:
     took_s = json.loads(run("slow_disk.py", "100", sys.executable, "-c", SYNCS, str(tmp_path / "file")).stdout)
-    assert [name for name, seconds in took_s.items() if seconds >= 0.1] == ["pwritev2", "fsync", "fdatasync", "msync"]
+    assert [name for name, seconds in took_s.items() if seconds >= 0.1] == ["log", "fsync", "fdatasync", "msync"]
 
 
 def test_a_plain_write_is_not_delayed(tmp_path: Path) -> None:
-    write = "import os, sys; os.pwritev(os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT), [b'x'], 0, os.RWF_APPEND)"
+    write = "import os, sys; os.pwritev(os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT), [b'x'], 0)"
     run("slow_disk.py", "3600000", sys.executable, "-c", write, str(tmp_path / "file"))
     assert (tmp_path / "file").read_bytes() == b"x"
 

@@ -14,7 +14,7 @@ def fake_context(*, clock=None, log=None, wake=None, member_id=1, heartbeat_s=0.
     return Context(
         options=Options("n1", member_id, (), (), heartbeat_s=heartbeat_s),
         env=SimpleNamespace(clock=clock, log=log, are_buffers_tight=bool),
-        loop=SimpleNamespace(wake=wake, wake_for_requests=wake),
+        loop=SimpleNamespace(wake=wake, wake_for_requests=wake, passes=0),
         schedule=Schedule(clock, heartbeat_s),
         **dict.fromkeys(("machine", "store", "raft", "outbox", "new_number")) | given,
     )

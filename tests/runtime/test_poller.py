@@ -577,7 +577,7 @@ class FakeEpoll:
     ("there_at_poll", "poll_s", "wait_s", "count", "sleeps"),
     [
         (5, 0.00001, 0.002, 5, 0),
-        (1000, 0.00001, 0.002, 80, 1),
+        (1000, 0.00001, 0.002, 150, 1),
         (1000, 0.00001, 0.0001, 10, 1),
         (1000, 0.0015, 0.002, 1, 1),
         (2, 0.0001, 0.002, 2, 0),
@@ -648,6 +648,10 @@ def test_the_poller_measures_the_gaps_between_messages(monkeypatch: pytest.Monke
     # A poll still finds each message, but after a longer time.
     polls.poll_s = 0.0009
     wait(20, 0.001)
+    assert poller.busy_poll.is_active, "a slow processor takes so long"
+    polls.poll_s = 0.0019
+    monkeypatch.setattr(poller_module, "DISPLACED_S", 1.0)
+    wait(20, 0.002)
     assert not poller.busy_poll.is_active
     polls.poll_s = 0.0001
     wait(20, 0.0001)
@@ -773,7 +777,7 @@ def test_calls_that_bring_more_calls_let_sockets_be_read(monkeypatch: pytest.Mon
         poller.call_soon(call)
         await served.wait()
 
-    lingering(monkeypatch, body)
+    lingering(monkeypatch, body, linger_s=0.001)
     assert len(calls) <= 3
 
 

@@ -24,12 +24,15 @@ def steps(node: Node) -> Sequence[Step]:
     to_peers, to_clients = (node.peers.touched, node.peers.turn), (node.outbox.touched, node.outbox.turn)
     return (
         (ticker.skipped, ticker.catch_up),
+        # An acknowledgement leaves as soon as its write has ended, which was before this pass on the thread.
+        to_peers,
         (True, consensus.turn),
         # The appends leave before this member's own write begins, whose thread would compete for the GIL.
         to_peers,
         (log_writer.queue, log_writer.turn),
+        # The same after an inline write.
+        to_peers,
         (consensus.completions, consensus.finish_log_writes),
-        # An acknowledgement leaves before committed entries are applied.
         to_peers,
         (applier.queue, applier.turn),
         (True, node.reader.turn),
@@ -82,6 +85,20 @@ def is_idle(node: Node) -> bool:
     if node.limiter.backlog or node.applier.queue:
         return False
     return node.consensus.is_idle and not node.reader.open_count and is_steady(node)
+
+
+def may_apply_later(node: Node) -> bool:
+    """Return True if nobody waits for a follower's one committed entry, and applying it would delay the log's thread.
+
+    The next pass applies it. A message starts one even if the disk hangs.
+    """
+    return (
+        node.log_writer.is_starting
+        and node.applier.lag == 1
+        and node.raft.role is not Role.LEADER
+        and node.consensus.is_idle
+        and not (node.reader.open_count or node.watches.watch_count or node.locks.load)
+    )
 
 
 def _check_ready(node: Node) -> bool:

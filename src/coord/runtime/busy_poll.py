@@ -1,8 +1,7 @@
 """Busy polling: decides, by how closely messages follow each other, when the poller does not sleep.
 
 A sleeping CPU needs 30 to 60 µs to wake up, which is longer than the work for many messages. If a few callers
-wait for each other's answers, the next message arrives within a fraction of a millisecond, and busy polling finds it at
-once.
+wait for each other's answers, the next message arrives within about a millisecond, and busy polling finds it at once.
 
 The kernel often puts the receiver of a message on the sender's CPU, where it must wait until the sender sleeps.
 So in such an exchange, the sender yields its CPU after each message.
@@ -16,8 +15,9 @@ from __future__ import annotations
 import os
 from typing import Final
 
-BUSY_POLL_S: Final = 0.0008
-"""How long to poll for the next message, if the average time between messages is not longer."""
+BUSY_POLL_S: Final = 0.0015
+"""How long to poll for the next message, if the average time between messages is not longer. On a slow processor, the
+leader and a client work for about 1 ms between a follower's answer and its next entry."""
 SINGLE_SOCKET_PASSES: Final = 3
 """Polling starts after this many passes in a row with one readable socket, out of the same two."""
 DISPLACED_S: Final = 0.001

@@ -120,6 +120,21 @@ def test_an_inline_write_waits_for_the_answers_that_are_due(
     assert len(rig.worker.jobs) == 1, "one at a time"
 
 
+@pytest.mark.parametrize(("size", "is_short"), [(10, True), (5_000, False)])
+def test_a_short_write_is_starting_until_its_pass_or_its_job_ends(size: int, is_short: bool) -> None:
+    rig = WriterRig()
+    rig.writer.append([(1, 1, bytes(size))], HardState(1))
+    rig.turn()
+    assert rig.writer.is_starting == is_short
+    rig.writer.loop.passes += 1
+    assert not rig.writer.is_starting
+    rig.writer.append(entries(1, 2), HardState(1))
+    rig.worker.work()
+    rig.turn()
+    rig.worker.work()
+    assert not rig.writer.is_starting
+
+
 def test_a_vote_without_entries_is_persisted_before_the_reply() -> None:
     rig = WriterRig()
     rig.writer.append([], HardState(3, 2), [reply(0)])

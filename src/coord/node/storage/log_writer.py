@@ -82,6 +82,8 @@ class LogWriter(Part):
     queue: deque[_Write] = field(factory=deque)
     _writing: _Write | None = None
     _started: float = 0.0
+    _short_pass: int = -1
+    """The pass of the loop in which the last short write began."""
     _may_prepare: bool = True
     """A segment may have to be prepared or recycled."""
     _is_preparing: bool = False
@@ -134,6 +136,11 @@ class LogWriter(Part):
     def syncing(self) -> tuple[float, int] | None:
         """Return when the current write began, and the index before its entries. None if there is none."""
         return None if self._writing is None else (self._started, self._last[1] - len(self._writing.entries))
+
+    @property
+    def is_starting(self) -> bool:
+        """True if this pass has given a short write to the thread, which needs the GIL to begin it."""
+        return self._writing is not None and self._short_pass == self.loop.passes
 
     @property
     def is_disk_full(self) -> bool:
@@ -210,7 +217,9 @@ class LogWriter(Part):
             if not is_inline:
                 self.wake_for_requests()
 
-        self.worker.submit(job.run, done, is_short=job.bytes <= _SHORT_BYTES and not job.segments)
+        if is_short := job.bytes <= _SHORT_BYTES and not job.segments:
+            self._short_pass = self.loop.passes
+        self.worker.submit(job.run, done, is_short=is_short)
         is_inline = False
 
     def _written(self, job: WriteJob, count: int, index: int, took_s: float) -> None:

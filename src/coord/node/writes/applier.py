@@ -54,7 +54,7 @@ class Applier(Part):
     archive: Callable[[Entry], None] | None
     """Receives each entry after it was applied."""
     must_wait: Callable[[], bool]
-    """Returns whether too many events wait to be sent. Their sender wakes the loop when that is over."""
+    """Returns whether events must be sent or the log be written first. The loop is woken when that is over."""
     applied_entries: int = 0
     slices: int = 0
     """How often the apply of a large entry has paused."""
