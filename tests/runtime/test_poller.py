@@ -790,6 +790,7 @@ def test_a_poller_that_ends_runs_the_calls_that_it_took_and_takes_no_more() -> N
         assert not poller.call_soon(lambda: calls.append("early"))
         poller.let_linger(unless=bool)
         descriptor = poller._calls_fd
+        assert not os.get_inheritable(descriptor)
         assert poller.call_soon(lambda: calls.append("taken"))
         with trio.move_on_after(0):
             await poller.run()
@@ -815,6 +816,9 @@ def test_the_time_of_a_short_job_does_not_end_lingering(monkeypatch: pytest.Monk
         for now_s, short_jobs in ((1.0, 0), (1.003, 1), (1.006, 0), (1.009, 0), (1.012, 1)):
             polls.now_s, poller.short_jobs = now_s, short_jobs
             poller._linger(ends=1.01)
+        # Trio's own queue of calls does not end the poller's wait.
+        trio.lowlevel.current_trio_token().run_sync_soon(bool)
+        poller._linger(ends=2.0)
 
     trio.run(main)
     assert polls.sleeps == pytest.approx([0.007, poller_module.LINGER_S])

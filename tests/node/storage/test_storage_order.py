@@ -120,7 +120,7 @@ def test_an_inline_write_waits_for_the_answers_that_are_due(
     assert len(rig.worker.jobs) == 1, "one at a time"
 
 
-@pytest.mark.parametrize(("size", "is_short"), [(10, True), (5_000, False)])
+@pytest.mark.parametrize(("size", "is_short"), [(4_000, True), (5_000, False)])
 def test_a_short_write_is_starting_until_its_pass_or_its_job_ends(size: int, is_short: bool) -> None:
     rig = WriterRig()
     rig.writer.append([(1, 1, bytes(size))], HardState(1))
@@ -132,6 +132,16 @@ def test_a_short_write_is_starting_until_its_pass_or_its_job_ends(size: int, is_
     rig.worker.work()
     rig.turn()
     rig.worker.work()
+    assert not rig.writer.is_starting
+
+
+def test_a_write_that_begins_a_segment_is_not_short() -> None:
+    rig = WriterRig()
+    rig.writer.wal.prepare_job().run()
+    assert rig.writer.wal.end_segment(1)
+    rig.writer.append(entries(1, 1), HardState(1))
+    rig.turn()
+    assert rig.worker.jobs
     assert not rig.writer.is_starting
 
 

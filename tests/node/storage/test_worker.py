@@ -16,7 +16,12 @@ QUICK_JOBS = round(TRUSTED_S / QUICK_S)
 """After this many jobs that take no time, the worker runs jobs in place."""
 
 
-def test_jobs_run_in_order_and_complete_on_the_loop() -> None:
+@pytest.mark.parametrize("poller", [current_poller, lambda: None], ids=["epoll", "no epoll"])
+def test_jobs_run_in_order_and_complete_on_the_loop(
+    monkeypatch: pytest.MonkeyPatch, poller: Callable[[], object]
+) -> None:
+    monkeypatch.setattr("coord.node.storage.worker.current_poller", poller)
+
     async def main() -> list[object]:
         worker = ThreadWorker("test")
         completions: list[object] = []
@@ -264,3 +269,17 @@ def test_close_does_not_wait_for_a_job_that_hangs(monkeypatch: pytest.MonkeyPatc
         return is_closed
 
     assert trio.run(main) is False
+
+
+def test_the_thread_ends_if_its_job_outlives_the_loop() -> None:
+    answers = threading.Event()
+
+    async def main() -> ThreadWorker:
+        worker = ThreadWorker("test")
+        worker.submit(answers.wait, lambda error: None)
+        return worker
+
+    thread = trio.run(main)._thread
+    answers.set()
+    thread.join(10)
+    assert not thread.is_alive()
