@@ -8,13 +8,15 @@ import sys
 from collections.abc import Iterator
 
 import pytest
+import trio
 from websockets import speedups, utils
 from websockets.protocol import Protocol, Side
+from websockets.server import ServerProtocol
 
 import coord
 from coord.errors import CoordError
 from coord.transport.websocket import library
-from coord.transport.websocket.dial import is_accepted
+from coord.transport.websocket.dial import _handshake, is_accepted
 from coord.transport.websocket.frames import close_frame
 from coord.transport.websocket.link import WebSocketLink
 from tests.transport.helpers import run
@@ -55,6 +57,13 @@ def test_a_platform_without_a_wheel_masks_in_python(monkeypatch: pytest.MonkeyPa
     monkeypatch.setitem(sys.modules, "websockets.speedups", None)
     library.load()
     assert library.apply_mask is utils.apply_mask
+
+
+def test_the_code_for_control_frames_is_loaded_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    names = []
+    monkeypatch.setattr(library, "import_module", lambda name: names.append(name) or speedups)
+    library.load()
+    assert "websockets.protocol" in names
 
 
 def test_the_async_client_loads_it_at_once() -> None:
@@ -116,3 +125,27 @@ def test_the_library_reads_a_close_frame(reader: Side, reason: str, kept: str) -
 )
 def test_only_a_valid_answer_opens_a_link(old: str, new: str, is_good: bool) -> None:
     assert is_accepted(ANSWER.replace(old, new).encode(), KEY, "coord.v1") is is_good
+
+
+@pytest.mark.parametrize(("host", "port", "named"), [("n1", 7379, "n1:7379"), ("n1", 80, "n1"), ("::1", 8, "[::1]:8")])
+def test_the_server_of_the_library_accepts_the_handshake(host: str, port: int, named: str) -> None:
+    ours, theirs = socket.socketpair()
+
+    async def serve() -> None:
+        await trio.lowlevel.wait_readable(theirs)
+        server = ServerProtocol(subprotocols=["coord.v1"])
+        server.receive_data(theirs.recv(4096))
+        [request] = server.events_received()
+        assert (request.path, request.headers["Host"]) == ("/", named)
+        server.send_response(server.accept(request))
+        theirs.sendall(b"".join(server.data_to_send()) + b"early")
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(serve)
+            is_open, _, received = await _handshake(ours, host, port, "coord.v1")
+        assert (is_open, received) == (True, b"early")
+
+    with ours, theirs:
+        ours.setblocking(False)
+        run(main)
