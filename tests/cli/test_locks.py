@@ -23,6 +23,9 @@ def test_a_name_is_given_or_in_the_environment_or_that_of_the_process(monkeypatc
     monkeypatch.setattr(sys, "argv", ["/opt/report/__main__.py"])
     assert client_name() == f"report[{os.getpid()}]@{socket.gethostname()}"
     assert program_of(client_name()) == "report"
+    for arguments in ([], [""], ["-c"], ["__main__.py"]):
+        monkeypatch.setattr(sys, "argv", arguments)
+        assert program_of(client_name()) == "python"
     monkeypatch.setenv(VARIABLE, "caf\udce9")
     assert (client_name(), client_name("given")) == ("caf\\udce9", "given")
 
