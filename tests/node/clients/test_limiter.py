@@ -253,6 +253,24 @@ def test_a_transaction_is_a_release_only_if_its_compares_lead_to_the_delete(is_n
     play(scenario, requests_per_s=5)
 
 
+@pytest.mark.parametrize("guess", [b"right", b"wrong", None])
+def test_a_limit_reveals_nothing_about_a_key_that_the_user_may_not_read(guess: bytes | None) -> None:
+    async def scenario(team: Team) -> None:
+        await team.root.put("secret", b"right")
+        await team.root.role_revoke("all", b"\0", range_end=b"\0")
+        await team.root.role_grant("all", "readwrite", "k")
+
+        async def attempt(_: int) -> None:
+            release = {"when": [coord.value("secret") == (guess or b"")], "then": [coord.op.delete("k")]}
+            with pytest.raises(PermissionDenied):
+                await (team.ann.txn(**release) if guess else team.ann.delete("secret"))
+
+        async with flood(40, attempt) as outcomes:
+            assert len(outcomes) == 10, "the rest waits"
+
+    play(scenario, requests_per_s=5)
+
+
 def test_a_contender_that_waited_is_still_listed_as_what_it_is() -> None:
     async def scenario(team: Team) -> None:
         async with team.ann.session(60) as session, flood(5, lambda _: team.ann.get("k")), session.semaphore("s", 2):

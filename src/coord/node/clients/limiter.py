@@ -244,24 +244,28 @@ class Limiter(Part):
             frees = request.arguments[0] in self.machine.auth.leases
         elif deleted := deletes_of(request.code, request.arguments):
             self._refuse_overtaken(account, request.sink, deleted)
-            if request.code == Op.TXN:
-                deleted = self._taken_deletes(request.arguments, deleted)
-            frees = any(self.machine.index.keys.slice(start, end, 1) for start, end in deleted)
+            frees = self._deletes_keys(account.name, request, deleted)
         elif request.code == Op.REGISTER:
             frees = False
         else:
             return False
         return frees or account.take_spare()
 
-    def _taken_deletes(self, arguments: list[Any], possible: list[Interval]) -> list[Interval]:
-        """Return what a transaction would delete now. If one slice of work does not show that, any branch may run."""
+    def _deletes_keys(self, user: str, request: _Request, possible: list[Interval]) -> bool:
+        """Return True if a write would delete keys now. If one slice of work does not show that, any branch may run."""
+        machine = self.machine
+        if not machine.auth.merge_slice(user):
+            return True
         try:
-            next(self.machine.read_branch(arguments))
+            # Else the time of the answer would tell the user about keys and values that it may not read.
+            machine.auth.check(user, request.code, request.arguments)
+            if request.code == Op.TXN:
+                next(machine.read_branch(request.arguments))
         except StopIteration as stop:
-            return [*taken_deletes_of(stop.value[0])]
+            possible = [*taken_deletes_of(stop.value[0])]
         except ApiError:
-            return []
-        return possible
+            return False
+        return any(machine.index.keys.slice(start, end, 1) for start, end in possible)
 
     def _refuse_overtaken(self, account: Account, sink: Sink, deleted: list[Interval]) -> None:
         """Refuse the waiting puts of a connection that a delete was meant to follow.
