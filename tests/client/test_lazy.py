@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 
 from coord.client import admin_responses, history, responses
@@ -16,6 +19,27 @@ def test_a_lazy_module_has_the_names_of_the_real_one() -> None:
 
 def test_responses_offers_those_for_administration() -> None:
     assert responses.StatusResponse is admin_responses.StatusResponse
+
+
+def test_a_star_imports_all_responses() -> None:
+    assert {"PutResponse", "StatusResponse"} <= {*responses.__all__}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("opens", ["coord.connect(URL)", "coord.connect_sync(URL, timeout=0.001).get('a')"])
+def test_a_program_needs_no_file_for_the_response_to_a_call(opens: str) -> None:
+    script = f"""
+import contextlib, resource, socket
+import coord
+from coord.client import methods, responses
+with socket.socket() as unused, contextlib.suppress(coord.errors.CoordError):
+    unused.bind(("127.0.0.1", 0))
+    URL = "127.0.0.1:%d" % unused.getsockname()[1]
+    {opens}
+resource.setrlimit(resource.RLIMIT_NOFILE, (0, 0))
+responses.CompactResponse, methods.held.LocksResponse
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)
 
 
 @pytest.mark.parametrize("name", ["Nothing", "__path__", "_private"])

@@ -19,6 +19,7 @@ from coord.client.core.retry import TIMEOUT_DEFAULT_S, unreachable
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.endpoints import Rotation
+from coord.client.lazy import load_all
 from coord.client.methods import Methods
 from coord.client.misuse import EnteredAsync
 from coord.client.pages import Cursor, Pages
@@ -43,7 +44,6 @@ from coord.client.watch import Watch
 from coord.errors import CoordError, PermissionDenied
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Event, Nursery
-from coord.transport.websocket import library
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import Tls
@@ -107,7 +107,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         self._dial = dial if tls is None else partial(dial_websocket, tls=tls)
         self._clock = clock
         self._is_lazy = lazy
-        library.load()
+        load_all()
 
     async def __aenter__(self) -> Client:
         loop = current_loop()

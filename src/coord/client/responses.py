@@ -11,12 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from attrs import frozen
 
 from coord.client.header import Header as Header
+from coord.client.lazy import LazyModule
 from coord.protocol.entries import Member
 from coord.types import Event, EventType, KeyValue, LeaseId, Revision
 
@@ -141,8 +141,11 @@ def key_values(wire: Sequence[Sequence[Any]]) -> list[KeyValue]:
 if TYPE_CHECKING:
     from coord.client.admin_responses import *  # noqa: F403
 else:
+    _admin = LazyModule("coord.client.admin_responses")
 
     def __getattr__(name: str) -> Any:
-        if name.startswith("_") or not hasattr(admin := import_module("coord.client.admin_responses"), name):
+        if name == "__all__":  # for `import *`
+            return [one for one in {**globals(), **_admin.__getattr__("__dict__")} if not one.startswith("_")]
+        if name.startswith("_") or not hasattr(_admin, name):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(admin, name)
+        return getattr(_admin, name)

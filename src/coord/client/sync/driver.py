@@ -24,6 +24,7 @@ from coord.client.core.retry import unreachable
 from coord.client.driver import CLEANUP_TIMEOUT_S_MIN, Driver
 from coord.client.endpoints import Rotation
 from coord.client.fence import Fence, guard_of
+from coord.client.lazy import load_all
 from coord.client.profile_file import ProfileFile
 from coord.client.reconnect import dial_websocket
 from coord.client.requests import Answer, Request
@@ -31,7 +32,6 @@ from coord.client.sync import threads
 from coord.client.sync.portal import Failed, Portal
 from coord.errors import ClientClosed
 from coord.protocol.client_protocol import bad_timeout
-from coord.transport.websocket import library
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import Tls
@@ -64,7 +64,7 @@ class BlockingDriver(forks.Unpicklable):
     refused_timeout: float = field(default=NEVER, init=False)
     """Takes the place of a longer `connect_timeout` if every endpoint has failed by then."""
     is_command: bool = field(default=False, init=False)
-    """True in coord's own commands. They do not fork, so the client's thread may load `websockets`."""
+    """True in coord's own commands. They do not fork, so the client's thread may load modules."""
     is_closed: bool = field(default=False, init=False)
     core: ClientCore = field(init=False)
     _portal: Portal | None = field(default=None, init=False)
@@ -101,7 +101,7 @@ class BlockingDriver(forks.Unpicklable):
 
     def _new_portal(self, *, has_thread: bool) -> Portal:
         if not self.is_command:
-            library.load()
+            load_all()
         core = self._new_core(self.core.cluster_id, self.core.revision)
         dial = dial_websocket if self.tls is None else partial(dial_websocket, tls=self.tls)
         return Portal(core, self.timeout, self.name, dial, self.profile, has_thread=has_thread)
