@@ -20,7 +20,7 @@ from websockets.exceptions import PayloadTooBig
 from websockets.frames import Close
 from websockets.protocol import Protocol, Side, State
 
-from coord.transport.websocket.frames import apply_mask
+from coord.transport.websocket import library
 
 ROOT = Path(__file__).parent.parent
 PRIVATE = {"trio._core", "trio._core._run"}
@@ -85,7 +85,8 @@ def test_websockets_exposes_what_waits_to_be_sent_and_how_a_link_ended() -> None
 
 
 def test_websockets_masks() -> None:
-    assert apply_mask(b"\x01\x02\x03\x04\x05", b"\x01\x02\x03\x04") == b"\0\0\0\0\x04"
+    library.load()
+    assert library.apply_mask(b"\x01\x02\x03\x04\x05", b"\x01\x02\x03\x04") == b"\0\0\0\0\x04"
 
 
 def test_trio_schedules_by_a_random_generator_and_a_queue_that_can_be_replaced() -> None:
