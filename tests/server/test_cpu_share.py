@@ -23,6 +23,8 @@ def v1_files(group: str, quota_us: int) -> dict[str, str]:
         pytest.param("0::/a\n", {"b/cpu.max": "20000 100000\n"}, [], id="a neighbour"),
         pytest.param(V1, v1_files("docker/a:b", 5_000) | v1_files(".", -1) | v1_files("other", 1), [0.1], id="v1"),
         pytest.param(V1, v1_files(".", 25_000), [0.5], id="a container in v1"),
+        pytest.param("odd\n\n0::/a\fb\n", {"a\fb/cpu.max": "1 2\n"}, [0.5], id="odd lines and names"),
+        pytest.param("0::/\n", {"cpu.max": "50000 0\n"}, [], id="no period"),
     ],
 )
 def test_quotas_are_those_of_the_own_cgroup_and_above(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -17,10 +19,10 @@ _PERIOD_S: Final = 1.0
 def quotas(root: Path = Path("/")) -> Iterator[float]:
     """Yield the quotas of this process's cgroup and of those above it, in CPUs."""
     try:
-        lines = (root / "proc/self/cgroup").read_bytes().decode(errors="surrogateescape").splitlines()
+        text = os.fsdecode((root / "proc/self/cgroup").read_bytes())
     except OSError:
         return
-    for _, controllers, path in (line.split(":", 2) for line in lines):
+    for controllers, path in re.findall(r"^\d+:([^:\n]*):(.*)$", text, re.MULTILINE):
         if not controllers:
             mount, files = "sys/fs/cgroup", ["cpu.max"]
         elif "cpu" in controllers.split(","):
@@ -34,7 +36,7 @@ def quotas(root: Path = Path("/")) -> Iterator[float]:
             with suppress(OSError, ValueError):
                 words = " ".join((root / mount / group / name).read_text() for name in files).split()
                 quota_us, period_us = map(int, words)
-                if quota_us > 0:
+                if quota_us > 0 and period_us > 0:
                     yield quota_us / period_us
 
 
