@@ -253,6 +253,24 @@ def test_a_transaction_is_a_release_only_if_its_compares_lead_to_the_delete(is_n
     play(scenario, requests_per_s=5)
 
 
+def test_a_release_passes_once_its_member_has_applied_what_it_compares() -> None:
+    async def scenario(team: Team) -> None:
+        async def delete_if(value: bytes) -> None:
+            assert (await team.ann.txn(when=[coord.value("k") == value], then=[coord.op.delete("k")])).succeeded
+
+        failing = {"when": [coord.value("k") == b"of another holder"], "then": [coord.op.delete("k")]}
+        async with (
+            flood(40, lambda _: team.ann.txn(**failing)),
+            flood(1, lambda _: delete_if(b"mine")) as outcomes,
+        ):
+            await team.root.put("k", b"mine")
+        is_passed, took_s = outcomes[0]
+        assert is_passed
+        assert took_s < USER_WAIT_S_MAX / 2
+
+    play(scenario, requests_per_s=5)
+
+
 @pytest.mark.parametrize("guess", [b"right", b"wrong", None])
 def test_a_limit_reveals_nothing_about_a_key_that_the_user_may_not_read(guess: bytes | None) -> None:
     async def scenario(team: Team) -> None:

@@ -75,6 +75,8 @@ class _Request:
     missing: str = ""
     """The limit that it waits for."""
     lock_note: tuple[int, bool] | None = None
+    judged_at: int | None = None
+    """For a write that may delete keys and has no put: the last revision at which it was no release."""
 
 
 @define(eq=False)
@@ -218,9 +220,12 @@ class Limiter(Part):
             account, passed, late = self._account(name), list[_Request](), list[tuple[_Request, str]]()
             waiting, account.waiting, account.is_queueing, now = account.waiting, [], False, self.clock()
             for request in waiting:
-                if not (missing := self._take(account, request, is_late=request.deadline <= now)):
+                is_late = request.deadline <= now
+                if self._has_become_release(name, request) or not (
+                    missing := self._take(account, request, is_late=is_late)
+                ):
                     passed.append(request)
-                elif request.deadline <= now:
+                elif is_late:
                     late.append((request, missing))
                 else:
                     account.waiting.append(request)
@@ -251,9 +256,15 @@ class Limiter(Part):
             return False
         return frees or account.take_spare()
 
+    def _has_become_release(self, user: str, request: _Request) -> bool:
+        """Judge a waiting write again. When it came, this member may not have applied what its client had seen."""
+        if request.judged_at in (None, self.machine.revision):
+            return False
+        return self._deletes_keys(user, request, deletes_of(request.code, request.arguments))
+
     def _deletes_keys(self, user: str, request: _Request, possible: list[Interval]) -> bool:
         """Return True if a write would delete keys now. If one slice of work does not show that, any branch may run."""
-        machine = self.machine
+        machine, request.judged_at = self.machine, self.machine.revision
         if not machine.auth.merge_slice(user):
             return True
         try:
