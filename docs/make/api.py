@@ -54,7 +54,7 @@ def type_text(annotation: Any) -> str:
     """Return a type as its users know it."""
     text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
     text = re.sub(r"Unpack\[(\w+)\]", r"\1", text).replace('"', "")
-    return re.sub(r"\br\.", "", text)
+    return re.sub(r"\b(?:r|\w+_sync)\.", "", text)
 
 
 def declaration(name: str, function: Any) -> str:

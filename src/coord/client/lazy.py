@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from importlib import import_module
+from types import ModuleType
 from typing import Any, Final
 
 from coord.transport.websocket import library
 
-_NAMES: Final[list[str]] = []
+_ALL: Final[list[LazyModule]] = []
+_is_eager = False
 
 
 class LazyModule:
@@ -15,18 +17,26 @@ class LazyModule:
 
     def __init__(self, name: str) -> None:
         self.__name__ = name
-        _NAMES.append(name)
+        self._module = import_module(name) if _is_eager else None
+        _ALL.append(self)
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(import_module(self.__name__), name)
+        return getattr(self._load(), name)
+
+    def _load(self) -> ModuleType:
+        if self._module is None:
+            self._module = import_module(self.__name__)
+        return self._module
 
 
 def load_all() -> None:
     """Load now what a command loads late. Do so for a program, before it connects.
 
-    Later, it may have no file descriptor left, or fork in the middle of an import. A write would then be done, and
-    its call would fail for lack of the response's class.
+    Later, it may have no file descriptor left, fork in the middle of an import, or be ending. A write would then be
+    done, and its call would fail for lack of the response's class.
     """
+    global _is_eager  # noqa: PLW0603
+    _is_eager = True
     library.load()
-    for name in _NAMES:
-        import_module(name)
+    for module in _ALL:
+        module._load()

@@ -1,6 +1,6 @@
 """The session of the blocking client, with a method for each recipe that needs a lease.
 
-The larger recipes are loaded when they are used, so that a script that only locks starts sooner.
+A command loads the larger recipes when it uses them, so that `coord lock` starts sooner.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
+from coord.client.lazy import LazyModule
 from coord.client.recipes.election.sync import BlockingLeadership
 from coord.client.recipes.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
@@ -21,9 +22,23 @@ from coord.client.txn import Key
 from coord.errors import LockLost
 
 if TYPE_CHECKING:
-    from coord.client.recipes.barrier.sync import BlockingDoubleBarrier
-    from coord.client.recipes.partitions.sync import BlockingPartition
-    from coord.client.recipes.registration.sync import BlockingRegistration
+    from coord.client.recipes.barrier import steps as barrier_steps
+    from coord.client.recipes.barrier import sync as barrier_sync
+    from coord.client.recipes.once import steps as once_steps
+    from coord.client.recipes.partitions import steps as partitions_steps
+    from coord.client.recipes.partitions import sync as partitions_sync
+    from coord.client.recipes.registration import checks as registration_checks
+    from coord.client.recipes.registration import sync as registration_sync
+    from coord.client.recipes.work import sync as work_sync
+else:
+    barrier_steps = LazyModule("coord.client.recipes.barrier.steps")
+    barrier_sync = LazyModule("coord.client.recipes.barrier.sync")
+    once_steps = LazyModule("coord.client.recipes.once.steps")
+    partitions_steps = LazyModule("coord.client.recipes.partitions.steps")
+    partitions_sync = LazyModule("coord.client.recipes.partitions.sync")
+    registration_checks = LazyModule("coord.client.recipes.registration.checks")
+    registration_sync = LazyModule("coord.client.recipes.registration.sync")
+    work_sync = LazyModule("coord.client.recipes.work.sync")
 
 
 class BlockingSession(BlockingLeaseHolder):
@@ -112,7 +127,7 @@ class BlockingSession(BlockingLeaseHolder):
             self, BlockingLock, semaphore_of(self.lease_deadline, name, permits, value), wait, release_in_background
         )
 
-    def double_barrier(self, name: Key, parties: int) -> BlockingDoubleBarrier:
+    def double_barrier(self, name: Key, parties: int) -> barrier_sync.BlockingDoubleBarrier:
         """Enter and leave a block together with others: `with session.double_barrier("step-1", 3): ...`.
 
         Entering waits until `parties` sessions have come. The end of the block waits until all of them have reached it.
@@ -121,10 +136,7 @@ class BlockingSession(BlockingLeaseHolder):
         A party whose block raises leaves at once, without waiting. One that crashes leaves when its lease expires.
         Entering raises `SessionLost` if the session is lost; a loss inside the block does not end it.
         """
-        from coord.client.recipes.barrier.steps import party_of
-        from coord.client.recipes.barrier.sync import BlockingDoubleBarrier
-
-        return BlockingDoubleBarrier(self, party_of(self.lease_deadline, name, parties))
+        return barrier_sync.BlockingDoubleBarrier(self, barrier_steps.party_of(self.lease_deadline, name, parties))
 
     # -- elections
 
@@ -168,20 +180,20 @@ class BlockingSession(BlockingLeaseHolder):
         A crash between the work and its record repeats the work. A period or id that the job may have forgotten raises
         `RunFailed`.
         """
-        from coord.client.recipes.once.steps import AlreadyDone, caller_of, class_name, job_of
-        from coord.client.recipes.work.sync import BlockingWorkContext, require_done, require_plain
-
-        require_plain(work)
-        job = job_of(name, every, id, at_most_once, time.time, cron)
-        caller, wait = caller_of(self.lease_deadline, job, class_name), job.default_wait_s if wait is None else wait
+        work_sync.require_plain(work)
+        job = once_steps.job_of(name, every, id, at_most_once, time.time, cron)
+        caller = once_steps.caller_of(self.lease_deadline, job, once_steps.class_name)
+        wait = job.default_wait_s if wait is None else wait
         try:
-            with BlockingWorkContext(self, BlockingRun, caller, wait) as run:
-                require_done(work(run))
-        except AlreadyDone:
+            with work_sync.BlockingWorkContext(self, BlockingRun, caller, wait) as run:
+                work_sync.require_done(work(run))
+        except once_steps.AlreadyDone:
             return False
         return True
 
-    def partitions(self, group: Key, names: Iterable[str], work: Callable[[BlockingPartition], object]) -> None:
+    def partitions(
+        self, group: Key, names: Iterable[str], work: Callable[[partitions_sync.BlockingPartition], object]
+    ) -> None:
         """Share `names` evenly with the other workers of `group`, and run `work(partition)` for each name of this one.
 
         Each name gets a thread. It has to return when `partition.lost` is set, and only then does the name move.
@@ -191,15 +203,11 @@ class BlockingSession(BlockingLeaseHolder):
 
         The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the session is lost.
         """
-        from coord.client.recipes.partitions.steps import worker_of
-        from coord.client.recipes.partitions.sync import work_on_share
-        from coord.client.recipes.work.sync import require_plain
-
-        require_plain(work)
-        worker = worker_of(self.lease_deadline, group, names)
+        work_sync.require_plain(work)
+        worker = partitions_steps.worker_of(self.lease_deadline, group, names)
         try:
             with BlockingLockContext(self, BlockingLock, worker, None):
-                work_on_share(self, worker, work)
+                partitions_sync.work_on_share(self, worker, work)
         except LockLost:
             if not self.was_closed:
                 raise
@@ -217,7 +225,7 @@ class BlockingSession(BlockingLeaseHolder):
         check_timeout: float | None = None,
         fail_after: int = FAIL_AFTER,
         pass_after: int = PASS_AFTER,
-    ) -> BlockingRegistration:
+    ) -> registration_sync.BlockingRegistration:
         """Register an instance of `service` while the block runs, for `BlockingClient.discover` to find.
 
         - `address`: where users reach the instance.
@@ -239,9 +247,8 @@ class BlockingSession(BlockingLeaseHolder):
         soon as it can. If the session is lost, the client registers the instance again under a new lease. Entering
         raises `SessionLost` if the session was lost before.
         """
-        from coord.client.recipes.registration.checks import Health, schedule_of
-        from coord.client.recipes.registration.sync import BlockingRegistration
-
         registrar = Registrar(service, address, metadata, is_healthy=check is None)
-        schedule = None if check is None else schedule_of(check, check_interval, check_timeout)
-        return BlockingRegistration(self, registrar, Health(fail_after, pass_after), schedule)
+        schedule = None if check is None else registration_checks.schedule_of(check, check_interval, check_timeout)
+        return registration_sync.BlockingRegistration(
+            self, registrar, registration_checks.Health(fail_after, pass_after), schedule
+        )
