@@ -222,6 +222,13 @@ def test_a_recipe_that_outlasts_outages_ends_at_a_port_that_wants_tls():
     assert raised.value.causes == {address: ConnectionCause.TLS_REQUIRED}
 
 
+def test_a_call_that_has_missed_the_first_try_ends_with_the_next():
+    with answering(http(400, "this port takes only TLS")) as address, coord.connect_sync(address, timeout=5) as client:
+        for _ in range(2):
+            with pytest.raises(ConnectionFailed, match=r"^no endpoint reached: "):
+                client.get("a")
+
+
 def test_a_new_client_outlasts_a_proxy_that_has_no_route_yet(monkeypatch):
     answers = [LinkFailed("404", ConnectionCause.OTHER_PROTOCOL, status=404) for _ in range(2)]
     real = reconnect.open_link

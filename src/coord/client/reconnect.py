@@ -305,8 +305,8 @@ class Reconnector:
             rotation.failed(endpoint, str(failure).removeprefix(f"{endpoint}: "), failure.cause, is_standby=is_standby)
             if self._tracker is not None:
                 self._tracker.unreachable(endpoint)
-            # A new client fails at once if waiting cannot help.
-            if not self.connected.is_set() and rotation.is_hopeless:
+            # A new client fails at once if waiting cannot help. Its first try may end before its first call begins.
+            if not rotation.was_reached and rotation.is_hopeless:
                 self._refuse(rotation.error("no endpoint reached"))
             return False
         is_kept = False
