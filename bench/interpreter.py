@@ -47,7 +47,8 @@ def main() -> None:
         return
     subprocess.run([python, "-m", "venv", "--clear", ENVIRONMENT], check=True)
     python = ENVIRONMENT / "bin" / "python"
-    subprocess.run([python, "-m", "pip", "install", "--quiet", "--editable", ROOT], stdout=sys.stderr, check=True)
+    install = [str(python), "-m", "pip", "install", "--quiet", "--editable", f"{ROOT}[dns]"]
+    subprocess.run(install, stdout=sys.stderr, check=True)
     print(python)
 
 

@@ -65,7 +65,7 @@ ROWS = (
     Row("get-1-1", "get", 1, 1, 1.4, 2.0),
     Row("get-100-100", "get", 100, 100, 2.5, 4.0),
     Row("get-100-1000", "get", 100, 1000, 3.5, 4.0),
-    Row("get-10-1000", "get", 10, 1000, 3.5, 6.0),
+    Row("get-10-1000", "get", 10, 1000, 4.0, 6.0),
     Row("lock", "lock", 1, 1, 1.0, 1.3),
     Row("lock-secure", "lock", 1, 1, 1.0, 1.3, is_secure=True),
     Row("lock-slow-disk", "lock", 1, 1, 0.95, 1.2, sync_delay_ms=2.0),

@@ -1,0 +1,67 @@
+"""Runs the benchmarks that the manual quotes, and keeps their results in `bench/results.json`.
+
+    python bench/record.py                       all of them; needs a quiet machine, and root for `spread_reads`
+    python bench/record.py commands neighbour    some
+
+`make docs` then writes the results into the pages. A result has its command, the commit and the machine.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import shlex
+import subprocess
+import sys
+import tempfile
+from typing import Any, Final
+
+import coord
+import sides
+from interpreter import describe
+
+RESULTS: Final = sides.BENCH / "results.json"
+COMMANDS: Final = {
+    "side_by_side": "side_by_side.py --seconds 1 --pairs 5 --no-context",
+    "neighbour": "neighbour.py",
+    "commands": "commands.py ae44e430",
+    "spread_reads": "spread_reads.py --cpus 0.2 --pairs 3 --seconds 2 --keys 2000",
+    "dns_queries": "dns_queries.py",
+}
+
+
+def run(command: str) -> dict[str, Any]:
+    """Return the result of a benchmark: what it has printed, or for the comparison with etcd its samples."""
+    program, *arguments = shlex.split(command)
+    result = {
+        "command": f"bench/{command}",
+        "release": coord.__version__,
+        "commit": sides.described(),
+        "python": describe(sys.executable),
+        "machine": sides.machine(sides.BUILT),
+    }
+    line = [sys.executable, str(sides.BENCH / program), *arguments]
+    if program != "side_by_side.py":
+        printed = subprocess.run(line, stdout=subprocess.PIPE, text=True, check=True).stdout
+        print(printed)
+        return result | {"output": printed.splitlines()}
+    with tempfile.NamedTemporaryFile("r") as file:
+        subprocess.run([*line, f"--json={file.name}"], check=True)
+        return {**result, **json.load(file)}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("names", nargs="*", metavar="name", help=f"of {', '.join(COMMANDS)}")
+    options = parser.parse_args()
+    if unknown := set(options.names) - COMMANDS.keys():
+        parser.error(f"no such benchmark: {', '.join(sorted(unknown))}; there are {', '.join(COMMANDS)}")
+    sides.BUILT.mkdir(exist_ok=True)
+    results = json.loads(RESULTS.read_text()) if RESULTS.exists() else {}
+    for name in options.names or COMMANDS:
+        results[name] = run(COMMANDS[name])
+        RESULTS.write_text(json.dumps(results, indent=1, ensure_ascii=False) + "\n")
+
+
+if __name__ == "__main__":
+    main()

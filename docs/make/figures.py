@@ -1,0 +1,134 @@
+"""Writes the figures of `bench/results.json` into the pages that quote them, between two comments."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+from typing import Any, Final
+
+from .markdown import fence, table
+
+_RESULTS: Final = Path(__file__).parents[2] / "bench" / "results.json"
+_BLOCK: Final = re.compile(r"(<!-- figures: (\w+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
+_ROWS: Final = {
+    "memory": "peak of the three nodes while 100 000 keys are put",
+    "idle": "CPU time without clients, right after those puts",
+    "put-1-1": "puts: 1 connection, 1 caller",
+    "put-100-100": "puts: 100 connections, 100 callers",
+    "put-100-1000": "puts: 100 connections, 1 000 callers",
+    "put-10-1000": "puts: 10 connections, 1 000 callers",
+    "put-slow-disk": "as `put-1-1`, and each sync takes 2 ms longer",
+    "get-1-1": "gets: 1 connection, 1 caller",
+    "get-100-100": "gets: 100 connections, 100 callers",
+    "get-100-1000": "gets: 100 connections, 1 000 callers",
+    "get-10-1000": "gets: 10 connections, 1 000 callers",
+    "lock": "lock and unlock, while nobody else wants the lock",
+    "lock-slow-disk": "as `lock`, and each sync takes 2 ms longer",
+    "lock-secure": "as `lock`, with TLS and a user",
+    "lock-background": "as `lock`, with `release_in_background`",
+    "handoff": "20 contenders on one connection take a lock in turn",
+    "watch": "events: 100 watchers on one connection see the puts of 10 callers",
+    "hung-leader": "the leader hangs: the longest time without an acknowledged write",
+    "failover": "the same if the leader is killed",
+    "grpc-put-1-1": "as `put-1-1`",
+    "grpc-put-100-100": "as `put-100-100`",
+    "grpc-put-10-1000": "as `put-10-1000`",
+    "grpc-get-1-1": "as `get-1-1`",
+    "grpc-get-100-100": "as `get-100-100`",
+    "grpc-get-10-1000": "as `get-10-1000`",
+    "grpc-watch": "as `watch`",
+    "k8s-list": "lists of 10 000 objects of 2 to 10 kB",
+    "k8s-list-writer": "the same while a writer changes those objects",
+    "keys-only": "lists of only their keys",
+    "keys-only-writer": "the same beside that writer",
+    "k8s-pages": "lists of 100 000 small keys in pages of 500, beside a writer",
+    "idle-clients": "CPU time for 5 000 clients, each with a session and a watch",
+    "k8s-create": "30 callers create objects of 2 to 10 kB",
+}
+"""What is done in each row of the comparison with etcd, in the order of the table."""
+_HEADLINES: Final = {
+    "puts, 1 000 callers": ("put-10-1000", "grpc-put-10-1000"),
+    "gets, 1 000 callers": ("get-10-1000", "grpc-get-10-1000"),
+    "puts, one caller": ("put-1-1", "grpc-put-1-1"),
+    "gets, one caller": ("get-1-1", "grpc-get-1-1"),
+    "lock and unlock": ("lock", ""),
+    "the same on a slow disk": ("lock-slow-disk", ""),
+    "a lock that 20 take in turn": ("handoff", ""),
+    "a list of 10 000 objects of Kubernetes": ("", "k8s-list"),
+}
+"""The README's operations, with their rows for coord's client and for etcd's."""
+
+
+def page(path: Path) -> str:
+    """Return a page with current figures. A block names a benchmark of `bench/record.py`, or a table of this module."""
+    results = json.loads(_RESULTS.read_text(encoding="utf-8"))
+
+    def block(name: str) -> str:
+        if name in _TABLES:
+            return _TABLES[name](results["side_by_side"])
+        lines = [line for line in results[name]["output"] if not line.startswith("{")]  # `_source` names the machine
+        return fence("\n".join(lines), "text") + "\n\n" + _source(results[name])
+
+    return _BLOCK.sub(lambda found: f"{found[1]}\n{block(found[2])}\n\n{found[3]}", path.read_text(encoding="utf-8"))
+
+
+def _comparison(result: dict[str, Any]) -> str:
+    rows = {row["row"]: row for row in result["rows"]}
+    head = "row", "what is done", "etcd", "coord", "ratio (least–most)", "CPU ms: etcd, coord", "sync ms: etcd, coord"
+    lines = [
+        (
+            f"`{name}`",
+            _ROWS[name],
+            *(_value(rows[name], side) for side in ("etcd", "coord")),
+            _ratio(rows[name], with_spread=True),
+            _of_both(rows[name], "server_cpu_s", 3),
+            _of_both(rows[name], "sync_ms", 1),
+        )
+        for name in sorted(rows, key=[*_ROWS].index)
+    ]
+    return f"{table(head, lines)}\n\n{_source(result)} etcd was {_etcd_release(result)}."
+
+
+def _headlines(result: dict[str, Any]) -> str:
+    rows = {row["row"]: row for row in result["rows"]}
+    lines = [(text, *(name and _ratio(rows[name]) for name in names)) for text, names in _HEADLINES.items()]
+    ours, theirs = ({name: _value(row, side) for name, row in rows.items()} for side in ("coord", "etcd"))
+    head = f"times the speed of etcd {_etcd_release(result)}", "by coord's client", "by etcd's client"
+    return (
+        f"{table(head, lines)}\n\n"
+        f"Writes pause for {ours['failover']} when the leader is killed, and for {ours['hung-leader']} when it "
+        f"hangs. With etcd they pause for {theirs['failover']} and {theirs['hung-leader']}.\n"
+        f"After the same puts, three nodes of coord take {ours['memory']} of memory, and three of etcd "
+        f"{theirs['memory']}."
+    )
+
+
+_TABLES: Final = {"comparison": _comparison, "headlines": _headlines}
+
+
+def _source(result: dict[str, Any]) -> str:
+    cpus = result["machine"]["processors"].split()[0]
+    return f"`{result['command']}` measured this for coord {result['release']}, on {cpus} CPUs and {result['python']}."
+
+
+def _etcd_release(result: dict[str, Any]) -> str:
+    return str(result["machine"]["etcd"].partition(",")[0])
+
+
+def _value(row: dict[str, Any], side: str) -> str:
+    value = row[side]["value"]["median"]
+    number = f"{value:.1f}" if value < 20 else f"{value:,.0f}".replace(",", " ")
+    return f"{number} {row['unit']}".replace(" /", "/")
+
+
+def _ratio(row: dict[str, Any], *, with_spread: bool = False) -> str:
+    median, least, most = (f"{row['ratio'][name]:.2f}" for name in ("median", "least", "most"))
+    text = f"{median} ({least}–{most})" if with_spread and least != most else median
+    return f"**{text}**" if float(median) < 1 else text
+
+
+def _of_both(row: dict[str, Any], name: str, digits: int) -> str:
+    if any(name not in row[side] for side in ("etcd", "coord")):
+        return ""
+    return ", ".join(f"{row[side][name]['median']:.{digits}f}" for side in ("etcd", "coord"))
