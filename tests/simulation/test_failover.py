@@ -106,7 +106,7 @@ def test_reads_are_spread_from_when_the_leader_is_saturated_until_it_could_serve
     async def scenario(cluster: Cluster) -> None:
         leader, share = await cluster.leader(), 0.8
         announcer = cluster.node(leader).announcer
-        announcer.env = evolve(announcer.env, cpu_share=lambda: share)
+        announcer.env = evolve(announcer.env, cpu_usage=lambda: share)
         async with cluster.client() as client, scenarios._crowd(cluster, client, scenarios._CALLERS) as crowd:
             for share, is_spread in ((0.8, False), (0.85, True), (0.2, True), (0.15, False)):
                 await cluster.advance(0.6)

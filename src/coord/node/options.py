@@ -184,5 +184,5 @@ class Environment:
     wall_clock: Callable[[], float]
     due_pause_s: Callable[[], float]
     """How long to pause after a slice of long work on the loop: see `Throttle`."""
-    cpu_share: Callable[[], float]
-    """How much of the CPU time that the node can have it has used lately: see `CpuShare`."""
+    cpu_usage: Callable[[], float]
+    """How much of the CPU time that the node can have it has used lately: see `CpuUsage`."""

@@ -25,9 +25,9 @@ _BUSY_PER_S: Final = 2_000
 """So many queued reads make a leader busy, if it is saturated too."""
 _CALM_PER_S: Final = _BUSY_PER_S // 10
 """Far fewer, because the leader sees only its share of the reads that are spread."""
-_BUSY_CPU_SHARE: Final = 0.85
+_BUSY_CPU_USAGE: Final = 0.85
 """Spread reads cost more in all, so they pay only if the leader has no CPU time left."""
-_CALM_CPU_SHARE: Final = 0.2
+_CALM_CPU_USAGE: Final = 0.2
 """Spreading takes about half of its work off a leader. Below this share, it can serve all reads again."""
 _CALM_S: Final = 5.0
 _BATCH_CALLS: Final = 32
@@ -99,8 +99,8 @@ class Announcer(Part):
         now, leader = self.clock(), self.raft.leader_id
         if (passed_s := now - self._counted_at) >= _PERIOD_S:
             count = self.reader.queued_reads
-            per_s, share = (_CALM_PER_S, _CALM_CPU_SHARE) if now < self._busy_until else (_BUSY_PER_S, _BUSY_CPU_SHARE)
-            if count - self._counted >= passed_s * per_s and self.env.cpu_share() >= share:
+            per_s, share = (_CALM_PER_S, _CALM_CPU_USAGE) if now < self._busy_until else (_BUSY_PER_S, _BUSY_CPU_USAGE)
+            if count - self._counted >= passed_s * per_s and self.env.cpu_usage() >= share:
                 self._busy_until = now + _CALM_S
                 self._spread_from = 1 if self.reader.is_overloaded else self._spread_from or _BATCH_CALLS
             elif now >= self._busy_until:

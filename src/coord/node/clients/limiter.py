@@ -221,9 +221,9 @@ class Limiter(Part):
             waiting, account.waiting, account.is_queueing, now = account.waiting, [], False, self.clock()
             for request in waiting:
                 is_late = request.deadline <= now
-                if self._has_become_release(name, request) or not (
-                    missing := self._take(account, request, is_late=is_late)
-                ):
+                is_release = self._has_become_release(name, request)
+                missing = "" if is_release else self._take(account, request, is_late=is_late)
+                if not missing:
                     passed.append(request)
                 elif is_late:
                     late.append((request, missing))

@@ -226,7 +226,7 @@ class SimHost:
             is_log_stuck=bool,
             explain_stall=lambda stall_s, sync_s: UNKNOWN,
             due_pause_s=float,
-            cpu_share=lambda: 1.0,
+            cpu_usage=lambda: 1.0,
             wall_clock=_virtual_s,
         )
         node = build_node(options, env, self.store, machine, self.wal, recovery)

@@ -41,7 +41,7 @@ def quotas(root: Path = Path("/")) -> Iterator[float]:
 
 
 @define
-class CpuShare:
+class CpuUsage:
     """Time that the node waits for a CPU does not count. Then its host is full, and other members may be the reason."""
 
     clock: Callable[[], float] = time.monotonic
