@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import pytest
@@ -14,7 +14,7 @@ from attrs import define
 import coord
 from coord.client.client import Client
 from coord.client.recipes.outages import is_outage
-from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, SequenceClosed
+from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, SequenceClosed, Unavailable
 from coord.limits import CLIENT_WINDOW, USER_WAIT_S_MAX, USER_WAITING_MAX
 from coord.mvcc.auth.store import Login
 from coord.node.clients.token_bucket import TokenBucket
@@ -269,6 +269,33 @@ def test_a_release_passes_once_its_member_has_applied_what_it_compares() -> None
         assert took_s < USER_WAIT_S_MAX / 2
 
     play(scenario, requests_per_s=5)
+
+
+@pytest.mark.parametrize("is_revoke", [False, True])
+@pytest.mark.parametrize("lag_s", [0.3, 30])
+def test_a_member_that_lags_refuses_no_release_for_a_limit(lag_s: float, is_revoke: bool) -> None:
+    async def scenario(team: Team) -> None:
+        cluster, leader = team.cluster, await team.cluster.leader()
+        follower = next(name for name in cluster.names if name != leader)
+        ann = SimClient(cluster.node(follower), login=Login("ann"))
+        root = SimClient(cluster.node(leader), login=Login("root"))
+        cluster.slow(leader, follower, lag_s)
+        lease, _ = await root.write(Op.LEASE_GRANT, [60])
+        await root.write(Op.PUT, [b"lock", b""])
+        release = (Op.LEASE_REVOKE, [lease]) if is_revoke else (Op.DELETE_RANGE, [b"lock"])
+
+        async def delete_nothing(_: int) -> None:
+            with suppress(Unavailable):
+                await ann.write(Op.DELETE_RANGE, [b"absent"])
+
+        async with flood(40, delete_nothing):
+            if lag_s < USER_WAIT_S_MAX:
+                await ann.write(*release)
+            else:
+                with pytest.raises(Unavailable, match=f"member is not current: {follower} has not caught up"):
+                    await ann.write(*release)
+
+    play(scenario, 3, requests_per_s=1)
 
 
 @pytest.mark.parametrize("guess", [b"right", b"wrong", None])

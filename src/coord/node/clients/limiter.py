@@ -19,7 +19,7 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.codec import encode
-from coord.errors import ApiError, Code, ResourceExhausted
+from coord.errors import ApiError, Code, ResourceExhausted, not_current
 from coord.limits import (
     CLIENT_WINDOW,
     USER_REQUESTS_BURST_S,
@@ -76,7 +76,12 @@ class _Request:
     """The limit that it waits for."""
     lock_note: tuple[int, bool] | None = None
     judged_at: int | None = None
-    """For a write that may delete keys and has no put: the last revision at which it was no release."""
+    """For a write that may be a release: the last applied index at which it was none."""
+    is_confirmed: bool = False
+    """True once a ReadIndex round has shown that this member has applied all that its client may have seen."""
+
+    def confirm(self) -> None:
+        self.is_confirmed = True
 
 
 @define(eq=False)
@@ -145,6 +150,7 @@ class Limiter(Part):
     pass_writes: Callable[[Sink, int, int, Ids, bytes, list[Any]], None]
     pass_lock_note: Callable[[Sink, int, int, bool], None]
     pass_request: Callable[[Sink, int, int, int, list[Any]], None]
+    after_read_index: Callable[[Callable[[], None], float], None]
     accounts: dict[str, Account] = field(factory=dict)
     backlog: dict[str, Account] = field(factory=dict)
     """The accounts in which requests may wait."""
@@ -236,7 +242,13 @@ class Limiter(Part):
             # Only now, because an answer can bring the next request of its client at once.
             self._pass(passed)
             for request, missing in late:
-                self._refuse(account, request, missing)
+                if request.judged_at is None or request.is_confirmed:
+                    self._refuse(account, request, missing)
+                else:
+                    # It may be a release that this member cannot see yet. This error sends its client to another.
+                    lag = not_current(f"{self.options.name} has not caught up with the leader")
+                    self.outbox.refuse(request.sink, [(request.request_id, 0)], lag)
+                    self.loop.wake_for_requests()
 
     def _account(self, name: str) -> Account:
         account = self.accounts.get(name) or self.accounts.setdefault(name, Account(name))
@@ -245,26 +257,23 @@ class Limiter(Part):
 
     def _is_release(self, account: Account, request: _Request) -> bool:
         """Return True if a write that adds nothing passes as a release. A registration must come before the first."""
-        if request.code == Op.LEASE_REVOKE:
-            frees = request.arguments[0] in self.machine.auth.leases
-        elif deleted := deletes_of(request.code, request.arguments):
+        if deleted := deletes_of(request.code, request.arguments):
             self._refuse_overtaken(account, request.sink, deleted)
-            frees = self._deletes_keys(account.name, request, deleted)
-        elif request.code == Op.REGISTER:
-            frees = False
-        else:
-            return False
-        return frees or account.take_spare()
+        elif request.code != Op.LEASE_REVOKE:
+            return request.code == Op.REGISTER and account.take_spare()
+        return self._frees(account.name, request) or account.take_spare()
 
     def _has_become_release(self, user: str, request: _Request) -> bool:
         """Judge a waiting write again. When it came, this member may not have applied what its client had seen."""
-        if request.judged_at in (None, self.machine.revision):
-            return False
-        return self._deletes_keys(user, request, deletes_of(request.code, request.arguments))
+        return request.judged_at not in (None, self.machine.applied_index) and self._frees(user, request)
 
-    def _deletes_keys(self, user: str, request: _Request, possible: list[Interval]) -> bool:
-        """Return True if a write would delete keys now. If one slice of work does not show that, any branch may run."""
-        machine, request.judged_at = self.machine, self.machine.revision
+    def _frees(self, user: str, request: _Request) -> bool:
+        """Return True if a write would end a lease or delete keys now."""
+        machine, request.judged_at = self.machine, self.machine.applied_index
+        if request.code == Op.LEASE_REVOKE:
+            return request.arguments[0] in machine.auth.leases
+        # If one slice of work does not show which branch runs, any may.
+        possible = deletes_of(request.code, request.arguments)
         if not machine.auth.merge_slice(user):
             return True
         try:
@@ -328,6 +337,8 @@ class Limiter(Part):
         request.missing = missing
         account.waiting.append(request)
         account.waiting_bytes += request.memory_bytes
+        if request.judged_at is not None:
+            self.after_read_index(request.confirm, request.deadline)
         self.note(account.name, missing, is_refused=False)
         self.log(
             "client.limit.delayed", **client_of(request.sink), limit=missing, allowed=getattr(account.limits, missing)
