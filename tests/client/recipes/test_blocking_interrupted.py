@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import sys
+import threading
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
@@ -40,8 +41,8 @@ class Interrupter:
     after a lock was acquired, but not between its release and the end of a `with` block.
     """
 
-    def __init__(self, at: int) -> None:
-        self.left = at
+    def __init__(self, at: int, files: tuple[str, ...] = (CLIENT,)) -> None:
+        self.left, self.files = at, files
         self.where = ""
 
     def __enter__(self) -> Interrupter:
@@ -53,7 +54,7 @@ class Interrupter:
         sys.setprofile(None)
 
     def __call__(self, frame: FrameType, event: str, argument: Any) -> None:
-        if event in ("call", "c_return") and not self.where and frame.f_code.co_filename.startswith(CLIENT):
+        if event in ("call", "c_return") and not self.where and frame.f_code.co_filename.startswith(self.files):
             self.left -= 1
             if not self.left:
                 code = frame.f_code
@@ -110,6 +111,21 @@ def a_wait(client: BlockingClient) -> None:
 def a_registration(client: BlockingClient) -> None:
     with client.session() as session, session.register("a", "10.0.0.5:80"):
         pass
+
+
+def test_interrupting_a_pick_leaves_the_service_to_other_threads() -> None:
+    with served() as (_, listener), a_client(listener) as client, client.session() as session:
+        with session.register("a", "10.0.0.5:80"), client.discover("a") as service:
+            for at in range(1, 1000):
+                with suppress(KeyboardInterrupt), Interrupter(at, (CLIENT, threading.__file__)) as interrupter:
+                    service.pick()
+                other = threading.Thread(target=service.pick, daemon=True)
+                other.start()
+                other.join(5 * GONE_S)
+                assert not other.is_alive(), interrupter.where
+                if not interrupter.where:
+                    break
+    assert at > 5
 
 
 @pytest.mark.slow

@@ -111,7 +111,7 @@ class BlockingRangeCache:
 
 
 class BlockingInformer:
-    """Like `Informer`, with a thread of its own. `refresh` and `on_stop` are called with `condition` held.
+    """Like `Informer`, with a thread of its own. `refresh` and `on_stop` are called with `lock` held.
 
     `refresh` may run the program's code, such as the constructor of its settings. In the client's thread that could
     delay the renewal of leases.
@@ -141,8 +141,10 @@ class BlockingInformer:
         self._is_behind = True
         """The view is as old as the fork, and its next reader waits."""
         # Reentrant, because a signal handler may read the view while its thread does.
-        self.condition = threading.Condition(threading.RLock())
+        self.lock = threads.rlock()
         """Held while the program's view is changed or read."""
+        # Ctrl-C can come inside a condition's own `__enter__` and `__exit__`, so blocks take the lock itself.
+        self._changed = threading.Condition(self.lock)
         self._is_running = False
         self._thread = 0
 
@@ -165,7 +167,7 @@ class BlockingInformer:
     def wait(self, is_changed: Callable[[], bool], timeout: float | None, timeout_text: str, closed_text: str) -> None:
         """Return once `is_changed` returns True. Raises `TimeoutError`, or `ClientClosed` if it is stopped first."""
         until = ends_at(timeout)
-        with self.condition:
+        with self.lock:
             while not is_changed():
                 if self._is_stopped or self._driver.is_closed:
                     raise ClientClosed(closed_text)
@@ -174,20 +176,20 @@ class BlockingInformer:
                     raise TimeoutError(f"{timeout_text} within {timeout:g} s")
                 threads.require_threads()
                 # A signal that comes right before a wait does not end it, and its handler runs only afterwards.
-                self.condition.wait(min(left_s, POLL_S))
+                self._changed.wait(min(left_s, POLL_S))
 
     def stop(self) -> None:
         """Stop following, and wake all threads."""
-        with self.condition:
+        with self.lock:
             self._is_stopped = True
             self._on_stop()
-            self.condition.notify_all()
+            self._changed.notify_all()
 
     def _should_run(self) -> bool:
         return not self._is_stopped
 
     def _run(self) -> None:
-        with self.condition:
+        with self.lock:
             if self._is_running:
                 return
             self._is_running, self._thread = True, threading.get_ident()
@@ -196,11 +198,11 @@ class BlockingInformer:
         try:
             while self._should_run() and forks.count() == fork_count:
                 self.cache.next(POLL_S)
-                with self.condition:
+                with self.lock:
                     has_caught_up = self._is_behind and self.cache.is_live
                     if (self._should_run() and self._refresh()) or has_caught_up:
                         self._is_behind = self._is_behind and not has_caught_up
-                        self.condition.notify_all()
+                        self._changed.notify_all()
         except ClientClosed:
             self.stop()
         finally:

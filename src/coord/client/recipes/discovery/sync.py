@@ -72,7 +72,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         - `least_used`: the one that the fewest blocks of `use` have; if there are several, in turn.
         """
         self._resume()
-        with self._informer.condition:
+        with self._informer.lock:
             return super().pick(policy, where=where)
 
     @contextmanager
@@ -81,14 +81,14 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
     ) -> Iterator[Instance]:
         """Pick an instance for a `with` block, which counts for `least_used` while it runs. Raises `NoInstance`."""
         self._resume()
-        with self._informer.condition:
+        with self._informer.lock:
             # Count it before another thread can pick.
             using = super().use(policy, where=where)
             instance = using.__enter__()
         try:
             yield instance
         finally:
-            with self._informer.condition:
+            with self._informer.lock:
                 using.__exit__(None, None, None)
 
     def changed(self, since: int | None = None, *, timeout: float | None = None) -> tuple[Instance, ...]:
