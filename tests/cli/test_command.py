@@ -251,6 +251,8 @@ def test_count_only(node: runners.Server) -> None:
     assert b'"Count" : 2\n' in done[1]
     assert b'"Key"' not in done[1]
     assert run_here(["get", "count/", "--prefix", "--count-only", "-w", "jsonl"], environ)[1] == b'{"count":2}\n'
+    assert run_here(["get", "count/", "--prefix", "--count-only"], environ)[1] == b"2\n"
+    assert run_here(["get", "count/absent", "--count-only"], environ)[1] == b"0\n"
 
 
 @pytest.mark.slow

@@ -35,7 +35,7 @@ GET_FLAGS: Final = (
     Flag("sort-by", "Sort by CREATE, KEY, MODIFY, VALUE or VERSION.", "", text_value, "FIELD"),
     Flag("order", "Sort ASCEND (the default) or DESCEND.", "", text_value, "ORDER"),
     Flag("keys-only", "Get only the keys."),
-    Flag("count-only", "Get only the number of keys (shown by --write-out fields, json and jsonl)."),
+    Flag("count-only", "Get only the number of keys."),
     Flag("print-value-only", "Print only values (with --write-out simple)."),
     Flag(
         "consistency",
@@ -135,7 +135,9 @@ def _get(line: Parsed, settings: Settings) -> None:
             or arguments.options["count_only"]
             or not is_in_key_order(arguments.options)
         ):
-            show(printer.get(client.range_response(arguments.key, **arguments.options)))
+            response = client.range_response(arguments.key, **arguments.options)
+            is_plain_count = arguments.options["count_only"] and settings.format == "simple"
+            show(b"%d\n" % response.count if is_plain_count else printer.get(response))
             return
         is_begun = False
         try:
