@@ -79,10 +79,18 @@ def test_nothing_is_sent_for_an_ownership_that_is_known_to_be_lost(write: Write)
     run(test)
 
 
+def test_update_takes_a_fence() -> None:
+    test_a_write_with_a_fence_is_done_only_while_the_key_is_the_owners(
+        lambda client, owner: client.update("k", lambda _: b"v", fence=owner)
+    )
+
+
 def test_the_blocking_client_sends_the_guard_too() -> None:
     with listening(FakeNode()) as [one], coord.connect_sync(one.endpoint) as client:
         fence = client.put("lock/1", b"")
         client.put("k", b"v", fence=Owner(b"lock/1", fence))
         with pytest.raises(FenceLost):
             client.put("k", b"w", fence=Owner(b"lock/1", fence + 1))
+        with pytest.raises(FenceLost):
+            client.update("k", lambda _: b"w", fence=Owner(b"lock/1", fence + 1))
         assert one.node.keys[b"k"][5] == b"v"

@@ -249,7 +249,9 @@ def _not_before(seen: int, operation: Operation) -> Operation:
     return Operation(operation.code, [*operation.arguments[:-1], max(seen, operation.arguments[-1])])
 
 
-def compare_and_set(key: Key, current: KeyValue | None, value: bytes | None) -> Request[r.TxnResponse]:
+def compare_and_set(
+    key: Key, current: KeyValue | None, value: bytes | None, fence: Fence | None = None
+) -> Request[r.TxnResponse]:
     """If `key` is still `current`, set it to `value`, or delete it for None. Otherwise read it."""
     start = key_bytes(key)
     seen = 0 if current is None else current.mod_revision
@@ -261,7 +263,7 @@ def compare_and_set(key: Key, current: KeyValue | None, value: bytes | None) -> 
     elif current is not None:
         change = [Operation(Op.DELETE_RANGE, [start])]
     is_same = Compare(CompareTarget.MOD, CompareResult.EQUAL, start, seen)
-    return txn([is_same], change, [Operation(Op.RANGE, [start])])
+    return txn([is_same], change, [Operation(Op.RANGE, [start])], fence=fence)
 
 
 class Standing(NamedTuple):

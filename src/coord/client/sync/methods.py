@@ -225,17 +225,22 @@ class BlockingMethods:
         return self._driver.send(requests.txn(when, then, orelse, self._driver.core.revision, fence), timeout)
 
     def update(
-        self, key: Key, change: Callable[[bytes | None], bytes | None], *, timeout: float | None = None
+        self,
+        key: Key,
+        change: Callable[[bytes | None], bytes | None],
+        *,
+        fence: Fence | None = None,
+        timeout: float | None = None,
     ) -> Revision:
         """Replace the value of `key` with `change(value)`, and return the revision of the write.
 
         `change` gets None for an absent key, and may return None to delete the key. If another write comes first,
-        `change` is called again with the new value. The key keeps its lease.
+        `change` is called again with the new value. The key keeps its lease. `fence` is as for `put`.
         """
         deadline = self._driver.now() + self._driver.seconds(timeout)
         current = self.get(key, timeout=timeout)
         while True:
-            request = requests.compare_and_set(key, current, change(None if current is None else current.value))
+            request = requests.compare_and_set(key, current, change(None if current is None else current.value), fence)
             response = self._driver.send(request, deadline - self._driver.now())
             if response.succeeded:
                 return response.header.revision
