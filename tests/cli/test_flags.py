@@ -110,6 +110,12 @@ def test_invalid_flags_are_refused(line: str, text: str) -> None:
     assert caught.value.status == 1
 
 
+def test_a_flag_of_the_command_to_run_is_sent_behind_the_dashes() -> None:
+    with pytest.raises(CommandError) as caught:
+        read("name sh -x")
+    assert "a command's argument that begins with '-' goes behind '--'" in caught.value.hint
+
+
 @pytest.mark.parametrize("flag", ["insecure-transport", "discovery-srv", "force-new-cluster"])
 def test_unsupported_flags_of_etcdctl_are_refused_with_a_reason(flag: str) -> None:
     with pytest.raises(CommandError, match=f"unknown flag: --{flag}") as caught:

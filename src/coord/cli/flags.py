@@ -297,7 +297,10 @@ class _Parser:
             letter, letters = letters[0], letters[1:]
             flag = self._short.get(letter)
             if flag is None:
-                hint = _ABSENT.get(letter, "") or "a key or value that begins with '-' goes behind '--'"
+                hint = (
+                    _ABSENT.get(letter, "")
+                    or "a key, a value or a command's argument that begins with '-' goes behind '--'"
+                )
                 raise CommandError(f"unknown shorthand flag: {quote_char(letter)} in {_without_value(word)}", hint=hint)
             if letters.startswith("=") and len(letters) > 1:
                 self._set(flag, letters[1:])

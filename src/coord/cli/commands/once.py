@@ -38,7 +38,7 @@ def _once(line: Parsed, settings: Settings) -> None:
     if len(line.words) < 2 or line.after_dashes not in (None, len(line.words) - 1):
         raise bad_arguments("once takes one name and a command", f"coord once {_USAGE}")
     if sum(flag in line.given for flag in ("cron", "every", "id")) != 1:
-        raise bad_arguments("once takes either --every or --id, or --cron alone", f"coord once {_USAGE}")
+        raise bad_arguments("once takes exactly one of --cron, --every and --id", f"coord once {_USAGE}")
     name, *command = line.words
     every, cron = line.given.get("every"), line.given.get("cron")
     with cluster_errors():

@@ -63,7 +63,11 @@ def _put_back(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("put-back takes a queue, and either ids or --all", "coord queue put-back mail --all")
     printer, name, ids = settings.printer("report"), os.fsencode(line.words[0]), set(line.words[1:])
     if wrong := [one for one in sorted(ids) if not is_id(os.fsencode(one))]:
-        raise bad_arguments(f"the id of an item has 16 hexadecimal digits, not {wrong[0]!r:.40}", _WHERE_IDS_ARE)
+        # `coord queue put NAME VALUE` ends here too, because a prefix names a command.
+        raise bad_arguments(
+            f"put-back takes ids of 16 hexadecimal digits, not {wrong[0]!r:.40}",
+            f"{_WHERE_IDS_ARE}. To add a new item, call client.queue(name).put(value) in a program",
+        )
     with settings.client(exactly_once=True) as client:
         count = client.queue(name).put_back(sorted(ids) or None)
     show(printer.report(Report("items", (), (), {"put_back": count}, [f"Items that were put back: {count}"])))
