@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import inspect
 import re
+import sys
 from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum
 from textwrap import dedent
@@ -29,6 +30,9 @@ INTERNAL: Final = frozenset(
 OPAQUE: Final = frozenset({"Compare", "Operation", "Pages"})
 """Types whose fields say nothing to users."""
 _NAME: Final = re.compile(r"\b(?:\w+\.)?[A-Z]\w+")
+_MODULE: Final = re.compile(r"\b([a-z_]+)\.(?=[A-Z])")
+_LIBRARIES: Final = sys.stdlib_module_names | {"trio"}
+"""Any other name before a type is one under which coord imports a module of its own, and users do not have it."""
 
 
 class _Bare(str):
@@ -54,7 +58,7 @@ def type_text(annotation: Any) -> str:
     """Return a type as its users know it."""
     text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
     text = re.sub(r"Unpack\[(\w+)\]", r"\1", text).replace('"', "")
-    return re.sub(r"\b(?:r|\w+_sync)\.", "", text)
+    return _MODULE.sub(lambda module: module[0] if module[1] in _LIBRARIES else "", text)
 
 
 def declaration(name: str, function: Any) -> str:

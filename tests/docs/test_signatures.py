@@ -6,6 +6,7 @@ import inspect
 import re
 from collections.abc import Iterator
 from importlib.resources import files
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -42,6 +43,12 @@ def test_only_json_values_are_typed_any() -> None:
     assert len(everything) > 200
     found = {name: wrong for name, thing in everything.items() if (wrong := open_types(thing))}
     assert found.keys() == OF_JSON, found
+
+
+def test_the_reference_names_no_module_that_users_cannot_import() -> None:
+    page = (Path(__file__).parents[2] / "docs/reference/python.md").read_text(encoding="utf-8")
+    modules = set(re.findall(r"(?:: |-> |\[|\| )([a-z_]+)\.[A-Z]\w+", page))
+    assert modules <= {"coord", "ssl", "threading", "trio"}
 
 
 def test_the_package_is_marked_as_typed() -> None:
