@@ -260,10 +260,12 @@ def test_http2_is_chosen_whenever_it_is_offered(
     between(contexts, scenario)
 
 
+@pytest.mark.parametrize("options", [0, ssl.OP_IGNORE_UNEXPECTED_EOF], ids=["plain", "as in Debian 12"])
 @pytest.mark.parametrize("case", ["half a hello", "a hello", "a hello, then it only listens", "no TLS"])
 def test_a_client_that_hangs_up_in_its_handshake_is_reported_only_for_a_fault(
-    contexts: tuple[ssl.SSLContext, ssl.SSLContext], case: str
+    contexts: tuple[ssl.SSLContext, ssl.SSLContext], case: str, options: int
 ) -> None:
+    contexts[0].options |= options
     outgoing = ssl.MemoryBIO()
     with pytest.raises(ssl.SSLWantReadError):
         contexts[1].wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="localhost").do_handshake()
