@@ -86,7 +86,8 @@ def test_metrics_show_the_fullest_quota_without_names_and_explain_names_who_was_
         for _ in range(3):
             with pytest.raises(QuotaExceeded):
                 await client.put("secret/a/more", b"")
-        await trio.sleep(15)
+        assert "Refusals: at least 1." in (await client.incidents()).incidents[0].summary
+        await trio.sleep(45)
         node, metrics = cluster.node(await cluster.leader()), Metrics()
         _collect_quotas(metrics, node.machine.quotas)
         assert (metrics.quota_used, metrics.quota_limit) == ({"bytes": 90, "keys": 0}, {"bytes": 100, "keys": 0})

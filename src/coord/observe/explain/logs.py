@@ -354,3 +354,9 @@ def runs(events: Iterable[Event], gap_s: float, *, by_node: bool = True) -> Iter
 def count_of(run: list[Event]) -> int:
     """Return how often an event happened, with the repeats that were only counted."""
     return int(sum(max(one.number("count") - 1, 0) if one.is_end else 1 + one.number("suppressed") for one in run))
+
+
+def count_text(run: list[Event]) -> str:
+    """Return `count_of` for a sentence. A condition tells its repeats only at its end, which may be missing."""
+    is_open = sum(one.line.get("began") is True and not one.is_end for one in run) > sum(one.is_end for one in run)
+    return "at least " * is_open + str(count_of(run))

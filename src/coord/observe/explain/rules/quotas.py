@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from coord.observe.explain.event import Event, listed
-from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.logs import Finding, Logs, count_text, runs
 from coord.observe.explain.rules.losses import who_of
 
 EXCEEDED: Final = "client.quota.exceeded"
@@ -24,7 +24,7 @@ def exceeded_quotas(logs: Logs) -> Iterator[Finding]:
             last = run[-1]
             use = f"{last.number('used'):,.0f} of {last.number('limit'):,.0f} {last.text('unit')}"
             cause = f"The quota of {prefix} refused writes of {listed(map(who_of, run))}. "
-            cause += f"The prefix used {use}. Refusals: {count_of(run)}."
+            cause += f"The prefix used {use}. Refusals: {count_text(run)}."
             advice = "See with 'coord du' what fills the prefix. Delete keys there, or raise its quota."
             ended_s = max(logs.end_of([event]) for event in run)
             yield Finding("quota_exceeded", None, run[0].at_s, ended_s, cause, advice, run)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from coord.observe.explain.event import Event, listed
-from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.logs import Finding, Logs, count_text, runs
 
 _DELAYED: Final = "client.limit.delayed"
 _REFUSED: Final = "client.limit.refused"
@@ -28,6 +28,6 @@ def limited_users(logs: Logs) -> Iterator[Finding]:
             cause += f"it reached its limit of {allowed}."
             if clients := [one.text("client") or one.text("peer") for one in run if one.text("peer")]:
                 cause += f" Among its clients: {listed(clients)}."
-            cause += f" Refusals: {count_of(refused)}." if refused else ""
+            cause += f" Refusals: {count_text(refused)}." if refused else ""
             advice = "Check its programs for a loop or a leak, or raise the limit. 'coord user limit' shows the use."
             yield Finding("user_limited", None, run[0].at_s, logs.end_of(run), cause, advice, run)
