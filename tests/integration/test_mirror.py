@@ -151,6 +151,7 @@ def test_keys_of_others_are_not_touched(two: Two) -> None:
     assert refused.returncode == 1
     why = "are not from a mirror, or from one that --finish has ended"
     assert f"the target's keys with the prefix '' {why}\n--replace makes them as" in refused.stderr
+    assert "To keep them, use 'coord mirror' with --prefix or --dest-prefix" in refused.stderr
     assert target.values() == {"a/foreign": "x"}
     with mirror(source, target, "--dest-prefix=copy/"):
         until(lambda: "copy/a/1" in target.values(), TIMEOUT_S, "a copy beside them")

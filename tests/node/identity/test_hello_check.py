@@ -214,6 +214,7 @@ def test_a_joiner_is_assigned_its_id() -> None:
         (LOCAL, RefusalCode.NOT_ADDED, "'coord member add NAME --peer-urls=http://n4:7380'"),
         (evolve(WITH_N4, removed=frozenset({N4})), RefusalCode.NOT_ADDED, "no member of the cluster has"),
         (evolve(WITH_N4, members={N4: member(N4, 7)}), RefusalCode.ALREADY_JOINED, "'coord member remove 4'"),
+        (evolve(WITH_N4, members={N4: member(N4, 7)}), RefusalCode.ALREADY_JOINED, "'coord invite --replace'"),
         (UNFOUNDED, RefusalCode.NOT_READY, "no cluster yet"),
     ],
 )

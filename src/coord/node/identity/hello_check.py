@@ -23,7 +23,10 @@ BootId = tuple[int, int, int]
 
 ROLLBACK_CODES = {RefusalCode.OLD_BOOT, RefusalCode.LOST_ENTRIES, RefusalCode.RETURNING}
 _DISK_CODES = {*ROLLBACK_CODES, RefusalCode.OTHER_INCARNATION}
-_REMEDY = "remove it with 'coord member remove {0:x}', empty its --data-dir, and add it again with 'coord member add'"
+_REMEDY = (
+    "remove it with 'coord member remove {0:x}', empty its --data-dir, and add it again with 'coord member add'. "
+    "After 'coord init', use 'coord invite --replace' instead"
+)
 _REJOINS = "it recovers by itself once the other members have a leader"
 _CANNOT_REJOIN = (
     "it cannot come back by itself: if its release of coord is older than the others', start it with theirs; else {}"

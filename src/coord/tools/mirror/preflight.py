@@ -50,7 +50,7 @@ def _foreign(mapping: KeyMapping, why: str) -> CommandError:
     return CommandError(
         f"the target's keys with the prefix {shown(mapping.target)} {why}",
         hint="--replace makes them as in the source, and deletes all others. "
-        "'coord mirror --dest-prefix' chooses another place",
+        "To keep them, use 'coord mirror' with --prefix or --dest-prefix",
     )
 
 
