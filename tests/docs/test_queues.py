@@ -11,12 +11,16 @@ from tests.docs.test_examples import examples, on_asyncio, on_threads
 from tests.docs.test_jobs import printed_by
 
 pytestmark = pytest.mark.slow
-WORKER, OPERATOR = (code for _, code in examples("python", "docs/queues.md"))
+WORKER, THREADS, OPERATOR = (code for _, code in examples("python", "docs/queues.md"))
 
 
 @pytest.mark.parametrize("translate", [str, on_asyncio, on_threads])
 def test_the_queue_gives_a_failed_item_again(translate, access):
     assert printed_by(translate(WORKER), access) == "b'7.png' 1\nb'7.png' 2\n"
+
+
+def test_a_pool_of_threads_works_on_an_item(access):
+    assert printed_by(THREADS, access) == "b'8.png' 1\n"
 
 
 def test_an_item_that_is_set_aside_is_listed_and_put_back(access, client_shell):
