@@ -51,7 +51,10 @@ def respond(wire, zone=ZONE, is_tcp=False):
 
 
 def ask(name, kind="A", zone=ZONE, payload=None, is_tcp=False):
-    return message.from_wire(respond(message.make_query(name, kind, payload=payload).to_wire(), zone, is_tcp))
+    wire = respond(message.make_query(name, kind, payload=payload).to_wire(), zone, is_tcp)
+    response = message.from_wire(wire)
+    response.wire = wire  # the oldest dnspython that is allowed does not keep it
+    return response
 
 
 def summary(response):
