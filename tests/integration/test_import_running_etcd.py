@@ -53,13 +53,15 @@ def move(etcd: Side, ours: Side) -> None:
     assert b"--source-user with the role root" in error
     words.append("--source-user=root:first")
     root = Side(etcd.cluster, etcd.call("auth/authenticate", name="root", password="first")["token"])
-    with subprocess.Popen([sys.executable, "-m", "coord", *words], stdout=subprocess.DEVNULL) as running:
+    command = [sys.executable, "-m", "coord", *words]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as running:
         try:
             until(lambda: "app/old" in ours.values(), TIMEOUT_S, "the first copy")
             root.delete("app/old")
             until(lambda: "app/old" not in ours.values(), TIMEOUT_S, "a change")
         finally:
             running.kill()
+        assert b"While coord has no authentication, any client can read the copies." in running.communicate()[1]
     root.put("app/last")
     root.call("auth/user/changepw", name="alice", password="second")
     status, output, error = run_here([*words, "--finish"], clean_environ(), b"")

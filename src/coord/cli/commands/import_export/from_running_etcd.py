@@ -58,6 +58,7 @@ def _follow(mirror: AtomicMirror, auth: StoredAuth) -> None:
     show_message("To switch, stop the programs that write to the source, and repeat this with --finish.")
     if auth.is_enabled:
         show_message(
-            "That etcd has authentication enabled. Its users come then. Until then, any client can read the copies."
+            "That etcd has authentication enabled. Its users come then. "
+            "While coord has no authentication, any client can read the copies."
         )
     mirror.run()
