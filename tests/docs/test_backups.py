@@ -1,4 +1,4 @@
-"""The page about backups: its commands go back to the moment before a mistake."""
+"""The page about backups: its commands undo a mistake, for some keys or for all."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs.test_operations import SERVE
 from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 
 PAGE = Path(__file__).parents[2] / "docs" / "backups.md"
@@ -23,3 +24,15 @@ def test_a_restore_goes_back_to_the_moment_before_a_mistake(shell: Shell) -> Non
     assert "The archive brought it to revision 3, of 20" in said
     assert said.endswith("greeting\ngood morning\n")
     assert "coord.data" in {path.name for path in shell.directory.iterdir()}
+
+
+@pytest.mark.slow
+def test_a_prefix_comes_back_and_other_keys_stay(shell: Shell) -> None:
+    sections = SECTION.split(PAGE.read_text(encoding="utf-8"))
+    export, imports = BLOCK.findall(sections[sections.index("Get keys back from a backup") + 1])
+    shell.run(SERVE)
+    shell.run("coord put shop/cfg/a kept; coord put other old; coord snapshot save coord.snapshot")
+    shell.run("coord del --prefix shop/; coord put other new; real=$COORD_ENDPOINTS; unset COORD_ENDPOINTS")
+    shell.run(export)
+    shell.run(f"export COORD_ENDPOINTS=$real\n{imports}")
+    assert shell.run("coord get --prefix ''") == "other\nnew\nshop/cfg/a\nkept\n"

@@ -20,6 +20,7 @@ NOT_RUN = {
     "Profiles",
     # They have a shell and nodes of their own: see test_operations.py and test_backups.py.
     "Practise a restore",
+    "Get keys back from a backup",
     "Go back to any moment",
 }
 RESTART = "Restart or stop a node"
