@@ -27,6 +27,9 @@ COMMANDS: Final = {
     "commands": "commands.py ae44e430",
     "spread_reads": "spread_reads.py --cpus 0.2 --pairs 3 --seconds 2 --keys 2000",
     "dns_queries": "dns_queries.py",
+    "sizing": "sizing.py",
+    "rolling": "failover.py --rolling 2 --clients 10",
+    "clients": "clients.py --sides asyncio,threads,aetcd,kazoo,redis --rounds 3 --seconds 0.7",
 }
 
 
@@ -42,9 +45,10 @@ def run(command: str) -> dict[str, Any]:
     }
     line = [sys.executable, str(sides.BENCH / program), *arguments]
     if program != "side_by_side.py":
-        printed = subprocess.run(line, stdout=subprocess.PIPE, text=True, check=True).stdout
-        print(printed)
-        return result | {"output": printed.splitlines()}
+        done = subprocess.run(line, stdout=subprocess.PIPE, text=True, check=False)
+        print(done.stdout)  # it says which limit was missed
+        done.check_returncode()
+        return result | {"output": done.stdout.splitlines()}
     with tempfile.NamedTemporaryFile("r") as file:
         subprocess.run([*line, f"--json={file.name}"], check=True)
         return {**result, **json.load(file)}

@@ -67,10 +67,16 @@ def page(path: Path) -> str:
     def block(name: str) -> str:
         if name in _TABLES:
             return _TABLES[name](results["side_by_side"])
-        lines = [line for line in results[name]["output"] if not line.startswith("{")]  # `_source` names the machine
-        return fence("\n".join(lines), "text") + "\n\n" + _source(results[name])
+        return f"{_printed(results[name]['output'])}\n\n{_source(results[name])}"
 
     return _BLOCK.sub(lambda found: f"{found[1]}\n{block(found[2])}\n\n{found[3]}", path.read_text(encoding="utf-8"))
+
+
+def _printed(lines: list[str]) -> str:
+    """Return the first table of Markdown that a benchmark has printed, or else all that it has printed."""
+    text = "\n".join(line for line in lines if not line.startswith("{"))  # `_source` names the machine
+    first = re.search(r"^\|.*(\n\|.*)+", text, re.MULTILINE)
+    return first[0] if first else fence(text, "text")
 
 
 def _comparison(result: dict[str, Any]) -> str:

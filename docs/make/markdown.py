@@ -32,7 +32,7 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 def fence(text: str, language: str = "") -> str:
     """Return a block of code."""
-    return f"```{language}\n{text.strip()}\n```"
+    return "\n".join((f"```{language}", text.lstrip("\n").rstrip(), "```"))
 
 
 def contents(text: str) -> str:

@@ -1,0 +1,105 @@
+"""The manual's figures are those of the results, in the right row and for the right side."""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import json
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+
+from docs.make import figures
+from tests.bench.programs import BENCH
+
+SOURCE = {"command": "bench/x.py --fast", "release": "9.9", "python": "Python 3.99"}
+MACHINE = {"processors": "4 of 8, a CPU", "etcd": "3.7.0, go1.0"}
+SAYS_SOURCE = "`bench/x.py --fast` measured this for coord 9.9, on 4 CPUs and Python 3.99."
+VALUES = {
+    "memory": ([330.0], [300.0]),
+    "put-1-1": ([1_000.0, 3_000.0, 8_000.0], [1_000.0, 1_500.0, 2_000.0]),
+    "grpc-put-1-1": ([5.0], [10.0]),
+    "failover": ([80.0], [1_200.0]),
+    "hung-leader": ([600.0], [1_500.0]),
+}
+"""The samples of coord and of etcd. All other rows have 300 and 100."""
+
+
+@pytest.fixture
+def side_by_side(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
+    monkeypatch.syspath_prepend(BENCH)
+    return importlib.import_module("side_by_side")
+
+
+@pytest.fixture
+def comparison(side_by_side: ModuleType, tmp_path: Path) -> dict[str, Any]:
+    """A result that the benchmark itself has written, with its rows in reverse order."""
+    results = []
+    for row in reversed(side_by_side.ROWS):
+        ours, theirs = (
+            [
+                side_by_side.Sample(value, 1, 0, 0, 0, None if row.is_gap else cpu_s, 0, None, sync_ms)
+                for value in values
+            ]
+            for values, cpu_s, sync_ms in zip(VALUES.get(row.name, ([300], [100])), (0.25, 0.5), (2, 1), strict=True)
+        )
+        results.append(side_by_side.Result(row, ours, theirs))
+    options = argparse.Namespace(json=tmp_path / "samples.json", pairs=1, seconds=1, keys=1, value_bytes=1)
+    side_by_side.keep(results, MACHINE, options)
+    return {"side_by_side": SOURCE | json.loads(options.json.read_text())}
+
+
+@pytest.fixture(autouse=True)
+def own_results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(figures, "_RESULTS", tmp_path / "results.json")
+
+
+def block(name: str, results: dict[str, Any]) -> list[str]:
+    """Return the lines that replace an old block, and check that the text around it stays."""
+    figures._RESULTS.write_text(json.dumps(results))
+    page = figures._RESULTS.with_name("page.md")
+    before, after = f"Before.\n<!-- figures: {name} -->\n", "<!-- end of figures -->\nAfter.\n"
+    page.write_text(f"{before}old\n{after}")
+    made = figures.page(page)
+    assert made.startswith(before)
+    assert made.endswith(after)
+    return made.removeprefix(before).removesuffix(after).strip().splitlines()
+
+
+def test_each_default_row_of_the_comparison_has_its_text(side_by_side: ModuleType) -> None:
+    assert figures._ROWS.keys() == {row.name for row in side_by_side.ROWS}
+
+
+def test_the_comparison_has_etcd_first_and_is_bold_where_coord_is_behind(comparison: dict[str, Any]) -> None:
+    _, _, *lines, _, source = block("comparison", comparison)
+    rows = {cells[1].strip("`"): cells[3:-1] for cells in ([c.strip() for c in line.split("|")] for line in lines)}
+    assert [*rows] == [*figures._ROWS]
+    assert rows["put-1-1"] == ["1 500/s", "3 000/s", "2.00 (1.00–4.00)", "0.500, 0.250", "1.0, 2.0"]
+    assert rows["grpc-put-1-1"][:3] == ["10.0/s", "5.0/s", "**0.50**"]
+    assert rows["memory"][:3] == ["300 MiB", "330 MiB", "**0.91**"]
+    assert rows["failover"][:4] == ["1 200 ms", "80 ms", "15.00", ""]
+    assert source == f"{SAYS_SOURCE} etcd was 3.7.0."
+
+
+def test_the_headlines_have_ratios_pauses_and_memory(comparison: dict[str, Any]) -> None:
+    head, *lines, pauses, memory = block("headlines", comparison)
+    assert "etcd 3.7.0" in head
+    assert {"| puts, one caller | 2.00 | **0.50** |", "| lock and unlock | 3.00 |  |"} <= set(lines)
+    assert pauses == (
+        "Writes pause for 80 ms when the leader is killed, and for 600 ms when it hangs. "
+        "With etcd they pause for 1 200 ms and 1 500 ms."
+    )
+    assert memory.endswith("coord take 330 MiB of memory, and three of etcd 300 MiB.")
+
+
+@pytest.mark.parametrize(
+    ("output", "quoted"),
+    [
+        (["{'kernel': 1}", "  1 | a", "100 | b"], ["```text", "  1 | a", "100 | b", "```"]),
+        (["kernel: 1", "", "| a |", "| - |", "| 1 |", "", "| b |", "| - |"], ["| a |", "| - |", "| 1 |"]),
+    ],
+)
+def test_a_page_gets_the_first_table_or_else_the_whole_output(output: list[str], quoted: list[str]) -> None:
+    assert block("x", {"x": SOURCE | {"machine": MACHINE, "output": output}}) == [*quoted, "", SAYS_SOURCE]
