@@ -128,7 +128,7 @@ class LossProtocol:
     def _changes(self, world: World) -> Iterator[Step]:
         """A leader publishes a member, promotes a learner, or finds an empty node."""
         for leader in _able_to_change(world):
-            linked = [host for host in world.hosts if are_linked(leader, host)]
+            linked = [host for host in world.hosts if host is leader or are_linked(leader, host)]
             if (published := _published(applied(leader), linked)) != applied(leader):
                 yield f"{leader.name} publishes", world.having(_append(leader, published))
             elif (promoted := conf_change.next_voter(_view(world, leader))) is not None:
