@@ -48,6 +48,25 @@ def times(incident) -> list[tuple]:
     return [tuple(at_s and round(at_s - 1000, 2) for at_s in one) for one in incident.intervals]
 
 
+def accepted_too_late() -> list[Line]:
+    """The dials of n1 time out from 14 to 24 s. n3 accepts three of them afterwards."""
+    dials = {"name": "n3", "error": "no answer to the hello within 2 s"}
+    ended = {"condition": "peer.link.failed", "count": 4, "lasted_ms": 10_000, "ended_by": "event"}
+    lines = [line(14, "n1", "peer.link.failed", began=True, **dials)]
+    for at_s in (15, 18, 21):
+        lines.append(line(at_s, "n3", "peer.link.accepted", name="n1"))
+        lines.append(line(at_s + 0.3, "n3", "peer.link.lost", name="n1", direction="in", end="broken"))
+    lines += [line(24, "n3", "peer.link.accepted", name="n1"), line(24.01, "n1", "peer.link.opened", name="n3")]
+    return [*lines, line(24.02, "n1", "log.condition.ended", **ended, **dials)]
+
+
+def test_links_that_are_accepted_after_their_dials_have_timed_out_are_no_new_cuts() -> None:
+    *lines, ended = accepted_too_late()
+    assert explain(cluster(*lines, ended | {"began_seq": 3})) == []
+    (link,) = explain(cluster(*cut(10)[:2], *lines, ended | {"began_seq": 4}))
+    assert times(link) == [(10, 24.01)]
+
+
 def test_repeats_on_one_link_are_one_incident() -> None:
     (link,) = explain(cluster(*cut(10), *cut(20), *cut(300)))
     assert link.summary == (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 from math import inf
 from typing import Final
@@ -70,11 +71,29 @@ def silent_since(logs: Logs, member: str, at_s: float) -> tuple[float, list[Even
     return min(map(_began_s, lost), default=at_s), lost
 
 
+def _link_events(logs: Logs) -> Iterator[Event]:
+    """Yield the events of links, but none of a link that was accepted after its dial had timed out. It was never up."""
+    failing: dict[tuple[str, str], list[tuple[float, float]]] = defaultdict(list)
+    for end in filter(is_link_up, logs.named("peer.link.failed")):
+        if (start := logs.start_of(end)) is not None:
+            failing[link_of(logs, end)].append((start.at_s, end.at_s - TIMEOUT_S / 2))
+    is_given_up: dict[tuple[str, str], bool] = {}
+    for event in logs.named("peer.link.lost", "peer.link.failed", *LINK_UP):
+        link = link_of(logs, event)
+        if event.name == "peer.link.accepted":
+            is_given_up[link] = any(since_s < event.at_s < until_s for since_s, until_s in failing[link])
+            if is_given_up[link]:
+                continue
+        elif link[1] == event.node and is_given_up.pop(link, False):
+            continue
+        yield event
+
+
 def link_outages(logs: Logs) -> Iterator[Outage]:
     """Yield each time that a link was down for longer than a reset takes, as each of its two ends saw it."""
     down: dict[tuple[str, str, str], Outage] = {}
     accepted_s: dict[tuple[str, str], float] = {}
-    for event in logs.named("peer.link.lost", "peer.link.failed", *LINK_UP):
+    for event in _link_events(logs):
         node, other, link = event.node, logs.other(event), link_of(logs, event)
         is_inbound = link[1] == node
         if is_link_up(event):
