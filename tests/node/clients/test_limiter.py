@@ -369,6 +369,21 @@ def test_a_large_write_waits_for_all_its_bytes() -> None:
     assert not bucket.has(5000)
 
 
+def test_a_user_with_a_limit_of_requests_rests_after_long_reads_while_nobody_else_has_work() -> None:
+    async def scenario(team: Team) -> None:
+        shares = team.cluster.node("n1").reader.shares
+        await trio.sleep(1)
+        for user in ("ann", "bob"):
+            shares.charge(user, 0.5)
+        assert shares.resting == {"ann"}
+        await team.root.auth_disable()
+        await trio.sleep(1)
+        shares.tick()
+        assert not shares.resting
+
+    play(scenario, requests_per_s=100)
+
+
 def test_a_long_read_by_grpc_waits_while_its_user_rests() -> None:
     async def scenario(team: Team) -> None:
         for number in range(30):

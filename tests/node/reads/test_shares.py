@@ -22,10 +22,11 @@ TICK_S = 0.02
 
 
 def loop_time(
-    loops: dict[str, int], busy: str | None, seconds: float = 20, slice_s: float = 0.005, each: int = 1
+    loops: dict[str, int], busy: str | None, seconds: float = 20, slice_s: float = 0.005, each: int = 1, limit: int = 0
 ) -> Counter[str]:
     """Let users list in so many loops each, beside one that has a request in `each` tick. Return their shares."""
     rig, spent_s = Rig(), Counter[str]()
+    rig.reader.shares.requests_per_s = lambda _: limit
 
     def steps(user: str) -> Steps[bytes | None]:
         for number in range(4 if slice_s > 0.001 else 1):
@@ -69,6 +70,14 @@ def test_they_get_the_whole_loop_while_nobody_else_has(user: str, busy: str | No
     assert loop_time({user: 2}, busy, 3)[user] > 0.95
 
 
+@pytest.mark.parametrize(
+    ("limit", "busy", "share"), [(100, None, 0.05), (400, None, 0.2), (5000, None, 1), (5000, "pay", LONG_READS_SHARE)]
+)
+def test_a_limit_of_requests_bounds_the_share_too(limit: int, busy: str | None, share: float) -> None:
+    # A rest ends only at a tick, so a short one lasts longer than it should.
+    assert 0.6 < loop_time({"shop": 8}, busy, limit=limit)["shop"] / (share + LONG_READS_BURST_S / 20) < 1.05
+
+
 def test_a_list_now_and_then_and_short_ranges_never_rest() -> None:
     assert loop_time({"shop": 2}, "pay", LONG_READS_BURST_S)["shop"] > 0.95
     assert loop_time({"shop": 20}, "pay", 1, slice_s=0.0004)["shop"] > 0.95
@@ -82,7 +91,7 @@ def test_one_loop_gets_as_much_as_eight_of_another_user() -> None:
 
 def test_time_alone_leaves_no_debt_and_the_bytes_of_a_reply_count() -> None:
     now = 0.0
-    shares = Shares(lambda: now)
+    shares = Shares(lambda: now, lambda _: 0)
     for _ in range(1000):
         shares.charge("shop", 0.01)
     for _ in range(10):
@@ -101,7 +110,7 @@ def test_time_alone_leaves_no_debt_and_the_bytes_of_a_reply_count() -> None:
 
 
 def test_a_rest_lasts_between_the_slow_requests_of_another_user_and_ends_after_them() -> None:
-    shares = Shares(lambda: 0.0)
+    shares = Shares(lambda: 0.0, lambda _: 0)
     shares.seen["pay"] = None
     shares.tick()
     shares.charge("shop", 1.0)

@@ -2,10 +2,13 @@
 
 To take turns is not enough. A lock needs several passes of the loop, and would wait for a slice of a range in each. So
 a user rests after a long read. The busier the others are, the longer it rests.
+
+A limit of requests bounds the share too, even while the others are idle. Else a few lists a second would fill the loop.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -16,7 +19,7 @@ from coord.limits import LONG_READS_BURST_S, LONG_READS_SHARE
 from coord.mvcc.auth.store import SYSTEM
 
 SHORT_READ_S: Final = 0.0005
-"""A read that takes less is an ordinary request, and is not counted."""
+"""A read that takes less is an ordinary request, and is not counted. A longer one is worth so many requests."""
 _SEND_S_PER_BYTE: Final = 2e-9
 """A reply is copied and encrypted later, where nobody knows whose it is."""
 _SEEN_TICKS: Final = 10
@@ -28,6 +31,8 @@ class Shares:
     """Without authentication all clients are one user, so nobody rests."""
 
     clock: Callable[[], float]
+    requests_per_s: Callable[[str], int]
+    """Returns the limit of a user, or 0."""
     seen: dict[str, None] = field(factory=dict)
     """The users that had a request or an applied write in this tick. Others add to it."""
     resting: set[str] = field(factory=set)
@@ -41,8 +46,7 @@ class Shares:
             return
         now = self.clock()
         paid_at = max(self._paid_at.get(user, now), now) + took_s / LONG_READS_SHARE
-        # The share falls steeply. Else others who are slowed would look idle, and so stay slow.
-        rest_s = took_s / LONG_READS_SHARE ** self._busy_share(user) - took_s
+        rest_s = took_s / self._share(user) - took_s
         # Every read uses up the burst, but its debt is only this rest.
         self._paid_at[user] = min(paid_at, _burst_ends_at(now) + rest_s)
         if self._must_rest(user, now):
@@ -58,7 +62,12 @@ class Shares:
             self.resting = {user for user in self._paid_at if self._must_rest(user, now)}
 
     def _must_rest(self, user: str, now: float) -> bool:
-        return self._paid_at[user] > _burst_ends_at(now) and self._busy_share(user) > 0
+        return self._paid_at[user] > _burst_ends_at(now) and self._share(user) < 1
+
+    def _share(self, user: str) -> float:
+        allowed = self.requests_per_s(user) * SHORT_READ_S or 1.0
+        # The share falls steeply. Else others who are slowed would look idle, and so stay slow.
+        return min(allowed, math.pow(LONG_READS_SHARE, self._busy_share(user)))
 
     def _busy_share(self, user: str) -> float:
         """Return the share of the last ticks in which other users had work."""
