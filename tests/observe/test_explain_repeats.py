@@ -64,7 +64,7 @@ def test_links_that_are_accepted_after_their_dials_have_timed_out_are_no_new_cut
     *lines, ended = accepted_too_late()
     assert explain(cluster(*lines, ended | {"began_seq": 3})) == []
     (link,) = explain(cluster(*cut(10)[:2], *lines, ended | {"began_seq": 4}))
-    assert times(link) == [(10, 24.01)]
+    assert times(link) == [(10, 24)]
 
 
 def test_repeats_on_one_link_are_one_incident() -> None:
