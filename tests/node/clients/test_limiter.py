@@ -298,6 +298,25 @@ def test_a_member_that_lags_refuses_no_release_for_a_limit(lag_s: float, is_revo
     play(scenario, 3, requests_per_s=1)
 
 
+def test_a_delete_of_nothing_is_refused_for_good_only_when_its_member_is_known_to_be_current() -> None:
+    async def scenario(team: Team) -> None:
+        ann, errors = team.direct(), []
+
+        async def delete_nothing(_: int) -> None:
+            try:
+                await ann.write(Op.DELETE_RANGE, [b"absent"])
+            except ApiError as error:
+                errors.append(error)
+
+        async with flood(USER_WAITING_MAX + 20, delete_nothing):
+            assert {error.code for error in errors} == {Code.UNAVAILABLE}, "the queue is full"
+            assert "is at its limit of 1 requests" in errors[0].text
+            errors.clear()
+        assert {error.code for error in errors} == {Code.RESOURCE_EXHAUSTED}
+
+    play(scenario, requests_per_s=1)
+
+
 @pytest.mark.parametrize("guess", [b"right", b"wrong", None])
 def test_a_limit_reveals_nothing_about_a_key_that_the_user_may_not_read(guess: bytes | None) -> None:
     async def scenario(team: Team) -> None:
@@ -375,11 +394,20 @@ def test_a_user_with_a_limit_of_requests_rests_after_long_reads_while_nobody_els
         await trio.sleep(1)
         for user in ("ann", "bob"):
             shares.charge(user, 0.5)
+            shares.finish(user)
         assert shares.resting == {"ann"}
-        await team.root.auth_disable()
+        assert (await team.use())["requests"][1] == 1
+        assert team.logged("client.limit.delayed") == {("ann", "requests")}
         await trio.sleep(1)
         shares.tick()
-        assert not shares.resting
+        for number in range(30):
+            await team.root.put(f"a/{number}", bytes(20_000))
+        async with team.etcd() as etcd:
+            shares.charge("ann", 0.5)
+            await etcd.request(Method.RANGE, [b"a/", b"a0"], 5)
+        assert (await team.use())["requests"][1] == 2, "the end of a read by gRPC counts too"
+        await team.root.auth_disable()
+        assert shares.requests_per_s("ann") == 0
 
     play(scenario, requests_per_s=100)
 

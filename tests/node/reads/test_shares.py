@@ -75,7 +75,27 @@ def test_they_get_the_whole_loop_while_nobody_else_has(user: str, busy: str | No
 )
 def test_a_limit_of_requests_bounds_the_share_too(limit: int, busy: str | None, share: float) -> None:
     # A rest ends only at a tick, so a short one lasts longer than it should.
-    assert 0.6 < loop_time({"shop": 8}, busy, limit=limit)["shop"] / (share + LONG_READS_BURST_S / 20) < 1.05
+    assert 0.6 < loop_time({"shop": 1}, busy, limit=limit)["shop"] / (share + LONG_READS_BURST_S / 20) < 1.1
+
+
+def test_a_limit_of_requests_delays_a_large_read_only_at_its_end_and_only_briefly() -> None:
+    now, limited = 0.0, []
+    shares = Shares(lambda: now, requests_per_s=lambda _: 100, on_limited=limited.append)
+    for _ in range(300):
+        now += 0.01
+        shares.charge("shop", 0.01)
+        shares.tick()
+        assert not shares.resting
+    shares.finish("shop")
+    for later_s, resting in ((0, {"shop"}), (0.45, {"shop"}), (0.1, set())):
+        now += later_s
+        shares.tick()
+        assert shares.resting == resting
+    shares.finish("shop")
+    assert limited == ["shop"]
+    now += 60
+    shares.tick()
+    assert not shares._limited
 
 
 def test_a_list_now_and_then_and_short_ranges_never_rest() -> None:
@@ -91,7 +111,7 @@ def test_one_loop_gets_as_much_as_eight_of_another_user() -> None:
 
 def test_time_alone_leaves_no_debt_and_the_bytes_of_a_reply_count() -> None:
     now = 0.0
-    shares = Shares(lambda: now, lambda _: 0)
+    shares = Shares(lambda: now)
     for _ in range(1000):
         shares.charge("shop", 0.01)
     for _ in range(10):
@@ -110,7 +130,7 @@ def test_time_alone_leaves_no_debt_and_the_bytes_of_a_reply_count() -> None:
 
 
 def test_a_rest_lasts_between_the_slow_requests_of_another_user_and_ends_after_them() -> None:
-    shares = Shares(lambda: 0.0, lambda _: 0)
+    shares = Shares(lambda: 0.0)
     shares.seen["pay"] = None
     shares.tick()
     shares.charge("shop", 1.0)

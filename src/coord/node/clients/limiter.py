@@ -19,7 +19,7 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.codec import encode
-from coord.errors import ApiError, Code, ResourceExhausted, not_current
+from coord.errors import ApiError, Code, ResourceExhausted, Unavailable, not_current
 from coord.limits import (
     CLIENT_WINDOW,
     USER_REQUESTS_BURST_S,
@@ -79,6 +79,11 @@ class _Request:
     """For a write that may be a release: the last applied index at which it was none."""
     is_confirmed: bool = False
     """True once a ReadIndex round has shown that this member has applied all that its client may have seen."""
+
+    @property
+    def may_be_release(self) -> bool:
+        """True if this member may only be unable to see yet what it frees."""
+        return self.judged_at is not None and not self.is_confirmed
 
     def confirm(self) -> None:
         self.is_confirmed = True
@@ -213,6 +218,17 @@ class Limiter(Part):
         for counts in (self.refused, account.refused) if is_refused else (self.delayed, account.delayed):
             counts[name] += 1
 
+    def requests_per_s(self, user: str) -> int:
+        """Return a user's limit of requests, or 0."""
+        auth = self.machine.auth
+        return auth.limits.get(user, NO_LIMITS).requests if auth.is_enabled else 0
+
+    def note_rest(self, user: str) -> None:
+        """Count and log that a user's long reads wait for its limit of requests."""
+        self.note(user, "requests", is_refused=False)
+        allowed = self.requests_per_s(user)
+        self.log("client.limit.delayed", client=None, user=user, peer=None, limit="requests", allowed=allowed)
+
     def refusal(self, sink: Sink, user: str, name: str) -> ApiError:
         """Count and log a refusal by a limit, and return its error."""
         self.note(user, name, is_refused=True)
@@ -242,13 +258,10 @@ class Limiter(Part):
             # Only now, because an answer can bring the next request of its client at once.
             self._pass(passed)
             for request, missing in late:
-                if request.judged_at is None or request.is_confirmed:
-                    self._refuse(account, request, missing)
+                if request.may_be_release:
+                    self._answer(request, not_current(f"{self.options.name} has not caught up with the leader"))
                 else:
-                    # It may be a release that this member cannot see yet. This error sends its client to another.
-                    lag = not_current(f"{self.options.name} has not caught up with the leader")
-                    self.outbox.refuse(request.sink, [(request.request_id, 0)], lag)
-                    self.loop.wake_for_requests()
+                    self._refuse(account, request, missing)
 
     def _account(self, name: str) -> Account:
         account = self.accounts.get(name) or self.accounts.setdefault(name, Account(name))
@@ -337,7 +350,7 @@ class Limiter(Part):
         request.missing = missing
         account.waiting.append(request)
         account.waiting_bytes += request.memory_bytes
-        if request.judged_at is not None:
+        if request.may_be_release:
             self.after_read_index(request.confirm, request.deadline)
         self.note(account.name, missing, is_refused=False)
         self.log(
@@ -347,7 +360,12 @@ class Limiter(Part):
         return False
 
     def _refuse(self, account: Account, request: _Request, name: str) -> None:
-        self.outbox.refuse(request.sink, [(request.request_id, 0)], self.refusal(request.sink, account.name, name))
+        error = self.refusal(request.sink, account.name, name)
+        # A client sends a request again after `Unavailable`, and so loses no release.
+        self._answer(request, Unavailable(error.text) if request.may_be_release else error)
+
+    def _answer(self, request: _Request, error: ApiError) -> None:
+        self.outbox.refuse(request.sink, [(request.request_id, 0)], error)
         self.loop.wake_for_requests()
 
     def _cancel(self, sink: Sink, request_id: int) -> None:

@@ -93,6 +93,8 @@ class LongReads:
             sent_bytes = self._advance(read, steps, clock, deadline)
             began, now = now, clock()
             self.shares.charge(read.sink.login.name, now - began, sent_bytes)
+            if sent_bytes:
+                self.shares.finish(read.sink.login.name)
             if now >= deadline:
                 return
 

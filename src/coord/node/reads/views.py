@@ -101,7 +101,7 @@ class Views:
 
     machine: StateMachine
     clock: Callable[[], float]
-    shares: Shares = field(default=Factory(lambda self: Shares(self.clock, lambda _: 0), takes_self=True))
+    shares: Shares = field(default=Factory(lambda self: Shares(self.clock), takes_self=True))
     open_views: set[View] = field(factory=set)
     waiting: list[Callable[[], None]] = field(factory=list)
     _held_revision: int = 0
