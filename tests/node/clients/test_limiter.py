@@ -394,7 +394,7 @@ def test_a_user_with_a_limit_of_requests_rests_after_long_reads_while_nobody_els
         await trio.sleep(1)
         for user in ("ann", "bob"):
             shares.charge(user, 0.5)
-            shares.finish(user)
+            shares.finish(user, [user])
         assert shares.resting == {"ann"}
         assert (await team.use())["requests"][1] == 1
         assert team.logged("client.limit.delayed") == {("ann", "requests")}
@@ -403,9 +403,11 @@ def test_a_user_with_a_limit_of_requests_rests_after_long_reads_while_nobody_els
         for number in range(30):
             await team.root.put(f"a/{number}", bytes(20_000))
         async with team.etcd() as etcd:
-            shares.charge("ann", 0.5)
-            await etcd.request(Method.RANGE, [b"a/", b"a0"], 5)
-        assert (await team.use())["requests"][1] == 2, "the end of a read by gRPC counts too"
+            for count, delayed in ((1, 1), (2, 2)):
+                shares.charge("ann", 0.5)
+                async with flood(count, lambda _: etcd.request(Method.RANGE, [b"a/", b"a0"], 5)):
+                    pass
+                assert (await team.use())["requests"][1] == delayed, "reads by gRPC count too, if they overlap"
         await team.root.auth_disable()
         assert shares.requests_per_s("ann") == 0
 

@@ -74,8 +74,12 @@ def test_they_get_the_whole_loop_while_nobody_else_has(user: str, busy: str | No
     ("limit", "busy", "share"), [(100, None, 0.05), (400, None, 0.2), (5000, None, 1), (5000, "pay", LONG_READS_SHARE)]
 )
 def test_a_limit_of_requests_bounds_the_share_too(limit: int, busy: str | None, share: float) -> None:
-    # A rest ends only at a tick, so a short one lasts longer than it should.
-    assert 0.6 < loop_time({"shop": 1}, busy, limit=limit)["shop"] / (share + LONG_READS_BURST_S / 20) < 1.1
+    # A rest ends only at a tick, and one rest pays for reads that end together.
+    assert 0.6 < loop_time({"shop": 8}, busy, limit=limit)["shop"] / (share + LONG_READS_BURST_S / 20) < 2
+
+
+def test_a_limit_of_requests_does_not_delay_reads_that_follow_each_other_as_pages_do() -> None:
+    assert loop_time({"shop": 1}, None, 3, limit=100)["shop"] > 0.95
 
 
 def test_a_limit_of_requests_delays_a_large_read_only_at_its_end_and_only_briefly() -> None:
@@ -86,12 +90,12 @@ def test_a_limit_of_requests_delays_a_large_read_only_at_its_end_and_only_briefl
         shares.charge("shop", 0.01)
         shares.tick()
         assert not shares.resting
-    shares.finish("shop")
+    shares.finish("shop", ["pay", "shop"])
     for later_s, resting in ((0, {"shop"}), (0.45, {"shop"}), (0.1, set())):
         now += later_s
         shares.tick()
         assert shares.resting == resting
-    shares.finish("shop")
+    shares.finish("shop", ["shop"])
     assert limited == ["shop"]
     now += 60
     shares.tick()

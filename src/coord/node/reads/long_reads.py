@@ -94,7 +94,7 @@ class LongReads:
             began, now = now, clock()
             self.shares.charge(read.sink.login.name, now - began, sent_bytes)
             if sent_bytes:
-                self.shares.finish(read.sink.login.name)
+                self.shares.finish(read.sink.login.name, (other.sink.login.name for other in self))
             if now >= deadline:
                 return
 

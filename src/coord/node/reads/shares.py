@@ -4,13 +4,13 @@ To take turns is not enough. A lock needs several passes of the loop, and would 
 a user rests after a long read. The busier the others are, the longer it rests.
 
 A user with a limit of requests also rests while the others are idle, or a few lists a second would fill the loop. That
-rest comes only at the end of a read, and is short, so that a large read still ends within its timeout.
+rest is short, and comes only between reads that overlap. So a large range, whole or in pages, ends within its timeout.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from attrs import define, field
@@ -72,14 +72,15 @@ class Shares:
             allowance.burst_s = LONG_READS_BURST_S / share
             allowance.paid_at = max(allowance.paid_at, now) + took_s / share
 
-    def finish(self, user: str) -> None:
-        """Note the end of a read. Let its user rest if it is above its limit, and forget the debt beyond that rest."""
+    def finish(self, user: str, readers: Iterable[str]) -> None:
+        """Note the end of a read, and let its user rest if it is above its limit. `readers` have the open reads."""
         if (allowance := self._limited.get(user)) is None:
             return
         now = self.clock()
         until = min(allowance.paid_at - allowance.burst_s, now + _LIMITED_REST_S_MAX)
-        if until > now:
-            allowance.paid_at, allowance.rests_until = until + allowance.burst_s, until
+        allowance.paid_at = until + allowance.burst_s  # the debt beyond one rest is forgotten
+        if until > now and user in readers:
+            allowance.rests_until = until
             self.resting.add(user)
             self.on_limited(user)
 
