@@ -9,8 +9,6 @@ import time
 
 import pytest
 
-import coord
-
 pytestmark = pytest.mark.slow
 
 GONE_WITHIN_S = 60.0
@@ -24,17 +22,24 @@ with local_node() as endpoint:
 """
 
 
-def test_one_test_leaves_a_key_and_a_lease(coord_endpoints: str) -> None:
-    with coord.connect_sync(coord_endpoints) as client:
-        lease = client.lease_grant(600)
-        client.put("k", b"v", lease=lease.id)
+def test_a_test_finds_no_key_and_no_lease_of_the_one_before(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    pytester.makepyfile("""
+        import coord
 
+        def test_first(coord_endpoints):
+            with coord.connect_sync(coord_endpoints) as client:
+                client.put("k", b"v", lease=client.lease_grant(600).id)
 
-def test_the_next_test_finds_neither(coord_endpoints: str) -> None:
-    with coord.connect_sync(coord_endpoints) as client:
-        assert client.range_response("", prefix=True).count == 0
-        assert client.leases() == []
-        assert client.revision > 1, "it is another node, and the test shows nothing"
+        def test_second(coord_endpoints):
+            with coord.connect_sync(coord_endpoints) as client:
+                assert client.range_response("", prefix=True).count == 0
+                assert client.leases() == []
+                assert client.revision > 1, "it is another node, and the test shows nothing"
+    """)
+    pytester.runpytest_inprocess("-p", "coord.testing.pytest_plugin").assert_outcomes(passed=2)
 
 
 def test_the_node_ends_when_its_tests_are_killed() -> None:
