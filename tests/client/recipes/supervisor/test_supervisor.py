@@ -82,7 +82,7 @@ def test_items_run_side_by_side_and_a_failure_ends_nothing(caplog):
     assert "OSError: the disk is busy" in caplog.text
 
 
-def test_an_item_has_the_attempts_and_delays_that_were_given(set_date):
+def test_an_item_has_the_attempts_and_delays_that_were_given(set_date, caplog):
     async def scenario(node, network, opened):
         set_date(MIDNIGHT)
         began = []
@@ -100,6 +100,7 @@ def test_an_item_has_the_attempts_and_delays_that_were_given(set_date):
         assert [item.error for item in await opened[0].queue("q").list_set_aside()] == ["OSError"]
 
     run_scenario(scenario)
+    assert caplog.messages[3:] == ["an item of queue 'q' has used its last attempt, and is set aside"]
 
 
 def test_a_stop_takes_nothing_new_lets_work_finish_and_hands_the_rest_over(caplog):

@@ -46,7 +46,12 @@ def consumers(
 
         async def handle_item(session: Session) -> None:
             async with queue.claim(session, attempts=attempts, retry_delays=delays_s) as item:
-                await slot.perform(work, item)
+                try:
+                    await slot.perform(work, item)
+                except Exception:
+                    if item.attempt >= attempts:
+                        LOG.error("%s has used its last attempt, and is set aside", item.name)
+                    raise
 
         while True:
             await slot.attempt(handle_item)
