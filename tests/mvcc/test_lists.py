@@ -18,6 +18,7 @@ from coord.mvcc.ranges import RangeReader
 from coord.node.reads.views import Views
 from coord.protocol.ranges import RangeRequest
 from simulators.model.store import Model
+from tests.node.fake_context import shares_of
 from tests.server.fake_node import FakeNode
 
 from .rig import ALL, COMPACT, DELETE, GRANT, PUT, RANGE, TXN, Rig
@@ -64,7 +65,7 @@ def listing(rig: Rig, model: Model, rng: random.Random, open_at: list[int]) -> I
     arguments = [*interval, rng.choice((0, 0, 1, 40)), revision, *order, False, rng.random() < 0.5, False]
     arguments.append(rng.choice((0, 0, 0, revision // 2)))
     pairs, *ending = model.read(arguments).result
-    view = Views(rig.machine, float).open(rig.machine.revision, [RangeRequest(*arguments)])
+    view = Views(rig.machine, float, shares_of(float)).open(rig.machine.revision, [RangeRequest(*arguments)])
     encoding, chunks = ProtobufEncoding(FakeNode()), []
     encoder = ChunkedEncoder(encoding, "RangeResponse", None, lambda: values_of_view(view, is_measured=True))
     open_at.append(revision)

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 from coord.node.context import Context
 from coord.node.options import Options
+from coord.node.reads.shares import Shares
 from coord.node.schedule import Schedule
 
 
@@ -18,3 +19,10 @@ def fake_context(*, clock=None, log=None, wake=None, member_id=1, heartbeat_s=0.
         schedule=Schedule(clock, heartbeat_s),
         **dict.fromkeys(("machine", "store", "raft", "outbox", "new_number")) | given,
     )
+
+
+def shares_of(clock, requests_per_s=0, on_limited=None) -> Shares:
+    """Return shares in which every user has this limit."""
+    shares = Shares(clock)
+    shares.requests_per_s, shares.on_limited = lambda _: requests_per_s, on_limited
+    return shares

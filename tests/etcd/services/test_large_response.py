@@ -35,6 +35,7 @@ from tests.etcd.test_json import Http, b64
 from tests.integration.cluster import NodeProcess
 from tests.mvcc.rig import Rig
 from tests.node.conftest import play
+from tests.node.fake_context import shares_of
 from tests.node.watches.test_large_revisions import fill
 from tests.server.fake_node import FakeNode
 
@@ -88,7 +89,7 @@ def test_nested_reads_from_a_view_are_the_same_as_through_the_log(encoding: Enco
     assert call.answer is not None
     whole = encoding.write("TxnResponse", [header, *call.answer(rig.txn(*arguments).result)])
     plan, ranges = run(rig.machine.read_branch(arguments))
-    view = Views(rig.machine, float).open(revision, ranges, plan)
+    view = Views(rig.machine, float, shares_of(float)).open(revision, ranges, plan)
     rig.put(b"b", b"later")
     encoder = ChunkedEncoder(encoding, "TxnResponse", header, lambda: values_of_view(view, is_measured=False))
     assert b"".join(filter(None, list(encoder.chunks()))) == whole
@@ -129,7 +130,9 @@ def test_a_second_run_has_the_bytes_of_the_first_whatever_was_written(keys_only,
     rig, encoding = Rig(), ProtobufEncoding(FakeNode())
     rig.write(Op.LEASE_GRANT, 60, 1 << 60)
     rig.txn([], [[Op.PUT, [b"k%02d" % number, bytes(number * 9), (number == 5) << 60]] for number in range(40)], [])
-    view = Views(rig.machine, float).open(rig.machine.revision, [RangeRequest(b"k", b"l", keys_only=keys_only)])
+    view = Views(rig.machine, float, shares_of(float)).open(
+        rig.machine.revision, [RangeRequest(b"k", b"l", keys_only=keys_only)]
+    )
     encoder = ChunkedEncoder(encoding, "RangeResponse", None, lambda: values_of_view(view, is_measured=True))
     first = b"".join(map(bytes, filter(None, encoder.chunks())))
     assert len(first) == encoder.size_bytes

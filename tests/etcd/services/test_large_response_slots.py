@@ -14,6 +14,7 @@ from coord.limits import LARGE_ANSWER_STALL_S
 from coord.node.reads.views import Views
 from coord.protocol.ranges import RangeRequest
 from tests.mvcc.rig import ALL, Rig
+from tests.node.fake_context import shares_of
 from tests.server.fake_node import FakeNode
 
 _RESOURCE_EXHAUSTED = 8
@@ -59,7 +60,7 @@ def test_an_unread_response_is_aborted_only_if_another_waits(monkeypatch: pytest
     monkeypatch.setattr("coord.mvcc.ranges.RANGE_SLICE_BYTES", 1)
     rig = Rig()
     rig.put(b"k", b"v")
-    views = Views(rig.machine, float)
+    views = Views(rig.machine, float, shares_of(float))
     connection: Any = Connection()
 
     def answer(stream: int) -> LargeResponse:

@@ -16,6 +16,7 @@ from coord.node.reads.views import SlicedSink, View, Views
 from coord.node.request import Request
 from coord.protocol.ranges import RangeRequest
 from tests.mvcc.rig import Rig as Machine
+from tests.node.fake_context import shares_of
 
 from .test_read_index import Rig
 
@@ -99,7 +100,7 @@ def test_a_view_delays_the_compaction_of_its_records_for_a_bounded_time() -> Non
     rig, now = Machine(), [0.0]
     for _ in range(5):
         rig.put(b"k")
-    views = Views(rig.machine, lambda: now[0])
+    views = Views(rig.machine, lambda: now[0], shares_of(lambda: now[0]))
     old, new = (views.open(rig.machine.revision, [RangeRequest(b"k", revision=at)]) for at in (3, 0))
     assert not views.need(3)
     assert views.need(4)

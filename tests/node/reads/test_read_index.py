@@ -45,6 +45,7 @@ class Rig:
             look_ahead=int,
             slow=Mock(),
         )
+        self.reader.shares.requests_per_s, self.reader.shares.on_limited = lambda _: 0, Mock()
 
     @property
     def leader_id(self) -> int:

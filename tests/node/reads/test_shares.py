@@ -13,8 +13,8 @@ from coord.codec import NULL
 from coord.limits import LONG_READS_BURST_S, LONG_READS_SHARE
 from coord.mvcc.auth.store import SYSTEM, Login
 from coord.mvcc.slicing import Steps
-from coord.node.reads.shares import Shares
 from coord.node.request import CallbackSink, Request
+from tests.node.fake_context import shares_of
 
 from .test_read_index import Rig
 
@@ -84,7 +84,7 @@ def test_a_limit_of_requests_does_not_delay_reads_that_follow_each_other_as_page
 
 def test_a_limit_of_requests_delays_a_large_read_only_at_its_end_and_only_briefly() -> None:
     now, limited = 0.0, []
-    shares = Shares(lambda: now, requests_per_s=lambda _: 100, on_limited=limited.append)
+    shares = shares_of(lambda: now, 100, limited.append)
     for _ in range(300):
         now += 0.01
         shares.charge("shop", 0.01)
@@ -115,7 +115,7 @@ def test_one_loop_gets_as_much_as_eight_of_another_user() -> None:
 
 def test_time_alone_leaves_no_debt_and_the_bytes_of_a_reply_count() -> None:
     now = 0.0
-    shares = Shares(lambda: now)
+    shares = shares_of(lambda: now)
     for _ in range(1000):
         shares.charge("shop", 0.01)
     for _ in range(10):
@@ -134,7 +134,7 @@ def test_time_alone_leaves_no_debt_and_the_bytes_of_a_reply_count() -> None:
 
 
 def test_a_rest_lasts_between_the_slow_requests_of_another_user_and_ends_after_them() -> None:
-    shares = Shares(lambda: 0.0)
+    shares = shares_of(lambda: 0.0)
     shares.seen["pay"] = None
     shares.tick()
     shares.charge("shop", 1.0)

@@ -46,9 +46,9 @@ class Shares:
     seen: dict[str, None] = field(factory=dict)
     """The users that had a request or an applied write in this tick. Others add to it."""
     resting: set[str] = field(factory=set)
-    requests_per_s: Callable[[str], int] = lambda _: 0
+    requests_per_s: Callable[[str], int] = field(init=False)
     """Returns the limit of a user, or 0."""
-    on_limited: Callable[[str], None] = lambda _: None
+    on_limited: Callable[[str], None] = field(init=False)
     """Reports that a user rests for that limit."""
     _seen_before: deque[list[str]] = field(factory=lambda: deque(maxlen=_SEEN_TICKS))
     _paid_at: dict[str, float] = field(factory=dict)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 
-from attrs import Factory, define, field
+from attrs import define, field
 
 from coord import errors
 from coord.errors import ApiError, Unavailable
@@ -101,7 +101,7 @@ class Views:
 
     machine: StateMachine
     clock: Callable[[], float]
-    shares: Shares = field(default=Factory(lambda self: Shares(self.clock), takes_self=True))
+    shares: Shares
     open_views: set[View] = field(factory=set)
     waiting: list[Callable[[], None]] = field(factory=list)
     _held_revision: int = 0
