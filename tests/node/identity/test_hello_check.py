@@ -108,6 +108,7 @@ REFUSED = [
     pytest.param(
         {"incarnation": 999}, {}, RefusalCode.OTHER_INCARNATION, "remove it with 'coord member remove 2'", id="wiped"
     ),
+    pytest.param({"incarnation": 999}, {}, RefusalCode.OTHER_INCARNATION, "use 'coord recover'", id="two are wiped"),
     pytest.param(
         {"incarnation": 999},
         {"peers": {}},
