@@ -138,7 +138,7 @@ soak: $(VENV)/.dev ## run all features at once on real nodes, under total and pa
 
 sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one run, and traces Raft's events
 	$(BIN)/python -m simulators.raft.sim $(if $(filter file,$(origin SEED)),--seeds 0:1500 --jobs 2,--seed $(SEED) --trace)
-	SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal --stage=$@ --hypothesis-seed=$(SEED) </dev/null
+	PYTHONHASHSEED=0 SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal --stage=$@ --hypothesis-seed=$(SEED) </dev/null
 
 explain: $(VENV)/.dev ## judge `coord explain` on 300 simulated runs, and on the logs of the process tests (half an hour)
 	rm -rf build/explain
