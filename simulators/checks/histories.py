@@ -24,6 +24,8 @@ def check_history(history: History, played: Replay) -> list[str]:
     found: list[str] = []
     by_identity: dict[Identity, list[ReplayedWrite]] = {}
     for replayed in played.writes:
+        if replayed.is_automatic:
+            continue  # a client's call can be equal to it
         by_identity.setdefault(_identity(replayed.client, replayed.number, replayed.op, replayed.arguments), []).append(
             replayed
         )

@@ -35,6 +35,12 @@ class ReplayedWrite:
     op: int
     arguments: list[Any]
     answer: Answer
+    user: str
+
+    @property
+    def is_automatic(self) -> bool:
+        """True for a compaction that the leader has proposed by itself."""
+        return self.op == Op.COMPACT and self.user == SYSTEM.name
 
 
 @frozen
@@ -300,6 +306,7 @@ def _apply(played: Replay, index: int, term: int, data: bytes) -> bool:
                     return False
                 model.resolved, model.user = frame.resolved.get(position), frame.principal
                 (answer,) = model.frame(frame.client, frame.low, [write])
-                replayed = ReplayedWrite(index, position, frame.client, write[0], write[1], write[3], answer)
-                played.writes.append(replayed)
+                played.writes.append(
+                    ReplayedWrite(index, position, frame.client, write[0], write[1], write[3], answer, frame.principal)
+                )
     return False

@@ -6,7 +6,10 @@ from typing import Any
 
 import pytest
 
+from coord.codec import encode
 from coord.errors import FailedPrecondition, OutcomeUnknown
+from coord.mvcc.auth.store import SYSTEM
+from coord.protocol.entries import Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Op
 from coord.testing.checks.history import Kind, Operation, Outcome
 from coord.testing.checks.ledger import Ledger, LogDivergence
@@ -91,6 +94,15 @@ def test_a_refused_write_that_happened_is_found() -> None:
     server.act(operation)
     server.history.failed(operation, FailedPrecondition("etcdserver: no leader"), server.now)
     assert any("was refused, but happened" in what for what in server.check())
+
+
+@pytest.mark.parametrize(("user", "is_found"), [(SYSTEM.name, False), ("", True)])
+def test_an_automatic_compaction_is_not_taken_for_that_of_a_client(user: str, is_found: bool) -> None:
+    server = PerfectServer(perfect(0).randomness)
+    compaction = [0, int(Op.COMPACT), None, [server.put(b"a", b"x").revision]]
+    server.commit(encode_writes(WritesHeader(7, 0, 128), [Frame(0, 0, user, {}, encode([compaction]))]))
+    server.history.failed(server.call("c", Kind.WRITE, compaction), FailedPrecondition("compacted"), server.now)
+    assert any("was refused, but happened" in what for what in server.check()) == is_found
 
 
 def test_a_write_of_unknown_outcome_may_have_happened_or_not() -> None:
