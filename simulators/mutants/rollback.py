@@ -17,7 +17,6 @@ MUTANTS: Final = (
                 "coord.store.data_directory",
                 "        self.remember_history(self.history.with_former(self.identity.incarnation))\n"
                 "        self._change(evolve(self.identity, incarnation=incarnation, join_mode=JoinMode.JOINED))\n",
-                "        self.history = self.history.with_former(self.identity.incarnation)\n"
                 "        self.identity = evolve(self.identity, incarnation=incarnation, join_mode=JoinMode.JOINED)\n",
             ),
             # Otherwise, what the others know to be committed would prevent the damage.
