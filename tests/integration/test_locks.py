@@ -83,10 +83,10 @@ def a_holder(cluster: ProcessCluster, how: str = LOCK) -> Iterator[subprocess.Po
 
 def takes_over(cluster: ProcessCluster, take: Take = lock) -> float:
     """Wait for the lock, write under it, and return how long the wait was."""
+    began = time.monotonic()  # the holder's lease also runs out while this client connects
 
     async def main() -> float:
         async with coord.connect(cluster.endpoints) as client, client.session(ttl=TTL_S) as session:
-            began = time.monotonic()
             async with take(session) as taken:
                 waited_s = time.monotonic() - began
                 await client.put("by", b"next", fence=taken)
