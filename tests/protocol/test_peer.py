@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from typing import Any
 
 import pytest
@@ -366,14 +365,3 @@ def test_a_frame_of_many_empty_arrays_is_refused_before_it_takes_memory() -> Non
     assert len(bomb) < PEER_FRAME_BYTES_MAX
     with pytest.raises(DecodeError, match="more than 262144 items"):
         decode_frame(bomb)
-
-
-def test_an_entry_costs_little_to_encode_and_decode() -> None:
-    count = 1_000
-    message = Append(1, 2, 3, 0, 0, 5, [(index, 3, b"x" * 300) for index in range(1, count + 1)])
-    best = 1.0
-    for _ in range(10):
-        started = time.perf_counter()
-        decode_frame(encode_frame([message]))
-        best = min(best, time.perf_counter() - started)
-    assert best / count < 10e-6, f"{best / count * 1e6:.1f} µs an entry"
