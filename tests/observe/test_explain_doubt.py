@@ -301,6 +301,17 @@ def test_a_member_whose_copy_is_refused_still_counts_for_the_quorum() -> None:
     assert story.kinds == ["peer_refused", "partition"]
 
 
+@pytest.mark.parametrize(
+    ("code", "accepted", "ended_s"), [("old-release", "n2", 1007), ("old-release", "n3", None), ("copied", "n2", None)]
+)
+def test_a_refusal_ends_when_its_member_is_accepted(code: str, accepted: str, ended_s: float | None) -> None:
+    story = Story(3)
+    story.say(5, "n1", "peer.hello.refused", "n2", code=code, began=True)
+    story.link(7, "n1", accepted)
+    story.go_on(14)
+    assert [one.ended_s for one in read(story.lines)[0] if one.kind == "peer_refused"] == [ended_s]
+
+
 @pytest.mark.parametrize(("last_index", "kind"), [(8, "disk_rollback"), (9, "member_died")])
 def test_a_log_that_is_shorter_than_its_store_once_was_is_a_rollback(last_index: int, kind: str) -> None:
     story = Story(1)

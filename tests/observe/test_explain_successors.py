@@ -29,6 +29,18 @@ def test_members_that_stop_for_another_cluster_are_one_incident_with_the_remedy(
     assert "Move its data away" in incident.advice
 
 
+def test_writes_are_not_said_to_pause_after_another_cluster_has_taken_over() -> None:
+    story = Story()
+    story.say(10, "n2", "node.shutdown.started")
+    story.say(10, "n2", "node.shutdown.finished")
+    story.say(11, "n1", "raft.leader.lost", leader="a")
+    story.say(20, "n1", "node.shutdown.started", reason_code="cluster-stopped")
+    story.start(40, "n2", boot=2)
+    story.start(40, "n1", boot=2)
+    story.say(41, "n1", "raft.election.won", term=2)
+    assert "Writes paused for at least 10.0 s" in story.text
+
+
 def test_a_later_choice_ends_the_incident() -> None:
     story = stopped_story()
     story.say(50, "n2", "node.cluster.resumed", stopped="c2", chosen="c1")

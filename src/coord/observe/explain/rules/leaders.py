@@ -12,7 +12,7 @@ from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.leaderless import known_down, leaderless_spans
 from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, VOTES, unheard_since_s
-from coord.observe.explain.rules.successors import is_stopped
+from coord.observe.explain.rules.successors import first_stop_s, is_stopped
 from coord.reasons import ReasonCode
 
 ELECTION: Final = (
@@ -42,6 +42,7 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
             lost_s = max(began_s, since_s)
             if lost_s >= logs.replaced_s or is_stopped(logs, logs.voters(lost_s), lost_s):
                 continue
+            known_s = min(known_s, first_stop_s(logs, lost_s))  # from then on, the other cluster may take the writes
             if began_s >= told_s and min(known_s, until_s) - lost_s >= 0.9 * TIMEOUT_S:
                 found = _lost_quorum(logs, lost_s, known_s, until_s, causes)
                 told_s = found.ended_s

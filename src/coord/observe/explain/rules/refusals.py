@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
+from math import inf
 from typing import Final
 
 from coord.observe.explain.event import LINK_UP, Event, listed
@@ -80,6 +81,8 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             name = max(sorted({refused for refused, _ in sides}), key=pairs.__getitem__)
             if _may_pass(logs, name, run) or _may_be_old_hello(logs, name, run):
                 continue
+            if code not in _COPIED:
+                ended_s = min(ended_s, _accepted_s(logs, name, run[-1]))
             reason = next(one.text("reason") for one, side in zip(run, sides, strict=True) if side[0] == name)
             refusing = listed(sorted(by for one, by in sides if one == name))
             text = f"{refusing} refused {name} ({code}): {reason.rstrip('.')}."
@@ -88,6 +91,12 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             lasting = "It still lasts." if away else "No end is logged."  # a copy ends by itself
             yield Finding("peer_refused", None if code == "malformed" else name, began_s, ended_s, text, "", run,
                           alone, away, lasting=lasting, remedy=remedy)  # fmt: skip
+
+
+def _accepted_s(logs: Logs, name: str, refusal: Event) -> float:
+    """Return when the node that has refused a member next accepted it, or infinity."""
+    links = logs.named("peer.link.accepted", since_s=refusal.at_s)
+    return next((one.at_s for one in links if one.node == refusal.node and logs.other(one) == name), inf)
 
 
 def _may_be_old_hello(logs: Logs, name: str, run: list[Event]) -> bool:

@@ -91,6 +91,12 @@ def is_stopped(logs: Logs, members: Collection[str], at_s: float) -> bool:
     return is_told or any(one.kind == "cluster_stopped" for one in logs.causes(members, at_s))
 
 
+def first_stop_s(logs: Logs, since_s: float) -> float:
+    """Return when a member next stopped for another cluster, or infinity."""
+    shutdowns = logs.named(STOPS[0], since_s=since_s)
+    return next((one.at_s for one in shutdowns if one.reason_code == ReasonCode.CLUSTER_STOPPED), inf)
+
+
 def without_stops(logs: Logs, downs: Iterable[Downtime]) -> Iterator[Downtime]:
     """A node whose cluster stops ends, and starts over. That is no downtime, but the one before its return is."""
     for down in downs:
