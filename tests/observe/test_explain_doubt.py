@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from coord.node.identity.hello_check import clone_error
+from coord.observe.explain.clocks import _offsets
 from coord.observe.explain.event import show_time
 
 from .test_explain_evidence import Line, kinds, read
@@ -76,6 +77,13 @@ def test_a_low_number_does_not_prove_that_a_process_never_served(error: str, kin
     story = Story(1)
     story.say(10, "n1", "node.process.failed", error=error)
     assert kinds(read(story.lines[-1:])[0]) == [(kind, "n1")]
+
+
+@pytest.mark.parametrize(("count", "apart_s"), [(4, 0), (5, 3)])
+def test_two_moments_say_that_clocks_agree_unless_many_say_otherwise(count: int, apart_s: float) -> None:
+    differences = {("n1", "n2"): (100.0, count), ("n1", "n3"): (103.0, count), ("n2", "n3"): (0.0, 2)}
+    offsets = _offsets({pair: [(by_s, n, True) for n in range(many)] for pair, (by_s, many) in differences.items()})
+    assert offsets.get("n3", 0) - offsets.get("n2", 0) == apart_s
 
 
 def test_a_vote_that_a_cut_held_up_moves_no_clock() -> None:

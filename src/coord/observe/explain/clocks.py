@@ -139,9 +139,10 @@ def find_offsets(events: Sequence[Event], coverage: Coverage) -> dict[str, float
 
 
 def _offsets(differences: dict[tuple[str, str], list[tuple[float, Hashable, bool]]]) -> dict[str, float]:
-    """Join the clocks, first those that agree, then by the pairs that most moments support."""
+    """Join the clocks by the pairs that most moments support. Moments count twice if they say that clocks agree."""
     groups = {node: {node: 0.0} for pair in differences for node in pair}
-    edges = sorted(((*_likeliest(found), pair) for pair, found in differences.items()), reverse=True)
+    edges = [(*_likeliest(found), pair) for pair, found in differences.items()]
+    edges.sort(key=lambda edge: (edge[1] * (1 + edge[0]), edge), reverse=True)
     for _, support, difference, (one, other) in edges:
         if support and (group := groups[one]) is not (joining := groups[other]):
             shift = group[one] + difference - joining[other]
