@@ -25,7 +25,8 @@ ROLLBACK_CODES = {RefusalCode.OLD_BOOT, RefusalCode.LOST_ENTRIES, RefusalCode.RE
 _DISK_CODES = {*ROLLBACK_CODES, RefusalCode.OTHER_INCARNATION}
 _REMEDY = (
     "remove it with 'coord member remove {0:x}', empty its --data-dir, and add it again with 'coord member add'. "
-    "After 'coord init', use 'coord invite --replace' instead. If a majority have lost their data, use 'coord recover'"
+    "After 'coord init', use 'coord invite --replace' instead. "
+    "If a majority have lost their data, use 'coord recover' on a member that still has its data"
 )
 _REJOINS = "it recovers by itself once the other members have a leader"
 _CANNOT_REJOIN = (
