@@ -103,6 +103,25 @@ def test_an_item_has_the_attempts_and_delays_that_were_given(set_date, caplog):
     assert caplog.messages[3:] == ["an item of queue 'q' has used its last attempt, and is set aside"]
 
 
+def test_an_error_after_hand_back_does_not_say_that_the_item_is_set_aside(caplog):
+    async def scenario(node, network, opened):
+        async def work(item):
+            try:
+                await item.hand_back(delay=3600)
+            finally:
+                raise OSError
+
+        await opened[0].queue("q").put(b"a")
+        supervisor = opened[0].supervisor()
+        supervisor.queue("q", work, attempts=1)
+        async with running(supervisor):
+            await trio.sleep(10)
+        assert (await opened[0].queue("q").counts()).delayed == 1
+
+    run_scenario(scenario)
+    assert "set aside" not in caplog.text
+
+
 def test_a_stop_takes_nothing_new_lets_work_finish_and_hands_the_rest_over(caplog):
     async def scenario(node, network, opened):
         begun, done = [], []

@@ -49,7 +49,7 @@ def consumers(
                 try:
                     await slot.perform(work, item)
                 except Exception:
-                    if item.attempt >= attempts:
+                    if item.attempt >= attempts and not item.is_lost:
                         LOG.error("%s has used its last attempt, and is set aside", item.name)
                     raise
 
