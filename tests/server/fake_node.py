@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
+
+import trio
 
 from coord.codec import encode
 from coord.errors import ApiError, Unimplemented
+from coord.node.clients.connected import ConnectedClients
 from coord.node.clients.replies import reply_error, reply_value
 from coord.node.ports import Sink
 from coord.protocol.locks import LockWait
@@ -117,3 +121,10 @@ def put(key: bytes, value: bytes, request_id: int = 1) -> bytes:
 def get(key: bytes, request_id: int = 1) -> bytes:
     """Return a message with one get."""
     return encode([1, [[request_id, 20, 0, [key]]]])
+
+
+def connected_clients(clock: Callable[[], float] = trio.current_time) -> ConnectedClients:
+    """Those of a node without a limiter."""
+    connected = ConnectedClients(clock)
+    connected.on_closed = lambda connection, users: None
+    return connected

@@ -32,7 +32,7 @@ from tests.node.reads.test_read_index import Rig as ReaderRig
 from tests.transport.helpers import pass_time, socket_pair
 from tests.transport.http2.helpers import HEADERS_OF_CALL, literal, prefixed
 
-from .fake_node import FakeNode, get
+from .fake_node import FakeNode, connected_clients, get
 
 LIMIT = 4 * MIB
 STALLED_S = CLIENT_BUFFERS_STALL_S + 2 * TICK_S
@@ -62,7 +62,7 @@ class Rig:
         self.node: Any = FakeNode()
         self.node.data[b"k"] = [b"k", 1, 1, 1, 0, bytes(MIB)]
         self.log = RecordingLog()
-        self.listener = ClientListener(self.node, self.log, Metrics())
+        self.listener = ClientListener(self.node, self.log, Metrics(), connected=connected_clients())
         self.budget = self.listener.budget
         self.budget.limit_bytes = LIMIT
         self.links: dict[socket.socket, Link] = {}

@@ -25,7 +25,7 @@ from coord.server.client_listener import ClientListener
 from coord.transport.link import Link, LinkClosed, LinkFailed
 from tests.transport.helpers import open_link
 
-from .fake_node import FakeNode, get, put
+from .fake_node import FakeNode, connected_clients, get, put
 
 HANDSHAKE = (
     b"GET / HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
@@ -40,7 +40,7 @@ class Served:
         self.node = FakeNode()
         self.log = RecordingLog()
         self.metrics = Metrics()
-        self.listener = ClientListener(self.node, self.log, self.metrics, **limits)
+        self.listener = ClientListener(self.node, self.log, self.metrics, connected=connected_clients(), **limits)
         [self.url] = self.listener.listen([Url("127.0.0.1", 0)])
 
     async def connect(self) -> Link:
@@ -293,7 +293,7 @@ def test_graceful_shutdown() -> None:
 def test_an_address_that_cannot_be_bound_is_reported() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         url = Url("127.0.0.1", taken.getsockname()[1])
-        gateway = ClientListener(FakeNode(), RecordingLog(), Metrics())
+        gateway = ClientListener(FakeNode(), RecordingLog(), Metrics(), connected=connected_clients())
         with pytest.raises(ConfigError, match=f"cannot listen on {url}: Address already in use"):
             gateway.listen([Url("127.0.0.1", 0), url])
         assert gateway._listeners.urls == []

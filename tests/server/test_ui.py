@@ -23,7 +23,7 @@ from coord.protocol.requests import CLUSTER_CHANGES
 from coord.server.client_listener import ClientListener
 from coord.server.ui import READING
 
-from .fake_node import FakeNode, get, put
+from .fake_node import FakeNode, connected_clients, get, put
 
 FILES = Path(coord.__file__).parent / "ui"
 BROWSER = "text/html,application/xhtml+xml,*/*;q=0.8"
@@ -41,7 +41,7 @@ def serve(visit: Any, **settings: Any) -> Any:
 
     async def main() -> Any:
         node = FakeNode()
-        listener = ClientListener(node, RecordingLog(), Metrics(), **settings)
+        listener = ClientListener(node, RecordingLog(), Metrics(), connected=connected_clients(), **settings)
         [url] = listener.listen([Url("127.0.0.1", 0)])
         with trio.fail_after(30):
             async with trio.open_nursery() as nursery:

@@ -94,7 +94,7 @@ class ClientListener:
     """That of this host. It never ends here."""
     ui: str = "on"
     """The value of `--ui`."""
-    connected: ConnectedClients = field(factory=lambda: ConnectedClients(trio.current_time))
+    connected: ConnectedClients = field(kw_only=True)
     budget: BufferBudget = field(init=False)
     _heads: FrameHeads = field(init=False)
     _protobuf: ProtobufEncoding = field(init=False)

@@ -7,7 +7,8 @@ from attrs import define, field
 from coord.limits import RECENT_CLIENTS_KEPT
 from coord.mvcc.auth.store import Login
 from coord.node.clients.activity import Activity
-from coord.node.clients.connected import PERIOD_S, RECENT_S, ClientGroup, ConnectedClients, Load
+from coord.node.clients.connected import PERIOD_S, RECENT_S, ClientGroup, Load
+from tests.server.fake_node import connected_clients
 
 ANN, NOBODY = Login("ann", 3, "10.0.0.7"), Login(address="10.0.0.8")
 
@@ -31,7 +32,7 @@ class ConnectedClient:
 
 def test_connections_of_one_program_count_together_and_are_remembered_for_an_hour() -> None:
     now = [0.0]
-    connected = ConnectedClients(lambda: now[0])
+    connected = connected_clients(lambda: now[0])
     first, second, other = ConnectedClient("app", ANN), ConnectedClient("app", ANN), ConnectedClient("", NOBODY)
     for client in (first, second, other):
         connected.add(client)
@@ -45,7 +46,7 @@ def test_connections_of_one_program_count_together_and_are_remembered_for_an_hou
 
 
 def test_the_list_of_recent_clients_is_bounded() -> None:
-    connected = ConnectedClients(lambda: 0.0)
+    connected = connected_clients(lambda: 0.0)
     for number in range(RECENT_CLIENTS_KEPT + 5):
         client = ConnectedClient(str(number), NOBODY)
         connected.add(client)
@@ -56,7 +57,7 @@ def test_the_list_of_recent_clients_is_bounded() -> None:
 
 def test_the_busiest_include_short_connections_until_two_periods_are_over() -> None:
     now = [0.0]
-    connected = ConnectedClients(lambda: now[0])
+    connected = connected_clients(lambda: now[0])
     connected.add(ConnectedClient("steady", ANN, Activity(requests=6)))
     connected.add(ConnectedClient("idle", ANN))
     for _ in range(30):
@@ -72,7 +73,7 @@ def test_the_busiest_include_short_connections_until_two_periods_are_over() -> N
 
 
 def test_a_period_ends_only_for_connections_with_traffic(monkeypatch) -> None:
-    connected = ConnectedClients(lambda: 0.0)
+    connected = connected_clients(lambda: 0.0)
     clients = [ConnectedClient("app", ANN) for _ in range(10)]
     for client in clients:
         connected.add(client)
