@@ -126,7 +126,7 @@ torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes u
 lifecycle: $(VENV)/.dev ## take the manual's example through deploys, outages and upkeep; STEPS="deploy ca" runs some (a quarter of an hour)
 	@$(BIN)/python -m tests.lifecycle.run $(STEPS)
 
-systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (half an hour); STEPS="…"
+systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (up to an hour); STEPS="…"
 	@command -v debootstrap >/dev/null && command -v qemu-system-x86_64 >/dev/null && [ "$$(id -u)" = 0 ] || \
 		{ echo 'needs root, debootstrap and qemu: apt-get install debootstrap qemu-system-x86'; exit 1; }
 	@$(BIN)/python -m tests.systemd.run $(STEPS)
@@ -136,15 +136,15 @@ soak: $(VENV)/.dev ## run all features at once on real nodes, under total and pa
 	SEED=$(SEED) MINUTES=$(MINUTES) GRPC_VERBOSITY=NONE $(BIN)/python -m pytest -q -s --tb=short --basetemp=build/soak \
 		tests/integration/test_torture.py::test_soak </dev/null
 
-sim: $(VENV)/.dev ## run the simulators long (half an hour); SEED=n replays one run, and traces Raft's events
+sim: $(VENV)/.dev ## run the simulators long (an hour or more); SEED=n replays one run, and traces Raft's events
 	$(BIN)/python -m simulators.raft.sim $(if $(filter file,$(origin SEED)),--seeds 0:1500 --jobs 2,--seed $(SEED) --trace)
 	PYTHONHASHSEED=0 SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal --stage=$@ --hypothesis-seed=$(SEED) </dev/null
 
-explain: $(VENV)/.dev ## judge `coord explain` on 300 simulated runs, and on the logs of the process tests (half an hour)
+explain: $(VENV)/.dev ## judge `coord explain` on the logs of the process tests, and on 300 simulated runs (over an hour)
 	rm -rf build/explain
-	$(BIN)/python -m simulators.explain.sim --seeds 16000:16300 --runs build/explain/seeds
 	EXPLAIN_RUNS=$(abspath build/explain/tests) $(PYTEST) --dist loadfile -m "not conformance and not torture" tests/integration </dev/null
 	$(BIN)/python -m simulators.explain.sim --runs build/explain/tests
+	$(BIN)/python -m simulators.explain.sim --seeds 16000:16300 --runs build/explain/seeds
 
 model: $(VENV)/.dev ## visit every state of the models of disk rollback and of lost disks (two minutes)
 	$(BIN)/python -m simulators.disks.search
