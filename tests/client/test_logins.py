@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 from typing import Any
 
 import bcrypt
@@ -98,5 +98,24 @@ def test_a_client_whose_password_was_set_again_logs_in_again() -> None:
             await root._driver.send(requests.auth_change(Op.USER_PASSWORD, "1", hashed("new")), None)
             with pytest.raises(Unauthenticated):
                 await client.put("k", b"3")
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("password", ["old", "new"])
+def test_a_call_waits_for_a_login_that_takes_seconds(password: str) -> None:
+    async def scenario(cluster: Cluster, root: Client) -> None:
+        async with cluster.client("c", user="1", password="old") as client:
+            await client.put("k", b"1")
+            await root._driver.send(requests.auth_change(Op.USER_PASSWORD, "1", hashed(password)), None)
+            await cluster.advance(1.0)
+            for name in cluster.names:
+                worker = cluster.node(name).logins.throttle.worker
+                worker.delay_s_min = worker.delay_s_max = 1.5
+            began, before = trio.current_time(), hashes(cluster)
+            with nullcontext() if password == "old" else pytest.raises(Unauthenticated):
+                await client.put("k", b"2", timeout=20)
+            assert 1.5 < trio.current_time() - began < 5
+            assert hashes(cluster) == before + 1
 
     play(scenario)

@@ -757,12 +757,15 @@ class ClientCore:
         """Log in for a call that was refused, and return whether it should wait for that."""
         if self.log_in is not None:
             return self.log_in(connection) and call.attempts < _PROFILE_LOGIN_TRIES
+        if any(method is Method.AUTHENTICATE for method, _ in connection.own_requests.values()):
+            # A busy node may take seconds to hash the password. The call keeps a try for after that.
+            call.attempts = min(call.attempts, _LOGIN_TRIES - 2)
         if not self.credentials.user or call.attempts >= _LOGIN_TRIES:
             return False
         if not needs_login(call.refusal):
-            self.credentials.token = ""
-            login = self.credentials.arguments()
-            connection.control_requests.append((self.next_id(), _AUTHENTICATE, call.timeout_ms, login))
+            self.credentials.token, number = "", self.next_id()
+            connection.own_requests[number] = Method.AUTHENTICATE, lambda frame, reply: None
+            connection.control_requests.append((number, _AUTHENTICATE, call.timeout_ms, self.credentials.arguments()))
         return True
 
     def _handle_expired(self, call: Call) -> None:
