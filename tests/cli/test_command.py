@@ -85,6 +85,8 @@ def test_every_help_has_all_that_is_needed() -> None:
         assert status == 0
         assert text.startswith(f"Usage: {path}"), path
         assert max(len(line) for line in text.splitlines()) <= 120, path
+        assert "[default: ]" not in (words := " ".join(text.split())), path
+        assert "[default: None]" not in words, path
         if isinstance(command, Command):
             assert command.examples, path
             for flag in command.flags:

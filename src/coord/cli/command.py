@@ -217,7 +217,7 @@ def _write_flags(formatter: click.HelpFormatter, title: str, flags: Sequence[Fla
     for flag in flags:
         short = f"-{flag.short}, " if flag.short else "    "
         left = f"  {short}--{flag.name} {flag.metavar}".rstrip()
-        default = "" if flag.is_bool or flag.default in ("", 0) else f" [default: {flag.shown(flag.default)}]"
+        default = "" if flag.is_bool or not flag.default else f" [default: {flag.shown(flag.default)}]"
         text = click.wrap_text(
             flag.help + default, 110, " " * _HELP_COLUMN, " " * _HELP_COLUMN, preserve_paragraphs=False
         )

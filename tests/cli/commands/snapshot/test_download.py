@@ -149,3 +149,10 @@ def test_the_hint_of_a_failed_save_fits_its_cause(error: ApiError, serializable:
     with pytest.raises(CommandError) as raised:
         next(fetch(cast(Settings, RefusingNode(error)), serializable=serializable))
     assert hint in raised.value.hint
+
+
+def test_a_refusal_that_all_nodes_give_is_said_once() -> None:
+    nodes = RefusingNode(InvalidArgument("etcdserver: user name is empty"), endpoints=("n1", "n2", "n3"))
+    with pytest.raises(CommandError) as raised:
+        next(fetch(cast(Settings, nodes), serializable=False))
+    assert raised.value.text.count("user name is empty") == 1

@@ -50,7 +50,7 @@ def fetch(settings: Settings, *, serializable: bool) -> Iterator[bytes]:
     hint = next((one.hint for one in failures), "")
     if not serializable and any(isinstance(one.__cause__, Unavailable | DeadlineExceeded) for one in failures):
         hint = "--consistency=s saves what a node has, without a leader"
-    raise CommandError("; ".join(one.text for one in failures), hint=hint)
+    raise CommandError("; ".join(dict.fromkeys(one.text for one in failures)), hint=hint)
 
 
 def _fetch(settings: Settings, serializable: bool) -> Iterator[bytes]:
