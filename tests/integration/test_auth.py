@@ -342,7 +342,7 @@ def test_a_strict_audit_refuses_writes_while_the_log_is_not_read(tmp_path: Path)
     def has_all_lines() -> bool:
         with suppress(BlockingIOError):
             lines.extend(os.read(reader, 1 << 20))
-        return lines.count(b'"operation":"put"') == written
+        return lines.count(b'"operation":"put","keys"') == written
 
     try:
         node.start()
