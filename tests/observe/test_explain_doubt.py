@@ -482,3 +482,12 @@ def test_a_witness_that_died_does_not_vouch_for_the_leader() -> None:
     story.start(40, "n3", boot=2)
     story.lose_log("n1")
     assert "did not change" not in story.text
+
+
+@pytest.mark.parametrize(("end", "found"), [("peer", []), ("broken", ["unknown"])])
+def test_a_slow_dial_after_the_other_end_has_closed_the_link_is_no_incident(end: str, found: list[str]) -> None:
+    story = Story()
+    story.say(10, "n1", "peer.link.lost", "n2", direction="out", end=end)
+    story.say(11.5, "n2", "peer.link.accepted", "n1")
+    story.say(11.5, "n1", "peer.link.opened", "n2")
+    assert story.kinds == found

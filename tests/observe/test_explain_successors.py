@@ -41,6 +41,19 @@ def test_writes_are_not_said_to_pause_after_another_cluster_has_taken_over() -> 
     assert "Writes paused for at least 10.0 s" in story.text
 
 
+def test_nobody_is_told_to_start_a_member_that_answers_for_another_cluster() -> None:
+    story = Story()
+    story.say(10, "n2", "node.shutdown.started")
+    story.say(10, "n2", "node.shutdown.finished")
+    story.say(15, "n1", "wal.segment.rolled")
+    first = read(story.lines)[0][0]
+    assert ("It is not back." in first.summary, "Start n2 again" in first.advice) == (True, True)
+    story.say(20, "n1", "peer.link.refused", "n2", code="other-cluster")
+    first = read(story.lines)[0][0]
+    assert "It answered again, but did not serve this cluster." in first.summary
+    assert "Start n2 again" not in first.advice
+
+
 def test_a_later_choice_ends_the_incident() -> None:
     story = stopped_story()
     story.say(50, "n2", "node.cluster.resumed", stopped="c2", chosen="c1")

@@ -106,8 +106,10 @@ def link_outages(logs: Logs) -> Iterator[Outage]:
                     del down[*link, end]
                     outage.ended_s = event.at_s
                     was_up = outage.events[0].name == "peer.link.lost"
+                    # The other end has closed the link itself, and no dial has failed. So it was only slow.
+                    is_slow = all(one.text("end") == "peer" for one in outage.events)
                     outage.events.append(event)
-                    if outage.ended_s - outage.began_s >= (TIMEOUT_S if was_up else _START_S):
+                    if not is_slow and outage.ended_s - outage.began_s >= (TIMEOUT_S if was_up else _START_S):
                         yield outage
         elif is_inbound and event.at_s < accepted_s.get(link, -inf) + PROMPT_S:
             continue  # the end of the link that the new one has replaced

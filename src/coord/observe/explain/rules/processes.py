@@ -23,7 +23,7 @@ from coord.observe.explain.rules.downtimes import (
     next_sign_of_life,
 )
 from coord.observe.explain.rules.outages import LEADER_UNHEARD, PROMPT_S, is_link_up, silent_since
-from coord.observe.explain.rules.successors import without_stops
+from coord.observe.explain.rules.successors import answers_without_serving, without_stops
 from coord.reasons import ReasonCode
 
 _MISSED_S_MIN: Final = 0.3
@@ -114,13 +114,15 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
         length = f"It was back after {span(ended_s - began_s)}."
     elif ended_s < inf:
         length = f"It was back within {span(ended_s - began_s)}."
-    remedy = (
-        _READ_LOG.format(name) if down.start else f"Start {name} again. {'' if kind == 'member_restarted' else advice}"
-    )
+    lasting, remedy = "It is not back.", f"Start {name} again. {'' if kind == 'member_restarted' else advice}"
+    if ended_s == inf and answers_without_serving(logs, name, events[-1].at_s):
+        lasting, remedy = "It answered again, but did not serve this cluster.", _READ_LOG.format(name)
+    elif down.start:
+        remedy = _READ_LOG.format(name)
     alone = frozenset({name})
     return Finding(
         kind, name, began_s, ended_s, cause, advice, lost + events, alone, alone, is_unwitnessed=is_unwitnessed,
-        lasting="It is not back.", remedy=remedy, is_down=True, length=length,
+        lasting=lasting, remedy=remedy, is_down=True, length=length,
         is_change=kind == "member_upgraded" or (kind == "member_restarted" and _ends_setup(logs, down, began_s)),
     )  # fmt: skip
 

@@ -97,6 +97,11 @@ def first_stop_s(logs: Logs, since_s: float) -> float:
     return next((one.at_s for one in shutdowns if one.reason_code == ReasonCode.CLUSTER_STOPPED), inf)
 
 
+def answers_without_serving(logs: Logs, member: str, since_s: float) -> bool:
+    """Return whether a member has since answered that it has stopped, or that it belongs to another cluster."""
+    return any(one.name in _REFUSALS and logs.other(one) == member for one in _meetings(logs, since_s, inf))
+
+
 def without_stops(logs: Logs, downs: Iterable[Downtime]) -> Iterator[Downtime]:
     """A node whose cluster stops ends, and starts over. That is no downtime, but the one before its return is."""
     for down in downs:
