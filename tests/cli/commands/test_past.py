@@ -55,7 +55,8 @@ def test_revert_puts_back_all_but_leased_keys(client: coord.BlockingClient) -> N
     lease = client.lease_grant(600).id
     client.put("r/then", b"1", lease=lease)
     target = max(client.put_many({"r/changed": b"1", "r/gone": b"1", "r/now": b"1"}))
-    client.put_many({"r/changed": b"2", "r/then": b"2", **{f"r/new{number}": b"2" for number in range(1100)}})
+    new = {f"r/new{number}": b"2" for number in range(1100)}
+    client.put_many({"r/changed": b"2", "r/then": b"2", **new}, timeout=60)
     client.put("r/now", b"2", lease=lease)
     client.delete("r/gone")
     newest = client.revision

@@ -26,7 +26,7 @@ async def main():
     async with coord.connect() as client:
 
         async def work(item):
-            print(item.value.decode(), flush=True)
+            print(item.value.decode() + chr(10), end="", flush=True)  # one write, because threads print at once
             if (item.value, item.attempt) == (b"short", 1):
                 raise OSError("the disk is busy")
             while item.value == b"long" or await client.get("go") is None:
