@@ -21,6 +21,7 @@ class ReasonCode(StrEnum):
 
     NODE_STOPPED = "node-stopped"
     NODE_FAILED = "node-failed"
+    END_OF_STREAM = "end-of-stream"
     MEMBER_REMOVED = "member-removed"
     CLUSTER_STOPPED = "cluster-stopped"
     MEMBER_NOT_JOINED = "member-not-joined"

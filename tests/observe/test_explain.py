@@ -70,7 +70,7 @@ def test_a_new_leader_without_a_cause_is_not_guessed_at() -> None:
 def test_a_port_that_refuses_is_no_death_if_the_same_process_answers_again() -> None:
     up = {"name": "n2", "member": "b", "boot": 1}
     lines = [line(0, "n1", "peer.link.opened", **up), line(5, "n1", "peer.process.gone", name="n2")]
-    lines.append(line(4.99, "n1", "peer.link.lost", name="n2", direction="in", end="broken"))
+    lines.append(line(4.99, "n1", "peer.link.lost", name="n2", direction="in", end="broken", reason="end of stream"))
     assert [(one.kind, one.ended_s) for one in explain(lines)] == [("member_died", None)]
     assert explain([*lines, line(5.5, "n1", "peer.link.opened", **up)]) == []
 
@@ -119,7 +119,7 @@ def test_a_link_that_one_side_gives_up_proves_the_direction_in_which_that_news_c
         line(11, "n1", "raft.quorum.lost"),
         line(11.1, "n2", "raft.leader.lost", leader="n1", reason="no leader was heard"),
         line(13, "n2", "peer.link.lost", name="n1", direction="out", end="silent"),
-        line(13.001, "n1", "peer.link.lost", name="n2", direction="in", end="broken"),
+        line(13.001, "n1", "peer.link.lost", name="n2", direction="in", end="broken", reason="end of stream"),
         line(13.4, "n1", "peer.link.accepted", name="n2"),
         line(13.4, "n2", "peer.link.opened", name="n1"),
         *(line(13.4, name, "raft.leader.found", leader="n1") for name in ("n1", "n2")),

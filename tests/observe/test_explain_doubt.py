@@ -148,7 +148,7 @@ def test_a_log_that_ends_as_its_process_wakes_up_proves_no_cut() -> None:
     story = Story()
     story.say(9.1, "n2", "raft.configuration.applied")
     story.say(12, "n1", "peer.link.lost", "n2", direction="out", end="silent")
-    story.say(14, "n2", "peer.link.lost", "n1", direction="in", end="broken")
+    story.say(14, "n2", "peer.link.lost", "n1", direction="in", end="broken", reason="end of stream")
     story.link(14, "n1", "n2")
     assert story.kinds == ["unknown"]
 
@@ -335,9 +335,21 @@ def test_a_state_that_is_restored_a_second_time_is_of_another_process() -> None:
     assert story.kinds == []
 
 
+@pytest.mark.parametrize(
+    ("reason", "kind"),
+    [("end of stream", "member_died"), ("Broken pipe", "unknown"), ("Connection reset by peer", "unknown")],
+)
+def test_only_a_link_that_was_read_to_its_end_proves_a_death(reason: str, kind: str) -> None:
+    story = Story()
+    story.lose_log("n2")
+    story.say(10, "n1", "peer.link.lost", "n2", direction="in", end="broken", reason=reason)
+    story.say(10.1, "n1", "peer.process.gone", "n2")
+    assert story.kinds == [kind]
+
+
 def test_a_link_that_is_closed_in_order_refutes_a_death() -> None:
     story = Story()
-    story.say(10, "n1", "peer.link.lost", "n2", direction="in", end="broken")
+    story.say(10, "n1", "peer.link.lost", "n2", direction="in", end="broken", reason="end of stream")
     story.say(10.2, "n1", "peer.link.lost", "n2", direction="out", end="peer")
     story.say(10.2, "n1", "peer.process.gone", "n2")
     assert story.kinds == ["unknown"]
@@ -392,7 +404,7 @@ def test_news_that_arrives_after_a_cut_proves_no_direction() -> None:
     story = Story()
     for direction in ("in", "out"):
         story.say(12, "n1", "peer.link.lost", "n2", direction=direction, end="silent")
-    story.say(12.1, "n2", "peer.link.lost", "n1", direction="in", end="broken")
+    story.say(12.1, "n2", "peer.link.lost", "n1", direction="in", end="broken", reason="end of stream")
     for at_s, dialer, other in ((12.1, "n1", "n2"), (14, "n2", "n1")):
         story.say(at_s, dialer, "peer.link.opened", other)
         story.say(at_s, other, "peer.link.accepted", dialer)

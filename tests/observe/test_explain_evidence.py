@@ -74,7 +74,7 @@ class Scene:
             self.say(member, "node.shutdown.finished")
         del self.running[member]
         who = {"member": member, "name": f"n{member}"}
-        how = {"end": "peer", "reason": "the node stops"} if in_order else {"end": "broken"}
+        how = {"end": "peer", "reason": "the node stops"} if in_order else {"end": "broken", "reason": "end of stream"}
         for other in self.running:
             for direction in ("in", "out"):
                 self.say(other, "peer.link.lost", direction=direction, **who, **how)

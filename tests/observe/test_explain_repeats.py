@@ -55,7 +55,9 @@ def accepted_too_late() -> list[Line]:
     lines = [line(14, "n1", "peer.link.failed", began=True, **dials)]
     for at_s in (15, 18, 21):
         lines.append(line(at_s, "n3", "peer.link.accepted", name="n1"))
-        lines.append(line(at_s + 0.3, "n3", "peer.link.lost", name="n1", direction="in", end="broken"))
+        lines.append(
+            line(at_s + 0.3, "n3", "peer.link.lost", name="n1", direction="in", end="broken", reason="end of stream")
+        )
     lines += [line(24, "n3", "peer.link.accepted", name="n1"), line(24.01, "n1", "peer.link.opened", name="n3")]
     return [*lines, line(24.02, "n1", "log.condition.ended", **ended, **dials)]
 

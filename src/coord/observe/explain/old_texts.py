@@ -1,6 +1,6 @@
 """Gives codes to the reasons that are only text. No rule reads the wording of a line.
 
-Releases up to 0.4 logged no codes. And what one member tells another is text in all releases: a farewell, a refusal.
+Releases up to 0.4 logged no codes. How a link ended, and why a member refused one, is text in all releases.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ _TEXTS: Final[Mapping[str, tuple[tuple[str, ReasonCode | None], ...]]] = {
     "peer.link.lost": (
         ("^the node stops$", ReasonCode.NODE_STOPPED),
         ("^the node has failed$", ReasonCode.NODE_FAILED),
+        ("^end of stream$", ReasonCode.END_OF_STREAM),
         ("^no longer a member$", ReasonCode.MEMBER_REMOVED),
         (r"^silent for (?P<silent_ms>\d{1,4}(\.\d+)?) s$", None),
     ),

@@ -161,8 +161,9 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event], state: str) -> 
     died = "The process of {0} died without a shutdown."
     if exited := host.get("exit"):
         return "member_died", f"{died} systemd says: {exited.text('text').rstrip('.')}.", _LOOK_AT_HOST
-    # A process that stops in order says so in its log, and on each link that it has opened.
-    is_abrupt = any((one.text("direction"), one.text("end")) == ("in", "broken") for one in proven)
+    # A process that stops in order says so in its log, and on each link that it has opened. But a busy witness can
+    # get an error of the socket before it has read that, so only a link that was read to its end counts.
+    is_abrupt = any((one.text("direction"), one.reason_code) == ("in", ReasonCode.END_OF_STREAM) for one in proven)
     is_abrupt |= state == "serving"
     is_abrupt &= not farewells  # a process that dies closes no link in order
     if (is_abrupt or _would_show_shutdown(logs, down)) and not any(one.reason_code in FAREWELLS for one in told):
