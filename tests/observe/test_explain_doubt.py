@@ -170,6 +170,15 @@ def test_members_that_refuse_each_other_are_not_cut_off() -> None:
     assert "partition" not in story.kinds
 
 
+@pytest.mark.parametrize(("refused", "at_s", "is_cut"), [("n1", 10.1, False), ("n3", 10.1, True), ("n1", 5, True)])
+def test_a_dial_that_was_refused_too_late_shows_no_cut(refused: str, at_s: float, is_cut: bool) -> None:
+    story = Story(3)
+    story.say(10, "n1", "peer.link.failed", "n2", error="no answer to the hello within 2 s", began=True)
+    story.say(at_s, "n2", "peer.hello.refused", refused, code="not-ready", began=True)
+    story.go_on(12)
+    assert ("partition" in story.kinds) == is_cut
+
+
 def test_a_voter_without_a_known_name_may_be_the_one_that_seems_unheard() -> None:
     story = Story()
     story.say(11, "n1", "raft.quorum.lost", heard=["a", "f"])

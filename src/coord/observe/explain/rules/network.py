@@ -43,7 +43,7 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
         for one in logs.about([outage.receiver], first.at_s)
     ):
         return True  # the member had not been started yet
-    if first.text("end") != "silent" and _is_refused(logs, outage):
+    if _has_arrived(logs, first) or (first.text("end") != "silent" and _is_refused(logs, outage)):
         return True
     causes = [one for at_s in (outage.began_s, first.at_s) for one in logs.causes(ends, at_s) if one.away]
     if first.name.startswith("raft.") or first.text("end") == "silent":
@@ -58,6 +58,13 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
         return any(one.began_s <= first.at_s <= logs.may_last_until_s(one) + PROMPT_S + TIMEOUT_S for one in causes)
     # A link that breaks after a fault has ended is a new symptom.
     return any(outage.began_s <= one.ended_s + 0.5 for one in causes)
+
+
+def _has_arrived(logs: Logs, dial: Event) -> bool:
+    """A member with a slow disk may refuse a dial only after the other has given it up. The network has worked."""
+    refusals = logs.named("peer.hello.refused", since_s=dial.at_s - PROMPT_S, until_s=dial.at_s + PROMPT_S)
+    ends = (logs.other(dial), dial.node)
+    return dial.name == "peer.link.failed" and any((one.node, logs.other(one)) == ends for one in refusals)
 
 
 def _is_refused(logs: Logs, outage: Outage) -> bool:
