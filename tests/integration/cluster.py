@@ -48,9 +48,11 @@ class NodeProcess(RecordedServer):
         # Ignore a last line that is still being written.
         text = self.log_path.read_text(encoding="utf-8")
         lines = [json.loads(line) for line in text[: text.rfind("\n") + 1].splitlines()]
+        # `seq` also counts the lines that the level hides.
+        hides_lines = self.process is not None and "--log-level=warn" in self.process.args
         for number, line in enumerate(lines, start=1):
             check_line(line)
-            assert line["seq"] == number, "a line is missing"
+            assert line["seq"] == number or (hides_lines and line["seq"] > number), "a line is missing"
             assert line["node"] == self.name
         return lines
 
