@@ -175,6 +175,8 @@ class Truth:
                 self._begin(at_s, "disturbed", *link)
             case "slow":
                 self.facts.append(Fact("disturbed", link, at_s, at_s + _SLOW_S_MAX))
+            case "link stalls":
+                self.facts.append(Fact("disturbed", link, action["since_s"], at_s))
             case "drop flows":
                 self.facts.append(Fact("disturbed", (action["one"], action["other"]), at_s, at_s + _DROPPED_S))
             case "heal":

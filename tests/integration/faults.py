@@ -8,9 +8,11 @@ from the hello who dials, or under TLS from the kernel. So a fault can affect a 
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import permutations
 from pathlib import Path
 from typing import TypeVar
 
@@ -27,6 +29,7 @@ SILENT = LinkFault(is_silent=True)
 """A lost host, or a middlebox that forgot the connection: it is half-open, and neither end is told."""
 HEALTHY = LinkFault()
 START_TIMEOUT_S = 60.0
+STALL_S = 0.5
 Answer = TypeVar("Answer")
 
 
@@ -131,4 +134,13 @@ class FaultProxies:
                 for relay in self.relays.values():
                     nursery.start_soon(relay.run)
                 self._started.set()
-                await trio.sleep_forever()
+                await self._note_stalls()
+
+    async def _note_stalls(self) -> None:
+        """A busy test holds up this thread, and so all links. To the nodes, that is a fault of the network."""
+        while True:
+            since_s = time.time()
+            await trio.sleep(STALL_S / 5)
+            if time.time() - since_s > STALL_S:
+                for source, target in permutations(self._nodes, 2):
+                    self._nodes[target].note("link stalls", sender=source, receiver=target, since_s=since_s)

@@ -30,6 +30,7 @@ ACTIONS = [
     *(did(10, "kill", "n1"), did(12, "process", "n1"), did(12, "serves", "n1")),
     *(did(20, "cut", sender="n2", receiver="n3"), did(25, "heal")),
     *(did(30, "cut", sender="n2", receiver="n3"), did(30, "cut", sender="n3", receiver="n2"), did(35, "heal")),
+    did(38, "link stalls", sender="n1", receiver="n2", since_s=36),
     *(did(40, "pause", "n2"), did(40.1, "resume", "n2"), did(50, "pause", "n3"), did(53, "resume", "n3")),
     *(did(tick / 4, "commit") for tick in range(240) if not 40 < tick < 48),
     did(60, "end"),
@@ -54,6 +55,8 @@ ACTIONS = [
         ("one_way_link", "n3", 20, "Messages from n3 did not reach n2.", "not that direction alone"),
         ("one_way_link", "n2", 30, "Messages from n2 did not reach n3.", "not that direction alone"),
         ("partition", "n2", 30, "The network cut n2 off from n1 and n3.", "the links of n1 were whole"),
+        ("partition", "n1", 36, "n1 and n2 could not reach each other.", ""),
+        ("partition", "n1", 45, "n1 and n2 could not reach each other.", "no such fault"),
     ],
 )
 def test_a_claim_needs_its_fact(kind: str, node: str | None, at_s: float, summary: str, why: str) -> None:
