@@ -55,12 +55,12 @@ def test_soak(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @contextmanager
-def failing_syncs(node: NodeProcess, after: int) -> Iterator[None]:
-    """Make the syncs of a running node fail with EIO after `after` more syncs in each thread."""
+def failing_syncs(node: NodeProcess, calls: str, after: int) -> Iterator[None]:
+    """Make these system calls of a running node fail with EIO after `after` more of them in each thread."""
     assert shutil.which("strace"), "needs strace, to make syncs fail: apt-get install strace"
     tracer = subprocess.Popen(
-        ["strace", "-f", "-qq", "-o", os.devnull, "-p", str(node.pid), "-e", "trace=fdatasync,fsync",
-         "-e", f"inject=fdatasync,fsync:error=EIO:when={after}+"],
+        ["strace", "-f", "-qq", "-o", os.devnull, "-p", str(node.pid), "-e", f"trace={calls}",
+         "-e", f"inject={calls}:error=EIO:when={after}+"],
         stderr=subprocess.PIPE,
     )  # fmt: skip
     try:
@@ -71,16 +71,19 @@ def failing_syncs(node: NodeProcess, after: int) -> Iterator[None]:
         assert b"Operation not permitted" not in said, said
 
 
+# The store syncs rarely. The WAL writes and syncs each batch in one call, with RWF_DSYNC.
+@pytest.mark.parametrize(("calls", "after"), [("fdatasync,fsync", 1), ("pwritev2,fdatasync,fsync", 30)])
 @pytest.mark.parametrize("role", ["leader", "follower"])
-@pytest.mark.parametrize("after", [1, 30])
-def test_a_failed_sync_ends_the_node_and_loses_nothing(cluster: ProcessCluster, role: str, after: int) -> None:
+def test_a_failed_sync_ends_the_node_and_loses_nothing(
+    cluster: ProcessCluster, role: str, calls: str, after: int
+) -> None:
     """After a failed sync, the disk's content is unknown. The node ends, and restarts from what it finds."""
     name = cluster.leader() if role == "leader" else cluster.followers()[0]
     victim = cluster[name]
     load = ClusterLoad(cluster.endpoints)
     load.start()
     load.wait_for_writes(100)
-    with failing_syncs(victim, after):
+    with failing_syncs(victim, calls, after):
         assert victim.process is not None
         assert victim.process.wait(20) == 1
     assert victim.events("wal.sync.failed") or victim.events("store.flush.failed")
