@@ -467,7 +467,9 @@ def test_link_that_does_not_begin_with_a_hello_is_closed(first: bytes) -> None:
         with pytest.raises(LinkClosed):
             await link.recv()
         quiet = await cluster.network.dial("n2", url_of(1), "coord-peer.v1")
-        with fail_after(5), pytest.raises(LinkClosed):
+        with trio.move_on_after(9):  # S45: a busy member may be this late
+            await quiet.recv()
+        with fail_after(2), pytest.raises(LinkClosed):
             await quiet.recv()
         assert len(one.log.of("peer.hello.refused")) == 2
         assert not one.log.of("peer.hello.missing")
@@ -486,10 +488,36 @@ def test_an_unanswered_hello_times_out() -> None:
         [one] = await cluster.start(1)
         link = await port.accept()
         await link.recv()
-        with fail_after(5), pytest.raises(LinkClosed):
+        with fail_after(11), pytest.raises(LinkClosed):
             await link.recv()
         await sleep(0.1)
-        assert "within 2 s" in one.log.of("peer.link.failed")[0]["error"]
+        assert "within 10 s" in one.log.of("peer.link.failed")[0]["error"]
+
+    play(scenario)
+
+
+def test_a_dial_ends_sooner_if_pings_are_unanswered_too() -> None:
+    async def scenario(cluster: PeerCluster) -> None:
+        port = cluster.network.listen("n2", url_of(2))
+        [one] = await cluster.start(1)
+        await port.accept()
+        cluster.network.cut("n2", "n1")
+        await sleep(5)
+        assert "silent for" in one.log.of("peer.link.failed")[0]["error"]
+
+    play(scenario)
+
+
+def test_a_member_that_is_slow_with_each_step_gets_its_links() -> None:
+    """S45: the answer to each hello takes longer than the dial may."""
+
+    async def scenario(cluster: PeerCluster) -> None:
+        for pair in ("n1", "n2"), ("n2", "n1"):
+            cluster.network.slow(*pair, 1.2)
+        one, two = await cluster.start(1, 2)
+        await sleep(8)
+        assert one.peers.is_linked(2)
+        assert two.peers.is_linked(1)
 
     play(scenario)
 

@@ -321,8 +321,11 @@ class Peers:
         )
 
     async def _open(self, member: int, url: str, purpose: Purpose) -> tuple[Link, Welcome]:
-        with trio.move_on_after(self.timeouts.dial_s):
+        timeout_s = self.timeouts.dial_s
+        with trio.move_on_after(timeout_s) as scope:
             link = await self.network.dial(url)
+            timeout_s = self.timeouts.hello_s
+            scope.deadline = trio.current_time() + timeout_s
             try:
                 return link, await self._send_hello(link, member, url, purpose)
             except LinkClosed as error:
@@ -333,7 +336,7 @@ class Peers:
                 link.close(CLOSE_POLICY)
                 link.abort()
                 raise
-        raise LinkFailed(f"{url}: no answer to the hello within {self.timeouts.dial_s:g} s")
+        raise LinkFailed(f"{url}: no answer to the hello within {timeout_s:g} s")
 
     async def _send_hello(self, link: Link, member: int, url: str, purpose: Purpose) -> Welcome:
         hello = self.handler.hello(member, purpose)
@@ -438,10 +441,10 @@ class Peers:
 
     async def _handshake(self, link: Link) -> Hello | None:
         """Receive the hello and answer it. Return None if its sender is refused."""
-        why: str = Reason(f"no hello came within {self.timeouts.dial_s:g} s", ReasonCode.HELLO_TIMEOUT)
+        why: str = Reason(f"no hello came within {self.timeouts.hello_s:g} s", ReasonCode.HELLO_TIMEOUT)
         hello: Hello | None = None
         try:
-            with trio.move_on_after(self.timeouts.dial_s):
+            with trio.move_on_after(self.timeouts.hello_s):
                 hello = decode_hello(await link.recv_short(PEER_HELLO_BYTES_MAX))
         except LinkClosed as error:
             # A port check, a scan, or a dialer that was cut off. These are frequent, and nobody was refused.

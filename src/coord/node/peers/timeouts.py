@@ -24,8 +24,13 @@ class PeerTimeouts:
 
     @property
     def dial_s(self) -> float:
-        """For connecting, the handshakes and the answer to the hello: twice the round trips that they take."""
+        """For connecting and the handshakes, or for a whole probe: twice the round trips of a dial and its hello."""
         return max(PEER_DIAL_TIMEOUT_S, 2 * self.election_s)
+
+    @property
+    def hello_s(self) -> float:
+        """For a hello, or its answer, on an open link. It is long, since pings tell a busy member from a dead one."""
+        return 5 * self.dial_s
 
     @property
     def probe_s(self) -> float:
