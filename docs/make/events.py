@@ -10,6 +10,9 @@ from coord.reasons import ReasonCode
 
 from .markdown import prose, table
 
+# How a link ended is text in the log. Only `coord explain` has codes for it.
+UNLOGGED_CODES = {ReasonCode.NODE_STOPPED, ReasonCode.NODE_FAILED, ReasonCode.END_OF_STREAM}
+
 OPENING: Final = f"""# Log events
 
 *This page is made from `src/coord/observe/events.py` by `make docs`.*
@@ -34,7 +37,7 @@ Every line has these fields:
 - Ids are hexadecimal. Fields that end in `ms` are milliseconds. A field that does not apply is left out.
 - `seq` also counts the lines from `info` upwards that `--log-level` hides. The node keeps those in memory.
 - The words of a `reason` or an `error` are for people. Some have a stable `reason_code` beside them:
-  {", ".join(f"`{code}`" for code in ReasonCode)}.
+  {", ".join(f"`{code}`" for code in ReasonCode if code not in UNLOGGED_CODES)}.
 - Keys are escaped, and cut if they are long. Values are never logged.
 - Clients can cause *limited* events. At most {LIMITED_PER_S} a second are written; `suppressed` in the next one is the
   number of those left out.
