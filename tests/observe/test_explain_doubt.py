@@ -86,6 +86,12 @@ def test_two_moments_say_that_clocks_agree_unless_many_say_otherwise(count: int,
     assert offsets.get("n3", 0) - offsets.get("n2", 0) == apart_s
 
 
+def test_two_exact_moments_set_a_clock_better_than_many_rough_ones() -> None:
+    differences = {("n1", "n2"): [100.0] * 2, ("n2", "n3"): [50.0] * 2, ("n1", "n3"): [150.2, 150.4, 150.6]}
+    offsets = _offsets({pair: [(by_s, n, True) for n, by_s in enumerate(many)] for pair, many in differences.items()})
+    assert offsets == {"n1": -100, "n3": 50}
+
+
 def test_a_vote_that_a_cut_held_up_moves_no_clock() -> None:
     story = Story()
     story.say(10, "n1", "raft.election.started", pre=False, term=2)
@@ -111,6 +117,20 @@ def test_two_links_set_a_clock_better_than_a_vote_that_was_held_up(skew_s: float
     story.say(112 + skew_s, "n2", "raft.vote.granted", pre=False, term=2)
     story.say(112 + skew_s, "n2", "raft.leader.found", leader="a", term=2)
     assert " is 40.0 s " in story.text
+
+
+@pytest.mark.parametrize(("skew_s", "is_told"), [(40, True), (0, False)])
+def test_links_set_a_clock_although_a_loaded_host_logs_them_late(skew_s: float, is_told: bool) -> None:
+    story = Story()
+    story.lose_log("n2")
+    story.start(100 + skew_s, "n2", boot=1)
+    story.say(101.3 + skew_s, "n2", "peer.link.opened", "n1", boot=1)
+    story.say(101.6 + skew_s, "n2", "peer.link.accepted", "n1", boot=1)
+    story.lose_log("n1")
+    story.start(100, "n1", boot=1)
+    story.say(101, "n1", "peer.link.accepted", "n2", boot=1)
+    story.say(102, "n1", "peer.link.opened", "n2", boot=1)
+    assert ("clock" in story.text) == is_told
 
 
 def test_the_links_of_a_successor_with_the_same_name_move_no_clock() -> None:

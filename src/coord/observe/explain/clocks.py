@@ -46,20 +46,33 @@ def _likeliest(found: list[tuple[float, Hashable, bool]]) -> tuple[bool, int, fl
     """Return whether two clocks are seen to agree, how many moments support their difference, and that difference.
 
     A node that was away sees a moment late, and links open again and again. So clocks are taken to agree, unless
-    several moments say otherwise, and more than say so. One of them must be sure: no gap can hide its true partner.
+    several moments say otherwise, and more than say so.
     """
     found.sort(key=itemgetter(0))
-    differences = [difference for difference, _, _ in found]
-    runs = [(bisect_left(differences, one - _SAME_S), bisect_right(differences, one + _SAME_S)) for one in differences]
+    near = len({moment for one, moment, _ in found if abs(one) < _NEAR_S})
+    agreeing, support, difference = _densest(found, _SAME_S)
+    if agreeing > 1 and abs(difference) < _NEAR_S:
+        return True, support, difference
+    if agreeing < 2:
+        # A loaded host logs late. This difference is rough, so any that a third node gives must outweigh it.
+        (agreeing, _, difference), support = _densest(found, _NEAR_S), 1
+    if agreeing > max(near, 1) and abs(difference) >= _NEAR_S:
+        return False, support, difference
+    return near > 1, near, 0.0
+
+
+def _densest(found: list[tuple[float, Hashable, bool]], within_s: float) -> tuple[int, int, float]:
+    """Return how many moments, and pairs of events, lie around the most frequent difference, and that difference.
+
+    No moment counts unless one of them is sure: no gap can hide its true partner. `found` is sorted.
+    """
+    seconds = [difference for difference, _, _ in found]
+    runs = [(bisect_left(seconds, one - within_s), bisect_right(seconds, one + within_s)) for one in seconds]
     # A cut holds up a vote and the news of its winner together. Two sure moments outweigh these two.
     sure = [0, *accumulate(is_sure for _, _, is_sure in found)]
-    first, end = max(runs, key=lambda run: (run[1] - run[0], sure[run[1]] - sure[run[0]], -abs(differences[run[0]])))
-    difference = differences[(first + end) // 2]
-    agreeing = len({moment for _, moment, _ in found[first:end]})
-    near = len({moment for one, moment, _ in found if abs(one) < _NEAR_S})
-    if sure[first] == sure[end] or agreeing < 2 or (abs(difference) >= _NEAR_S and agreeing <= near):
-        return near > 1, near, 0.0
-    return abs(difference) < _NEAR_S, end - first, difference
+    first, end = max(runs, key=lambda run: (run[1] - run[0], sure[run[1]] - sure[run[0]], -abs(seconds[run[0]])))
+    moments = {moment for _, moment, _ in found[first:end] if sure[first] < sure[end]}
+    return len(moments), end - first, seconds[(first + end) // 2]
 
 
 class _Partners:
