@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import permutations
 from types import SimpleNamespace
 from typing import Any
 
@@ -90,6 +91,17 @@ def test_two_exact_moments_set_a_clock_better_than_many_rough_ones() -> None:
     differences = {("n1", "n2"): [100.0] * 2, ("n2", "n3"): [50.0] * 2, ("n1", "n3"): [150.2, 150.4, 150.6]}
     offsets = _offsets({pair: [(by_s, n, True) for n, by_s in enumerate(many)] for pair, many in differences.items()})
     assert offsets == {"n1": -100, "n3": 50}
+
+
+def test_no_two_members_that_refuse_each_others_certificates_are_cut_off() -> None:
+    story = Story(3)
+    error = "the certificate of the other side has expired"
+    for node, other in permutations(story.names, 2):
+        story.say(100, node, "peer.link.failed", other, error=error, began=True)
+    for node in story.names:
+        story.say(110, node, "raft.election.started", pre=True)
+    found = {kind for kind, _ in kinds(read(story.lines)[0])}
+    assert found - {"quorum_lost"} == {"tls_refused"}
 
 
 def test_a_vote_that_a_cut_held_up_moves_no_clock() -> None:

@@ -25,6 +25,7 @@ from coord.observe.explain.rules.outages import (
     raft_outages,
 )
 from coord.observe.explain.rules.processes import pause_advice, was_waiting
+from coord.observe.explain.rules.refusals import is_tls_refusal
 
 _ELECTION_OVER: Final = (*LEADER_KNOWN, "raft.election.lost", "raft.term.advanced")
 Link = tuple[str, str]
@@ -61,10 +62,12 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
 
 
 def _has_arrived(logs: Logs, dial: Event) -> bool:
-    """A member with a slow disk may refuse a dial only after the other has given it up. The network has worked."""
+    """Return whether a failed dial has reached the other member, so that the network has worked."""
+    if dial.name != "peer.link.failed":
+        return False
+    # A member with a slow disk may refuse a dial only after the other has given it up.
     refusals = logs.named("peer.hello.refused", since_s=dial.at_s - PROMPT_S, until_s=dial.at_s + PROMPT_S)
-    ends = (logs.other(dial), dial.node)
-    return dial.name == "peer.link.failed" and any((one.node, logs.other(one)) == ends for one in refusals)
+    return is_tls_refusal(dial) or any((one.node, logs.other(one)) == (logs.other(dial), dial.node) for one in refusals)
 
 
 def _is_refused(logs: Logs, outage: Outage) -> bool:

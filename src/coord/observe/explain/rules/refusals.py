@@ -23,8 +23,13 @@ _TLS_ADVICE: Final[dict[str, str]] = {
 }
 
 
+def is_tls_refusal(event: Event) -> bool:
+    """Return whether a connection has failed on a certificate, or on the settings of TLS."""
+    return event.reason_code in _TLS_ADVICE
+
+
 def _tls_reason(event: Event) -> str:
-    return (event.text("error") or event.text("reason")).rstrip(".") if event.reason_code in _TLS_ADVICE else ""
+    return (event.text("error") or event.text("reason")).rstrip(".") if is_tls_refusal(event) else ""
 
 
 def refused_certificates(logs: Logs) -> Iterator[Finding]:
