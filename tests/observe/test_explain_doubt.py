@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from coord.node.identity.hello_check import clone_error
-from coord.observe.explain.clocks import _offsets
+from coord.observe.explain.clocks import _likeliest, _offsets
 from coord.observe.explain.event import show_time
 
 from .test_explain_evidence import Line, kinds, read
@@ -85,6 +85,29 @@ def test_two_moments_say_that_clocks_agree_unless_many_say_otherwise(count: int,
     differences = {("n1", "n2"): (100.0, count), ("n1", "n3"): (103.0, count), ("n2", "n3"): (0.0, 2)}
     offsets = _offsets({pair: [(by_s, n, True) for n in range(many)] for pair, (by_s, many) in differences.items()})
     assert offsets.get("n3", 0) - offsets.get("n2", 0) == apart_s
+
+
+@pytest.mark.parametrize(
+    ("differences_s", "agree", "support", "difference_s"),
+    [
+        ([0.5], False, 1, 0),
+        ([-9, 0.5, 0.5], True, 2, 0.5),
+        ([0.2, 0.6], True, 2, 0),
+        ([1, 1], False, 2, 1),
+        ([40], False, 0, 0),
+        ([-40, -40], False, 2, -40),
+        ([0.2, 40, 40], False, 2, 40),
+        ([0.2, 0.6, 40, 40], True, 2, 0),
+        ([0.2, 0.6, 40, 40, 40], False, 3, 40),
+        ([40, 40.3, 40.6], False, 1, 40.3),
+        ([-50, -50, 40, 40, 60, 60], False, 2, 40),
+    ],
+)
+def test_the_difference_of_two_clocks_is_what_most_moments_show(
+    differences_s: list[float], agree: bool, support: int, difference_s: float
+) -> None:
+    found: list[Any] = [(by_s, moment, True) for moment, by_s in enumerate(differences_s)]
+    assert _likeliest(found) == (agree, support, difference_s)
 
 
 def test_two_exact_moments_set_a_clock_better_than_many_rough_ones() -> None:
