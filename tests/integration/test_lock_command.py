@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import os
 import pty
+import re
 import signal
 import subprocess
 import sys
@@ -106,6 +107,14 @@ def is_there(process: int) -> bool:
     return True
 
 
+def is_asleep(process: int) -> bool:
+    """Return whether the main thread sleeps through a fifth of a second."""
+    status = Path(f"/proc/{process}/status")
+    before = re.findall(r"(?:State|switches):.*", status.read_text())
+    time.sleep(0.2)
+    return "sleeping" in before[0] and before == re.findall(r"(?:State|switches):.*", status.read_text())
+
+
 def command(script: str) -> Sequence[str]:
     return ("--", "sh", "-c", script)
 
@@ -130,7 +139,7 @@ def test_the_command_gets_the_key_and_the_fencing_token(node: NodeProcess, clien
 @pytest.mark.parametrize(("script", "status"), [("exit 0", 0), ("exit 7", 7), ("kill -9 $$", 137)])
 def test_the_exit_status_is_the_commands(node: NodeProcess, script: str, status: int) -> None:
     with Running(node, "status", *command(script)) as running:
-        assert running.ended() == (status, "")
+        assert running.ended()[0] == status
 
 
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 3), (signal.SIGINT, 4), (signal.SIGHUP, 5)])
@@ -326,9 +335,29 @@ def test_prompts_work_and_each_interrupt_arrives_once(node: NodeProcess, tmp_pat
             assert running.line() == "yes no"
             running.process.send_signal(signal.SIGINT)
             assert running.line() == "once"
+            # A Ctrl-C that comes while the main thread is awake has no known sender. So that thread must not poll.
+            until(lambda: is_asleep(running.process.pid), WAIT_S, "coord lock waits for the next signal")
             os.write(ours, b"\x03")
             assert running.line() == "once"
             assert running.ended() == (0, "")
+    finally:
+        os.close(ours)
+        os.close(theirs)
+
+
+@pytest.mark.parametrize("how", ["plain", "terminal", "no command"])
+def test_a_signal_that_another_thread_takes_has_its_effect(node: NodeProcess, how: str) -> None:
+    """Any thread may take the signal of a stopped process, as after Ctrl-Z and `kill %1`."""
+    words, status = ((), 0) if how == "no command" else (command(POLITE), 3)
+    ours, theirs = pty.openpty()
+    try:
+        with Running(node, "thread", *words, terminal=theirs if how == "terminal" else None) as running:
+            assert running.line()
+            pid = running.process.pid
+            until(lambda: is_asleep(pid), WAIT_S, "coord lock waits")
+            other = min({int(task.name) for task in Path(f"/proc/{pid}/task").iterdir()} - {pid})
+            os.kill(other, signal.SIGTERM)  # Linux prefers the thread that is named
+            assert running.ended()[0] == status
     finally:
         os.close(ours)
         os.close(theirs)

@@ -10,6 +10,7 @@ from typing import Final
 
 from coord.cli.flags import Flag, Parsed, seconds_value
 from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.wakeup import waking_main_thread
 
 TTL: Final = Flag(
     "ttl", "After a crash, others take over after this time: 30, 30s or 5m.", 10, seconds_value, "SECONDS"
@@ -43,7 +44,8 @@ def interruptible() -> Iterator[None]:
     # ignored, the kernel reaps them. Nothing here needs the exit status of a child.
     before[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     try:
-        yield
+        with waking_main_thread():
+            yield
     finally:
         for number in (*handled, signal.SIGCHLD):
             signal.signal(number, before[number])

@@ -24,6 +24,7 @@ from coord.client.recipes.lock.sync import BlockingOwnership
 from coord.tools.errors import CommandError
 from coord.tools.guardian import process
 from coord.tools.quoting import quote
+from coord.tools.wakeup import WAKE_SIGNAL
 
 _KILL_SHARE: Final = 0.8
 """The command has this share of the margin between SIGTERM and SIGKILL. The rest is for the kill to arrive."""
@@ -188,15 +189,29 @@ class GuardedCommand:
     def _forward_typed_signals(self) -> None:
         """Until the next report, tell Ctrl-C from `kill -INT`. A command in this process group must not get it twice.
 
-        A handler does not learn the sender. Linux gives a signal to the main thread if that waits for it.
+        A handler does not learn the sender. Linux gives a signal to the main thread if that waits for it. The wait has
+        no timeout, because a Ctrl-C between two waits would go to the handler.
         """
-        if sys.platform == "linux" and (terminal := process.open_terminal()) is not None:
-            os.close(terminal)
+        if sys.platform != "linux" or (terminal := process.open_terminal()) is None:
+            return
+        os.close(terminal)
+        main = threading.get_ident()
+
+        def wake_at_report() -> None:
+            select.select([self._report], [], [])
+            signal.pthread_kill(main, WAKE_SIGNAL)
+
+        waker = threading.Thread(target=wake_at_report, daemon=True)
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [WAKE_SIGNAL])
+        try:
+            waker.start()
             while not select.select([self._report], [], [], 0)[0]:
-                found = signal.sigtimedwait(_TYPED, _POLL_S)
-                # If Ctrl-Z has outlasted the timeout, Python may return an arbitrary result instead of None.
-                if found is not None and found.si_signo in _TYPED:
+                found = signal.sigwaitinfo((*_TYPED, WAKE_SIGNAL))
+                if found.si_signo != WAKE_SIGNAL:
                     self._forward("typed" if found.si_code == _SI_KERNEL else "signal", found.si_signo)
+            waker.join()
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def _forward(self, word: str, number: int) -> None:
         if number in _ENDING:
