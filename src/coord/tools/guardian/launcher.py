@@ -192,7 +192,9 @@ class GuardedCommand:
         A handler does not learn the sender. Linux gives a signal to the main thread if that waits for it. The wait has
         no timeout, because a Ctrl-C between two waits would go to the handler.
         """
-        if sys.platform != "linux" or (terminal := process.open_terminal()) is None:
+        if sys.platform != "linux":
+            return
+        if (terminal := process.open_terminal()) is None:
             return
         os.close(terminal)
         main = threading.get_ident()
