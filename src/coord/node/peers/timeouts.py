@@ -6,7 +6,13 @@ from typing import Final
 
 from attrs import frozen
 
-from coord.limits import PEER_DIAL_TIMEOUT_S, PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S, PEER_REDIAL_S_MAX
+from coord.limits import (
+    PEER_DIAL_TIMEOUT_S,
+    PEER_HELLO_TIMEOUT_S,
+    PEER_PING_IDLE_S,
+    PEER_PING_TIMEOUT_S,
+    PEER_REDIAL_S_MAX,
+)
 from coord.transport.link import PingTimeouts
 
 _ROUND_TRIP_S_DEFAULT: Final = 0.1
@@ -30,7 +36,7 @@ class PeerTimeouts:
     @property
     def hello_s(self) -> float:
         """For a hello, or its answer, on an open link. It is long, since pings tell a busy member from a dead one."""
-        return 5 * self.dial_s
+        return PEER_HELLO_TIMEOUT_S * self.dial_s / PEER_DIAL_TIMEOUT_S
 
     @property
     def probe_s(self) -> float:

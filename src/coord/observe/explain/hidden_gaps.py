@@ -10,9 +10,10 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import pairwise
+from math import inf
 from typing import Final
 
-from coord.limits import PEER_DIAL_TIMEOUT_S
+from coord.limits import PEER_DIAL_TIMEOUT_S, PEER_HELLO_TIMEOUT_S
 from coord.observe.explain.event import STARTED, Event
 from coord.observe.explain.logs import AT, Logs
 
@@ -32,7 +33,7 @@ def hidden_gaps(logs: Logs) -> Iterator[Gap]:
         own = [one for one in logs.events_of(node) if one.seq and not one.is_end]
         yield from _skipped_boots(own)
         yield from _unlogged_starts(own, opened[node])
-        yield from _unlogged_links(own, opened[node])
+        yield from _unlogged_links(logs, own, opened[node])
         if logs_terms:
             yield from _unlogged_terms(own)
 
@@ -68,10 +69,16 @@ def _unlogged_terms(own: list[Event]) -> Iterator[Gap]:
         entered.add(before.term)
 
 
-def _unlogged_links(own: list[Event], opened: list[Event]) -> Iterator[Gap]:
-    accepted_s = [one.at_s for one in own if one.name == "peer.link.accepted"]
+def _unlogged_links(logs: Logs, own: list[Event], opened: list[Event]) -> Iterator[Gap]:
+    accepted = [one for one in own if one.name == "peer.link.accepted"]
+    before_s: dict[str, float] = {}
     for link in opened:
+        since_s = max(link.at_s - PEER_HELLO_TIMEOUT_S, before_s.get(link.node, -inf) + _ANSWER_S)
+        before_s[link.node] = link.at_s
+        first = bisect_left(accepted, link.at_s - PEER_DIAL_TIMEOUT_S, key=AT)
+        end = bisect_right(accepted, link.at_s + 1, key=AT)
+        # The answer to a hello may come late. But the acceptance of another link must not hide a gap for so long.
+        is_late = any(logs.other(one) == link.node for one in accepted[bisect_left(accepted, since_s, key=AT) : first])
         place = bisect_left(own, link.at_s, key=AT)
-        first = bisect_left(accepted_s, link.at_s - PEER_DIAL_TIMEOUT_S)
-        if 0 < place < len(own) and first == bisect_right(accepted_s, link.at_s + 1):
+        if 0 < place < len(own) and first == end and not is_late:
             yield own[place - 1], own[place]
