@@ -62,7 +62,8 @@ def made_once(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureR
     directory = tmp_path_factory.mktemp("shared")
     with clusters(directory) as make:
         yield make(3, has_proxies=getattr(request.module, "HAS_RELAYS", False))
-    shutil.rmtree(directory)
+    if not request.session.testsfailed:  # the logs may explain the failure
+        shutil.rmtree(directory)
 
 
 @pytest.fixture

@@ -135,7 +135,8 @@ def test_a_host_leaves_only_if_the_quorum_stays_and_can_then_begin_anew(
     assert leave(one, "--wait=1s") == 1
     assert "--force" in capsys.readouterr().err
     assert one.process.poll() is None
-    assert leave(one, "--wait=1s", "--force") == 0
+    # --wait limits the wait for the node's end too.
+    assert leave(one, "--wait=10s", "--force") == 0
     assert "coord member remove n1" in capsys.readouterr().err
     (kept,) = (one.dir / "data/left").iterdir()
     assert main(["recover", "--show", str(kept)]) == 0
