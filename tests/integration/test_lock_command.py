@@ -139,7 +139,7 @@ def test_the_command_gets_the_key_and_the_fencing_token(node: NodeProcess, clien
 @pytest.mark.parametrize(("script", "status"), [("exit 0", 0), ("exit 7", 7), ("kill -9 $$", 137)])
 def test_the_exit_status_is_the_commands(node: NodeProcess, script: str, status: int) -> None:
     with Running(node, "status", *command(script)) as running:
-        assert running.ended()[0] == status
+        assert running.ended() == (status, "")
 
 
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 3), (signal.SIGINT, 4), (signal.SIGHUP, 5)])
