@@ -10,7 +10,7 @@ from typing import Final
 
 from coord.cli.flags import Flag, Parsed, seconds_value
 from coord.tools.errors import CommandError, bad_arguments
-from coord.tools.wakeup import waking_main_thread
+from coord.tools.signal_wakeup import waking_main_thread
 
 TTL: Final = Flag(
     "ttl", "After a crash, others take over after this time: 30, 30s or 5m.", 10, seconds_value, "SECONDS"

@@ -24,7 +24,7 @@ from coord.client.recipes.lock.sync import BlockingOwnership
 from coord.tools.errors import CommandError
 from coord.tools.guardian import process
 from coord.tools.quoting import quote
-from coord.tools.wakeup import WAKE_SIGNAL
+from coord.tools.signal_wakeup import WAKE_SIGNAL
 
 _KILL_SHARE: Final = 0.8
 """The command has this share of the margin between SIGTERM and SIGKILL. The rest is for the kill to arrive."""
