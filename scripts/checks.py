@@ -15,13 +15,14 @@ from typing import Final
 from scripts import needs
 
 _OF_TESTS: Final = "make", "git", "ps", "curl", "dig", "nginx", "node"
+_OF_PROCESS_TESTS: Final = *_OF_TESTS, "etcdctl"
 STAGES: Final = {
     "test": _OF_TESTS,
     "test-slow": _OF_TESTS,
-    "test-processes": _OF_TESTS,
+    "test-processes": _OF_PROCESS_TESTS,
     "ui": ("ps", "chromium", "npm"),
     "site": ("make",),
-    "test-nightly": (*_OF_TESTS, "ip", "mount", "unshare", "postgres", "psql"),
+    "test-nightly": (*_OF_PROCESS_TESTS, "ip", "mount", "unshare", "postgres", "psql"),
     "libraries": _OF_TESTS,
     "clients": (
         *("cargo", "curl", "etcd", "etcdctl", "go", "java", "javac", "mvn", "node", "npm", "prometheus", "promtool"),
@@ -36,7 +37,7 @@ STAGES: Final = {
     "model": (),
     "mutants": (),
     "sim": ("ps",),
-    "explain": _OF_TESTS,
+    "explain": _OF_PROCESS_TESTS,
     "soak": ("ps",),
     "workflows": ("actionlint",),
     "release": ("dh", needs.SYSTEM_PYTHON),
