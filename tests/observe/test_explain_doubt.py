@@ -201,7 +201,7 @@ def test_a_gap_is_found_although_the_numbers_fit(sign: str) -> None:
 
 @pytest.mark.parametrize(
     ("dialer", "opened_s", "is_gap"),
-    [("n1", [19.5], False), ("n1", [20.5], True), ("n3", [17], True), ("n1", [10, 17], True)],
+    [("n1", [19.5], False), ("n1", [20.5], True), ("n3", [17], True), ("n1", [10, 17], True), ("n3", [11], False)],
 )
 def test_a_late_answer_to_a_hello_is_no_gap(dialer: str, opened_s: list[float], is_gap: bool) -> None:
     story = Story(size=3)
@@ -210,6 +210,15 @@ def test_a_late_answer_to_a_hello_is_no_gap(dialer: str, opened_s: list[float], 
         story.say(at_s, "n1", "peer.link.opened", "n2", boot=1)
     story.say(50, "n2", "raft.leader.found", leader="a")
     assert ("The log of n2 may lack lines" in story.text) == is_gap
+
+
+def test_another_event_of_the_dialer_does_not_hide_a_gap() -> None:
+    story = Story(size=3)
+    story.say(10, "n2", "peer.link.opened", "n1", boot=1)
+    story.say(10, "n1", "peer.link.accepted", "n2", boot=1)
+    story.say(11, "n1", "peer.link.opened", "n2", boot=1)
+    story.say(50, "n2", "raft.leader.found", leader="a")
+    assert "The log of n2 may lack lines" in story.text
 
 
 def test_a_log_that_ends_as_its_process_wakes_up_proves_no_cut() -> None:
