@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import trio
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from trio.testing import MockClock, wait_all_tasks_blocked
 from websockets.utils import accept_key
@@ -418,11 +418,19 @@ def test_routing_cancelled_at_any_step_leaks_nothing() -> None:
 
 @settings(max_examples=80, deadline=None)
 @given(st.binary(min_size=1, max_size=60) | st.text(max_size=30).map(str.encode), st.booleans())
+@example(b"PRI * HTTP/2.0", False)
+@example(b"PRI * HTTP/2.0\r\n", False)
 def test_any_bytes_end_the_handshake(data: bytes, behind_a_start: bool) -> None:
+    sent = (b"GET / HTTP/1.1\r\n" if behind_a_start else b"") + data + b"\r\n\r\n"
+    is_http2 = sent.startswith(b"PRI * HTTP/2.0\r\n\r\n")
+
     async def main() -> None:
-        seen = await visit((b"GET / HTTP/1.1\r\n" if behind_a_start else b"") + data + b"\r\n\r\n")
+        seen = await visit(sent)
         assert not seen.admitted
-        assert seen.status >= 200 or seen.refused[0][0] == 505  # the preface of HTTP/2 is answered in HTTP/2
+        if is_http2:
+            assert seen.reply[3:4] == b"\x04"  # a server's first frame is SETTINGS
+        else:
+            assert seen.status >= 200
 
     run(main)
 
