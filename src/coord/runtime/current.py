@@ -4,37 +4,32 @@ from __future__ import annotations
 
 import copyreg
 import sys
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Final
 
 from coord.runtime.loop import Loop
 
-
-class _ThisThread(threading.local):
-    """What runs in this thread."""
-
-    loop: Loop | None = None
-
-
-_this_thread: Final = _ThisThread()
+_served: Final[ContextVar[Loop | None]] = ContextVar("served", default=None)
+"""Not a `threading.local`: all green threads share one that was made before gevent's patch."""
 
 
 @contextmanager
 def serving(loop: Loop) -> Iterator[None]:
-    """Make `loop` the event loop of this thread."""
-    before, _this_thread.loop = _this_thread.loop, loop
+    """Make `loop` the event loop of this thread, and of the tasks that start in the block."""
+    before = _served.get()
+    _served.set(loop)
     try:
         yield
     finally:
-        _this_thread.loop = before
+        _served.set(before)
 
 
 def current_loop() -> Loop:
     """Return the running event loop. Raises `RuntimeError` if there is none."""
-    if _this_thread.loop is not None:
-        return _this_thread.loop
+    if (loop := _served.get()) is not None:
+        return loop
     # Trio and asyncio are loaded only by programs that run on them.
     if (trio := sys.modules.get("trio")) is not None and trio.lowlevel.in_trio_run():
         from coord.runtime.on_trio import TRIO

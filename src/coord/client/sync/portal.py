@@ -104,7 +104,8 @@ class Portal:
         self._has_ended = threading.Event()
         self._failure: BaseException | None = None
         if not has_thread:
-            self._scheduler.start(self._serve(), None, self._end)
+            with serving(self._loop):
+                self._scheduler.start(self._serve(), None, self._end)
 
     @property
     def is_running(self) -> bool:
@@ -259,9 +260,9 @@ class Portal:
         if not self._owner.acquire(blocking=False):
             return
         self._thread = threading.get_ident()
-        self._scheduler.start(self._serve(), None, self._end)
         try:
             with serving(self._loop):
+                self._scheduler.start(self._serve(), None, self._end)
                 while self.is_running:
                     self._scheduler.run_once()
         except BaseException as error:

@@ -6,6 +6,7 @@ import _thread
 import sys
 import threading
 from collections.abc import Callable
+from typing import Any, cast
 
 
 def require_threads() -> None:
@@ -42,8 +43,36 @@ class _RLock(_thread.RLock):  # type: ignore[misc]
         return is_acquired
 
 
-def rlock() -> threading.RLock:
-    """Return a reentrant lock that `with` releases, wherever Ctrl-C comes."""
+class _LazyRLock:
+    """Stands for a lock, which is made at its first use.
+
+    `gunicorn --preload` imports the program, forks, and only then lets gevent patch `threading`. To a lock from
+    before the patch, all green threads are one thread.
+    """
+
+    def __init__(self) -> None:
+        self._made: list[Any] = []
+
+    def _real(self) -> Any:
+        if not self._made:
+            self._made.append(_new_rlock())
+        # Two threads may each have made one. Both use the first.
+        return self._made[0]
+
+    # These are properties, so that `with` calls the real lock's methods, with no code between for Ctrl-C to interrupt.
+    __enter__ = property(lambda self: self._real().__enter__)
+    __exit__ = property(lambda self: self._real().__exit__)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._real(), name)
+
+
+def _new_rlock() -> threading.RLock:
     lock = threading.RLock()
     # Green threads need the kind that their library has put in its place.
     return _RLock() if type(lock) is _thread.RLock else lock  # type: ignore[redundant-expr]
+
+
+def rlock() -> threading.RLock:
+    """Return a reentrant lock that `with` releases, wherever Ctrl-C comes."""
+    return cast("threading.RLock", _LazyRLock())

@@ -8,6 +8,7 @@ import re
 import ssl
 import time
 from collections.abc import Callable, Iterable, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -114,23 +115,32 @@ class ServerTls:
         return context
 
 
-class _Context(ssl.SSLContext):
-    """Drops the final dot of a server's name. It is for the resolver: neither certificates nor SNI have it."""
+@cache
+def _context_class(base: type[ssl.SSLContext]) -> type[ssl.SSLContext]:
+    """Return coord's subclass of `base`.
 
-    revoked: frozenset[int] = frozenset()
-    """Serial numbers that `TlsSocket` refuses."""
+    gevent may replace `ssl.SSLContext` after this module was loaded. The setters of the first class then recurse.
+    """
 
-    def wrap_bio(self, *arguments: Any, server_hostname: Any = None, **options: Any) -> ssl.SSLObject:
-        options["server_hostname"] = server_hostname and server_hostname.removesuffix(".")
-        return super().wrap_bio(*arguments, **options)
+    class Context(base):  # type: ignore[valid-type, misc]
+        """Drops the final dot of a server's name. It is for the resolver: neither certificates nor SNI have it."""
 
-    def wrap_socket(self, *arguments: Any, server_hostname: Any = None, **options: Any) -> ssl.SSLSocket:
-        options["server_hostname"] = server_hostname and server_hostname.removesuffix(".")
-        return super().wrap_socket(*arguments, **options)
+        revoked: frozenset[int] = frozenset()
+        """Serial numbers that `TlsSocket` refuses."""
+
+        def wrap_bio(self, *arguments: Any, server_hostname: Any = None, **options: Any) -> Any:
+            options["server_hostname"] = server_hostname and server_hostname.removesuffix(".")
+            return super().wrap_bio(*arguments, **options)
+
+        def wrap_socket(self, *arguments: Any, server_hostname: Any = None, **options: Any) -> Any:
+            options["server_hostname"] = server_hostname and server_hostname.removesuffix(".")
+            return super().wrap_socket(*arguments, **options)
+
+    return Context
 
 
 def _new_context(protocol: int) -> ssl.SSLContext:
-    context = _Context(protocol)
+    context = _context_class(ssl.SSLContext)(protocol)
     # Each certificate in a CA file is trusted, as in Go. OpenSSL alone would want the root above an intermediate CA,
     # and with it everything else that this root has signed.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -141,9 +151,8 @@ def load_crl(context: ssl.SSLContext, settings: ServerTls) -> ssl.SSLContext:
     """Add the CRL of the settings, if there is one. Raises `ValueError`."""
     crl_file = settings.crl_file
     if crl_file and settings.reads_serials_only:
-        assert isinstance(context, _Context)
         try:
-            context.revoked = revoked_serials(read_pem(crl_file))
+            context.revoked = revoked_serials(read_pem(crl_file))  # type: ignore[attr-defined]
         except (OSError, ValueError) as error:
             raise ValueError(f"{crl_file}: {_why(error, '')}") from None
         # A ticket of TLS 1.2 lacks the chain, in which a CA may be revoked.

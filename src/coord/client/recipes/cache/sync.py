@@ -144,9 +144,16 @@ class BlockingInformer:
         self.lock = threads.rlock()
         """Held while the program's view is changed or read."""
         # Ctrl-C can come inside a condition's own `__enter__` and `__exit__`, so blocks take the lock itself.
-        self._changed = threading.Condition(self.lock)
+        self._condition: threading.Condition | None = None
         self._is_running = False
         self._thread = 0
+
+    @property
+    def _changed(self) -> threading.Condition:
+        """Needs `lock`. It is made late, because that is the lock's first use: gevent may patch after a fork."""
+        if self._condition is None:
+            self._condition = threading.Condition(self.lock)
+        return self._condition
 
     def start(self) -> None:
         """Start the thread if this process has none."""

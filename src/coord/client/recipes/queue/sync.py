@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
@@ -20,6 +19,7 @@ from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import Runner
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.recipes.work.sync import BlockingWorkContext
+from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, key_bytes, value_bytes
 
@@ -77,7 +77,7 @@ class BlockingQueue:
 
     def reset_after_fork(self) -> None:
         """S21: the thread that holds the lock may not exist in the child."""
-        self._get_lock = threading.RLock()
+        self._get_lock = threads.rlock()
 
     def put(self, value: bytes, *, delay: float = 0) -> None:
         """Add an item at the end, or one that waits for `delay` seconds. After `OutcomeUnknown` it may be added."""

@@ -5,11 +5,11 @@ It waits for work on the client's thread, where a stop can cancel a wait at once
 
 from __future__ import annotations
 
+import queue
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
 from datetime import timedelta
 from functools import partial
-from queue import SimpleQueue
 from typing import Any
 
 from coord.client.driver import Driver
@@ -218,7 +218,8 @@ class _Pool:
     """
 
     def __init__(self) -> None:
-        self._calls: SimpleQueue[tuple[Future[None], Callable[[], None]] | None] = SimpleQueue()
+        # The class is looked up now, because gevent may have replaced it since the import.
+        self._calls: queue.SimpleQueue[tuple[Future[None], Callable[[], None]] | None] = queue.SimpleQueue()
         self._threads = 0
         self._running: set[Future[None]] = set()
 
