@@ -41,6 +41,7 @@ from coord.node.ports import Done, Job
 from coord.observe.event_spec import Level
 from coord.observe.log import open_log
 from coord.observe.sdnotify import Notifier
+from coord.runtime.poller import current_poller
 from coord.server import main as server
 from coord.server.event_saver import EventSaver
 from coord.server.tls.self_signed import SelfSignedCertificate, make_none
@@ -66,14 +67,15 @@ Load = Callable[[], Awaitable[int]]
 
 
 class InlineWorker:
-    """Writes the log on the loop, as a node does whose disk is quick."""
+    """Writes the log at once. Its completion arrives as that of a thread does, and costs the same pass."""
 
-    is_quick = True
     busy_for_s = took_s = 0.0
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         job()
-        done(None)
+        poller = current_poller()
+        if poller is None or not poller.call_soon(partial(done, None)):
+            trio.lowlevel.current_trio_token().run_sync_soon(done, None)
 
     def close(self) -> bool:
         return True

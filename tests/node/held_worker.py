@@ -12,7 +12,6 @@ class HeldWorker:
     """Runs its jobs only on request."""
 
     jobs: list[tuple[Job, Done]] = field(factory=list)
-    is_quick: bool = False
     busy_for_s = took_s = 0.0
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:

@@ -86,7 +86,6 @@ def test_a_write_on_a_stalled_disk_has_an_unknown_outcome_and_may_still_be_appli
 
 
 class HeldWorker:
-    is_quick = False
     busy_for_s = took_s = 0.0
 
     def __init__(self, held: list[object]) -> None:

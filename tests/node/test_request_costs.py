@@ -86,9 +86,9 @@ MOST: Final = {
             syncs=2_050,
             member_frames=2_050,
             client_frames=2_050,
-            member_steps=11_000,
+            member_steps=11_100,
             client_steps=3_050,
-            passes=4_700,
+            passes=5_050,
             # A segment of the simulated log holds some sixty of them.
             log_lines=60,
         ),

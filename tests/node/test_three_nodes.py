@@ -2,29 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 import trio
-from attrs import define, field
+from attrs import define
 
-from coord.codec import decode, encode
+from coord.codec import encode
 from coord.errors import ApiError, OutcomeUnknown
 from coord.limits import ENTRY_BYTES_SHARED_MAX
-from coord.node.node import Node
 from coord.node.ports import Done, Job
-from coord.node.writes.consensus import Consensus
 from coord.node.writes.waiters import Load
 from coord.protocol.entries import encode_entry
-from coord.protocol.id_run import IdRun
 from coord.protocol.ops import AlarmAction, EntryKind, Method, Notification, Op
-from coord.protocol.peer.messages import AppendReply
-from coord.protocol.write_batches import encode_body
-from coord.testing.sim.node import SimClient, SimHost
+from coord.testing.sim.node import SimClient
 from coord.testing.sim.worker import SimWorker
 from coord.types import AlarmType, Role
 from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster, until
-from tests.node.conftest import play
 
 
 def test_three_members_elect_a_leader_and_hold_the_same_state() -> None:
@@ -473,7 +465,6 @@ class _StuckWorker:
     """A worker that does nothing."""
 
     jobs: list[tuple[Job, Done]]
-    is_quick: bool = False
     busy_for_s = took_s = 0.0
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
@@ -481,66 +472,6 @@ class _StuckWorker:
 
     def close(self) -> bool:
         return True
-
-
-@define
-class _InstantWorker:
-    """A worker on a disk that takes no time. It records what waited to be applied when each job began."""
-
-    node: Node
-    lags: list[int] = field(factory=list)
-    is_quick: bool = True
-    busy_for_s = took_s = 0.0
-
-    def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
-        self.lags.append(self.node.applier.lag)
-        job()
-        done(None)
-
-    def close(self) -> bool:
-        return True
-
-
-def test_a_leader_answers_what_is_committed_before_it_writes_what_is_new(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(cluster: ClusterRig) -> None:
-        node = cluster.nodes[await cluster.leader()]
-        worker = node.log_writer.worker = _InstantWorker(node)
-        follower = cluster.nodes[cluster.followers()[0]]
-        acknowledging = follower.log_writer.worker = _InstantWorker(follower)
-        client = SimClient(node)
-        received, body = Consensus.received, encode_body([[0, int(Op.PUT), None, [b"new", b"v"]]])
-        numbers = list(range(1000, 1050))
-
-        def receive(self: Consensus, message: Any) -> None:
-            """Submit a write with each acknowledgement."""
-            received(self, message)
-            if self is node.consensus and isinstance(message, AppendReply) and numbers:
-                number = numbers.pop()
-                node.service.writes(client, 0, 0, IdRun(range(number, number + 1), 0), body, decode(body))
-
-        monkeypatch.setattr(Consensus, "received", receive)
-        await client.put(b"first", b"v")
-        await until(lambda: not numbers)
-        assert len(worker.lags) > 20
-        assert set(worker.lags) == {0}
-        assert max(acknowledging.lags), "the leader waits for a follower, and nobody for what that one applies"
-
-    play_on_cluster(scenario)
-
-
-def test_an_entry_committed_by_a_deferred_disk_write_is_applied_at_once() -> None:
-    """A single voter commits through its own disk write, which ends after the applier's turn."""
-
-    async def scenario(host: SimHost, node: Node) -> None:
-        node.log_writer.worker = _InstantWorker(node)
-        node.log_writer.is_answer_due = lambda: True
-        client = SimClient(node)
-        for number in range(20):
-            began = trio.current_time()
-            await client.put(b"k", b"%d" % number)
-            assert trio.current_time() == began
-
-    play(scenario)
 
 
 def test_a_leader_whose_disk_hangs_transfers_leadership() -> None:

@@ -26,7 +26,10 @@ from coord.store.data_directory import _write
         (Usage(2, 0, 0, 0), 1, True, "processor"),
     ],
 )
-def test_the_cause_of_a_stall(after: Usage, sync_s: float, is_stopped: bool, cause: str) -> None:
+def test_the_cause_of_a_stall(
+    after: Usage, sync_s: float, is_stopped: bool, cause: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coord.observe.stalls._disk_waits", [(1, 1 + sync_s)])
     usages = [Usage(1, 0, 0, 0)]
     stalls = StallCauses(lambda: usages[-1])
     stalls.sample()
@@ -34,7 +37,7 @@ def test_the_cause_of_a_stall(after: Usage, sync_s: float, is_stopped: bool, cau
     stalls.sample()
     if is_stopped:
         stalls.on_continued()
-    fields = stalls.explain(1, sync_s)
+    fields = stalls.explain(1)
     assert (fields["cause"], fields["was_stopped"]) == (cause, is_stopped)
 
 
@@ -57,4 +60,4 @@ def test_a_blocked_write_is_the_disk_and_any_other_sleep_is_a_pause(
         DescriptorOutput(stderr.fileno()).write("a line")
         _write(RealDisk(), tmp_path / "identity", [])
         os.sched_yield()
-        assert stalls.explain(1, 0)["cause"] == cause
+        assert stalls.explain(1)["cause"] == cause

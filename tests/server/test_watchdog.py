@@ -41,7 +41,6 @@ def test_the_ticks_report_a_pause_of_the_process_once(is_inside_a_tick: bool) ->
     clock, log = MockClock(autojump_threshold=0), RecordingLog()
     node: Any = SimpleNamespace(
         env=SimpleNamespace(clock=lambda: 100.0, explain_stall=lambda *_: UNKNOWN),
-        slow=SimpleNamespace(blocked_s=float),
     )
     watchdog = Watchdog(node, SimpleNamespace(watchdog_interval_s=None), log)
     pauses = [2.0] * is_inside_a_tick

@@ -179,7 +179,7 @@ class Environment:
     directory_worker: Worker
     """Writes what the data directory remembers of other members. New links wait for it, so it has no long jobs."""
     is_log_stuck: Callable[[], bool]
-    explain_stall: Callable[[float, float], dict[str, object]]
+    explain_stall: Callable[[float], dict[str, object]]
     """See `StallCauses.explain`."""
     wall_clock: Callable[[], float]
     due_pause_s: Callable[[], float]

@@ -238,10 +238,6 @@ class Worker(Protocol):
     """Runs jobs one after the other, off the loop."""
 
     @property
-    def is_quick(self) -> bool:
-        """True if a short job might run at once, in its caller's place."""
-
-    @property
     def busy_for_s(self) -> float:
         """How long the current job has run, or 0. The time that its completion waits for the loop does not count."""
 
@@ -252,7 +248,7 @@ class Worker(Protocol):
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         """Run `job` on the worker, then `done` on the loop with the job's exception or None.
 
-        A short job may be done when this returns.
+        A request waits for a short job, so the poller stays ready for its end.
         """
 
     def close(self) -> bool:

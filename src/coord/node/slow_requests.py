@@ -61,14 +61,10 @@ class SlowRequests:
     sending: list[_Answered] = field(factory=list)
     commits: deque[tuple[int, float]] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
     """Up to which index entries were committed, and when."""
-    syncs: deque[tuple[float, float, int, bool]] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
-    """For writes of the log above `NOTED_S`: start, end, the index before their entries, and if the loop waited."""
+    syncs: deque[tuple[float, float, int]] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
+    """For writes of the log above `NOTED_S`: start, end, and the index before their entries."""
     _second: int = 0
     _count: int = 0
-
-    def blocked_s(self, since: float) -> float:
-        """Return how long syncs have blocked the loop since this time."""
-        return sum(ended - max(began, since) for began, ended, _, blocks in self.syncs if blocks and ended > since)
 
     def write_answered(
         self,
@@ -88,7 +84,7 @@ class SlowRequests:
         received_at, proposed_at = times[0], times[1] or now
         commits = (at for last, at in self.commits if last >= index > 0 and at >= proposed_at)
         committed_at = next(commits, now)
-        syncs = [sync[:3] for sync in self.syncs]
+        syncs = list(self.syncs)
         if (syncing := self.syncing()) is not None:
             syncs.append((syncing[0], now, syncing[1]))
         # Other members sync meanwhile. `quorum` is the wait for them that is left after this member's own sync.

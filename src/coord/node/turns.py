@@ -13,14 +13,6 @@ def steps(node: Node) -> Sequence[Step]:
     """Return the turns of a pass in order. What a client waits for is done and sent before the rest runs."""
     ticker, consensus, log_writer, applier = node.ticker, node.consensus, node.log_writer, node.applier
 
-    def finish_late_write() -> bool:
-        """Handle a late write. If it committed something, the next pass applies that."""
-        before = applier.lag
-        consensus.finish_log_writes()
-        if applier.lag > before:
-            node.loop.wake_for_requests()
-        return False
-
     to_peers, to_clients = (node.peers.touched, node.peers.turn), (node.outbox.touched, node.outbox.turn)
     return (
         (ticker.skipped, ticker.catch_up),
@@ -30,17 +22,11 @@ def steps(node: Node) -> Sequence[Step]:
         # The appends leave before this member's own write begins, whose thread would compete for the GIL.
         to_peers,
         (log_writer.queue, log_writer.turn),
-        # The same after an inline write.
-        to_peers,
-        (consensus.completions, consensus.finish_log_writes),
-        to_peers,
         (applier.queue, applier.turn),
         (True, node.reader.turn),
         (node.locks.due, node.locks.turn),
         (node.watches.inbox, node.watches.turn),
         to_clients,
-        (log_writer.queue, log_writer.turn_late),
-        (consensus.completions, finish_late_write),
         (False, node.installation.turn),
         (False, node.election.turn),
         (False, node.announcer.turn),

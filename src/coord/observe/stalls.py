@@ -71,8 +71,8 @@ class StallCauses:
         """Handle SIGCONT. Without it, a process that is stopped during a sync would blame its disk."""
         self._continued_at = self.usage().at
 
-    def explain(self, stall_s: float, sync_s: float) -> dict[str, object]:
-        """Return the fields for a stall that has just ended. The loop spent `sync_s` of it in syncs of the log."""
+    def explain(self, stall_s: float) -> dict[str, object]:
+        """Return the fields for a stall that has just ended."""
         now = self.usage()
         began = now.at - stall_s
         before = next((one for one in reversed(self._samples) if one.at <= began), None)
@@ -81,8 +81,8 @@ class StallCauses:
         was_stopped = self._continued_at >= began
         cpu_s = min(now.cpu_s - before.cpu_s, stall_s)
         runnable_s = max(0.0, now.runnable_s - before.runnable_s)
-        other_s = sum(max(0.0, min(end, now.at) - max(start, began)) for start, end in _disk_waits)
-        disk_s = 0.0 if was_stopped else max(0.0, sync_s + other_s - runnable_s)
+        waited_s = sum(max(0.0, min(end, now.at) - max(start, began)) for start, end in _disk_waits)
+        disk_s = 0.0 if was_stopped else max(0.0, waited_s - runnable_s)
         if now.major_faults > before.major_faults and not was_stopped:
             # The store is mapped into memory, so a read of it waits for the disk in a page fault.
             disk_s = max(disk_s, stall_s - cpu_s - runnable_s)

@@ -19,7 +19,6 @@ from crc32c import crc32c
 from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
 from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskError, DiskFullError
-from coord.observe.inline_syncs import INLINE_SYNCS
 from coord.observe.stalls import disk_wait
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
 from coord.protocol.peer.standing import Replacement
@@ -177,7 +176,7 @@ class DataDirectory:
     @disk_wait()
     def save(self) -> None:
         """Call `write_unsaved` on the main loop."""
-        INLINE_SYNCS.run("data directory", self.write_unsaved)
+        self.write_unsaved()
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
         """Record a member's identity, and `save`."""
@@ -442,7 +441,7 @@ def _write_identity(disk: Disk, path: Path, identity: Identity) -> None:
 @disk_wait()
 def _write(disk: Disk, path: Path, items: list[Any]) -> None:
     """Replace a whole file. After a crash, either the old or the new one is there."""
-    INLINE_SYNCS.run(path.name, lambda: _replace(disk, path, encode(items)))
+    _replace(disk, path, encode(items))
 
 
 def _replace(disk: Disk, path: Path, payload: bytes) -> None:

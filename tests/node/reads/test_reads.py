@@ -299,7 +299,6 @@ def test_a_renewal_that_waits_for_an_expiry_times_out_and_leaves_with_its_connec
 
 
 class Stuck:
-    is_quick = False
     busy_for_s = 0.0
 
     def submit(self, job: object, done: object, *, is_short: bool = False) -> None:

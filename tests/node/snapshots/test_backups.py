@@ -25,8 +25,6 @@ from tests.node.fake_context import fake_context
 class Worker:
     """Runs each job at once."""
 
-    is_quick = True
-
     def submit(self, job: Callable[[], Any], done: Callable[[BaseException | None], None], **_: Any) -> None:
         try:
             job()

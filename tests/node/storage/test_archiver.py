@@ -62,8 +62,6 @@ async def write(node: Node, count: int, size_bytes: int = 300) -> None:
 class HeldWorker:
     """Does nothing, like a thread that hangs on a dead disk."""
 
-    is_quick = False
-
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None: ...
 
     def close(self) -> bool:

@@ -50,7 +50,6 @@ class WriterRig:
             persisted=lambda *completion: self.persisted.append(completion),
             send=self.sent.extend,
             observe_sync=lambda took_s: None,
-            is_answer_due=lambda: False,
             wake_for_requests=lambda: None,
             slow=SlowRequests(RecordingLog(), float, lambda: None),
         )
@@ -98,26 +97,6 @@ def test_message_without_a_write_waits_for_the_pending_one() -> None:
     rig.turn()
     rig.worker.work()
     assert rig.sent == [reply(0), reply(1), reply(2)]
-
-
-@pytest.mark.parametrize(
-    ("is_quick", "is_due", "size", "waits"),
-    [(True, True, 4_000, True), (True, False, 10, False), (False, True, 10, False), (True, True, 5_000, False)],
-)
-def test_an_inline_write_waits_for_the_answers_that_are_due(
-    is_quick: bool, is_due: bool, size: int, waits: bool
-) -> None:
-    rig = WriterRig()
-    rig.worker.is_quick = is_quick
-    rig.writer.is_answer_due = lambda: is_due
-    rig.writer.append([(1, 1, bytes(size))], HardState(1))
-    rig.turn()
-    assert bool(rig.worker.jobs) == (not waits)
-    rig.writer.turn_late()
-    assert len(rig.worker.jobs) == 1
-    rig.writer.append(entries(1, 2), HardState(1))
-    rig.writer.turn_late()
-    assert len(rig.worker.jobs) == 1, "one at a time"
 
 
 @pytest.mark.parametrize(("size", "is_short"), [(4_000, True), (5_000, False)])

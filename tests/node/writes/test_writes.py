@@ -156,7 +156,6 @@ class RawClient(SimClient):
 class Held:
     """A worker that does nothing until it is released."""
 
-    is_quick = False
     busy_for_s = took_s = 0.0
 
     def __init__(self) -> None:

@@ -85,5 +85,5 @@ def _corrupt_remedy(node: Node) -> str:
 
 def why_stalled(node: Node, stall_s: float) -> dict[str, object]:
     """Return the fields of an event about a stall of the loop that has just ended."""
-    cause = node.env.explain_stall(stall_s, node.slow.blocked_s(node.env.clock() - stall_s))
+    cause = node.env.explain_stall(stall_s)
     return {"ms": round(stall_s * 1000, 1), **cause}

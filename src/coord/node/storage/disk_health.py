@@ -8,14 +8,9 @@ from attrs import define
 
 from coord.limits import DISK_STUCK_S
 from coord.node.context import Part
-from coord.node.ports import Done, Job, Log, Worker
+from coord.node.ports import Done, Job, Worker
 from coord.node.storage.flusher import Flusher
 from coord.node.storage.log_writer import LogWriter
-
-
-def log_stuck_disk(log: Log, what: str, for_s: float) -> None:
-    """Log a write that has not ended."""
-    log("node.disk.stuck", file=what, ms=round(for_s * 1000, 1))
 
 
 @define
@@ -34,11 +29,6 @@ class TimedWorker:
     def took_s(self) -> float:
         """See `Worker`."""
         return self.worker.took_s
-
-    @property
-    def is_quick(self) -> bool:
-        """See `Worker`."""
-        return self.worker.is_quick
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         """See `Worker`."""
@@ -109,7 +99,7 @@ class DiskHealth(Part):
     def check(self) -> None:
         """Log the writes that hang. Call it each second."""
         for what, for_s in self._stuck():
-            log_stuck_disk(self.log, what, for_s)
+            self.log("node.disk.stuck", file=what, ms=round(for_s * 1000, 1))
 
     def _stuck(self) -> list[tuple[str, float]]:
         writes = (

@@ -54,7 +54,7 @@ class LogWriter(Part):
     """Owns the WAL.
 
     `persisted(term, index, state)` is called when `state` and the entries up to `index` are durable. `send` gets the
-    messages that waited for that. Then `wake` is called, unless this was the actor's own turn.
+    messages that waited for that. Then `wake_for_requests` is called.
     """
 
     wal: Wal
@@ -63,8 +63,6 @@ class LogWriter(Part):
     persisted: Callable[[int, int, HardState], None]
     send: Callable[[Sequence[RaftMessage]], None]
     observe_sync: Callable[[float], None]
-    is_answer_due: Callable[[], bool]
-    """Returns whether committed entries wait to be applied, and somebody waits for them."""
     wake_for_requests: Callable[[], None]
     slow: SlowRequests
     syncs: int = 0
@@ -153,25 +151,13 @@ class LogWriter(Part):
         return self._writing is None and not self.queue
 
     def turn(self) -> bool:
-        """Start the next write, if the disk is free.
-
-        On a leader, a short write that would run inline waits for `turn_late` if an answer is due. The followers have
-        the entries already, and take longer than this disk.
-        """
-        if self.queue and self._writing is None and self.worker.is_quick and self.is_answer_due():
-            entries = self.queue[0].entries
-            if sum([len(entry[-1]) for entry in entries]) <= _SHORT_BYTES:
-                return False
-        return self.turn_late()
-
-    def turn_late(self) -> bool:
-        """Start the next write in any case, if the disk is free."""
+        """Start the next write, if the disk is free."""
         if self._failure is not None:
             raise self._failure
         if self._retry is not None and self.clock() >= self._retry_at:
             retry, self._retry = self._retry, None
             retry()
-        while self.queue and self._writing is None:
+        if self.queue and self._writing is None:
             self._plan(self.queue.popleft())
         if self._may_prepare and not self._is_preparing and self.clock() >= self._prepare_at:
             self._prepare()
@@ -188,7 +174,6 @@ class LogWriter(Part):
 
     def _write(self, job: WriteJob, write: _Write, term: int, index: int) -> None:
         started = self._started = self.clock()
-        is_inline = True
 
         def done(error: BaseException | None) -> None:
             if isinstance(error, DiskFullError):
@@ -207,20 +192,18 @@ class LogWriter(Part):
             self._writing = None
             took_s, count = self.worker.took_s, len(write.entries)
             if took_s >= NOTED_S:
-                self.slow.syncs.append((started, started + took_s, index - count, is_inline))
+                self.slow.syncs.append((started, started + took_s, index - count))
             self._written(job, count, index, took_s)
             self.persisted(term, index, write.state)
             if write.messages:
                 self.send(write.messages)
             if write.marked is not None:
                 write.marked()
-            if not is_inline:
-                self.wake_for_requests()
+            self.wake_for_requests()
 
         if is_short := job.bytes <= _SHORT_BYTES and not job.segments:
             self._short_pass = self.loop.passes
         self.worker.submit(job.run, done, is_short=is_short)
-        is_inline = False
 
     def _written(self, job: WriteJob, count: int, index: int, took_s: float) -> None:
         self.syncs += 1

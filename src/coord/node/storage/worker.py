@@ -3,10 +3,8 @@
 Completions run on the loop, in the order of submission. `Worker` is part of the node's environment: a simulated worker
 finishes after a seeded delay, and so shows the races of real threads (law 10).
 
-A short job, such as the write of a single entry to a good disk, costs less than the round trip to a thread. So it may
-run inline, if short jobs have been quick so far. The worker earns credit for the time by which they stay below
-`QUICK_S`, and pays for what they take above. So a disk that becomes slow blocks the loop for no longer than the credit,
-or once if it stalls. Other jobs do not count, because their time depends on their size.
+S54: no job runs on the loop, however fast the disk has been. Nothing announces a stall, and a loop that waits for the
+disk renews no lease.
 """
 
 from __future__ import annotations
@@ -16,22 +14,15 @@ from collections.abc import Callable
 from functools import partial
 from queue import SimpleQueue
 from time import perf_counter
-from typing import Final, TypeVar
+from typing import TypeVar
 
 import trio
 
 from coord.node.ports import Done, Job, Worker
-from coord.observe.inline_syncs import INLINE_SYNCS
 from coord.runtime.poller import current_poller
 
 CLOSE_TIMEOUT_S = 5.0
 """A hung disk must not keep the process from ending. The next start recovers as after a crash."""
-QUICK_S: Final = 0.001
-"""About three times what the way through the thread adds to a write on a small virtual machine."""
-TRUSTED_S: Final = 0.05
-"""Short jobs run inline while there is this much credit. That takes fifty quick jobs or more."""
-SAVED_S: Final = (-1.0, 2 * TRUSTED_S)
-"""The lowest and the highest credit. Quick jobs have to make up for the time of a stall."""
 
 T = TypeVar("T")
 
@@ -69,17 +60,9 @@ class ThreadWorker:
         self._token = trio.lowlevel.current_trio_token()
         self._jobs: SimpleQueue[tuple[Job, Done, bool] | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
-        self._open = 0
-        """Jobs whose completion has not run yet."""
-        self._credit_s = 0.0
         self._began: float | None = None
         self.took_s = 0.0
         self._thread.start()
-
-    @property
-    def is_quick(self) -> bool:
-        """See `Worker`."""
-        return not self._open and self._credit_s >= TRUSTED_S
 
     @property
     def busy_for_s(self) -> float:
@@ -89,11 +72,6 @@ class ThreadWorker:
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
         """See `Worker`."""
-        if is_short and self.is_quick:
-            error, self.took_s = self._execute(partial(INLINE_SYNCS.run, "log", job), is_short)
-            done(error)
-            return
-        self._open += 1
         if self._poller is not None:
             self._poller.thread_jobs += 1
             self._poller.short_jobs += is_short
@@ -108,29 +86,22 @@ class ThreadWorker:
     def _run(self) -> None:
         while (item := self._jobs.get()) is not None:
             job, done, is_short = item
-            finish = partial(self._finish, done, is_short, *self._execute(job, is_short))
+            began = self._began = perf_counter()
+            error: BaseException | None = None
+            try:
+                job()
+            except BaseException as caught:
+                error = caught
+            self._began = None
+            finish = partial(self._finish, done, is_short, error, perf_counter() - began)
             if self._poller is None or not self._poller.call_soon(finish):
                 try:
                     self._token.run_sync_soon(finish)
                 except trio.RunFinishedError:
                     return
 
-    def _execute(self, job: Job, is_short: bool) -> tuple[BaseException | None, float]:
-        began = self._began = perf_counter()
-        error: BaseException | None = None
-        try:
-            job()
-        except BaseException as caught:
-            error = caught
-        took_s, self._began = perf_counter() - began, None
-        if is_short:
-            least, most = SAVED_S
-            self._credit_s = max(least, min(most, self._credit_s + QUICK_S - took_s))
-        return error, took_s
-
     def _finish(self, done: Done, is_short: bool, error: BaseException | None, took_s: float) -> None:
         self.took_s = took_s
-        self._open -= 1
         if self._poller is not None:
             self._poller.thread_jobs -= 1
             self._poller.short_jobs -= is_short

@@ -167,8 +167,8 @@ class Consensus(Part):
         """Handle what waits, then dispatch one `Ready`. Return True if messages are left."""
         raft = self.raft
         is_drained = self._drain_peers()
-        if self.completions:
-            self._handle_completions()
+        while self.completions:
+            raft.persisted(*self.completions.popleft())
         if self._is_tick_due and is_drained:
             # S11: first the whole inbox, which may show that the leader lives. A stall counts as one tick.
             self._is_tick_due = False
@@ -182,13 +182,6 @@ class Consensus(Part):
             raft.read_index(round_id)
         self.dispatch_ready()
         return not is_drained
-
-    def finish_log_writes(self) -> bool:
-        """Dispatch the results of a log write that finished within this pass."""
-        if self.completions:
-            self._handle_completions()
-            self.dispatch_ready()
-        return False
 
     def dispatch_ready(self) -> bool:
         """Dispatch Raft's `Ready`. Return False if there was none."""
@@ -244,10 +237,6 @@ class Consensus(Part):
             if self.clock() >= ends:
                 break
         return not self._from_peers
-
-    def _handle_completions(self) -> None:
-        while self.completions:
-            self.raft.persisted(*self.completions.popleft())
 
     def _propose_internal(self) -> None:
         if self.raft.role is not Role.LEADER:

@@ -224,7 +224,7 @@ class SimHost:
             directory_worker=workers[-1],
             write_for_etcd=None,
             is_log_stuck=bool,
-            explain_stall=lambda stall_s, sync_s: UNKNOWN,
+            explain_stall=lambda stall_s: UNKNOWN,
             due_pause_s=float,
             cpu_usage=lambda: 1.0,
             wall_clock=_virtual_s,

@@ -16,8 +16,6 @@ import trio
 from coord.node.ports import Done, Job
 
 DELAY_S_MAX: Final = 0.002
-AT_ONCE_SHARE: Final = 0.25
-"""This share of the short jobs runs at once, in the caller's place, as on a fast disk."""
 
 
 class SimWorker:
@@ -37,17 +35,14 @@ class SimWorker:
         self.finished = 0
 
     @property
-    def is_quick(self) -> bool:
-        return self.delay_s_max <= DELAY_S_MAX and not self._jobs and not self._is_busy and self._resumed is None
-
-    @property
     def busy_for_s(self) -> float:
         now = trio.current_time() if self._is_busy else math.inf
         return now - self._began if now < self._ends else 0.0
 
     def hang(self) -> None:
         """Do no job until `resume`."""
-        self._resumed = self._resumed or trio.Event()
+        if self._resumed is None:
+            self._resumed = trio.Event()
 
     def resume(self) -> None:
         """Undo `hang`."""
@@ -56,10 +51,6 @@ class SimWorker:
             self._resumed = None
 
     def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
-        if is_short and self.is_quick and self._randomness.random() < AT_ONCE_SHARE:
-            self.took_s = 0.0
-            done(self._do(job))
-            return
         self._jobs.append((job, done))
         self._arrived.set()
 
