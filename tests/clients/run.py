@@ -35,6 +35,7 @@ from . import (
     run_h2spec,
     run_java,
     run_kubernetes,
+    run_languages,
     run_mirror,
     run_node,
     run_patroni,
@@ -83,6 +84,13 @@ CLIENTS = {
     "node": Client(run_node.check, ("node", "npm")),
     "java": Client(run_java.check, ("java", "mvn")),
     "rust": Client(run_rust.check, ("cargo", "protoc"), run_rust.lacks),
+    "locks-go": Client(run_languages.check_go, ("go",), nodes=0),
+    "locks-java": Client(run_languages.check_java, ("java", "javac", "mvn"), nodes=0),
+    "locks-node": Client(run_languages.check_node, ("node", "npm"), nodes=0),
+    "locks-websocket": Client(run_languages.check_websocket, ("node", "npm"), nodes=0),
+    "locks-others": Client(
+        run_languages.check_libraries, ("node", "npm", "cargo", "protoc", "etcdctl"), run_rust.lacks, nodes=1
+    ),
     "patroni": Client(run_patroni.check, ("patroni", "postgres", "psql")),
     # Patroni 3.0 does not log in again to renew its lease. Its token must outlast its longest pause, but not the run.
     "patroni-secured": Client(run_patroni.check, ("patroni", "postgres", "psql"), is_secured=True, token_life_s=10),

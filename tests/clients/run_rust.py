@@ -16,9 +16,14 @@ def lacks() -> str:
     return "" if known.exists() else "libprotobuf-dev"
 
 
-def check(cluster: ProcessCluster) -> None:
+def build() -> Path:
+    """Build the programs, and return their directory."""
     download("cargo", "fetch", "--quiet", "--locked", directory=SOURCES / "rust")
     target = BUILT / "rust" / "target"
     command = ("cargo", "build", "--quiet", "--frozen", f"--target-dir={target}")
     run(*command, timeout_s=BUILD_TIMEOUT_S, directory=SOURCES / "rust")
-    run_through_failovers(cluster, str(target / "debug" / "clients"))
+    return target / "debug"
+
+
+def check(cluster: ProcessCluster) -> None:
+    run_through_failovers(cluster, str(build() / "clients"))

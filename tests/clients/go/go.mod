@@ -3,6 +3,7 @@ module coord/tests/clients
 go 1.26.0
 
 require (
+	github.com/BurntSushi/toml v1.6.0 // for the program in docs/languages.md, which `go mod tidy` does not see
 	go.etcd.io/etcd/api/v3 v3.7.4
 	go.etcd.io/etcd/client/pkg/v3 v3.7.4
 	go.etcd.io/etcd/client/v3 v3.7.4

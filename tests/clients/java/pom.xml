@@ -14,5 +14,10 @@
       <artifactId>jetcd-core</artifactId>
       <version>0.8.7</version>
     </dependency>
+    <dependency>
+      <groupId>org.tomlj</groupId>
+      <artifactId>tomlj</artifactId>
+      <version>1.1.1</version>
+    </dependency>
   </dependencies>
 </project>

@@ -156,8 +156,8 @@ locks = Command(
     text="""
     List locks, semaphores and elections: who holds each, since when, and who waits, in order.
 
-    Those of etcd's clients are listed too, all as locks. With --watch it looks twice a second, and prints the list
-    again when it has changed.
+    Those of etcd's clients are listed too, if they are stored as Go's client stores them. With --watch it looks twice
+    a second, and prints the list again when it has changed.
 
     'coord locks break <name>' ends the session of the holder. It first says what else ends with that session, and
     asks. If the lock changes hands meanwhile, nothing is ended. If its state is unknown,

@@ -1,7 +1,7 @@
 """etcd's Lock and Election services. They use the same keys as Go's `concurrency` package.
 
 The key of a contender is `name/<lease in hex>`. The oldest key below `name/` owns the name, and the others wait in
-`node/locks/`. So locks and elections work across all clients, including coord's own.
+`node/locks/`. So the callers of these services share locks and elections with Go's client and with coord's own.
 """
 
 from __future__ import annotations
