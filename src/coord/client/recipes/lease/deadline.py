@@ -9,12 +9,15 @@ from attrs import define, field
 
 from coord.client import forks
 from coord.client.clock import Clock
+from coord.client.recipes.lease.stalls import Stalls
 from coord.client.recipes.outages import PAUSE_S, is_outage, report_wait
 from coord.client.recipes.runner.steps import Answer, CallCluster, Pause, Reply, Steps
-from coord.client.requests import Request
+from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL, Request
 from coord.errors import CoordError, SessionLost
 from coord.types import LeaseId
 
+RENEWALS: Final = 3
+"""How often a lease is renewed per TTL."""
 MARGIN_DIVISOR: Final = 10
 MARGIN_S_MIN: Final = 0.3
 """The client counts a lease as lost before the cluster may end it: by a tenth of the TTL, and at least by this time.
@@ -48,6 +51,8 @@ class LeaseDeadline:
     has_released_early: bool = False
     """True once a release under this lease did not wait. Its key may still be there (S26)."""
     _forks: int = field(factory=forks.count)
+    stalls: Stalls | None = field(default=None, kw_only=True)
+    """When the program kept the client from renewing it."""
 
     def acknowledged(self, sent_at: float, ttl_s: int) -> None:
         """Note the acknowledgement of a grant or a renewal that was first sent at `sent_at`."""
@@ -57,6 +62,8 @@ class LeaseDeadline:
         if ttl_s <= 0:
             self.lose("the cluster has ended its lease")
             return
+        if self.stalls is not None and not self.ttl_s:
+            self.stalls.note_run()  # a stall may begin before the client's thread has heard of this lease
         # S20: count from the first sending. A late acknowledgement must not shorten what a newer one gave.
         deadline = sent_at + ttl_s - margin_s(ttl_s)
         self.expires_at = max(self.expires_at, deadline) if self.ttl_s else deadline
@@ -67,6 +74,14 @@ class LeaseDeadline:
         """When the last acknowledged grant or renewal was first sent."""
         return self.expires_at - self.ttl_s + margin_s(self.ttl_s)
 
+    def explain_delay(self) -> str:
+        """Return the end of a sentence about an overdue renewal. It is empty unless the program has stalled."""
+        if self.stalls is None or self.is_inherited:
+            return ""
+        due_at = self.renewed_at + self.ttl_s / RENEWALS
+        until = min(self.clock(), self.expires_at)
+        return self.stalls.explain(due_at, until, self.ttl_s / KEEP_ALIVE_ATTEMPTS_PER_TTL)
+
     def lose(self, why: str) -> None:
         """Mark it as lost, unless it is lost already."""
         self.why_lost = self.why_lost or why
@@ -76,7 +91,9 @@ class LeaseDeadline:
         """True once it is lost."""
         if not self.why_lost:
             if self.clock() >= self.expires_at:
-                self.why_lost = f"no renewal of its lease was acknowledged in time (TTL {self.ttl_s} s)"
+                self.lose(
+                    f"no renewal of its lease was acknowledged in time (TTL {self.ttl_s} s){self.explain_delay()}"
+                )
             elif self.is_inherited:
                 # S21: the parent keeps it, and two processes must not both be the owner.
                 self.why_lost = "it belongs to the process that this one was forked from"

@@ -2,27 +2,31 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from attrs import define, field
 
 from coord.client import requests
-from coord.client.clock import Clock
+from coord.client.clock import Clock, boot_time
 from coord.client.core.counters import Counters
 from coord.client.driver import Driver
 from coord.client.log import LOG
+from coord.client.recipes.lease.deadline import RENEWALS
+from coord.client.recipes.lease.stalls import Stalls
 from coord.client.recipes.lease.state import LeaseState
+from coord.client.recipes.lease.watchdog import Watchdog
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import call
 from coord.runtime.loop import Nursery
 
 TTL_S_DEFAULT: Final = 10
 """A session outlasts a failover, and others take over soon after a crash."""
-RENEWALS: Final = 3
-"""How often a lease is renewed per TTL."""
 BATCH_DIVISOR: Final = 12
 """A request also renews the leases that are due within their TTL divided by this."""
+STALL_DIVISOR: Final = 5
+"""A stall is logged if it lasts for the TTL divided by this. One that is three times as long can lose the lease."""
 LEASES_PER_REQUEST: Final = 1_000
 RETRY_S_MIN: Final = 0.05
 """A renewal that fails at once must not cause a busy loop."""
@@ -85,7 +89,8 @@ class Renewals:
         for session in batch:
             if session.remaining_s < session.ttl_s / 2:
                 self.counters.sessions_in_danger += 1
-                LOG.warning("session %x is in danger: lost in %.1f s", session.lease, session.remaining_s)
+                cause = session.lease_deadline.explain_delay()
+                LOG.warning("session %x is in danger: lost in %.1f s%s", session.lease, session.remaining_s, cause)
             # The next renewal is sent on time, even if this one gets stuck.
             self._due[session] = now + session.lease_deadline.ttl_s / RENEWALS
         return [batch[start : start + LEASES_PER_REQUEST] for start in range(0, len(batch), LEASES_PER_REQUEST)]
@@ -107,6 +112,14 @@ class Renewals:
             if session in self._due:
                 self._due[session] = min(self._due[session], again)
 
+    def remaining_s(self) -> float:
+        """Seconds until the first lease is lost, unless it is renewed."""
+        return min((session.remaining_s for session in self._due), default=math.inf)
+
+    def long_stall_s(self) -> float:
+        """The length from which a stall is logged."""
+        return min((session.ttl_s for session in self._due), default=math.inf) / STALL_DIVISOR
+
     def pause_s(self) -> float:
         """Seconds until there is something to do."""
         first = min((min(due, session.lease_deadline.expires_at) for session, due in self._due.items()), default=0.0)
@@ -118,10 +131,10 @@ class KeepAlive:
     """Renews the leases of all sessions of a client. Renewals that are due at about the same time share a request.
 
     Its task runs while there are leases to renew. A block that never yields to other tasks learns of a loss only from
-    its own calls.
+    its own calls. `shares_loop` says that the program's code runs on the same event loop.
     """
 
-    def __init__(self, driver: Driver, nursery: Nursery, clock: Clock) -> None:
+    def __init__(self, driver: Driver, nursery: Nursery, clock: Clock, *, shares_loop: bool = True) -> None:
         self._driver = driver
         self._loop = driver.loop
         self._nursery = nursery
@@ -129,20 +142,38 @@ class KeepAlive:
         self._renewals = Renewals(clock, driver.core.counters)
         self._wakeup = self._loop.event()
         self._is_running = False
+        self._stalls = Stalls(clock)
+        # A thread cannot follow a simulated clock.
+        self._watchdog = Watchdog(self._stalls) if shares_loop and clock is boot_time else None
+        driver.lease_remaining_s = self._renewals.remaining_s
         driver.core.on_restored = self._lose_all
 
     def add(self, session: LeaseState) -> None:
         """Start to renew a lease that was just granted."""
+        self._note_run()
+        if not session.is_lost:
+            session.lease_deadline.stalls = self._stalls
         self._renewals.add(session)
         self._wakeup.set()
         if not self._is_running:
             self._nursery.start_soon(self._run)
             self._is_running = True
+            self._watch()
 
     def discard(self, session: LeaseState) -> None:
         """Stop renewing a lease."""
+        self._note_run()  # a block may end right after its stall, before the task runs
         self._renewals.discard(session)
         self._wakeup.set()
+
+    def _note_run(self, pause_s: float = 0.0) -> None:
+        stall = self._stalls.note_run(pause_s)
+        if stall is not None and stall.late_s(self._clock()) >= self._renewals.long_stall_s():
+            LOG.warning("sessions could not be renewed: %s", self._stalls.describe(stall))
+
+    def _watch(self) -> None:
+        if self._watchdog is not None:
+            self._watchdog.watch(self._renewals.long_stall_s())
 
     def _lose_all(self) -> None:
         # S38: a backup has the keys of its moment. A session would renew a lock that it has released since, and take
@@ -155,18 +186,25 @@ class KeepAlive:
             while self._renewals:
                 try:
                     self._wakeup = self._loop.event()
+                    self._note_run()
                     for session in self._renewals.lost():
                         session.end()
                         self._renewals.discard(session)
                     for sessions in self._renewals.pop_due():
                         self._nursery.start_soon(self._renew, sessions, self._clock())
-                    with self._loop.within(self._renewals.pause_s()):
+                    self._watch()
+                    pause_s = self._renewals.pause_s()
+                    self._note_run(pause_s)
+                    with self._loop.within(pause_s):
                         await self._wakeup.wait()
                 except Exception:
                     # Nobody else renews the leases, so no error may end this task, not even a lack of memory.
                     await self._loop.sleep(RETRY_S_MIN)
         finally:
             self._is_running = False
+            if self._watchdog is not None:
+                self._watchdog.stop()
+            self._note_run(math.inf)
             # There are leases left only if the client was closed before its sessions.
             for session in self._renewals.pop_all():
                 session.lease_deadline.lose("the client was closed")

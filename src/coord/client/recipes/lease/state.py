@@ -8,6 +8,7 @@ from random import Random
 from coord.client.clock import Clock
 from coord.client.forks import Unpicklable
 from coord.client.recipes.lease.deadline import LeaseDeadline
+from coord.client.recipes.lease.stalls import Stalls
 from coord.client.txn import integer
 from coord.types import LEASE_ID_MAX, LeaseId
 
@@ -29,7 +30,7 @@ class LeaseState(Unpicklable, ABC):
             raise ValueError("a session can only be entered once: make another one with client.session()")
         self._was_entered = True
         # The client chooses the id. So a retry asks for the same lease, and a grant without an answer can be revoked.
-        return LeaseDeadline(self._clock, LeaseId(random.randint(1, LEASE_ID_MAX)))
+        return LeaseDeadline(self._clock, LeaseId(random.randint(1, LEASE_ID_MAX)), stalls=Stalls(self._clock))
 
     @property
     def lease(self) -> LeaseId:

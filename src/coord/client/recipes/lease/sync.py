@@ -44,7 +44,7 @@ def keepalive_of(driver: BlockingDriver) -> KeepAlive:
     """Return what renews the leases of a blocking client. Only the client's thread may call this."""
     portal = driver.portal
     if portal.keepalive is None:
-        portal.keepalive = KeepAlive(portal.driver, portal.nursery, driver.clock)
+        portal.keepalive = KeepAlive(portal.driver, portal.nursery, driver.clock, shares_loop=False)
     keepalive: KeepAlive = portal.keepalive
     return keepalive
 

@@ -58,7 +58,9 @@ class Held:
 
     def end(self, why: str) -> None:
         """Mark it as lost."""
-        self._why_lost = self._why_lost or why
+        # After a pause, the news that the key is gone may come first. The lease knows the cause.
+        if not self.is_lost:
+            self._why_lost = why
 
 
 class Reusable:
