@@ -138,11 +138,17 @@ groups:
           summary: "{{ $labels.instance }} could not archive a part of its log."
           description: "Repair the disk of the archive, and make a new backup."
       - alert: CoordCertificateExpires
-        expr: coord_server_certificate_ends_at_seconds - time() < 14 * 86400
+        expr: coord_server_certificate_ends_at_seconds{used_for!="programs"} - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within two weeks."
           description: "Replace its files. The node reads them without a restart."
+      - alert: CoordClientCertificateExpires
+        expr: coord_server_certificate_ends_at_seconds{used_for="programs"} - time() < 60 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of a client of {{ $labels.instance }} expires within two months."
+          description: "Give the program a new one. 'coord explain' names it."
       - alert: CoordDescriptorsRunOut
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) coord_server_has_leader
         for: 5m

@@ -77,6 +77,7 @@ class Kind(StrEnum):
     CORRUPT = "corrupt cluster"
     ALARM = "alarm"
     BACKUP_FAILED = "backup failed"
+    CLIENT_CERTIFICATE = "client certificate"
     # members
     TRANSFER_TIMED_OUT = "request timed out, leader transfer took too long"
     BAD_TRANSFEREE = "bad leader transferee"
@@ -115,6 +116,7 @@ _IRREGULAR: Final = {
     Kind.LINK_BROKE: "(?:leader changed: )?the link to the leader broke",
     Kind.ALARM: r"memberID:\w+ alarm:",
     Kind.BACKUP_FAILED: r"there is no backup|the last backup is |old backups stay: |backup-\w+: |the archive.* lacks",
+    Kind.CLIENT_CERTIFICATE: "the certificate of a program ",
     Kind.WRONG_PASSWORD: "authentication failed",
     Kind.LOGIN_ENDED: "invalid auth token|revision (?:of auth store|in header) is old",
     Kind.ROLE_NEEDED: r"permission denied: .* needs the role \w+$",

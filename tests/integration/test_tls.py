@@ -414,6 +414,16 @@ def test_the_expiry_of_a_certificate_is_announced(node: NodeProcess, files: File
     assert f'coord_server_certificate_ends_at_seconds{{used_for="clients"}} {int(soon.timestamp())}' in page
 
 
+def test_the_expiry_of_a_programs_certificate_is_announced(node: NodeProcess, files: Files) -> None:
+    secured(node, files, f"--trusted-ca-file={files.ca}", "--client-cert-auth")
+    certificate, key = files.issue("alice", "alice.example", ends=datetime.now(UTC) + timedelta(days=6.5))
+    hers = coord.Tls(ca_file=str(files.ca), cert_file=str(certificate), key_file=str(key))
+    with coord.connect_sync(node.endpoint, tls=hers) as alice:
+        alice.put("k", b"1")
+        assert node.wait_for_event("client.certificate.ending")["days"] == 6
+        assert "the certificate of a program expires in 6 days: 'coord explain' names it" in alice.status().errors
+
+
 @pytest.mark.nightly
 def test_the_expiry_of_a_ca_is_announced(node: NodeProcess, files: Files) -> None:
     """All certificates that it has signed expire with it."""

@@ -51,6 +51,12 @@ STANDBY_RETRY_S: Final = 2.0
 """Nobody waits for a standby, so a member that is down is dialed seldom."""
 REDIAL_PAUSE_S: Final = 0.5
 """Between two connections that replace open ones. Without a leader, each new one would be replaced at once."""
+DIALS_MAX: Final = 8
+"""At one endpoint and one time. If a balancer sends one in three to a lost host, all hang once in 6 561 times."""
+_NEXT_DIAL_S: Final = 1.0
+"""Times the number of dials so far. A node may be slow just because all its clients dial."""
+_NEXT_DIAL_DIVISOR: Final = 6
+"""The next dial waits at most for the time that a session has left, divided by this."""
 _OTHER_SCHEME_TIMEOUT_S: Final = 1.0
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 
@@ -127,6 +133,8 @@ class Reconnector:
     _tracker: ProfileTracker | None = None
     _refreshing: set[Endpoint] = field(factory=set)
     """The names whose addresses are being looked up again."""
+    _checking_password: set[Endpoint] = field(factory=set)
+    """Where a login with the password is under way."""
     _has_standby_task: bool = False
     _has_readers_task: bool = False
 
@@ -145,6 +153,13 @@ class Reconnector:
         if self.driver.core.credentials.user:
             self.nursery.start_soon(self._refresh_token)
         self._start_standby()
+        if self._tls() is not None:
+            from coord.client.certificate import warn_of_expiry  # only here: it loads OpenSSL
+
+            self.nursery.start_soon(warn_of_expiry, self.driver.loop, self._tls)
+
+    def _tls(self) -> object:
+        return getattr(self.dial, "keywords", {}).get("tls") if self.profile is None else self.profile.tls
 
     def _start_standby(self) -> None:
         if not self._has_standby_task and len(self.driver.core.rotation.targets) > 1:
@@ -211,8 +226,7 @@ class Reconnector:
                 dialing.discard(endpoint)
                 if target is not None and target not in dialing:
                     dialing.add(target)
-                    if await self._open(target, HANDSHAKE_TIMEOUT_S, is_standby=driver.is_connected):
-                        nursery.cancel_scope.cancel()
+                    await self._open_hedged(target, nursery.cancel_scope.cancel)
                     dialing.discard(target)
                 attempt_ended.set()
 
@@ -234,6 +248,30 @@ class Reconnector:
                 attempt_ended = driver.loop.event()
                 with driver.loop.within(STAGGER_S):
                     await attempt_ended.wait()
+
+    async def _open_hedged(self, target: Endpoint, on_open: Callable[[], object]) -> None:
+        """Dial an endpoint, and dial it again while that first dial hangs. `on_open` has to cancel this.
+
+        A balancer goes on choosing a lost host for a while. Such a dial hangs for longer than a session has left, but
+        the next one may reach another member. The first is not given up for that, because it may only be slow (S45).
+        """
+        driver = self.driver
+
+        async def dial() -> None:
+            if await self._open(target, HANDSHAKE_TIMEOUT_S, is_standby=driver.is_connected):
+                on_open()
+
+        async def dial_again() -> None:
+            for dials in range(1, DIALS_MAX):
+                pause_s = min(dials * _NEXT_DIAL_S, driver.lease_remaining_s() / _NEXT_DIAL_DIVISOR)
+                await driver.loop.sleep(max(pause_s, STAGGER_S))
+                if driver.needs_connection and target not in self._checking_password:
+                    nursery.start_soon(dial)
+
+        async with driver.loop.nursery() as nursery:
+            nursery.start_soon(dial_again)
+            await dial()
+            nursery.cancel_scope.cancel()
 
     async def _keep_standby(self) -> None:
         driver = self.driver
@@ -361,7 +399,7 @@ class Reconnector:
             core.note_round_trip((self.driver.now() - began) / 2)
             self.driver.note_handshake(self.driver.now() - began)
         if core.credentials.user:
-            messages += await self._log_in(link, hello, timeout)
+            messages += await self._log_in_in_turn(connection.endpoint, link, hello, timeout)
             if not self.connected.is_set():
                 self.driver.note_handshake(self.driver.now() - began)
         core.rotation.reached(connection.endpoint, hello.member_id)
@@ -375,6 +413,19 @@ class Reconnector:
             connection.is_leaving = connection.is_standby = True
             link.close()
         return True
+
+    async def _log_in_in_turn(
+        self, endpoint: Endpoint, link: Link, hello: protocol.ServerHello, timeout: float
+    ) -> list[bytes]:
+        """Send an endpoint one password at a time. Each costs the node a slow hash, and it counts the wrong ones."""
+        while endpoint in self._checking_password:
+            await self.driver.loop.sleep(STAGGER_S)
+        if not self.driver.core.credentials.token:
+            self._checking_password.add(endpoint)
+        try:
+            return await self._log_in(link, hello, timeout)
+        finally:
+            self._checking_password.discard(endpoint)
 
     def _is_redundant(self, connection: Connection) -> bool:
         """Return whether the active connection reaches the same member by another address. Both would fail together."""

@@ -540,6 +540,10 @@ _warn("tls.certificate.ending",
       "A certificate of this node, a CA certificate or a CRL expires soon or is not valid now (0 days). Replace its "
       "files: the node reads them again by itself. After `coord init`, run `coord ca rotate` before the CA expires.",
       file=TEXT, used_for=TEXT, days=INT)
+_warn("client.certificate.ending",
+      "The certificate of a program expires soon. After that, the program cannot connect. Give it a new one, such as "
+      "from `coord cert client`. After `coord init`, also run `coord cert register`.",
+      user=TEXT, peer=TEXT, days=INT)
 _info("tls.ca.changed",
       "The node has taken a step of `coord ca rotate`. The phase says whether the new CA is only trusted, is signing, "
       "or is the only one (done).",

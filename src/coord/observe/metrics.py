@@ -99,7 +99,10 @@ class Metrics:
     server_certificate_ends_at_seconds: dict[str, int] = field(
         factory=dict,
         metadata=_describe(
-            "gauge", "When a certificate of the node, or a CA certificate, expires, in Unix time.", "used_for"
+            "gauge",
+            "When a certificate of the node, or a CA certificate, expires, in Unix time. "
+            "`programs` is the first certificate of a client that is due for renewal.",
+            "used_for",
         ),
     )
     server_directory_unusable: dict[str, int] = field(

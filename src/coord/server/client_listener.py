@@ -42,6 +42,7 @@ from coord.server.admission import FairLimit, OperatorReserve, address_of, is_op
 from coord.server.connection import Connection
 from coord.server.listen_sockets import ListenSockets
 from coord.server.pages import Pages
+from coord.server.tls.client_certificates import ClientCertificates
 from coord.server.ui import ReadOnlyConnection, Ui
 from coord.transport.budget import BufferBudget
 from coord.transport.http import AllowedNames, CheckKey, Handler, PageLink, Router
@@ -95,6 +96,7 @@ class ClientListener:
     ui: str = "on"
     """The value of `--ui`."""
     connected: ConnectedClients = field(kw_only=True)
+    certificates: ClientCertificates = field(init=False, factory=ClientCertificates)
     budget: BufferBudget = field(init=False)
     _heads: FrameHeads = field(init=False)
     _protobuf: ProtobufEncoding = field(init=False)
@@ -339,7 +341,8 @@ class ClientListener:
         try:
             if client_hello is not None and isinstance(connection, Connection):
                 connection.handle_hello(client_hello)
-            end = await connection.serve()
+            with self.certificates.in_use(link.certificate, link.common_name, link.peer):
+                end = await connection.serve()
             if end.end in (LinkEnd.SILENT, LinkEnd.MISUSED):
                 self.log("client.connection.dropped", **self._who(link.peer), reason=str(end))
         finally:

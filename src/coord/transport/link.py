@@ -152,6 +152,11 @@ class Link(ABC):
         return b""
 
     @property
+    def certificate(self) -> bytes:
+        """The other side's certificate in DER; empty if it has shown none."""
+        return b""
+
+    @property
     def is_encrypted(self) -> bool:
         """True if TLS protects the link."""
         return False

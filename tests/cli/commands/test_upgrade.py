@@ -246,6 +246,11 @@ def test_check_reports_alarms_once(fake: FakeCluster, alarm: int, finding: str) 
     assert (status, len(said.splitlines()), said.startswith(finding)) == (1, 1, True), said
 
 
+def test_the_certificate_of_a_program_holds_up_no_upgrade(fake: FakeCluster) -> None:
+    lose(fake, "n2", errors=["the certificate of a program expires in 80 days"])
+    assert fake.coord("check")[0] == 0
+
+
 @pytest.mark.slow
 def test_a_member_that_is_too_old_for_its_cluster_is_to_be_replaced_and_not_waited_for(fake: FakeCluster) -> None:
     """The previous release was started on an old copy of the member's data directory, and the others reject it."""

@@ -233,8 +233,17 @@ tests:
   - input_series:
       - {series: 'coord_server_certificate_ends_at_seconds{instance="n1",used_for="clients"}', values: 86400x40}
       - {series: 'coord_server_certificate_ends_at_seconds{instance="n2",used_for="clients"}', values: 8640000x40}
+      - {series: 'coord_server_certificate_ends_at_seconds{instance="n1",used_for="programs"}', values: 86400x40}
+      - {series: 'coord_server_certificate_ends_at_seconds{instance="n2",used_for="programs"}', values: 6048000x40}
     interval: 1m
     alert_rule_test:
+      - alertname: CoordClientCertificateExpires
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1, used_for: programs}
+            exp_annotations:
+              summary: "The certificate of a client of n1 expires within two months."
+              description: "Give the program a new one. 'coord explain' names it."
       - alertname: CoordCertificateExpires
         eval_time: 24m
         exp_alerts:

@@ -191,7 +191,8 @@ def _status(result: Any) -> Message:
         index,
         term,
         applied,
-        list(map(_status_error, errors)),
+        # Tools for etcd may take a member with any error for unhealthy.
+        [_status_error(text) for text in errors if kind_of(text) is not Kind.CLIENT_CERTIFICATE],
         in_use,
         is_learner,
         ETCD_RELEASE,

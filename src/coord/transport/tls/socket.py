@@ -198,7 +198,11 @@ class TlsSocket(socket.socket):
 
     def key(self) -> bytes:
         """See `Link.key`."""
-        return key_of(self._tls.getpeercert(binary_form=True) or b"")
+        return key_of(self.certificate())
+
+    def certificate(self) -> bytes:
+        """See `Link.certificate`."""
+        return self._tls.getpeercert(binary_form=True) or b""
 
     def serial(self) -> int | None:
         """Return the serial number of the other side's certificate; None if it has shown none."""

@@ -177,8 +177,9 @@ def _member_findings(found: MemberStatus, view: ClusterView, lacking: int) -> It
         yield Finding(found.name, "is being brought up to date, and has no vote yet", "wait until it votes")
     if view.leader is not None:
         # What follows etcd's texts is the reason. Alarms are reported separately.
+        # A program's certificate is no fault of a member, and its warning lasts for months.
         for error in status.errors:
-            if (kind := kind_of(error)) not in (Kind.ALARM, Kind.CORRUPT):
+            if (kind := kind_of(error)) not in (Kind.ALARM, Kind.CORRUPT, Kind.CLIENT_CERTIFICATE):
                 by_hand = "fix that first, or go on after 'coord snapshot save'"
                 yield Finding(found.name, error, by_hand if kind is Kind.BACKUP_FAILED else "wait until that is over")
 

@@ -1,0 +1,55 @@
+"""When the certificate of a client expires, and from when its program and the nodes warn of that. Pure."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Final
+
+from attrs import frozen
+
+from coord.transport.tls.der import SEQUENCE, items
+
+DAY_S: Final = 86_400.0
+WARN_S: Final = 90 * DAY_S
+_LIFETIME_DIVISOR: Final = 4
+"""Tools that issue short certificates mostly renew them when a third is left. That needs no warning."""
+_OWN_CA: Final = b"coord CA "
+"""What `coord cert client` has signed, only a person renews."""
+_UTC_TIME: Final = 0x17
+
+
+@frozen
+class Expiry:
+    """Both times are in seconds since 1970."""
+
+    expires_at: float
+    warn_at: float
+
+    def days_left(self, now: float) -> int:
+        """Return the whole days until the expiry, or 0 after it."""
+        return max(int((self.expires_at - now) / DAY_S), 0)
+
+    def describe(self, now: float) -> str:
+        """Return the predicate of a sentence about the certificate."""
+        if now > self.expires_at:
+            return "has expired"
+        days = self.days_left(now)
+        return f"expires in {days} days" if days > 1 else f"expires in {int((self.expires_at - now) / 3600)} h"
+
+
+def expiry_of(certificate: bytes) -> Expiry | None:
+    """Return the expiry of a certificate in DER, or None if it is no certificate."""
+    try:
+        signed = next(items(next(items(certificate))[1]))[1]
+        # RFC 5280 §4.1
+        _, issuer, validity, *_ = (content for tag, content in items(signed) if tag == SEQUENCE)
+        start, end = (_seconds(tag, text.decode()) for tag, text in items(validity))
+    except (ValueError, IndexError, StopIteration):
+        return None
+    return Expiry(end, end - (WARN_S if _OWN_CA in issuer else min(WARN_S, (end - start) / _LIFETIME_DIVISOR)))
+
+
+def _seconds(tag: int, text: str) -> float:
+    if tag == _UTC_TIME:
+        text = ("19" if text >= "50" else "20") + text
+    return datetime.fromisoformat(f"{text[:8]}T{text[8:]}").timestamp()
