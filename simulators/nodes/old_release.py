@@ -35,7 +35,7 @@ from coord.testing.cluster import Cluster
 from coord.testing.sim.backend import SimState
 from simulators.model.replay import Replay
 
-COMMITS: Final = {"0.2": "018c179", "0.3": "5754793", "0.4": "ae44e430"}
+COMMITS: Final = {"0.2": "018c179", "0.3": "5754793", "0.4": "ae44e430", "0.5": "dae00819"}
 COMPARED: Final = "stores compared with a real older release"
 _PROGRAM: Final = Path(__file__).with_name("old_release_program.py")
 

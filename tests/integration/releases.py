@@ -24,7 +24,9 @@ THIRD: Final = "5754793aec7c0537c7f8cef101a59b1fbf93662e"
 """Release 0.3.0."""
 FOURTH: Final = "ae44e43048c4c9298d2a8c84d0651f614bb94b7e"
 """Release 0.4.0."""
-EARLIER: Final = {"0.1": FIRST, "0.2": SECOND, "0.3": THIRD, "0.4": FOURTH}
+FIFTH: Final = "dae00819b17932e87d9d851ef7a4911e1f0df606"
+"""Release 0.5.0."""
+EARLIER: Final = {"0.1": FIRST, "0.2": SECOND, "0.3": THIRD, "0.4": FOURTH, "0.5": FIFTH}
 EACH_EARLIER: Final = [
     pytest.param(name, marks=[] if name == list(EARLIER)[-1] else pytest.mark.nightly) for name in EARLIER
 ]

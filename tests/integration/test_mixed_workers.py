@@ -1,4 +1,4 @@
-"""Programs of 0.4 and of today's release share a queue, jobs and partitions, as in a rolling deploy."""
+"""Programs of an earlier release and of today's share a queue, jobs and partitions, as in a rolling deploy."""
 
 from collections import Counter
 from pathlib import Path
@@ -8,7 +8,7 @@ import pytest
 import coord
 from bench.launcher import until
 
-from .releases import EARLIER, TODAY, unpack
+from .releases import EACH_EARLIER, EARLIER, TODAY, unpack
 from .worker_program import SHARDS
 
 pytestmark = pytest.mark.slow
@@ -16,8 +16,10 @@ PROGRAM = Path(__file__).with_name("worker_program.py")
 TIMEOUT_S = 60.0
 
 
-def test_each_piece_of_work_is_done_once_by_programs_of_two_releases(node, tmp_path):
-    earlier = unpack(EARLIER["0.4"], tmp_path / "earlier")
+@pytest.mark.parametrize("release", EACH_EARLIER[3:])
+def test_each_piece_of_work_is_done_once_by_programs_of_two_releases(node, tmp_path, release):
+    """The program needs 0.4 or later."""
+    earlier = unpack(EARLIER[release], tmp_path / "earlier")
     names = {earlier.name, TODAY.name}
     node.start()
 

@@ -12,18 +12,20 @@ from pathlib import Path
 import pytest
 
 from bench.launcher import until
+from coord import __version__
 from coord.config import Url
 from coord.errors import ConnectionFailed
 from coord.tools.setup.layout import Layout, render_settings
 from tests.docs.hosts import ROOT
 from tests.docs.test_runbooks import Page
 
-from .releases import FIRST, FOURTH, SECOND, THIRD, TODAY, Release, unpack
+from .releases import EARLIER, FIFTH, FOURTH, THIRD, TODAY, Release, unpack
 from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
 from .test_leave import application, form, leave, secrets_of
 from .test_registered_keys import certificate, put
 
 pytestmark = pytest.mark.slow
+THIS_RELEASE = __version__.rpartition(".")[0]
 PAGE = Page("upgrades.md")
 (AFTER_ROTATION,) = PAGE["Take a cluster from `init` back to 0.4"]
 PASSWORD, SETTINGS_OF_THIRD, SETTINGS_BACK = PAGE["Take a cluster from `init` back to 0.3"]
@@ -74,7 +76,7 @@ def test_earlier_releases_take_the_settings_of_init(tmp_path: Path) -> None:
     layout = Layout.within(tmp_path)
     layout.settings.write_text(render_settings(layout, "n1", Url("10.0.0.1", 7379, is_tls=True), 7380, ["::"], {}))
     program = f"from coord.config import *; load({{'config-file': '{layout.settings}'}}, {{}}, read_file)"
-    for commit, block in ((FOURTH, ""), (THIRD, SETTINGS_OF_THIRD)):
+    for commit, block in ((FIFTH, ""), (FOURTH, ""), (THIRD, SETTINGS_OF_THIRD)):
         run(block, tmp_path)
         subprocess.run([*unpack(commit, tmp_path / commit).wrapper, sys.executable, "-c", program], check=True)
 
@@ -84,7 +86,7 @@ def test_the_page_names_the_first_release_of_each_setting(tmp_path: Path) -> Non
         program = "from coord.config import OPTIONS; print(*(one.name for one in OPTIONS))"
         return set(subprocess.check_output([*release.wrapper, sys.executable, "-c", program], text=True).split())
 
-    releases = [*(unpack(commit, tmp_path / commit) for commit in (FIRST, SECOND, THIRD, FOURTH)), TODAY]
+    releases = [*(unpack(commit, tmp_path / commit) for commit in EARLIER.values()), TODAY]
     added = {f"0.{minor}": new - old for minor, (old, new) in enumerate(pairwise(map(settings, releases)), 2)}
     rows = re.findall(r"^\| (0\.\d+) \| `(.*)` \|$", (ROOT / "docs/upgrades.md").read_text("utf-8"), re.MULTILINE)
     assert {release: set(names.split("`, `")) for release, names in rows} == {
@@ -93,11 +95,12 @@ def test_the_page_names_the_first_release_of_each_setting(tmp_path: Path) -> Non
 
 
 @pytest.mark.nightly
-def test_back_to_the_last_two_releases_and_up_again(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
+def test_back_to_the_last_three_releases_and_up_again(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
     cluster, first, login = hosts[:3], hosts[0], "--user=root:secret"
     fourth, third = unpack(FOURTH, tmp_path / "0.4"), unpack(THIRD, tmp_path / "0.3")
     form(*cluster)
     with application(first):
+        install(cluster, unpack(FIFTH, tmp_path / "0.5"), "0.5")
         assert first.run("upgrade", "lower", "--to=0.4") == 0
         install(cluster, fourth, "0.4")
         subprocess.run(
@@ -105,7 +108,7 @@ def test_back_to_the_last_two_releases_and_up_again(hosts: list[Host], tmp_path:
         )
         run(PASSWORD, first.dir)
         install(cluster, third, "0.3", SETTINGS_OF_THIRD, login)
-        install(cluster, TODAY, "0.5", SETTINGS_BACK, login)
+        install(cluster, TODAY, THIS_RELEASE, SETTINGS_BACK, login)
         end_unregistered_certificates(cluster)
         assert leave(hosts[2]) == 0
         hosts[3].start("join", first.invite().text())
@@ -113,16 +116,17 @@ def test_back_to_the_last_two_releases_and_up_again(hosts: list[Host], tmp_path:
 
 
 @pytest.mark.nightly
-def test_hosts_of_the_last_release_are_upgraded_and_leave(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
-    cluster, first, fourth = hosts[:2], hosts[0], unpack(FOURTH, tmp_path / "0.4")
-    start(first, fourth, "init", *first.flags)
+@pytest.mark.parametrize("name", list(EARLIER)[3:])
+def test_hosts_of_an_earlier_init_are_upgraded_and_leave(hosts: list[Host], tmp_path: Path, name: str) -> None:  # noqa: F811
+    cluster, first, earlier = hosts[:2], hosts[0], unpack(EARLIER[name], tmp_path / name)
+    start(first, earlier, "init", *first.flags)
     for host, token in zip(hosts[1:3], first.tokens(), strict=True):
-        start(host, fourth, "join", token, *host.flags)
+        start(host, earlier, "join", token, *host.flags)
         host.wait_for(" voters.")
     with application(first):
         assert leave(hosts[2]) == 0
         assert (first.voters(), secrets_of(hosts[2])) == (["n1", "n2"], [])
-        install(cluster, TODAY, "0.5")
+        install(cluster, TODAY, THIS_RELEASE)
         end_unregistered_certificates(cluster)
         assert leave(hosts[1]) == 0
     assert first.voters() == ["n1"]

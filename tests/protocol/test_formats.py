@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import hashlib
 
-from coord.protocol.features import FEATURES, INCIDENT_GAPS, NEWEST, OLDEST, RELEASES
+from coord.protocol.features import CA_ROTATION, FEATURES, NEWEST, OLDEST, RELEASES
 from tests.protocol.formats import changed, fingerprints, written_down
 
-RELEASED = FEATURES[: FEATURES.index(INCIDENT_GAPS) + 1]
-"""The features of release 0.4."""
-RELEASED_SHA256 = "b0ca846e18ebf45e48f869a6aefa519fda47b61158c783553f08a3a2dc7a0f51"
+RELEASED = FEATURES[: FEATURES.index(CA_ROTATION) + 1]
+"""The features of release 0.5."""
+RELEASED_SHA256 = "b5af590ab01b8d2bc875a6a833afbca21e6209666c354a845531d97f21c70222"
 
 
 def test_every_change_of_a_format_is_a_feature_with_the_cluster_version_that_it_needs() -> None:
