@@ -18,7 +18,7 @@ _OF_TESTS: Final = "make", "git", "ps", "curl", "dig", "nginx", "node"
 _OF_PROCESS_TESTS: Final = *_OF_TESTS, "etcdctl"
 STAGES: Final = {
     "test": _OF_TESTS,
-    "test-slow": _OF_TESTS,
+    "test-slow": (*_OF_TESTS, "postgres"),
     "test-processes": _OF_PROCESS_TESTS,
     "ui": ("ps", "chromium", "npm"),
     "site": ("make",),

@@ -25,11 +25,16 @@ PROCFILE = dict(re.findall(r"^(\w+): (.*)", (EXAMPLE / "Procfile").read_text(), 
 WAREHOUSES = ["north", "south", "east", "west"]
 QUANTITY_MAX = 50
 """Not the default, so that a page shows whether its process knows the settings."""
-_TRIGGER = """
+_TRIGGERS = """
 CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql
     AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NEW; END';
 CREATE TRIGGER wait BEFORE INSERT ON orders FOR EACH ROW EXECUTE FUNCTION wait();
+CREATE TABLE report_runs (period text);
+CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql
+    AS 'BEGIN INSERT INTO report_runs VALUES (NEW.period); RETURN NEW; END';
+CREATE TRIGGER note BEFORE INSERT ON reports FOR EACH ROW EXECUTE FUNCTION note();
 """
+"""One lets a step hold up orders. The other notes each run of the job, because `reports` hides a repeat."""
 
 
 class Host:
@@ -87,7 +92,7 @@ class Shop(ExitStack):
         command = f"{programs}/postgres -D data -h 127.0.0.1 -p {self._login['port']} -k '' -F"
         self.database = self.processes.add("postgres", command, directory, {}, user=user)
         self.start_database()
-        self.sql((EXAMPLE / "schema.sql").read_text() + _TRIGGER)
+        self.sql((EXAMPLE / "schema.sql").read_text() + _TRIGGERS)
 
     def _start_nginx(self) -> int:
         directory, port = self.directory / "front", free_port()

@@ -137,7 +137,7 @@ def no_failed_work(shop: Shop) -> Iterator[None]:
 
 @contextmanager
 def no_repeated_report(shop: Shop) -> Iterator[None]:
-    repeats = "SELECT count(*) - count(DISTINCT period) FROM reports"
+    repeats = "SELECT count(*) - count(DISTINCT period) FROM report_runs"
     before = shop.sql(repeats)
     yield
     assert shop.sql(repeats) == before, "a report was written twice"
