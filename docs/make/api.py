@@ -124,7 +124,7 @@ def _annotations(thing: Any) -> Iterator[tuple[str, Mapping[str, Any]]]:
         for member in members(thing).values():
             yield from _annotations(member.fget if isinstance(member, property) else member)
     elif inspect.isfunction(thing):
-        yield from ((str(one), thing.__globals__) for one in thing.__annotations__.values())
+        yield from ((str(one), inspect.unwrap(thing).__globals__) for one in thing.__annotations__.values())
 
 
 def _is_ours(name: str, value: Any) -> bool:

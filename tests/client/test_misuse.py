@@ -63,8 +63,8 @@ def test_a_watch_that_was_not_entered_does_not_hang() -> None:
 @pytest.mark.parametrize("timeout", ["5", "5s"])
 def test_a_timeout_is_a_number_of_seconds(timeout: Any) -> None:
     message = "a timeout is a number of seconds, such as 5 or 0.5, not '5"
-    with coord.connect_sync(ENDPOINT, timeout=timeout) as client, pytest.raises(TypeError, match=message):
-        client.get("k")
+    with pytest.raises(TypeError, match=message):
+        coord.connect_sync(ENDPOINT, timeout=timeout)
     with coord.connect_sync(ENDPOINT) as client, pytest.raises(TypeError, match=message):
         client.get("k", timeout=timeout)
 
@@ -193,5 +193,5 @@ def test_a_wait_is_a_number_of_seconds() -> None:
         for wait in waits:
             with pytest.raises(TypeError, match=r"a timeout is a number of seconds, .*, not '3'"):
                 wait(timeout=text)
-        with pytest.raises(TypeError, match="expected an integer, not str: '3'"):
+        with pytest.raises(TypeError, match="parties must be an integer, not str"):
             client.session().double_barrier("step", text)

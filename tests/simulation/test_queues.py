@@ -271,7 +271,7 @@ async def test_bad_delays_and_ids_change_nothing(client, session):
     for delays in ([], 5, None, [-1], "5"):
         with pytest.raises((ValueError, TypeError), match="delay"):
             queue.claim(session, retry_delays=delays)
-    with pytest.raises(ValueError, match="the id of an item"):
+    with pytest.raises(TypeError, match="each item of ids"):
         await queue.put_back([7])
     for call in (queue.put_back("0" * 16), queue.put_back(["7"]), queue.list_set_aside(limit=0)):
         with pytest.raises((ValueError, TypeError)):

@@ -8,6 +8,7 @@ from typing import Any
 from attrs import field, frozen
 
 from coord.client.header import Header
+from coord.client.misuse import false_with_warning, true_with_warning
 from coord.errors import not_current
 from coord.protocol.entries import Member
 from coord.types import AlarmType, Holder, LeaseId, PermissionType
@@ -34,6 +35,9 @@ class LeaseTimeToLiveResponse:
     granted_ttl_s: int
     keys: list[bytes]
     holder: Holder | None = field(default=None, eq=False)
+
+    def __bool__(self) -> bool:
+        return self.ttl_s >= 0 or true_with_warning("test `.ttl_s >= 0`")
 
 
 @frozen
@@ -163,6 +167,9 @@ class AlarmResponse:
     header: Header
     alarms: list[Alarm]
 
+    def __bool__(self) -> bool:
+        return bool(self.alarms) or true_with_warning("test `.alarms`")
+
 
 @frozen
 class AuthResponse:
@@ -178,6 +185,9 @@ class AuthStatusResponse:
     header: Header
     enabled: bool
     revision: int
+
+    def __bool__(self) -> bool:
+        return self.enabled or true_with_warning("test `.enabled`")
 
 
 @frozen
@@ -243,6 +253,9 @@ class Health:
     took_s: float
     error: str
     cluster_id: int = 0
+
+    def __bool__(self) -> bool:
+        return self.is_healthy or false_with_warning("is_healthy")
 
 
 def why_not_current(status: StatusResponse) -> str:

@@ -11,6 +11,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from coord.client import responses as r
+from coord.client.arguments import checked
 from coord.client.clock import Clock, boot_time
 from coord.client.core.client_core import ClientCore
 from coord.client.core.credentials import Credentials
@@ -79,6 +80,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
 
     usage = "async with coord.connect(…) as client:"
 
+    @checked
     def __init__(
         self,
         endpoints: str | Sequence[str] | None = None,
@@ -101,6 +103,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
             profile, endpoints, tls, Credentials(user, password), follow_members, namespace
         )
         self._core = ClientCore(Rotation(parsed, random or Random()), exactly_once, credentials=credentials)
+        self._core.rotation.lacks_profile = profile is None and self._profile is None
         self._core.namespace = Namespace(namespace) if namespace else None
         self._timeout = self._connect_timeout = timeout
         self._name = name
@@ -197,6 +200,7 @@ class Client(Methods):
         self.clock = clock
         """The clock of sessions; it goes on while the machine is suspended (S24)."""
 
+    @checked
     def range(
         self,
         key: Key,
@@ -220,6 +224,7 @@ class Client(Methods):
             options["range_end"] = range_end
         return Pages(Cursor.of(key, options, page), lambda first, some: self._page(first, some, timeout))
 
+    @checked
     def watch(
         self,
         key: Key,
@@ -244,6 +249,7 @@ class Client(Methods):
         state = WatchState(0, start, end, since, no_put, no_delete, prev_kv, progress_notify)
         return Watch(self._driver, state, timeout)
 
+    @checked
     async def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
         """Check one endpoint: make a linearizable read there, look for alarms, and ask whether it keeps up."""
         started = self._driver.now()
@@ -259,6 +265,7 @@ class Client(Methods):
 
     # -- recipes
 
+    @checked
     def session(self, ttl: int = TTL_S_DEFAULT) -> Session:
         """Return a session: a lease of at least `ttl` seconds that is kept alive. Use it with `async with`.
 
@@ -267,6 +274,7 @@ class Client(Methods):
         """
         return Session(self._driver, self._nursery, self._keepalive, self._key_watchers, self.clock, ttl)
 
+    @checked
     def observe(self, name: Key, *, timeout: float | None = None) -> Observation:
         """Observe who owns an election or a lock: enter it with `async with`, then iterate with `async for`.
 
@@ -274,6 +282,7 @@ class Client(Methods):
         """
         return Observation(self._driver, name, timeout)
 
+    @checked
     def discover(self, service: Key, *, random: Random | None = None, timeout: float | None = None) -> Discovery:
         """Open a live view of the instances of `service`. Use it with `async with`.
 
@@ -283,6 +292,7 @@ class Client(Methods):
             self._driver, self._nursery, service, random or self._core.rotation.random, self.clock, timeout
         )
 
+    @checked
     def settings(
         self,
         name: Key,
@@ -303,14 +313,17 @@ class Client(Methods):
         """
         return Settings(self._driver, self._nursery, name, kind, timeout, cache_file)
 
+    @checked
     def barrier(self, name: Key) -> Barrier:
         """Return the barrier `name`; it is up while the key of that name exists."""
         return Barrier(self._driver, name)
 
+    @checked
     def queue(self, name: Key) -> Queue:
         """Return the queue `name`; its items are the keys below `name/`."""
         return Queue(self._driver, name, self._core.rotation.random)
 
+    @checked
     def supervisor(self, *, ttl: int = TTL_S_DEFAULT, grace: float = GRACE_S) -> Supervisor:
         """Return a supervisor, which [runs workers](../workers.md) through lost sessions, outages and deploys.
 
@@ -318,6 +331,7 @@ class Client(Methods):
         """
         return Supervisor(self.session(ttl), grace)
 
+    @checked
     async def runs(self, name: Key, *, timeout: float | None = None) -> list[RunRecord]:
         """Return the last 20 runs of the job `name`, the newest first; see `Session.once`."""
         return await run(self._driver, last_runs(name, timeout))

@@ -32,6 +32,10 @@ would be unknown whether a write was applied.
 """
 REFUSALS_BEFORE_MOVING: Final = 2
 """After this many refusals in a row, the client changes to another node."""
+NO_PROFILE: Final = "this client has no profile: if the cluster has given you one, name that file in COORD_PROFILE"
+_MENDED_BY_PROFILE: Final = frozenset(
+    {ConnectionCause.TLS_REQUIRED, ConnectionCause.CERTIFICATE_REQUIRED, ConnectionCause.CERTIFICATE_REFUSED}
+)
 _SCHEMES: Final = {"http": False, "ws": False, "https": True, "wss": True}
 
 
@@ -183,6 +187,8 @@ class Rotation:
     """An endpoint has served this client, so its settings were right once."""
     follows_members: bool = False
     """The client learns endpoints, so two of them may well reach one member."""
+    lacks_profile: bool = False
+    """Neither the program nor its environment has said which profile to use, or that there is none."""
     _not_ready: dict[Endpoint, str] = field(factory=dict)
     _members: dict[Endpoint, int] = field(factory=dict)
     _next: int = 0
@@ -345,7 +351,11 @@ class Rotation:
     def error(self, summary: str) -> ConnectionFailed:
         """Return the error that names each endpoint, and why it cannot be used."""
         causes = {str(given): self.cause_of(given) for given in self.endpoints}
-        return ConnectionFailed(f"{summary}: {self.explain()}", causes=causes, may_pass=self.may_pass)
+        text = f"{summary}: {self.explain()}"
+        is_unconfigured = ENDPOINTS_DEFAULT in causes or not _MENDED_BY_PROFILE.isdisjoint(causes.values())
+        if self.lacks_profile and is_unconfigured and not self.was_reached:
+            text += f"; {NO_PROFILE}"
+        return ConnectionFailed(text, causes=causes, may_pass=self.may_pass)
 
     def explain(self) -> str:
         """Return a line that names each endpoint, and why it cannot be used."""

@@ -8,7 +8,7 @@ from attrs import field, frozen
 
 from coord.client.requests import Request
 from coord.client.responses import Header
-from coord.client.txn import integer, key_bytes
+from coord.client.txn import Key, integer, key_bytes
 from coord.protocol.ops import Method
 
 
@@ -49,7 +49,7 @@ class IncidentsResponse:
     unseen: list[str] = field(factory=list)
 
 
-def request(limit: int, with_evidence: bool, lock: str = "") -> Request[IncidentsResponse]:
+def request(limit: int, with_evidence: bool, lock: Key = "") -> Request[IncidentsResponse]:
     """Ask one node for the incidents of all members."""
     # Nodes before 0.5 refuse the field.
     arguments = [integer(limit), bool(with_evidence), *([key_bytes(lock)] if lock else [])]

@@ -9,6 +9,7 @@ from typing import Any
 from attrs import evolve, frozen
 
 from coord.client.fence import KeyFence
+from coord.client.misuse import true_with_warning
 from coord.client.requests import Request, lease_revoke
 from coord.client.responses import Header, LeaseRevokeResponse
 from coord.client.txn import Key, integer, key_bytes
@@ -70,6 +71,9 @@ class LocksResponse:
     locks: list[LockStatus]
     more: bool
     now_ms: int
+
+    def __bool__(self) -> bool:
+        return bool(self.locks) or true_with_warning("test `.locks`")
 
 
 @frozen

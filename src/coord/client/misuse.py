@@ -1,7 +1,8 @@
-"""Errors for programs that use an asynchronous object in the wrong way; each names the right way."""
+"""Errors for programs that use an object in the wrong way; each names the right way."""
 
 from __future__ import annotations
 
+import warnings
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 
@@ -11,6 +12,22 @@ def refuse_another_run() -> NoReturn:
         "this client belongs to another trio.run or asyncio.run: connect in each one, or have this one called "
         "there (trio.from_thread.run, asyncio.run_coroutine_threadsafe)"
     )
+
+
+def false_with_warning(attribute: str) -> bool:
+    """Return False, for the `__bool__` of a result that reports a failure.
+
+    A program may have meant `is not None`. Its change must not be silent.
+    """
+    text = f"this result is false, and was true up to coord 0.5: test `.{attribute}`, or `is not None`"
+    warnings.warn(text, RuntimeWarning, stacklevel=3)
+    return False
+
+
+def true_with_warning(remedy: str) -> bool:
+    """Return True, for the `__bool__` of an object that a program may take for a "no"."""
+    warnings.warn(f"this object is always true: {remedy}, or test `is not None`", RuntimeWarning, stacklevel=3)
+    return True
 
 
 class EnteredAsync:

@@ -15,6 +15,7 @@ from typing import Any, Final, Self, TypeVar
 
 from attrs import define, evolve, field
 
+from coord.client.misuse import true_with_warning
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
 from coord.client.txn import Key, interval
@@ -228,3 +229,6 @@ class Pages:
         kv = self._kvs[self._position]
         self._position += 1
         return kv
+
+    def __bool__(self) -> bool:
+        return true_with_warning("iterate over it")

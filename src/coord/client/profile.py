@@ -118,9 +118,7 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
 
 
 def check_namespace(namespace: str) -> str:
-    """Return a namespace, which may be empty. Raises `TypeError` or `ValueError`."""
-    if not isinstance(namespace, str):
-        raise TypeError(f"a namespace is str, not {type(namespace).__name__}")
+    """Return a namespace, which may be empty. Raises `ValueError`."""
     if not namespace.isprintable() or namespace != namespace.strip() or len(namespace.encode()) > NAMESPACE_BYTES_MAX:
         raise ValueError(
             f"a namespace is printable text of at most {NAMESPACE_BYTES_MAX} bytes without a space at either end, "

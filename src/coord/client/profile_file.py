@@ -47,6 +47,10 @@ class ProfileFile:
         self.endpoints = KnownEndpoints(parse_endpoints(self.profile.endpoints))
         self._written_ns = _written_ns(self.profile.path)
 
+    def __fspath__(self) -> str:
+        """Commands pass this object where programs pass a path."""
+        return self.profile.path
+
     def __reduce__(self) -> tuple[Any, ...]:
         """Another process gets what this one has learned, but no token and no TLS context."""
         arguments = self.profile, self.given, self.verify, self.follows_members

@@ -5,13 +5,24 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
-from typing import Any, Final, Generic, NamedTuple, TypedDict, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypedDict, TypeVar, cast
 
 from attrs import define
 
 from coord.client import responses as r
+from coord.client.arguments import wrong_type
 from coord.client.fence import Fence
-from coord.client.txn import Compare, Key, Operation, integer, interval, key_bytes, txn_arguments, value_bytes
+from coord.client.txn import (
+    Compare,
+    Key,
+    Operation,
+    check_parts,
+    integer,
+    interval,
+    key_bytes,
+    txn_arguments,
+    value_bytes,
+)
 from coord.codec import array_head, bytes_head, uint
 from coord.errors import PutsFailed, lease_not_found
 from coord.limits import PUTS_AT_ONCE_MAX
@@ -96,10 +107,10 @@ def put_arguments(
     arguments = [key_bytes(key), value_bytes(value)]
     # Trailing items with default values are left out, because each node has to check and decode every item.
     if ignore_value or ignore_lease:
-        return [*arguments, integer(lease), bool(prev_kv), bool(ignore_value), bool(ignore_lease)]
+        return [*arguments, integer(lease, "lease"), bool(prev_kv), bool(ignore_value), bool(ignore_lease)]
     if prev_kv:
-        return [*arguments, integer(lease), True]
-    return [*arguments, integer(lease)] if lease else arguments
+        return [*arguments, integer(lease, "lease"), True]
+    return [*arguments, integer(lease, "lease")] if lease else arguments
 
 
 def put_many_arguments(pairs: Pairs, lease: int) -> list[list[Any]]:
@@ -111,7 +122,13 @@ def put_many_arguments(pairs: Pairs, lease: int) -> list[list[Any]]:
     items: Iterable[tuple[Key, bytes]] = pairs.items() if isinstance(pairs, Mapping) else pairs
     arguments: list[list[Any]] = []
     keys: set[bytes] = set()
-    for key, value in items:
+    if not isinstance(cast("object", items), Iterable):
+        raise wrong_type("pairs", "a dict, or a list of keys with their values", pairs)
+    for pair in items:
+        try:
+            key, value = pair
+        except (TypeError, ValueError):
+            raise wrong_type("each item of pairs", "a key with its value", pair) from None
         put = put_arguments(key, value, lease, False, False, False)
         if put[0] in keys:
             raise ValueError(f"key {put[0]!r} is given twice")
@@ -164,7 +181,7 @@ def range_arguments(key: Key, options: RangeOptions, seen: int) -> list[Any]:
     Raises `TypeError` for an option that does not exist.
     """
     given = dict(options)
-    start, end = interval(key, bool(given.pop("prefix", False)), given.pop("range_end", None))  # type: ignore[arg-type]
+    start, end = interval(key, given.pop("prefix", False), given.pop("range_end", None))  # type: ignore[arg-type]
     if not given:
         return [start, end] if end else [start]
     arguments: list[Any] = [start, end]
@@ -173,7 +190,7 @@ def range_arguments(key: Key, options: RangeOptions, seen: int) -> list[Any]:
         if not given and not is_serializable:
             break
         item = given.pop(name, default)
-        arguments.append(integer(item) if type(default) is int else bool(item))  # type: ignore[arg-type]
+        arguments.append(integer(item, name) if type(default) is int else bool(item))  # type: ignore[arg-type]
     if given:
         raise TypeError(f"unknown range option: {', '.join(given)}")
     # S29: a node that is behind what this client has seen must not answer.
@@ -235,10 +252,14 @@ def txn(
     One that only reads is a request, which can be repeated, unless a fence needs the log's order. `seen` is the highest
     revision that this client has seen.
     """
-    is_write = fence is not None or any(operation.code is not Op.RANGE for operation in (*then, *orelse))
-    if not is_write:
-        then, orelse = ([_not_before(seen, operation) for operation in branch] for branch in (then, orelse))
-    arguments = txn_arguments(when, then, orelse)
+    try:
+        is_write = fence is not None or any(operation.code is not Op.RANGE for operation in (*then, *orelse))
+        if not is_write:
+            then, orelse = ([_not_before(seen, operation) for operation in branch] for branch in (then, orelse))
+        arguments = txn_arguments(when, then, orelse)
+    except (TypeError, AttributeError):
+        check_parts(when, then, orelse)
+        raise
     return Request(is_write, Op.TXN if is_write else Method.TXN, arguments, _txn, fence=fence)
 
 

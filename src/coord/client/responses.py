@@ -17,6 +17,7 @@ from attrs import frozen
 
 from coord.client.header import Header as Header
 from coord.client.lazy import LazyModule
+from coord.client.misuse import false_with_warning, true_with_warning
 from coord.protocol.entries import Member
 from coord.types import Event, EventType, KeyValue, LeaseId, Revision
 
@@ -37,6 +38,9 @@ class DeleteResponse:
     deleted: int
     prev_kvs: list[KeyValue]
 
+    def __bool__(self) -> bool:
+        return self.deleted > 0 or true_with_warning("test `.deleted`")
+
 
 @frozen
 class RangeResponse:
@@ -50,6 +54,9 @@ class RangeResponse:
     more: bool
     count: int
 
+    def __bool__(self) -> bool:
+        return bool(self.kvs or self.count) or true_with_warning("test `.count`")
+
 
 @frozen
 class TxnResponse:
@@ -61,6 +68,9 @@ class TxnResponse:
     header: Header
     succeeded: bool
     responses: list[PutResponse | DeleteResponse | RangeResponse | TxnResponse]
+
+    def __bool__(self) -> bool:
+        return self.succeeded or false_with_warning("succeeded")
 
 
 @frozen

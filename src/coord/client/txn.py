@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, ClassVar
+from collections.abc import Iterable, Sequence
+from typing import Any, ClassVar, cast
 
 from attrs import frozen
 
+from coord.client.arguments import wrong_type
 from coord.limits import TXN_DEPTH_MAX
 from coord.protocol.ops import Op
 from coord.types import CompareResult, CompareTarget, prefix_end
@@ -31,10 +32,10 @@ def value_bytes(value: bytes) -> bytes:
     raise TypeError(f"a value is bytes, not {type(value).__name__}")
 
 
-def integer(value: int) -> int:
+def integer(value: int, name: str = "the number") -> int:
     """Return `value`. Raises `TypeError` or `ValueError` if it is not a signed 64-bit integer."""
     if isinstance(value, bool) or not isinstance(value, int):
-        raise TypeError(f"expected an integer, not {type(value).__name__}: {value!r:.40}")
+        raise wrong_type(name, "an integer", value)
     # CBOR needs a tag for larger numbers, and a node would refuse everything in the same frame.
     if not -(2**63) <= value < 2**63:
         raise ValueError(f"{value} is out of range: it must fit into 64 bits, signed")
@@ -48,10 +49,16 @@ def interval(key: Key, prefix: bool, range_end: Key | None) -> tuple[bytes, byte
     """
     start = key_bytes(key)
     if prefix:
+        if isinstance(cast("object", prefix), (str, bytes)):
+            # `delete("", prefix="jobs/")` would delete every key.
+            raise TypeError("prefix must be True or False: give the prefix itself as the key")
         if range_end is not None:
             raise ValueError("give prefix or range_end, not both")
         return start or b"\0", prefix_end(start)
-    return start, b"" if range_end is None else key_bytes(range_end)
+    try:
+        return start, b"" if range_end is None else key_bytes(range_end)
+    except TypeError:
+        raise wrong_type("range_end", "str or bytes", range_end) from None
 
 
 @frozen
@@ -140,12 +147,28 @@ class Operation:
 
 def nested(when: Sequence[Compare], then: Sequence[Operation], orelse: Sequence[Operation]) -> Operation:
     """Return a transaction as an operation. Raises `ValueError` if it is nested deeper than a node accepts."""
-    depth = 1 + max((operation.depth for operation in (*then, *orelse)), default=0)
+    try:
+        depth = 1 + max((operation.depth for operation in (*then, *orelse)), default=0)
+        arguments = txn_arguments(when, then, orelse)
+    except (TypeError, AttributeError):
+        check_parts(when, then, orelse)
+        raise
     # The enclosing transaction is one more level. A node cannot decode a deeper one, and would refuse everything in the
     # same frame.
     if depth >= TXN_DEPTH_MAX:
         raise ValueError(f"transactions nest at most {TXN_DEPTH_MAX} deep")
-    return Operation(Op.TXN, txn_arguments(when, then, orelse), depth)
+    return Operation(Op.TXN, arguments, depth)
+
+
+def check_parts(when: object, then: object, orelse: object) -> None:
+    """Raise `TypeError` for the part of a transaction that could not be encoded."""
+    for name, part, kind in (("when", when, Compare), ("then", then, Operation), ("orelse", orelse, Operation)):
+        example = "coord.version(key) == 0" if kind is Compare else "coord.op.put(key, value)"
+        if not isinstance(part, Iterable):
+            raise wrong_type(name, f"a list, such as [{example}]", part) from None
+        for item in part:
+            if not isinstance(item, kind):
+                raise wrong_type(f"each item of {name}", f"like {example}", item) from None
 
 
 def txn_arguments(when: Sequence[Compare], then: Sequence[Operation], orelse: Sequence[Operation]) -> list[Any]:

@@ -8,7 +8,7 @@
         ...
 
 `coord_endpoints` is the address of a real node, for programs that do not run on Trio. A test with one of these
-fixtures does not see the developer's profile, namespace or login.
+fixtures does not see the developer's profile, namespace or login, and cannot reach their cluster.
 
 The plugin is there wherever coord and pytest are installed. It loads nothing of coord until a test asks for a cluster.
 """
@@ -16,6 +16,7 @@ The plugin is there wherever coord and pytest are installed. It loads nothing of
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import AsyncIterator, Generator, Iterator
 from functools import partial
 from inspect import iscoroutinefunction, ismethod
@@ -28,8 +29,34 @@ if TYPE_CHECKING:
 
 LASTS_S_MAX: Final = 600.0
 """In virtual time. A cluster is never idle, so a test that hangs would never end."""
-_OF_OTHER_CLUSTERS: Final = ("PROFILE", "NAMESPACE", "USER", "PASSWORD", "CACERT", "CERT", "KEY")
-_INHERITED: Final = pytest.StashKey[dict[str, str | None]]()
+_OF_OTHER_CLUSTERS: Final = ("ENDPOINTS", "PROFILE", "NAMESPACE", "USER", "PASSWORD", "CACERT", "CERT", "KEY")
+
+
+def _variables() -> dict[str, str]:
+    return {name: os.environ[name] for end in _OF_OTHER_CLUSTERS if (name := f"COORD_{end}") in os.environ}
+
+
+class _DevelopersCluster:
+    """What leads to a cluster that is not the tests' own."""
+
+    def __init__(self) -> None:
+        self.inherited = _variables()
+        self.after_imports: dict[str, str] = {}
+        self.of_clients: set[str] = set()
+        self.patch = pytest.MonkeyPatch()
+
+    def hide(self) -> None:
+        """Hide it until `patch` is undone."""
+        from coord.testing.isolation import endpoints_named_by, forbid
+
+        for name, value in self.inherited.items():
+            if os.environ.get(name) == value:  # what the tests have set stays
+                self.patch.delenv(name)
+        named = endpoints_named_by(self.inherited) | endpoints_named_by(self.after_imports)
+        forbid(named | self.of_clients, self.patch.setattr)
+
+
+_DEVELOPER: Final = pytest.StashKey[_DevelopersCluster]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -40,7 +67,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Register the marker `coord_cluster`, and note the developer's variables."""
-    config.stash[_INHERITED] = {f"COORD_{name}": os.environ.get(f"COORD_{name}") for name in _OF_OTHER_CLUSTERS}
+    config.stash[_DEVELOPER] = _DevelopersCluster()
     config.addinivalue_line(
         "markers",
         "coord_cluster(size=3, seed=0, lasts_s=600, **options): the cluster of the fixture coord_cluster: number of "
@@ -82,20 +109,32 @@ def coord_endpoints(coord_node: str, request: pytest.FixtureRequest, monkeypatch
 
     if "coord_cluster" in request.fixturenames:
         pytest.fail("use coord_cluster or coord_endpoints: simulated time does not wait for a real node", pytrace=False)
+    request.config.stash[_DEVELOPER].hide()  # the test may have asked by `getfixturevalue`
     empty(coord_node)
     monkeypatch.setenv("COORD_ENDPOINTS", coord_node)
     return coord_node
 
 
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Note what the imports have left: clients, and variables such as those of a `.env` file."""
+    developer = session.config.stash[_DEVELOPER]
+    developer.after_imports = _variables()
+    if "coord.client.endpoints" in sys.modules:
+        from coord.testing.isolation import endpoints_of_clients
+
+        developer.of_clients = endpoints_of_clients()
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Hide the developer's variables from a test with a node or a cluster, and from its fixtures of every scope."""
-    with pytest.MonkeyPatch.context() as patch:
+    """Hide the developer's cluster from a test with a node or a cluster, and from its fixtures of every scope."""
+    developer = item.config.stash[_DEVELOPER]
+    try:
         if {"coord_node", "coord_cluster"} & set(getattr(item, "fixturenames", ())):
-            for name, value in item.config.stash[_INHERITED].items():
-                if value is not None and os.environ.get(name) == value:  # what the tests have set stays
-                    patch.delenv(name)
+            developer.hide()
         return (yield)
+    finally:
+        developer.patch.undo()
 
 
 # Other plugins run async tests and fixtures too, and in some modes all of them. The hooks below come before theirs.

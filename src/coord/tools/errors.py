@@ -89,7 +89,7 @@ _HINTS: Final[Mapping[Kind, str]] = {
     Kind.TOO_FEW_STARTED: ("too few of the future voters have ever started; see 'coord member list'"),
     Kind.NOT_A_LEARNER: "it votes already",
     Kind.LEARNER_NOT_READY: ("start it, and give it time to catch up; see 'coord endpoint status --cluster'"),
-    Kind.NO_LOGIN: "authentication is enabled: log in with --user, or COORD_USER",
+    Kind.NO_LOGIN: "authentication is enabled: log in with --user, or COORD_USER, or name a profile in COORD_PROFILE",
     Kind.WRONG_PASSWORD: "'coord user passwd' sets another password",
     Kind.PERMISSION_DENIED: "'coord role grant-permission' allows more",
     Kind.ROLE_NEEDED: "log in as a user with that role; 'coord user grant-role' gives it",
@@ -113,7 +113,9 @@ _CONNECTION_HINTS: Final[Mapping[ConnectionCause, str]] = {
     ConnectionCause.OTHER_CLUSTER: "name only members of one cluster with --endpoints",
 }
 """If endpoints differ, the first of these counts: it will not pass by itself."""
-_ABSENT_HINT: Final = "is a node running there? 'coord serve' starts one, --endpoints names others"
+_ABSENT_HINT: Final = (
+    "is a node running there? 'coord serve' starts one, --endpoints names others, and so does COORD_PROFILE"
+)
 
 
 def describe_error(error: ApiError | ClientError) -> tuple[str, str]:

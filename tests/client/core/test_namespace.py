@@ -73,7 +73,7 @@ def test_a_bad_namespace_is_refused(namespace, tmp_path):
     (tmp_path / "p").write_text(render_profile(Profile(("n1",), namespace=namespace.replace("\udcff", "\0"))))
     with pytest.raises(ValueError, match=r"profile .*: a namespace is printable text"):
         coord.connect(profile=tmp_path / "p")
-    with pytest.raises(TypeError, match="a namespace is str, not bytes"):
+    with pytest.raises(TypeError, match="namespace must be str, not bytes"):
         coord.connect(namespace=b"a/")
 
 

@@ -37,7 +37,7 @@ from coord.client.core.retry import (
 from coord.client.core.sequence import SequenceNumbers
 from coord.client.core.spreading import Spreading, may_spread
 from coord.client.core.subscriptions import Subscriptions
-from coord.client.endpoints import ANOTHER_TRY_S, Rotation, refusal_pause_s
+from coord.client.endpoints import ANOTHER_TRY_S, NO_PROFILE, Rotation, refusal_pause_s
 from coord.client.log import LOG, SENT_AGAIN
 from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL
 from coord.errors import OutcomeUnknown, ProtocolViolation
@@ -738,6 +738,8 @@ class ClientCore:
             call.refusal = error
             self.retry_later(call, now)
             return
+        if self.rotation.lacks_profile and not self.credentials.user and needs_login(error):
+            error.args = (f"{error.text}: {NO_PROFILE}",)
         is_deduplicated = call.is_write and call.may_repeat
         verdict = classify(error, is_deduplicated=is_deduplicated, is_in_doubt=call.is_in_doubt)
         if verdict is Verdict.FINAL:

@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from coord.client import responses as r
+from coord.client.arguments import checked
 from coord.client.clock import Clock, boot_time
 from coord.client.core.credentials import Credentials
 from coord.client.core.retry import TIMEOUT_DEFAULT_S
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from coord.transport.tls.context import Tls
 
 
+@checked
 def connect_sync(
     endpoints: str | Sequence[str] | None = None,
     *,
@@ -85,9 +87,11 @@ def connect_sync(
     """
     given, random = Credentials(user, password), random or Random()
     parsed, tls, credentials, namespace, file = with_profile(profile, endpoints, tls, given, follow_members, namespace)
-    return BlockingClient(
+    client = BlockingClient(
         parsed, timeout, connect_timeout, name, exactly_once, random, clock, tls, credentials, file, namespace
     )
+    client._driver.rotation.lacks_profile = profile is None and file is None
+    return client
 
 
 def _copy(first: tuple[Any, ...], last: tuple[Any, ...]) -> BlockingClient:
@@ -154,12 +158,14 @@ class BlockingClient(BlockingMethods):
         """Close the client: its sessions are lost, and waiting threads and later calls get `ClientClosed`."""
         self._driver.close()
 
+    @checked
     def range_pages(
         self, key: Key, *, page: int = PAGE_KEYS_MAX, timeout: float | None = None, **options: Unpack[RangeOptions]
     ) -> Iterator[r.RangeResponse]:
         """Read an interval as `range` does, and yield the response of each page; `limit` is for all pages together."""
         return pages(Cursor.of(key, options, page), lambda first, some: self._page(first, some, timeout))
 
+    @checked
     def range(
         self,
         key: Key,
@@ -184,6 +190,7 @@ class BlockingClient(BlockingMethods):
         for response in self.range_pages(key, page=page, timeout=timeout, **options):
             yield from response.kvs
 
+    @checked
     def watch(
         self,
         key: Key,
@@ -210,6 +217,7 @@ class BlockingClient(BlockingMethods):
         watch.start(self._driver.seconds(timeout))
         return watch
 
+    @checked
     def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
         """Check one endpoint: make a linearizable read there, look for alarms, and ask whether it keeps up."""
         started = time.monotonic()
@@ -225,6 +233,7 @@ class BlockingClient(BlockingMethods):
 
     # -- recipes
 
+    @checked
     def session(self, ttl: int = 10) -> BlockingSession:
         """Return a session: a lease of at least `ttl` seconds that is kept alive. Use it with `with`.
 
@@ -240,6 +249,7 @@ class BlockingClient(BlockingMethods):
             raise ValueError("a session needs a client with exactly_once=True, or a late write could undo a lock")
         return BlockingSession(self._driver, ttl)
 
+    @checked
     def observe(self, name: Key, *, timeout: float | None = None) -> BlockingObservation:
         """Observe who owns an election or a lock: enter it with `with`, then iterate with `for`.
 
@@ -249,6 +259,7 @@ class BlockingClient(BlockingMethods):
 
         return BlockingObservation(self._driver, name, timeout)
 
+    @checked
     def discover(
         self, service: Key, *, random: Random | None = None, timeout: float | None = None
     ) -> BlockingDiscovery:
@@ -260,6 +271,7 @@ class BlockingClient(BlockingMethods):
 
         return BlockingDiscovery(self._driver, service, random or Random(), timeout)
 
+    @checked
     def settings(
         self,
         name: Key,
@@ -282,18 +294,21 @@ class BlockingClient(BlockingMethods):
 
         return BlockingSettings(self._driver, name, kind, timeout, cache_file)
 
+    @checked
     def barrier(self, name: Key) -> BlockingBarrier:
         """Return the barrier `name`; it is up while the key of that name exists."""
         from coord.client.recipes.barrier.sync import BlockingBarrier
 
         return BlockingBarrier(self._driver, name)
 
+    @checked
     def queue(self, name: Key) -> BlockingQueue:
         """Return the queue `name`; its items are the keys below `name/`."""
         from coord.client.recipes.queue.sync import BlockingQueue
 
         return BlockingQueue(self._driver, name)
 
+    @checked
     def supervisor(self, *, ttl: int = 10, grace: float = 20.0) -> BlockingSupervisor:
         """Return a supervisor, which [runs workers](../workers.md) through lost sessions, outages and deploys.
 
@@ -303,6 +318,7 @@ class BlockingClient(BlockingMethods):
 
         return BlockingSupervisor(self.session(ttl), grace)
 
+    @checked
     def runs(self, name: Key, *, timeout: float | None = None) -> list[RunRecord]:
         """Return the last 20 runs of the job `name`, the newest first; see `Session.once`."""
         from coord.client.recipes.once.records import last_runs

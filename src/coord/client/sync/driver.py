@@ -93,6 +93,7 @@ class BlockingDriver(forks.Unpicklable):
         random = self.rotation.random
         endpoints = self.rotation.endpoints if self.profile is None else self.profile.endpoints.in_use
         rotation = Rotation(endpoints, Random(random.random()), was_reached=bool(cluster_id))
+        rotation.lacks_profile = self.rotation.lacks_profile
         core = ClientCore(
             rotation, self.exactly_once, cluster_id, revision, counters=self.counters, credentials=self.credentials
         )

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, Unpack
 
 from coord.client import requests
 from coord.client import responses as r
+from coord.client.arguments import checked
 from coord.client.core.counters import Counters
 from coord.client.fence import Fence
 from coord.client.lazy import LazyModule
@@ -146,7 +147,7 @@ class BlockingMethods:
         request = requests.put(key, value, lease, prev_kv, ignore_value, ignore_lease, fence)
         if ttl is None:
             return self._driver.send(request, timeout)
-        if integer(ttl) < 1:
+        if integer(ttl, "ttl") < 1:
             raise ValueError(f"a TTL is 1 second or more, not {ttl}")
         if lease or ignore_lease:
             raise ValueError("a key with a TTL gets a lease of its own: give either a TTL or a lease")
@@ -224,6 +225,7 @@ class BlockingMethods:
         """
         return self._driver.send(requests.txn(when, then, orelse, self._driver.core.revision, fence), timeout)
 
+    @checked
     def update(
         self,
         key: Key,
@@ -246,10 +248,12 @@ class BlockingMethods:
                 return response.header.revision
             current = requests.current_of(response)
 
+    @checked
     def compact(self, revision: int, *, physical: bool = False, timeout: float | None = None) -> r.CompactResponse:
         """Discard the history before `revision`; with `physical`, wait until its space is free."""
         return self._driver.send(requests.compact(revision, physical), timeout)
 
+    @checked
     def history(
         self, key: Key, *, revision: int = 0, limit: int = 0, timeout: float | None = None
     ) -> past.HistoryResponse:
@@ -259,10 +263,12 @@ class BlockingMethods:
         """
         return self._driver.send(past.history(key, revision, limit), timeout)
 
+    @checked
     def revision_at(self, time_ms: int, *, timeout: float | None = None) -> past.RevisionAtResponse:
         """Return the revision that the store had at a Unix time, good to a second."""
         return self._driver.send(past.revision_at(time_ms), timeout)
 
+    @checked
     def diff(
         self, prefix: Key, from_revision: int, to_revision: int = 0, *, start: bytes = b"", timeout: float | None = None
     ) -> past.DiffResponse:
@@ -272,6 +278,7 @@ class BlockingMethods:
         """
         return self._driver.send(past.diff(prefix, from_revision, to_revision, start), timeout)
 
+    @checked
     def revert(
         self, prefix: Key, values: Mapping[bytes, bytes | None], *, unchanged_since: int, timeout: float | None = None
     ) -> Revision:
@@ -281,14 +288,17 @@ class BlockingMethods:
         """
         return self._driver.send(past.revert(prefix, values, unchanged_since), timeout)
 
+    @checked
     def lease_grant(self, ttl_s: int, *, lease: int = 0, timeout: float | None = None) -> r.LeaseGrantResponse:
         """Grant a lease of at least `ttl_s` seconds; `lease` is its id, and with 0 the node chooses one."""
         return self._driver.send(requests.lease_grant(ttl_s, lease), timeout)
 
+    @checked
     def lease_revoke(self, lease: int, *, timeout: float | None = None) -> r.LeaseRevokeResponse:
         """Revoke a lease, and delete its keys. Raises `NotFound`."""
         return self._driver.send(requests.lease_revoke(lease), timeout)
 
+    @checked
     def lease_keep_alive_once(
         self, lease: int, *, ttl_s: float = 0, timeout: float | None = None
     ) -> r.LeaseKeepAliveResponse:
@@ -299,6 +309,7 @@ class BlockingMethods:
         """
         return self._driver.send(requests.lease_keep_alive(lease, ttl_s), timeout)
 
+    @checked
     def lease_time_to_live(
         self, lease: int, *, keys: bool = False, timeout: float | None = None
     ) -> r.LeaseTimeToLiveResponse:
@@ -316,6 +327,7 @@ class BlockingMethods:
         """Return the ids of all leases, with the header of the response."""
         return self._driver.send(requests.lease_leases(), timeout)
 
+    @checked
     def status(self, endpoint: str | None = None, *, timeout: float | None = None) -> r.StatusResponse:
         """Return the state of the member at `endpoint`; None means the one that this client is connected to."""
         return self._send_to(endpoint, requests.status(), timeout)
@@ -327,6 +339,7 @@ class BlockingMethods:
         """
         return self._driver.send(overviews.request(series), timeout)
 
+    @checked
     def client_list(
         self, endpoint: str | None = None, *, user: str = "", timeout: float | None = None
     ) -> r.ClientListResponse:
@@ -336,6 +349,7 @@ class BlockingMethods:
         """
         return self._send_to(endpoint, requests.client_list(user), timeout)
 
+    @checked
     def locks(self, prefix: Key = b"", *, lease: int = 0, timeout: float | None = None) -> held.LocksResponse:
         """Return the locks, semaphores and elections whose names begin with `prefix`: who holds each, and who waits.
 
@@ -343,6 +357,7 @@ class BlockingMethods:
         """
         return self._driver.send(held.locks(prefix, lease), timeout)
 
+    @checked
     def break_lock(self, holder: held.LockRequest, *, timeout: float | None = None) -> None:
         """End the session of a holder that `locks` has returned, with all its locks and keys.
 
@@ -350,18 +365,21 @@ class BlockingMethods:
         """
         self._driver.send(held.break_lock(holder), timeout)
 
+    @checked
     def services(self, prefix: Key = b"", *, timeout: float | None = None) -> held.ServicesResponse:
         """Return the services whose names begin with `prefix`, with the holder and the TTL of each instance."""
         return self._driver.send(held.services(prefix), timeout)
 
+    @checked
     def events(
         self, endpoint: str | None = None, *, after_seq: int = 0, boot: int = 0, timeout: float | None = None
     ) -> logged.EventsResponse:
         """Return a page of the recent log events of the member at `endpoint`. This needs the role `root`."""
         return self._send_to(endpoint, logged.request(after_seq, boot), timeout)
 
+    @checked
     def incidents(
-        self, *, limit: int = 0, evidence: bool = False, lock: str = "", timeout: float | None = None
+        self, *, limit: int = 0, evidence: bool = False, lock: Key = "", timeout: float | None = None
     ) -> explained.IncidentsResponse:
         """Return what went wrong lately, as `coord explain` tells it. This needs no quorum.
 
@@ -370,6 +388,7 @@ class BlockingMethods:
         """
         return self._driver.send(explained.request(limit, evidence, lock), timeout)
 
+    @checked
     def connections(
         self, *, sort: str = "requests", reverse: bool = False, limit: int = 0, timeout: float | None = None
     ) -> listings.ConnectionsResponse:
@@ -380,6 +399,7 @@ class BlockingMethods:
         """
         return self._driver.send(listings.connections(sort, limit, reverse), timeout)
 
+    @checked
     def disk_usage(
         self,
         prefix: Key = b"",
@@ -396,6 +416,7 @@ class BlockingMethods:
         request = listings.disk_usage(prefix, depth, limit, serializable)
         return self._driver.send(request, DISK_USAGE_TIMEOUT_S if timeout is None else timeout)
 
+    @checked
     def key_list(
         self,
         prefix: Key = b"",
@@ -413,6 +434,7 @@ class BlockingMethods:
         """
         return self._driver.send(listings.key_list(prefix, start, limit, search, serializable), timeout)
 
+    @checked
     def quota_set(
         self, prefix: Key, *, bytes_max: int | None = None, keys_max: int | None = None, timeout: float | None = None
     ) -> None:
@@ -422,6 +444,7 @@ class BlockingMethods:
         """
         self._driver.send(quotas.quota_set(prefix, bytes_max, keys_max), timeout)
 
+    @checked
     def quota_remove(self, prefix: Key, *, timeout: float | None = None) -> None:
         """Remove the quota of a prefix. Raises `NotFound` if it has none."""
         self._driver.send(quotas.quota_remove(prefix), timeout)
@@ -434,6 +457,7 @@ class BlockingMethods:
         """Return the members of the cluster."""
         return self._driver.send(requests.member_list(linearizable), timeout)
 
+    @checked
     def member_add(
         self, peer_urls: Sequence[str], *, is_learner: bool = False, timeout: float | None = None
     ) -> r.MemberAddResponse:
@@ -444,30 +468,36 @@ class BlockingMethods:
         """
         return self._driver.send(requests.member_add(peer_urls, is_learner), timeout)
 
+    @checked
     def member_remove(self, *ids: int, timeout: float | None = None) -> r.MemberRemoveResponse:
         """Remove members, all in one step; their nodes stop. Raises `NotFound`."""
         return self._driver.send(requests.member_remove(ids), timeout)
 
+    @checked
     def member_update(
         self, member_id: int, peer_urls: Sequence[str], *, timeout: float | None = None
     ) -> r.MemberUpdateResponse:
         """Change the peer URLs of a member. Raises `NotFound`."""
         return self._driver.send(requests.member_update(member_id, peer_urls), timeout)
 
+    @checked
     def member_promote(self, member_id: int, *, timeout: float | None = None) -> r.MemberPromoteResponse:
         """Promote a learner to a voter. Raises `NotFound`, or `FailedPrecondition` if it has not caught up."""
         return self._driver.send(requests.member_promote(member_id), timeout)
 
+    @checked
     def move_leader(self, member_id: int = 0, *, timeout: float | None = None) -> r.MoveLeaderResponse:
         """Transfer the leadership to another voter; with 0, the leader chooses."""
         return self._driver.send(requests.move_leader(member_id), timeout)
 
+    @checked
     def hash_kv(
         self, endpoint: str | None = None, *, revision: int = 0, timeout: float | None = None
     ) -> r.HashKVResponse:
         """Return a member's hash of its history up to `revision`; 0 means all of it."""
         return self._send_to(endpoint, requests.hash_kv(revision), timeout)
 
+    @checked
     def snapshot(
         self, backup: int = 0, offset: int = 0, *, serializable: bool = False, timeout: float | None = None
     ) -> r.SnapshotResponse:
@@ -482,12 +512,14 @@ class BlockingMethods:
         """Return the active alarms."""
         return self._driver.send(requests.alarm_list(), timeout)
 
+    @checked
     def alarm_disarm(
         self, member_id: int = 0, alarm: AlarmType = AlarmType.NONE, *, timeout: float | None = None
     ) -> r.AlarmResponse:
         """Disarm alarms, by default all, and return those that were active."""
         return self._driver.send(requests.alarm(AlarmAction.DEACTIVATE, member_id, alarm), timeout)
 
+    @checked
     def set_cluster_version(self, version: int = 0, *, timeout: float | None = None) -> r.ClusterVersionResponse:
         """Change the cluster version: the formats that all members write. 0 means the newest that all of them know.
 
@@ -510,14 +542,17 @@ class BlockingMethods:
         """Disable authentication. Users and roles stay."""
         return self._driver.send(requests.auth_change(Op.AUTH_DISABLE), timeout)
 
+    @checked
     def user_add(self, name: str, password: str = "", *, timeout: float | None = None) -> r.AuthResponse:
         """Add a user. Without a password, it can only log in with a certificate for this name."""
         return self._driver.send(requests.auth_change(Op.USER_ADD, name, requests.password_hash(password)), timeout)
 
+    @checked
     def user_delete(self, name: str, *, timeout: float | None = None) -> r.AuthResponse:
         """Delete a user. Its logins and watches end."""
         return self._driver.send(requests.auth_change(Op.USER_DELETE, name), timeout)
 
+    @checked
     def user_password(
         self, name: str, password: str, *, keep_old: bool = False, timeout: float | None = None
     ) -> r.AuthResponse:
@@ -527,18 +562,22 @@ class BlockingMethods:
         """
         return self._driver.send(requests.user_password(name, password, keep_old), timeout)
 
+    @checked
     def user_end_old_password(self, name: str, *, timeout: float | None = None) -> r.AuthResponse:
         """End the password that `keep_old` has kept, and the logins with it."""
         return self._driver.send(requests.user_end_old_password(name), timeout)
 
+    @checked
     def user_grant(self, name: str, role: str, *, timeout: float | None = None) -> r.AuthResponse:
         """Grant a role to a user."""
         return self._driver.send(requests.auth_change(Op.USER_GRANT, name, role), timeout)
 
+    @checked
     def user_revoke(self, name: str, role: str, *, timeout: float | None = None) -> r.AuthResponse:
         """Revoke a role from a user."""
         return self._driver.send(requests.auth_change(Op.USER_REVOKE, name, role), timeout)
 
+    @checked
     def user_limit(
         self,
         name: str,
@@ -555,20 +594,24 @@ class BlockingMethods:
             user_limits.user_limit(name, requests_per_s, write_bytes_per_s, leases, watches, connections), timeout
         )
 
+    @checked
     def limit_use(self, name: str = "", *, timeout: float | None = None) -> user_limits.LimitUseResponse:
         """Return the limits of a user, or of all, beside their use. Only the role `root` sees those of others."""
         return self._driver.send(user_limits.limit_use(name), timeout)
 
+    @checked
     def user_leases(self, name: str, *, timeout: float | None = None) -> user_limits.UserLeasesResponse:
         """Return the leases that a user was granted, even if it was deleted since. Each user may ask for its own."""
         return self._driver.send(user_limits.user_leases(name), timeout)
 
+    @checked
     def close_clients(
         self, *, user: str = "", address: str = "", timeout: float | None = None
     ) -> user_limits.CloseClientsResponse:
         """Close the connections of a user, or those from a host or from `host:port`. Clients may connect again."""
         return self._driver.send(user_limits.close_clients(user, address), timeout)
 
+    @checked
     def user_get(self, name: str, *, timeout: float | None = None) -> r.NamesResponse:
         """Return the roles of a user. Each user may ask for its own."""
         return self._driver.send(requests.names(Method.USER_GET, name), timeout)
@@ -577,14 +620,17 @@ class BlockingMethods:
         """Return the names of all users."""
         return self._driver.send(requests.names(Method.USER_LIST), timeout)
 
+    @checked
     def role_add(self, name: str, *, timeout: float | None = None) -> r.AuthResponse:
         """Add a role, which allows nothing yet."""
         return self._driver.send(requests.auth_change(Op.ROLE_ADD, name), timeout)
 
+    @checked
     def role_delete(self, name: str, *, timeout: float | None = None) -> r.AuthResponse:
         """Delete a role, and revoke it from all users."""
         return self._driver.send(requests.auth_change(Op.ROLE_DELETE, name), timeout)
 
+    @checked
     def role_grant(
         self,
         name: str,
@@ -598,12 +644,14 @@ class BlockingMethods:
         """Grant a role a permission for a key or an interval. `allows` is `read`, `write` or `readwrite`."""
         return self._driver.send(requests.role_grant(name, allows, key, prefix, range_end), timeout)
 
+    @checked
     def role_revoke(
         self, name: str, key: Key, *, prefix: bool = False, range_end: Key | None = None, timeout: float | None = None
     ) -> r.AuthResponse:
         """Revoke a role's permission for this key or interval."""
         return self._driver.send(requests.role_revoke(name, key, prefix, range_end), timeout)
 
+    @checked
     def role_get(self, name: str, *, timeout: float | None = None) -> r.RoleResponse:
         """Return the permissions of a role. Each user may ask for its own roles."""
         return self._driver.send(requests.role_get(name), timeout)

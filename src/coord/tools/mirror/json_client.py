@@ -303,7 +303,7 @@ class Cluster:
     def _refusal(self, error: ApiError) -> MirrorError:
         reason, hint = describe_error(error)
         if self.flag_prefix:
-            hint = hint.replace(", or COORD_USER", "").replace("--user", f"--{self.flag_prefix}user")
+            hint = hint.partition(", or COORD_USER")[0].replace("--user", f"--{self.flag_prefix}user")
         return MirrorError(f"the {self.role} refuses: {reason}", hint, is_transient=error.kind in TRANSIENT_LIMITS)
 
     def _request(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:

@@ -475,11 +475,11 @@ def test_misuse_gets_a_sentence_before_anything_runs():
         busy.partitions("j", ["a"], idle)
         for misuse, text in (
             (lambda: opened[0].supervisor(grace=-1), "grace is 0 or more seconds"),
-            (lambda: supervisor.stop("1s"), "grace is 0 or more seconds"),
+            (lambda: supervisor.stop("1s"), "grace must be a number"),
             (lambda: supervisor.queue("q", idle, concurrency=0), "concurrency is 1 to 1000"),
             (lambda: supervisor.queue("q", idle, attempts=0), "at least one attempt"),
             (lambda: supervisor.job("", idle, every=1), "the name of a job"),
-            (lambda: supervisor.queue("q", None), "an async function"),
+            (lambda: supervisor.queue("q", None), "work must be a function"),
             (lambda: supervisor.queue("q", lambda: None), "one argument"),
             (lambda: busy.job(b"j", idle, every=2), "has the job 'j' already"),
             (lambda: busy.partitions("j", ["b"], idle), "has the group 'j' already"),

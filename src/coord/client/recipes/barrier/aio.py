@@ -6,6 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 
 from coord.client.driver import Driver
+from coord.client.misuse import true_with_warning
 from coord.client.recipes.barrier import steps
 from coord.client.recipes.barrier.steps import Party
 from coord.client.recipes.lease.aio import LeaseHolder
@@ -28,13 +29,16 @@ class Barrier:
         self._driver = driver
         self._key = key_bytes(name)
 
+    def __bool__(self) -> bool:
+        return true_with_warning("call `wait`")
+
     async def hold(self, value: bytes = b"", *, lease: int = 0) -> bool:
         """Put the barrier up. Returns False if it was up already.
 
         With the `lease` of a session, it comes down when the session ends. Otherwise it stays up until it is released.
         `value` is for people who read the key.
         """
-        return await run(self._driver, steps.hold(self._key, value_bytes(value), integer(lease)))
+        return await run(self._driver, steps.hold(self._key, value_bytes(value), integer(lease, "lease")))
 
     async def release(self) -> bool:
         """Take the barrier down, whoever put it up. Returns False if it was down already."""
@@ -55,6 +59,9 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
         self._session = session
         self._party = party
         self._scope = session.driver.loop.scope()
+
+    def __bool__(self) -> bool:
+        return true_with_warning("enter it to wait for the others")
 
     async def __aenter__(self) -> DoubleBarrier:
         session = self._session

@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import Self
 
 from coord.client.clock import ends_at
+from coord.client.misuse import true_with_warning
 from coord.client.recipes.barrier import steps
 from coord.client.recipes.barrier.steps import Party
 from coord.client.recipes.lease.sync import BlockingLeaseHolder
@@ -31,13 +32,16 @@ class BlockingBarrier:
         self._runner = Runner(driver)
         self._key = key_bytes(name)
 
+    def __bool__(self) -> bool:
+        return true_with_warning("call `wait`")
+
     def hold(self, value: bytes = b"", *, lease: int = 0) -> bool:
         """Put the barrier up. Returns False if it was up already.
 
         With the `lease` of a session, it comes down when the session ends. Otherwise it stays up until it is released.
         `value` is for people who read the key.
         """
-        return self._runner.run(steps.hold(self._key, value_bytes(value), integer(lease)))
+        return self._runner.run(steps.hold(self._key, value_bytes(value), integer(lease, "lease")))
 
     def release(self) -> bool:
         """Take the barrier down, whoever put it up. Returns False if it was down already."""
@@ -64,6 +68,9 @@ class BlockingDoubleBarrier(AbstractContextManager["BlockingDoubleBarrier"]):
     def __init__(self, session: BlockingLeaseHolder, party: Party) -> None:
         self._session = session
         self._party = party
+
+    def __bool__(self) -> bool:
+        return true_with_warning("enter it to wait for the others")
 
     def __enter__(self) -> Self:
         session = self._session

@@ -10,7 +10,7 @@ from coord.client.driver import Driver
 from coord.client.recipes.cache.aio import Informer
 from coord.client.recipes.discovery.instances import Instance
 from coord.client.recipes.discovery.state import ServiceView
-from coord.client.txn import Key
+from coord.client.txn import Key, integer
 from coord.runtime.loop import Nursery
 
 
@@ -77,7 +77,7 @@ class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):
         if not self._entry_lock.locked():
             # A view that another task is entering needs no warning.
             self._before_read()
-        known = self._version if since is None else since
+        known = self._version if since is None else integer(since, "since")
         await self._informer.wait(lambda: self._version != known, "the view of the service was closed")
         return self._instances
 

@@ -12,6 +12,7 @@ from typing import Literal
 
 from attrs import define, field
 
+from coord.client.arguments import wrong_type
 from coord.client.recipes.discovery.instances import Instance, decode_instance, service_prefix
 from coord.client.txn import Key, key_bytes
 from coord.errors import NoInstance
@@ -32,7 +33,11 @@ class Picker:
         self, instances: Sequence[Instance], policy: Policy, where: Callable[[Instance], bool] | None
     ) -> Instance | None:
         """Return one of `instances`, which are sorted by address; None if there is none."""
+        if policy not in ("round_robin", "random", "least_used"):
+            raise ValueError(f"unknown policy {policy!r}: round_robin, random or least_used")
         if where is not None:
+            if not callable(where):
+                raise wrong_type("where", "a function", where)
             instances = [instance for instance in instances if where(instance)]
         if not instances:
             return None
@@ -41,8 +46,6 @@ class Picker:
         if policy == "least_used":
             least = min(self._in_use[instance.address] for instance in instances)
             instances = [instance for instance in instances if self._in_use[instance.address] == least]
-        elif policy != "round_robin":
-            raise ValueError(f"unknown policy {policy!r}: round_robin, random or least_used")
         return self._next(instances)
 
     def _next(self, instances: Sequence[Instance]) -> Instance:

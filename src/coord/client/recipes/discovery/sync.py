@@ -13,7 +13,7 @@ from coord.client.recipes.cache.sync import BlockingInformer
 from coord.client.recipes.discovery.instances import Instance
 from coord.client.recipes.discovery.state import Picker, Policy, ServiceView
 from coord.client.sync.driver import BlockingDriver
-from coord.client.txn import Key
+from coord.client.txn import Key, integer
 
 
 class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]):
@@ -104,7 +104,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
 
         Raises `TimeoutError` after `timeout` seconds; None waits forever.
         """
-        known = self._version if since is None else since
+        known = self._version if since is None else integer(since, "since")
         self._resume()
 
         has_waited = False

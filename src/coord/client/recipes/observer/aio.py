@@ -6,6 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Self
 
 from coord.client.driver import Driver
+from coord.client.misuse import true_with_warning
 from coord.client.recipes.cache.aio import RangeCache
 from coord.client.recipes.observer.state import Owner, owner_among
 from coord.client.txn import Key, key_bytes
@@ -36,6 +37,9 @@ class Observation(AbstractAsyncContextManager["Observation"]):
         self._is_entered = False
         self._last: Owner | None = None
         self._has_yielded = False
+
+    def __bool__(self) -> bool:
+        return self._is_entered or true_with_warning("enter it to read the owner")
 
     async def __aenter__(self) -> Self:
         if self._is_entered:

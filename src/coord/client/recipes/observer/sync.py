@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager
 from typing import Self
 
 from coord.client.clock import ends_at
+from coord.client.misuse import true_with_warning
 from coord.client.recipes.cache.sync import BlockingRangeCache
 from coord.client.recipes.observer.state import Owner, owner_among
 from coord.client.recipes.runner.sync import POLL_S
@@ -39,6 +40,9 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
         self._cache = BlockingRangeCache(driver, *interval_of(self._prefix), timeout)
         self._last: Owner | None = None
         self._has_yielded = False
+
+    def __bool__(self) -> bool:
+        return self._is_entered or true_with_warning("enter it to read the owner")
 
     def __enter__(self) -> Self:
         if self._is_entered:

@@ -91,7 +91,7 @@ class Job:
 def job_of(
     name: Key,
     every: float | str | timedelta | None,
-    run_id: str | None,
+    run_id: Key | None,
     at_most_once: bool,
     unix_time: Clock,
     cron: str | None = None,

@@ -208,7 +208,7 @@ class HeldName(Held):
         return is_of_coord and (self.is_lost or self._contender.is_fenced_off(error))
 
 
-def worker_of(lease_deadline: LeaseDeadline, group: Key, names: Iterable[str]) -> Worker:
+def worker_of(lease_deadline: LeaseDeadline, group: Key, names: Iterable[Key]) -> Worker:
     """Return a worker. Raises `ValueError` or `TypeError` for bad names."""
     group = checked_name(group, "the name of a group")
     if isinstance(names, str | bytes):

@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from random import Random
 from typing import cast
 
+from coord.client.arguments import checked
 from coord.client.driver import Driver
 from coord.client.recipes.lock.aio import Lock
 from coord.client.recipes.queue import inspect, steps
@@ -78,6 +79,7 @@ class Queue:
         """Add an item at the end, or one that waits for `delay` seconds. After `OutcomeUnknown` it may be added."""
         await run(self._driver, steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay)))
 
+    @checked
     def claim(
         self,
         session: Session,
@@ -103,11 +105,13 @@ class Queue:
         """Return how many items wait, are delayed, run and are set aside, and the age of the oldest."""
         return await run(self._driver, inspect.counts(self._state, self._prefix))
 
-    async def list_set_aside(self, *, limit: int = 100, after: str = "") -> list[SetAsideItem]:
+    @checked
+    async def list_set_aside(self, *, limit: int = 100, after: Key = "") -> list[SetAsideItem]:
         """Return items that are set aside, with their last errors. For the next ones, pass the last id as `after`."""
         return await run(self._driver, inspect.list_set_aside(self._prefix, limit, after))
 
-    async def put_back(self, ids: Iterable[str] | None = None) -> int:
+    @checked
+    async def put_back(self, ids: Iterable[Key] | None = None) -> int:
         """Move items that are set aside to the end of the queue, with all their attempts, and return how many.
 
         None means all. An id that is not set aside is skipped. So after an error, call it again.

@@ -38,7 +38,7 @@ from coord.client.recipes.runner.steps import Steps
 from coord.client.recipes.work.steps import ranges_of
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse, TxnResponse
-from coord.client.txn import Operation, integer, key_bytes, mod_revision
+from coord.client.txn import Key, Operation, integer, key_bytes, mod_revision
 from coord.errors import Compacted, InvalidArgument, Kind, Unimplemented
 from coord.types import KeyValue
 
@@ -120,7 +120,7 @@ def _written_at(kv: KeyValue) -> Steps[float | None]:
     return put_time_s(id_of(kv))
 
 
-def list_set_aside(prefix: bytes, limit: int, after: str) -> Steps[list[SetAsideItem]]:
+def list_set_aside(prefix: bytes, limit: int, after: Key) -> Steps[list[SetAsideItem]]:
     """Return the first items that are set aside, by id, beginning behind the id `after`."""
     if integer(limit) < 1:
         raise ValueError(f"a limit is at least 1, not {limit}")
@@ -137,7 +137,7 @@ def list_set_aside(prefix: bytes, limit: int, after: str) -> Steps[list[SetAside
     return found[:limit]
 
 
-def put_back(state: QueueState, prefix: bytes, ids: Iterable[str] | None) -> Steps[int]:
+def put_back(state: QueueState, prefix: bytes, ids: Iterable[Key] | None) -> Steps[int]:
     """Move items that are set aside to the end of their queue, and return how many. None means all."""
     aside, moved = prefix + SET_ASIDE, 0
     if ids is not None:

@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager, suppress
 from typing import cast
 
 from coord.client import forks
+from coord.client.arguments import checked
 from coord.client.clock import ends_at
 from coord.client.recipes.lock.sync import BlockingLock
 from coord.client.recipes.queue import inspect, steps
@@ -83,6 +84,7 @@ class BlockingQueue:
         """Add an item at the end, or one that waits for `delay` seconds. After `OutcomeUnknown` it may be added."""
         Runner(self._driver).run(steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay)))
 
+    @checked
     def claim(
         self,
         session: BlockingSession,
@@ -108,11 +110,13 @@ class BlockingQueue:
         """Return how many items wait, are delayed, run and are set aside, and the age of the oldest."""
         return Runner(self._driver).run(inspect.counts(self._state, self._prefix))
 
-    def list_set_aside(self, *, limit: int = 100, after: str = "") -> list[SetAsideItem]:
+    @checked
+    def list_set_aside(self, *, limit: int = 100, after: Key = "") -> list[SetAsideItem]:
         """Return items that are set aside, with their last errors. For the next ones, pass the last id as `after`."""
         return Runner(self._driver).run(inspect.list_set_aside(self._prefix, limit, after))
 
-    def put_back(self, ids: Iterable[str] | None = None) -> int:
+    @checked
+    def put_back(self, ids: Iterable[Key] | None = None) -> int:
         """Move items that are set aside to the end of the queue, with all their attempts, and return how many.
 
         None means all. An id that is not set aside is skipped. So after an error, call it again.

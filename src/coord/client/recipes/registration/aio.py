@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
+from coord.client.arguments import checked
 from coord.client.driver import Driver
 from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.lease.deadline import LeaseDeadline
@@ -124,6 +125,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             return self._health.why_not
         return self._last_error or "it is being registered"
 
+    @checked
     async def update(self, metadata: Mapping[str, Any] | None) -> None:
         """Replace the metadata. Returns once the registry has it, or the instance is deregistered.
 

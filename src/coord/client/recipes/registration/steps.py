@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Final
 from attrs import define, field, frozen
 
 from coord.client import requests
+from coord.client.misuse import true_with_warning
 from coord.client.recipes.discovery.instances import Instance, instance_key
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.runner.steps import Steps, call
@@ -123,6 +124,9 @@ class RegistrationState(ABC):
         self._registrar = registrar
         self._claim = instance_claim(registrar.service, lease)
         self._is_entered = False
+
+    def __bool__(self) -> bool:
+        return self._is_entered or true_with_warning("enter it and test `.is_registered`")
 
     def __repr__(self) -> str:
         state = "registered" if self.is_registered else f"not registered: {self.why_not}"

@@ -11,6 +11,7 @@ from typing import Any, Self
 from attrs import evolve
 
 from coord.client import forks
+from coord.client.arguments import checked
 from coord.client.clock import ends_at
 from coord.client.driver import Driver
 from coord.client.recipes.lease.aio import LeaseHolder
@@ -96,6 +97,7 @@ class BlockingRegistration(RegistrationState, AbstractContextManager["BlockingRe
         """Why it is not registered: the result of the last check, or the last error. Empty if it is registered."""
         return "it belongs to the process that this one was forked from" if self._is_inherited else self._inner.why_not
 
+    @checked
     def update(self, metadata: Mapping[str, Any] | None, *, timeout: float | None = None) -> None:
         """Replace the metadata. Returns once the registry has it, or the instance is deregistered.
 

@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
 from typing import Any
 
+from coord.client.arguments import checked
 from coord.client.clock import Clock
 from coord.client.driver import Driver
 from coord.client.recipes.barrier.aio import DoubleBarrier
@@ -148,6 +149,7 @@ class Session(LeaseHolder):
         """
         return LockContext(self, self._key_watchers, Leadership, election_of(self.lease_deadline, name, value), wait)
 
+    @checked
     def double_barrier(self, name: Key, parties: int) -> DoubleBarrier:
         """Enter and leave a block together with others: `async with session.double_barrier("step-1", 3): ...`.
 
@@ -161,6 +163,7 @@ class Session(LeaseHolder):
 
     # -- jobs
 
+    @checked
     async def once(
         self,
         name: Key,
@@ -168,7 +171,7 @@ class Session(LeaseHolder):
         *,
         every: float | str | timedelta | None = None,
         cron: str | None = None,
-        id: str | None = None,  # noqa: A002
+        id: Key | None = None,  # noqa: A002
         at_most_once: bool = False,
         wait: float | None = None,
     ) -> bool:
@@ -196,8 +199,9 @@ class Session(LeaseHolder):
             return False
         return True
 
+    @checked
     async def partitions(
-        self, group: Key, names: Iterable[str], work: Callable[[Partition], Awaitable[object]]
+        self, group: Key, names: Iterable[Key], work: Callable[[Partition], Awaitable[object]]
     ) -> None:
         """Share `names` evenly with the other workers of `group`, and run `work(partition)` for each name of this one.
 
@@ -218,6 +222,7 @@ class Session(LeaseHolder):
 
     # -- service discovery
 
+    @checked
     def register(
         self,
         service: Key,

@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
+from coord.client.arguments import checked
 from coord.client.lazy import LazyModule
 from coord.client.recipes.election.sync import BlockingLeadership
 from coord.client.recipes.lease.sync import BlockingLeaseHolder
@@ -127,6 +128,7 @@ class BlockingSession(BlockingLeaseHolder):
             self, BlockingLock, semaphore_of(self.lease_deadline, name, permits, value), wait, release_in_background
         )
 
+    @checked
     def double_barrier(self, name: Key, parties: int) -> barrier_sync.BlockingDoubleBarrier:
         """Enter and leave a block together with others: `with session.double_barrier("step-1", 3): ...`.
 
@@ -155,6 +157,7 @@ class BlockingSession(BlockingLeaseHolder):
 
     # -- jobs
 
+    @checked
     def once(
         self,
         name: Key,
@@ -162,7 +165,7 @@ class BlockingSession(BlockingLeaseHolder):
         *,
         every: float | str | timedelta | None = None,
         cron: str | None = None,
-        id: str | None = None,  # noqa: A002
+        id: Key | None = None,  # noqa: A002
         at_most_once: bool = False,
         wait: float | None = None,
     ) -> bool:
@@ -191,8 +194,9 @@ class BlockingSession(BlockingLeaseHolder):
             return False
         return True
 
+    @checked
     def partitions(
-        self, group: Key, names: Iterable[str], work: Callable[[partitions_sync.BlockingPartition], object]
+        self, group: Key, names: Iterable[Key], work: Callable[[partitions_sync.BlockingPartition], object]
     ) -> None:
         """Share `names` evenly with the other workers of `group`, and run `work(partition)` for each name of this one.
 
@@ -214,6 +218,7 @@ class BlockingSession(BlockingLeaseHolder):
 
     # -- service discovery
 
+    @checked
     def register(
         self,
         service: Key,

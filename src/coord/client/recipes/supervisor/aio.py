@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from datetime import timedelta
 from functools import partial
 
+from coord.client.arguments import checked
 from coord.client.recipes.lock.state import Held
 from coord.client.recipes.once.aio import Run
 from coord.client.recipes.partitions.aio import Partition
@@ -38,6 +39,7 @@ class Supervisor:
         self._session = session
         self._slots = Slots(grace)
 
+    @checked
     def queue(
         self,
         name: Key,
@@ -50,13 +52,15 @@ class Supervisor:
         """Run `work(item)` for the items of a queue, `concurrency` at a time. The rest is as for `Queue.claim`."""
         self._slots.add(*routines.consumers(name, self._logged(work), concurrency, attempts, retry_delays))
 
-    def partitions(self, group: Key, names: Iterable[str], work: Callable[[Partition], Awaitable[object]]) -> None:
+    @checked
+    def partitions(self, group: Key, names: Iterable[Key], work: Callable[[Partition], Awaitable[object]]) -> None:
         """Run `work(partition)` for this process's share of `names`, as `Session.partitions` does.
 
         Work that raises keeps its name, and begins again after a pause that grows from 1 s to 30 s.
         """
         self._slots.add_only("group", group, routines.member(group, names, self._logged(work)))
 
+    @checked
     def job(
         self,
         name: Key,
@@ -83,6 +87,7 @@ class Supervisor:
         self._session.driver.require_own_run()
         await self._slots.run(self._session)
 
+    @checked
     def stop(self, grace: float | None = None) -> None:
         """Take nothing new, and let items and runs finish for `grace` seconds; None means the supervisor's.
 

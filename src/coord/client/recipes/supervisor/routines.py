@@ -59,7 +59,7 @@ def consumers(
     return [consume] * concurrency
 
 
-def member(group: Key, names: Iterable[str], work: Handler) -> Routine:
+def member(group: Key, names: Iterable[Key], work: Handler) -> Routine:
     """Return the routine that works on this process's share of the names."""
     listed = list(worker_of(LeaseDeadline(time.time, LeaseId(0)), group, names).names.values())
 

@@ -12,6 +12,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
+from coord.client.arguments import checked
 from coord.client.driver import Driver
 from coord.client.recipes.lease.sync import BlockingLeaseHolder, keepalive_of
 from coord.client.recipes.lock.aio import KeyWatchers
@@ -54,6 +55,7 @@ class BlockingSupervisor:
         self._slots = Slots(grace)
         self._pool = _Pool()
 
+    @checked
     def queue(
         self,
         name: Key,
@@ -67,13 +69,15 @@ class BlockingSupervisor:
         handler = self._in_thread(work, partial(_SupervisedItem, self._session))
         self._slots.add(*routines.consumers(name, handler, concurrency, attempts, retry_delays))
 
-    def partitions(self, group: Key, names: Iterable[str], work: Callable[[BlockingPartition], object]) -> None:
+    @checked
+    def partitions(self, group: Key, names: Iterable[Key], work: Callable[[BlockingPartition], object]) -> None:
         """Run `work(partition)` for this process's share of `names`, as `Session.partitions` does.
 
         Work that raises keeps its name, and begins again after a pause that grows from 1 s to 30 s.
         """
         self._slots.add_only("group", group, routines.member(group, names, self._in_thread(work, _blocking_partition)))
 
+    @checked
     def job(
         self,
         name: Key,
@@ -110,6 +114,7 @@ class BlockingSupervisor:
             raise
         ended.result()
 
+    @checked
     def stop(self, grace: float | None = None) -> None:
         """Take nothing new, and let items and runs finish for `grace` seconds; None means the supervisor's.
 

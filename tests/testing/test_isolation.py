@@ -1,0 +1,81 @@
+"""No way leads from a test with coord's fixtures to the developer's cluster."""
+
+from __future__ import annotations
+
+import pytest
+
+import coord
+from coord.client.endpoints import ENDPOINTS_DEFAULT
+from coord.testing.isolation import endpoints_named_by
+from coord.testing.local_node import local_node
+
+TESTS = """
+import asyncio, os, coord, pytest
+
+PROFILE = os.environ["COORD_PROFILE"]
+connected = coord.connect_sync(os.environ["SHOP"], profile="", timeout=60)
+connected.put("at import", b"")
+opening = coord.connect(os.environ["SHOP"], profile="")
+loop = asyncio.new_event_loop()
+opened = []
+
+async def serve():
+    async with coord.connect(timeout=60) as client:
+        opened.append(client)
+        loop.stop()
+        await asyncio.Event().wait()
+
+def refused():
+    return pytest.raises(coord.errors.ConnectionFailed, match="must not reach")
+
+def test_before():
+    opened.append(loop.create_task(serve()))
+    loop.run_forever()
+
+def test_node(coord_endpoints):
+    for use in (
+        lambda: connected.put("leak", b""),
+        lambda: connected.queue("leak").put(b""),
+        lambda: connected.queue("leak").get(),
+        lambda: connected.watch("leak"),
+        connected.session().__enter__,
+        lambda: asyncio.run(opening.__aenter__()),
+        lambda: loop.run_until_complete(opened[1].put("leak", b"")),
+    ):
+        with refused():
+            use()
+    with coord.connect_sync(timeout=60) as client:
+        client.put("own", b"")
+
+def test_late(request):
+    request.getfixturevalue("coord_endpoints")
+    with refused():
+        connected.put("leak", b"")
+
+async def test_simulated(coord_cluster):
+    with refused():
+        coord.connect_sync(profile=PROFILE).put("leak", b"")
+    async with coord_cluster.client() as client:
+        await client.put("own", b"")
+
+def test_without_fixtures():
+    connected.put("on purpose", b"")
+    opened[0].cancel()
+    loop.run_until_complete(asyncio.wait(opened[:1]))
+"""
+
+
+@pytest.mark.slow
+def test_clients_from_before_the_test_are_refused(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+    with local_node() as endpoint, coord.connect_sync(endpoint, timeout=60) as real:
+        monkeypatch.setenv("COORD_PROFILE", str(pytester.makefile(".toml", f'endpoints = ["{endpoint}"]')))
+        monkeypatch.setenv("SHOP", endpoint.replace("127.0.0.1", "localhost"))
+        monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+        pytester.makepyfile(TESTS)
+        pytester.runpytest_subprocess("-p", "coord.testing.pytest_plugin", timeout=120).assert_outcomes(passed=5)
+        assert [pair.key for pair in real.range("", prefix=True)] == [b"at import", b"on purpose"]
+
+
+def test_the_default_endpoint_counts_and_a_broken_profile_does_no_harm() -> None:
+    variables = {"COORD_ENDPOINTS": "https://n1:1", "COORD_PROFILE": "absent.toml"}
+    assert endpoints_named_by(variables) == {ENDPOINTS_DEFAULT, "n1:1"}
