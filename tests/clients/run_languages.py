@@ -210,7 +210,8 @@ def check_java(_: ProcessCluster) -> None:
 
 
 def check_node(_: ProcessCluster) -> None:
-    with team_with("node", save("js", 0, run_node.build() / "report.mjs")) as team:
+    # Newer releases of Node refuse what older ones only warn of.
+    with team_with("node", "--throw-deprecation", save("js", 0, run_node.build() / "report.mjs")) as team:
         check_program(NODE, team)
 
 
