@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import trio
 
+from coord.client.client import Client
 from coord.client.recipes.session.aio import Session
 from coord.errors import ApiError, CoordError, LockTimeout
 from coord.mvcc.auth.store import ROOT
@@ -71,7 +73,10 @@ async def contend_by_recipe(caller: Caller, cluster: Cluster, names: Sequence[by
                 client.session(ttl=3 * _TTL_S) as session,
             ):
                 while not (session.is_lost or caller.world.is_over):
-                    await _lock(caller, session, caller.randomness.choice(names))
+                    if caller.randomness.random() < 0.5:
+                        await _lock(caller, session, caller.randomness.choice(names))
+                    else:
+                        await _lock_by_client(caller, client, caller.randomness.choices(names, k=2))
         except CoordError as error:
             world.trace("failed", client=caller.name, text=str(error))
             await trio.sleep(0.1)
@@ -87,10 +92,21 @@ async def _lock(caller: Caller, session: Session, name: bytes) -> None:
         return
 
 
-async def _hold(caller: Caller, holding: Holding) -> None:
-    caller.world.holdings.append(holding)
-    caller.world.trace("holds", client=caller.name, key=holding.key, fence=holding.fence)
+async def _lock_by_client(caller: Caller, client: Client, names: Sequence[bytes]) -> None:
+    called_at = trio.current_time()
+    with suppress(LockTimeout):
+        async with client.lock(*names, wait=caller.randomness.choice((0.3, 1.5)), ttl=3 * _TTL_S) as lock:
+            caller.world.happened["locks by coord's recipe"] += 1
+            now = trio.current_time()
+            await _hold(caller, *(Holding(caller.name, key, called_at, now, fence) for key, fence in lock._key_fences))
+
+
+async def _hold(caller: Caller, *holdings: Holding) -> None:
+    for holding in holdings:
+        caller.world.holdings.append(holding)
+        caller.world.trace("holds", client=caller.name, key=holding.key, fence=holding.fence)
     try:
         await trio.sleep(caller.randomness.uniform(0.05, 0.5))
     finally:
-        holding.released_at = trio.current_time()
+        for holding in holdings:
+            holding.released_at = trio.current_time()

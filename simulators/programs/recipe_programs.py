@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import trio
 from attrs import define
@@ -26,7 +27,18 @@ SERVICE: Final = "api"
 QUEUE: Final = "jobs"
 LEAD: Final = "lead"
 PARTY: Final = "party"
+ACCOUNTS: Final = ("account/x", "account/y", "account/z")
 _QUEUE_WAIT_S: Final = 1.0
+
+
+@define
+class _OneName:
+    lock: coord.Lock
+    fence: int
+
+    @property
+    def is_lost(self) -> bool:
+        return self.lock.is_lost
 
 
 @define(eq=False)
@@ -62,6 +74,8 @@ class ProgramRun:
                 nursery.start_soon(self._queue, client)
             if self.randomness.random() < 0.5:
                 nursery.start_soon(self._meet, client)
+            for _ in range(self.randomness.choice((0, 0, 2))):
+                nursery.start_soon(self._serve_requests, client)
             while not self.observer.is_over:
                 with suppress(CoordError):
                     async with client.session(ttl=TTL_S) as session:
@@ -95,6 +109,42 @@ class ProgramRun:
             except SessionLost:
                 pass
         await trio.sleep(self.randomness.choice((0.0, 0.1, 0.6)))
+
+    async def _serve_requests(self, client: Client) -> None:
+        """Take locks by the client itself, beside another such task. No loss of a session may come out of that."""
+        while not self.observer.is_over:
+            wait = self.randomness.choice((None, None, 0.0, 0.5, 3.0))
+            with trio.move_on_after(self.randomness.choice((0.004, 0.05, *[math.inf] * 6))):
+                try:
+                    await self._serve_request(client, wait)
+                except LockTimeout:
+                    self.observer.happened["waits that timed out"] += 1
+                except OwnershipLost:
+                    self.observer.happened["ownerships lost"] += 1
+                except SessionLost as error:
+                    self.observer.report_violation(f"{self.run} has no session of its own, and got {error!r}")
+                except CoordError:
+                    pass  # a write in the block has failed
+            await trio.sleep(self.randomness.choice((0.1, 0.6, 2.0)))
+
+    async def _serve_request(self, client: Client, wait: float | None) -> None:
+        kind = self.randomness.choice([kind for kind in self.kinds if kind != LEAD] + ["transfer"])
+        if kind != "transfer":
+            name = "rw" if kind in ("read", "write") else kind
+            async with lock_context(client, kind, name, wait, self.run, ttl=TTL_S) as owned:
+                self.observer.enter(Belief(owned, name, kind, self.run))
+                self.observer.happened["locks of a client"] += 1
+                await self._work(client, owned, name, kind)
+            return
+        names = self.randomness.sample(ACCOUNTS, self.randomness.choice((2, 2, 3)))
+        async with client.lock(*names, wait=wait, ttl=TTL_S) as lock:
+            for name in names:
+                self.observer.enter(Belief(_OneName(lock, lock.fences[name]), name, "lock", self.run))
+            # Only the cluster can check an exported fence.
+            fence = lock.export() if self.randomness.random() < 0.5 else lock
+            await trio.sleep(self.randomness.choice((0.0, 0.3)))
+            await client.txn(then=[op.put(EFFECT + name, b"%d" % lock.fences[name]) for name in names], fence=fence)
+            self.observer.happened["transfers"] += 1
 
     async def _work(self, client: Client, owned: Any, name: str, kind: str) -> None:
         if kind in ("lock", "write", "lead"):
@@ -191,17 +241,23 @@ class ProgramRun:
 
 
 def lock_context(
-    session: Session, kind: str, name: str, wait: float | None, value: str, in_background: bool = False
+    session: Session | Client,
+    kind: str,
+    name: str,
+    wait: float | None,
+    value: str,
+    in_background: bool = False,
+    **more: int,
 ) -> AbstractAsyncContextManager[Any]:
     """Return what a program enters to own `name`."""
     text = value.encode()
-    options: dict[str, Any] = {"wait": wait, "value": text, "release_in_background": in_background}
+    options: dict[str, Any] = {"wait": wait, "value": text, "release_in_background": in_background, **more}
     kinds: dict[str, Callable[[], AbstractAsyncContextManager[Any]]] = {
         "lock": lambda: session.lock(name, **options),
         "read": lambda: session.read_lock(name, **options),
         "write": lambda: session.write_lock(name, **options),
         "semaphore": lambda: session.semaphore(name, 2, **options),
-        "lead": lambda: session.lead(name, value=text, wait=wait),
+        "lead": lambda: cast("Session", session).lead(name, value=text, wait=wait),
     }
     return kinds[kind]()
 

@@ -60,6 +60,8 @@ MUST_HAPPEN: Final = (
     "write owned",
     "semaphore owned",
     "lead owned",
+    "locks of a client",
+    "transfers",
     "resigned",
     "tries without a wait on the node",
     "waits that timed out",

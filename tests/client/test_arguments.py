@@ -14,8 +14,6 @@ import trio
 import coord
 from coord.client.arguments import checked
 
-LOCKS = {"lock", "read_lock", "write_lock", "semaphore", "lead"}
-"""They have tests of their own, and so has `fence`."""
 RIGHT: dict[str, Any] = {
     "Key": "k",
     "str": "read",
@@ -48,7 +46,7 @@ def calls_of(client: Any) -> Iterator[Callable[..., Any]]:
     for one in (client, session, session.register("api", "a:1"), *recipes):
         for name, function in inspect.getmembers(type(one), inspect.isfunction):
             is_internal = name.startswith("_") or ".recipes.lease." in function.__module__
-            if not is_internal and name not in LOCKS:
+            if not is_internal:
                 yield getattr(one, name)
 
 
@@ -75,7 +73,7 @@ async def unexplained(client: Any) -> list[str]:
                 if one.name == "fence" or re.search(f"^bool|{allowed}", one.annotation):
                     continue
                 if one.kind is one.VAR_POSITIONAL:
-                    outcome = await outcome_of(call, 1, value)
+                    outcome = await outcome_of(call, *given.values(), value)
                 else:
                     outcome = await outcome_of(call, **{**given, one.name: value})
                 if not (isinstance(outcome, TypeError | ValueError) and re.search(rf"\b{one.name}\b", str(outcome))):

@@ -168,12 +168,12 @@ def test_a_lock_or_session_used_without_a_with_block_says_what_to_write() -> Non
     with coord.connect_sync(ENDPOINT) as client:
         session = client.session()
         lock: Any = session.lock("a")
-        with pytest.raises(AttributeError, match="'acquire': hold the lock 'a' by a `with` block"):
+        with pytest.raises(SessionLost, match="it was not entered"):
             lock.acquire()
         with pytest.raises(SessionLost, match=r"write `with client\.session\(\) as session:`"), lock:
             pass
         number: Any = 7
-        with pytest.raises(TypeError, match="a timeout is a number of seconds"):
+        with pytest.raises(TypeError, match="wait is a number of seconds"):
             session.lock("a", wait=cast("Any", "3"))
         for no_lock in (number, "a", b"a/7"):
             with pytest.raises(TypeError, match="write fence=lock"):

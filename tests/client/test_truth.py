@@ -11,16 +11,16 @@ from coord.testing import Cluster
 pytestmark = pytest.mark.coord_cluster(size=1)
 
 
-async def test_a_failure_is_false_and_says_that_this_is_new(coord_cluster: Cluster) -> None:
+async def test_a_failure_warns_and_stays_true_for_a_program_that_means_not_none(coord_cluster: Cluster) -> None:
     async with coord_cluster.client() as client:
         assert await client.txn(when=[coord.version("k") == 0])
         failed = await client.txn(when=[coord.version("k") == 1])
     with pytest.warns(RuntimeWarning, match=r"`\.succeeded`") as warned:
-        assert not failed
+        assert failed
     assert warned[0].filename == __file__
     assert Health("n1:1", True, 0.0, "")
     with pytest.warns(RuntimeWarning, match=r"`\.is_healthy`"):
-        assert not Health("n1:1", False, 0.0, "no leader")
+        assert Health("n1:1", False, 0.0, "no leader")
 
 
 async def test_what_could_pass_for_a_no_stays_true_and_warns(coord_cluster: Cluster) -> None:

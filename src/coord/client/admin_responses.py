@@ -8,7 +8,7 @@ from typing import Any
 from attrs import field, frozen
 
 from coord.client.header import Header
-from coord.client.misuse import false_with_warning, true_with_warning
+from coord.client.misuse import true_with_warning
 from coord.errors import not_current
 from coord.protocol.entries import Member
 from coord.types import AlarmType, Holder, LeaseId, PermissionType
@@ -255,7 +255,7 @@ class Health:
     cluster_id: int = 0
 
     def __bool__(self) -> bool:
-        return self.is_healthy or false_with_warning("is_healthy")
+        return self.is_healthy or true_with_warning("test `.is_healthy`")
 
 
 def why_not_current(status: StatusResponse) -> str:

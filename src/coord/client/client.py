@@ -28,19 +28,23 @@ from coord.client.profile_file import ProfileFile, with_profile
 from coord.client.recipes.barrier.aio import Barrier
 from coord.client.recipes.discovery.aio import Discovery
 from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT, KeepAlive
-from coord.client.recipes.lock.aio import KeyWatchers
+from coord.client.recipes.lock.aio import KeyWatchers, Lock
+from coord.client.recipes.lock.several import locks_of
+from coord.client.recipes.lock.steps import Contender, read_lock_of, semaphore_of, write_lock_of
 from coord.client.recipes.observer.aio import Observation
 from coord.client.recipes.once.records import RunRecord, last_runs
 from coord.client.recipes.queue.aio import Queue
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
+from coord.client.recipes.session_pool.aio import PooledLockContext, SessionPool
+from coord.client.recipes.session_pool.state import NO_LEASE
 from coord.client.recipes.settings.aio import Settings
 from coord.client.recipes.settings.state import Model
 from coord.client.recipes.supervisor.aio import Supervisor
 from coord.client.recipes.supervisor.slots import GRACE_S
 from coord.client.reconnect import Dial, Reconnector, dial_websocket, dial_with
 from coord.client.requests import RangeOptions
-from coord.client.txn import Key, interval
+from coord.client.txn import Key, integer, interval
 from coord.client.watch import Watch
 from coord.errors import CoordError, PermissionDenied
 from coord.runtime.current import current_loop
@@ -129,12 +133,17 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         except BaseException:
             await self._stop()
             raise
-        return Client(self._driver, nursery, self._keepalive, self._name, self._dial, self._clock, self._profile)
+        client = Client(self._driver, nursery, self._keepalive, self._name, self._dial, self._clock, self._profile)
+        self._sessions = client._sessions
+        return client
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._stop()
+        try:
+            await self._sessions.close()
+        finally:
+            await self._stop()
 
     async def _await_connection(self, connected: Event) -> None:
         await self._driver.wait_until(connected.is_set, connected.wait, self._connect_timeout)
@@ -195,6 +204,7 @@ class Client(Methods):
         self._nursery = nursery
         self._keepalive = keepalive
         self._key_watchers = KeyWatchers(driver.loop, nursery)
+        self._sessions = SessionPool(driver, nursery, self.session)
         self._name = name
         self._dial, self._profile = dial, profile
         self.clock = clock
@@ -264,6 +274,75 @@ class Client(Methods):
         return r.Health(endpoint, not error, self._driver.now() - started, error, opening._core.cluster_id)
 
     # -- recipes
+
+    def lock(
+        self,
+        name: Key,
+        *names: Key,
+        wait: float | None = None,
+        ttl: int = TTL_S_DEFAULT,
+        value: bytes = b"",
+        release_in_background: bool = False,
+    ) -> AbstractAsyncContextManager[Lock]:
+        """Hold a [lock](../locks.md) while the block runs: `async with client.lock("report", wait=30) as lock: ...`.
+
+        - `names`: further locks to hold with it. All are taken in byte order, so such calls cannot deadlock.
+        - `wait`: how many seconds to wait in all before `LockTimeout` is raised. None waits forever, 0 tries once.
+        - `ttl`: the lock is free so many seconds after this process has died.
+        - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
+        - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
+          find the lock taken for a moment longer.
+
+        The client keeps a session for its locks. Tasks take turns, as processes do. A task that asks for a name
+        that it holds gets `ValueError`.
+
+        If the lock is lost, the block is cancelled, and raises `LockLost`.
+        """
+        return self._lock(locks_of(NO_LEASE, (name, *names), value), wait, ttl, release_in_background)
+
+    def read_lock(
+        self,
+        name: Key,
+        *,
+        wait: float | None = None,
+        ttl: int = TTL_S_DEFAULT,
+        value: bytes = b"",
+        release_in_background: bool = False,
+    ) -> AbstractAsyncContextManager[Lock]:
+        """Share the read-write lock `name` with other readers, also of this client; otherwise as `lock`."""
+        return self._lock([read_lock_of(NO_LEASE, name, value)], wait, ttl, release_in_background)
+
+    def write_lock(
+        self,
+        name: Key,
+        *,
+        wait: float | None = None,
+        ttl: int = TTL_S_DEFAULT,
+        value: bytes = b"",
+        release_in_background: bool = False,
+    ) -> AbstractAsyncContextManager[Lock]:
+        """Hold the read-write lock `name` alone; otherwise as `lock`."""
+        return self._lock([write_lock_of(NO_LEASE, name, value)], wait, ttl, release_in_background)
+
+    def semaphore(
+        self,
+        name: Key,
+        permits: int,
+        *,
+        wait: float | None = None,
+        ttl: int = TTL_S_DEFAULT,
+        value: bytes = b"",
+        release_in_background: bool = False,
+    ) -> AbstractAsyncContextManager[Lock]:
+        """Hold one of the `permits` of the semaphore `name`; otherwise as `lock`. All must give the same number."""
+        return self._lock([semaphore_of(NO_LEASE, name, permits, value)], wait, ttl, release_in_background)
+
+    def _lock(
+        self, templates: Sequence[Contender], wait: float | None, ttl: int, in_background: bool
+    ) -> AbstractAsyncContextManager[Lock]:
+        return PooledLockContext(
+            self._sessions, self._key_watchers, templates, wait, integer(ttl, "ttl"), in_background
+        )
 
     @checked
     def session(self, ttl: int = TTL_S_DEFAULT) -> Session:

@@ -10,12 +10,12 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import TYPE_CHECKING, Final, Unpack
 
-from coord.client import requests
+from coord.client import fence_txn, requests
 from coord.client import responses as r
 from coord.client.arguments import checked
 from coord.client.core.counters import Counters
 from coord.client.driver import Driver
-from coord.client.fence import Fence
+from coord.client.fence import Fence, all_fences
 from coord.client.lazy import LazyModule
 from coord.client.pages import is_too_large, read_all, read_async
 from coord.client.requests import Answer, Pairs, RangeOptions, Request
@@ -88,7 +88,7 @@ class Methods:
         ttl: int | None = None,
         ignore_value: bool = False,
         ignore_lease: bool = False,
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> Revision:
         """Put a key, and return the revision of the write.
@@ -98,10 +98,10 @@ class Methods:
 
         `ttl` makes the key expire after so many seconds, by a lease of its own.
 
-        `fence` is a lock or a leadership. The write is applied only while that is held; otherwise `LockLost`,
-        `LeadershipLost` or `FenceLost` is raised.
+        `fence` is a lock or a leadership, the text of its `export`, or a list of these. The write is applied only while
+        all are held; otherwise `LockLost`, `LeadershipLost` or `FenceLost` is raised.
         """
-        if ttl is not None:
+        if ttl is not None or fence is not None:
             response = await self.put_response(
                 key,
                 value,
@@ -117,7 +117,7 @@ class Methods:
             arguments = requests.put_arguments(key, value, lease, False, ignore_value, ignore_lease)
         else:
             arguments = [key_bytes(key), value_bytes(value)]
-        call = await self._driver.call(True, _PUT, arguments, timeout, fence)
+        call = await self._driver.call(True, _PUT, arguments, timeout)
         revision: Revision = call.reply[1]
         return revision
 
@@ -126,7 +126,7 @@ class Methods:
         pairs: Pairs,
         *,
         lease: int = 0,
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> list[Revision]:
         """Put many keys, and return the revision of each write, in the given order.
@@ -139,7 +139,14 @@ class Methods:
         if a key is given twice, or if there are more than 10 000.
         """
         arguments = requests.put_many_arguments(pairs, lease)
-        calls = await self._driver.call_all(_PUT, arguments, timeout, fence)
+        fences = None if fence is None else all_fences(fence)
+        if fences is None or not fences.others:
+            calls = await self._driver.call_all(_PUT, arguments, timeout, fences)
+        else:
+            txns = [fence_txn.arguments(fences.others, _PUT, put) for put in arguments]
+            calls = await self._driver.call_all(Op.TXN, txns, timeout, fences)
+            for call in calls:
+                call.error = call.error or fence_txn.error_of_put(fences.others, call.reply[2])
         return requests.put_many_revisions(arguments, [call.error or Revision(call.reply[1]) for call in calls])
 
     async def put_response(
@@ -152,7 +159,7 @@ class Methods:
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> r.PutResponse:
         """Put a key as `put` does, and return the whole response; `prev_kv` adds the previous pair."""
@@ -204,7 +211,7 @@ class Methods:
         *,
         prefix: bool = False,
         range_end: Key | None = None,
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> int:
         """Delete a key or an interval, and return the number of deleted keys; `fence` is as for `put`."""
@@ -217,7 +224,7 @@ class Methods:
         prefix: bool = False,
         range_end: Key | None = None,
         prev_kv: bool = False,
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> r.DeleteResponse:
         """Delete as `delete` does, and return the whole response; `prev_kv` adds the deleted pairs."""
@@ -229,7 +236,7 @@ class Methods:
         when: Sequence[Compare] = (),
         then: Sequence[Operation] = (),
         orelse: Sequence[Operation] = (),
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> r.TxnResponse:
         """Run `then` if all compares in `when` are true, else `orelse`, at one revision.
@@ -244,7 +251,7 @@ class Methods:
         key: Key,
         change: Callable[[bytes | None], bytes | None],
         *,
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> Revision:
         """Replace the value of `key` with `change(value)`, and return the revision of the write.

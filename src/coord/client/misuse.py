@@ -14,16 +14,6 @@ def refuse_another_run() -> NoReturn:
     )
 
 
-def false_with_warning(attribute: str) -> bool:
-    """Return False, for the `__bool__` of a result that reports a failure.
-
-    A program may have meant `is not None`. Its change must not be silent.
-    """
-    text = f"this result is false, and was true up to coord 0.5: test `.{attribute}`, or `is not None`"
-    warnings.warn(text, RuntimeWarning, stacklevel=3)
-    return False
-
-
 def true_with_warning(remedy: str) -> bool:
     """Return True, for the `__bool__` of an object that a program may take for a "no"."""
     warnings.warn(f"this object is always true: {remedy}, or test `is not None`", RuntimeWarning, stacklevel=3)

@@ -9,9 +9,10 @@ from typing import Any, Final, Generic, NamedTuple, TypedDict, TypeVar, cast
 
 from attrs import define
 
+from coord.client import fence_txn
 from coord.client import responses as r
 from coord.client.arguments import wrong_type
-from coord.client.fence import Fence
+from coord.client.fence import Fence, Fences, all_fences
 from coord.client.txn import (
     Compare,
     Key,
@@ -71,6 +72,22 @@ class Request(Generic[Answer]):
     """For a write: it is applied only while this is held; otherwise the answer is `FenceLost` (S27)."""
     lock_wait: Sequence[int] | None = None
     """See `Call.lock_wait`."""
+
+
+def fenced(request: Request[Answer], fence: Fences | None) -> Request[Answer]:
+    """Return a write that is applied only while all of `fence` is held."""
+    if fence is None:
+        return request
+    request.fence = fences = all_fences(fence)
+    if not fences.others:
+        return request
+
+    def parse(header: r.Header, wire: Any) -> Answer:
+        return request.parse(header, fence_txn.result(fences.others, request.code, wire))
+
+    return Request(
+        True, Op.TXN, fence_txn.arguments(fences.others, request.code, request.arguments), parse, inf, fences
+    )
 
 
 class RangeOptions(TypedDict, total=False):
@@ -211,23 +228,28 @@ def put(
     prev_kv: bool,
     ignore_value: bool,
     ignore_lease: bool,
-    fence: Fence | None = None,
+    fence: Fences | None = None,
 ) -> Request[r.PutResponse]:
     """Put a key."""
     arguments = put_arguments(key, value, lease, prev_kv, ignore_value, ignore_lease)
-    return Request(True, Op.PUT, arguments, _put, fence=fence)
+    return fenced(Request(True, Op.PUT, arguments, _put), fence)
 
 
 def delete(
-    key: Key, prefix: bool, range_end: Key | None, prev_kv: bool, fence: Fence | None = None
+    key: Key, prefix: bool, range_end: Key | None, prev_kv: bool, fence: Fences | None = None
 ) -> Request[r.DeleteResponse]:
     """Delete a key or an interval."""
-    return Request(True, Op.DELETE_RANGE, delete_arguments(key, prefix, range_end, prev_kv), _delete, fence=fence)
+    return fenced(Request(True, Op.DELETE_RANGE, delete_arguments(key, prefix, range_end, prev_kv), _delete), fence)
 
 
 def delete_key(key: bytes, fence: Fence | None) -> Request[None]:
     """Delete the key of a recipe, which needs no answer."""
     return Request(True, Op.DELETE_RANGE, [key], lambda header, wire: None, inf, fence)
+
+
+def delete_keys(keys: Iterable[bytes]) -> Request[None]:
+    """Delete the keys of several locks in one write."""
+    return Request(True, Op.TXN, [[], [[int(Op.DELETE_RANGE), [key]] for key in keys], []], lambda header, wire: None)
 
 
 def range_(key: Key, options: RangeOptions, seen: int) -> Request[r.RangeResponse]:
@@ -245,7 +267,7 @@ def txn(
     then: Sequence[Operation],
     orelse: Sequence[Operation],
     seen: int = 0,
-    fence: Fence | None = None,
+    fence: Fences | None = None,
 ) -> Request[r.TxnResponse]:
     """Run a transaction.
 
@@ -260,7 +282,7 @@ def txn(
     except (TypeError, AttributeError):
         check_parts(when, then, orelse)
         raise
-    return Request(is_write, Op.TXN if is_write else Method.TXN, arguments, _txn, fence=fence)
+    return fenced(Request(is_write, Op.TXN if is_write else Method.TXN, arguments, _txn), fence)
 
 
 def _not_before(seen: int, operation: Operation) -> Operation:
@@ -271,7 +293,7 @@ def _not_before(seen: int, operation: Operation) -> Operation:
 
 
 def compare_and_set(
-    key: Key, current: KeyValue | None, value: bytes | None, fence: Fence | None = None
+    key: Key, current: KeyValue | None, value: bytes | None, fence: Fences | None = None
 ) -> Request[r.TxnResponse]:
     """If `key` is still `current`, set it to `value`, or delete it for None. Otherwise read it."""
     start = key_bytes(key)

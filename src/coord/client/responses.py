@@ -17,7 +17,7 @@ from attrs import frozen
 
 from coord.client.header import Header as Header
 from coord.client.lazy import LazyModule
-from coord.client.misuse import false_with_warning, true_with_warning
+from coord.client.misuse import true_with_warning
 from coord.protocol.entries import Member
 from coord.types import Event, EventType, KeyValue, LeaseId, Revision
 
@@ -70,7 +70,7 @@ class TxnResponse:
     responses: list[PutResponse | DeleteResponse | RangeResponse | TxnResponse]
 
     def __bool__(self) -> bool:
-        return self.succeeded or false_with_warning("succeeded")
+        return self.succeeded or true_with_warning("test `.succeeded`")
 
 
 @frozen

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import coord
-from coord.client import forks
+from coord.client import forks, requests
 from coord.client.core.calls import NEVER, Call
 from coord.client.core.exactly_once import Sequencer
 from coord.client.core.sequence import SequenceNumbers
@@ -498,3 +498,16 @@ def test_a_write_without_a_sequence_number_waits_for_its_node_until_its_deadline
             assert client.put("k", b"v") == 3
             timer.join()
             assert state.revision == 3
+
+
+def test_the_release_of_several_locks_waits_for_writes_that_were_given_up() -> None:
+    sequencer = Sequencer(print, int, sequence=SequenceNumbers(client_id=9))
+    older, given_up = (Call(number, True, Op.PUT, [], 0, 0, None) for number in (1, 2))
+    assert sequencer.try_number(older)
+    assert sequencer.try_number(given_up)
+    given_up.give_up()
+    release = Call(3, True, Op.TXN, requests.delete_keys([b"a", b"b"]).arguments, 0, 0, None)
+    assert not sequencer.try_number(release)
+    assert sequencer.try_number(Call(4, True, Op.TXN, [[], [[Op.PUT, []]], []], 0, 0, None))
+    older.close()
+    assert sequencer.try_number(release)

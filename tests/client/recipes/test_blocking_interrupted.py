@@ -19,7 +19,7 @@ import coord
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
 from coord.errors import LockTimeout
-from tests.client.recipes.blocking_rig import a_client, served
+from tests.client.recipes.blocking_rig import a_client, served, wait_until
 from tests.client.recipes.machine_node import MachineNode
 
 # Python drops an interrupt that is raised while it closes a generator, and warns about it.
@@ -168,3 +168,28 @@ def test_interrupting_recipes_leaves_nothing_in_a_session_that_stays_open(use: U
                         assert time.monotonic() < give_up, interrupter.where
                         time.sleep(0.002)
         assert at > 50
+
+
+CLIENT_USES = {
+    "two names": lambda client: client.lock("a/x", "a/y", wait=5),
+    "semaphore": lambda client: client.semaphore("a", 1, wait=5),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("use", CLIENT_USES.values(), ids=CLIENT_USES)
+def test_interrupting_a_lock_of_the_client_leaves_it_free(use) -> None:
+    with served() as (node, listener), a_client(listener) as client:
+        for at in range(1, 100_000):
+            with use(client):
+                pass
+            lock = use(client)
+            with suppress(KeyboardInterrupt), Interrupter(at) as interrupter, lock:
+                pass
+            if not interrupter.where:
+                break
+            if interrupter.where.startswith("call AcquirableLock.__exit__"):
+                lock.__exit__(None, None, None)
+            wait_until(lambda: not node.keys_below(b"a/"))
+            assert not client._sessions.blocks, interrupter.where
+        assert at > 100

@@ -109,7 +109,7 @@ class Sequencer:
 
         S26: a contender's put could otherwise arrive after its delete, and the key would hold the lock for nobody.
         """
-        return call.code == _DELETE and self.sequence.given_up > self.sequence.low and not call.is_done
+        return self.sequence.given_up > self.sequence.low and not call.is_done and _only_deletes(call)
 
     def _register(self, first: Call) -> None:
         # It is tried while writes wait for it. A node reports a refusal before the first of them times out.
@@ -118,3 +118,10 @@ class Sequencer:
         )
         self._registration.attempt_deadline = first.attempt_deadline
         self.send(self._registration)
+
+
+def _only_deletes(call: Call) -> bool:
+    if call.code != Op.TXN or call.guard is not None or isinstance(call.arguments, bytes):
+        return call.code == _DELETE
+    when, then, _ = call.arguments
+    return not when and all(code == _DELETE for code, _ in then)

@@ -21,27 +21,38 @@ from coord.client.core.credentials import Credentials
 from coord.client.core.retry import TIMEOUT_DEFAULT_S
 from coord.client.core.watch_state import WatchState
 from coord.client.endpoints import Endpoint, Rotation, parse_endpoints
+from coord.client.lazy import LazyModule
 from coord.client.pages import PAGE_KEYS_MAX, Cursor, pages
 from coord.client.profile_file import ProfileFile, with_profile
 from coord.client.requests import RangeOptions
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.methods import BlockingMethods
 from coord.client.sync.watch import BlockingWatch
-from coord.client.txn import Key, interval
+from coord.client.txn import Key, integer, interval
 from coord.errors import CoordError, PermissionDenied
 from coord.types import KeyValue
 
 if TYPE_CHECKING:
     from coord.client.recipes.barrier.sync import BlockingBarrier
     from coord.client.recipes.discovery.sync import BlockingDiscovery
+    from coord.client.recipes.lock import several
+    from coord.client.recipes.lock import steps as lock_steps
+    from coord.client.recipes.lock.sync import AcquirableLock, BlockingLock
     from coord.client.recipes.observer.sync import BlockingObservation
     from coord.client.recipes.once.records import RunRecord
     from coord.client.recipes.queue.sync import BlockingQueue
     from coord.client.recipes.session.sync import BlockingSession
+    from coord.client.recipes.session_pool import state as pool_state
+    from coord.client.recipes.session_pool import sync as pool_sync
     from coord.client.recipes.settings.state import Model
     from coord.client.recipes.settings.sync import BlockingSettings
     from coord.client.recipes.supervisor.sync import BlockingSupervisor
     from coord.transport.tls.context import Tls
+else:
+    several = LazyModule("coord.client.recipes.lock.several")
+    lock_steps = LazyModule("coord.client.recipes.lock.steps")
+    pool_state = LazyModule("coord.client.recipes.session_pool.state")
+    pool_sync = LazyModule("coord.client.recipes.session_pool.sync")
 
 
 @checked
@@ -118,6 +129,8 @@ class BlockingClient(BlockingMethods):
     After `fork`, the child's client has its own connections and client id. So does a copy made by pickling.
     """
 
+    _sessions: pool_sync.BlockingSessionPool | None = None
+
     def __init__(
         self,
         endpoints: list[Endpoint],
@@ -156,7 +169,11 @@ class BlockingClient(BlockingMethods):
 
     def close(self) -> None:
         """Close the client: its sessions are lost, and waiting threads and later calls get `ClientClosed`."""
-        self._driver.close()
+        try:
+            if self._sessions is not None:
+                self._sessions.close()
+        finally:
+            self._driver.close()
 
     @checked
     def range_pages(
@@ -233,6 +250,88 @@ class BlockingClient(BlockingMethods):
 
     # -- recipes
 
+    def lock(
+        self,
+        name: Key,
+        *names: Key,
+        wait: float | None = None,
+        ttl: int = 10,
+        value: bytes = b"",
+        release_in_background: bool = False,
+    ) -> AcquirableLock[BlockingLock]:
+        """Hold a [lock](../locks.md) while the block runs: `with client.lock("report", wait=30) as lock: ...`.
+
+        - `names`: further locks to hold with it. All are taken in byte order, so such calls cannot deadlock.
+        - `wait`: how many seconds to wait in all before `LockTimeout` is raised. None waits forever, 0 tries once.
+        - `ttl`: the lock is free so many seconds after this process has died.
+        - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
+        - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
+          find the lock taken for a moment longer.
+
+        The client keeps a session for its locks. Threads take turns, as processes do. A thread that asks for a name
+        that it holds gets `ValueError`.
+
+        If the lock is lost, `lock.lost` is set. Writes with its fence raise `LockLost`, and so does the block's end.
+
+        To hold it without a block, call `acquire()` of the returned object, and later `release()`.
+        """
+        return self._lock(
+            several.locks_of(pool_state.NO_LEASE, (name, *names), value), wait, ttl, release_in_background
+        )
+
+    def read_lock(
+        self,
+        name: Key,
+        *,
+        wait: float | None = None,
+        ttl: int = 10,
+        value: bytes = b"",
+        release_in_background: bool = False,
+    ) -> AcquirableLock[BlockingLock]:
+        """Share the read-write lock `name` with other readers, also of this client; otherwise as `lock`."""
+        return self._lock([lock_steps.read_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background)
+
+    def write_lock(
+        self,
+        name: Key,
+        *,
+        wait: float | None = None,
+        ttl: int = 10,
+        value: bytes = b"",
+        release_in_background: bool = False,
+    ) -> AcquirableLock[BlockingLock]:
+        """Hold the read-write lock `name` alone; otherwise as `lock`."""
+        return self._lock(
+            [lock_steps.write_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background
+        )
+
+    def semaphore(
+        self,
+        name: Key,
+        permits: int,
+        *,
+        wait: float | None = None,
+        ttl: int = 10,
+        value: bytes = b"",
+        release_in_background: bool = False,
+    ) -> AcquirableLock[BlockingLock]:
+        """Hold one of the `permits` of the semaphore `name`; otherwise as `lock`. All must give the same number."""
+        return self._lock(
+            [lock_steps.semaphore_of(pool_state.NO_LEASE, name, permits, value)], wait, ttl, release_in_background
+        )
+
+    def _lock(
+        self, templates: Sequence[lock_steps.Contender], wait: float | None, ttl: int, in_background: bool
+    ) -> AcquirableLock[BlockingLock]:
+        self._require_exactly_once()
+        # Two threads may come first at the same time, and must get the same pool.
+        pool = self._sessions or vars(self).setdefault("_sessions", pool_sync.BlockingSessionPool(self._driver, self))
+        return pool_sync.BlockingPooledLockContext(pool, templates, wait, integer(ttl, "ttl"), in_background)
+
+    def _require_exactly_once(self) -> None:
+        if not self._driver.exactly_once:
+            raise ValueError("a session needs a client with exactly_once=True, or a late write could undo a lock")
+
     @checked
     def session(self, ttl: int = 10) -> BlockingSession:
         """Return a session: a lease of at least `ttl` seconds that is kept alive. Use it with `with`.
@@ -245,8 +344,7 @@ class BlockingClient(BlockingMethods):
         # Imported here, so that scripts that only put and get do not load it.
         from coord.client.recipes.session.sync import BlockingSession
 
-        if not self._driver.exactly_once:
-            raise ValueError("a session needs a client with exactly_once=True, or a late write could undo a lock")
+        self._require_exactly_once()
         return BlockingSession(self._driver, ttl)
 
     @checked

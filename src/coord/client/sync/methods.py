@@ -6,11 +6,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING, Final, Unpack
 
-from coord.client import requests
+from coord.client import fence_txn, requests
 from coord.client import responses as r
 from coord.client.arguments import checked
 from coord.client.core.counters import Counters
-from coord.client.fence import Fence
+from coord.client.fence import Fence, all_fences
 from coord.client.lazy import LazyModule
 from coord.client.pages import is_too_large, read, read_all
 from coord.client.requests import Answer, Pairs, RangeOptions, Request
@@ -81,7 +81,7 @@ class BlockingMethods:
         ttl: int | None = None,
         ignore_value: bool = False,
         ignore_lease: bool = False,
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> Revision:
         """Put a key, and return the revision of the write.
@@ -91,10 +91,10 @@ class BlockingMethods:
 
         `ttl` makes the key expire after so many seconds, by a lease of its own.
 
-        `fence` is a lock or a leadership. The write is applied only while that is held; otherwise `LockLost`,
-        `LeadershipLost` or `FenceLost` is raised.
+        `fence` is a lock or a leadership, the text of its `export`, or a list of these. The write is applied only while
+        all are held; otherwise `LockLost`, `LeadershipLost` or `FenceLost` is raised.
         """
-        if ttl is not None:
+        if ttl is not None or fence is not None:
             response = self.put_response(
                 key,
                 value,
@@ -110,12 +110,17 @@ class BlockingMethods:
             arguments = requests.put_arguments(key, value, lease, False, ignore_value, ignore_lease)
         else:
             arguments = [key_bytes(key), value_bytes(value)]
-        call = self._driver.call(True, _PUT, arguments, timeout, fence)
+        call = self._driver.call(True, _PUT, arguments, timeout)
         revision: Revision = call.reply[1]
         return revision
 
     def put_many(
-        self, pairs: Pairs, *, lease: int = 0, fence: Fence | None = None, timeout: float | None = None
+        self,
+        pairs: Pairs,
+        *,
+        lease: int = 0,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
+        timeout: float | None = None,
     ) -> list[Revision]:
         """Put many keys, and return the revision of each write, in the given order.
 
@@ -127,7 +132,14 @@ class BlockingMethods:
         if a key is given twice, or if there are more than 10 000.
         """
         arguments = requests.put_many_arguments(pairs, lease)
-        calls = self._driver.call_all(_PUT, arguments, timeout, fence)
+        fences = None if fence is None else all_fences(fence)
+        if fences is None or not fences.others:
+            calls = self._driver.call_all(_PUT, arguments, timeout, fences)
+        else:
+            txns = [fence_txn.arguments(fences.others, _PUT, put) for put in arguments]
+            calls = self._driver.call_all(Op.TXN, txns, timeout, fences)
+            for call in calls:
+                call.error = call.error or fence_txn.error_of_put(fences.others, call.reply[2])
         return requests.put_many_revisions(arguments, [call.error or Revision(call.reply[1]) for call in calls])
 
     def put_response(
@@ -140,7 +152,7 @@ class BlockingMethods:
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> r.PutResponse:
         """Put a key as `put` does, and return the whole response; `prev_kv` adds the previous pair."""
@@ -191,7 +203,7 @@ class BlockingMethods:
         *,
         prefix: bool = False,
         range_end: Key | None = None,
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> int:
         """Delete a key or an interval, and return the number of deleted keys; `fence` is as for `put`."""
@@ -204,7 +216,7 @@ class BlockingMethods:
         prefix: bool = False,
         range_end: Key | None = None,
         prev_kv: bool = False,
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> r.DeleteResponse:
         """Delete as `delete` does, and return the whole response; `prev_kv` adds the deleted pairs."""
@@ -216,7 +228,7 @@ class BlockingMethods:
         when: Sequence[Compare] = (),
         then: Sequence[Operation] = (),
         orelse: Sequence[Operation] = (),
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> r.TxnResponse:
         """Run `then` if all compares in `when` are true, else `orelse`, at one revision.
@@ -231,7 +243,7 @@ class BlockingMethods:
         key: Key,
         change: Callable[[bytes | None], bytes | None],
         *,
-        fence: Fence | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> Revision:
         """Replace the value of `key` with `change(value)`, and return the revision of the write.

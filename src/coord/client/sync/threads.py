@@ -6,7 +6,26 @@ import _thread
 import sys
 import threading
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any, cast
+
+_context: ContextVar[object] = ContextVar("context")
+
+
+def current_task() -> tuple[int, object]:
+    """Return who is asking for a lock: the thread, and what tells apart the requests that it serves.
+
+    1. A web framework runs the first half of a dependency in a thread of its pool. That takes a lock, and yields.
+    2. The same thread runs the dependency for the next request, which must wait, and not be refused as the holder.
+
+    Such a pool gives each call its own context. The main thread is in no pool, so it is always one task.
+    """
+    thread = threading.get_ident()
+    if thread == threading.main_thread().ident:
+        return thread, None
+    if (context := _context.get(None)) is None:
+        _context.set(context := object())
+    return thread, context
 
 
 def require_threads() -> None:

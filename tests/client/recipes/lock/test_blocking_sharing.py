@@ -93,7 +93,7 @@ def test_the_timeout_also_limits_the_wait_for_another_thread() -> None:
                 ended(thread)
                 assert time.monotonic() - began >= wait_s
                 assert [type(error) for error in raised] == [LockTimeout]
-                assert "others of this session" in str(raised[0])
+                assert "another task or thread of this process" in str(raised[0])
 
 
 def test_the_end_of_the_session_ends_all_waits() -> None:
@@ -121,8 +121,9 @@ def test_reentering_is_refused_and_the_lock_stays_held(make: Make) -> None:
                 wait_until(lambda: len(node.keys_below(b"a/")) > 0)
 
 
-@everything
-def test_another_object_of_the_session_is_refused_to_another_thread(make: Make) -> None:
+@pytest.mark.parametrize("kind", sorted(EVERYTHING.keys() - {"lock", "write_lock"}))
+def test_another_object_of_the_session_is_refused_to_another_thread(kind: str) -> None:
+    make = EVERYTHING[kind]
     with a_session() as (_, _, session), make(session):
         thread, raised = in_thread(make(session).__enter__)
         ended(thread)

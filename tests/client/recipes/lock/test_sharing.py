@@ -110,7 +110,7 @@ def test_the_timeout_also_limits_the_wait_for_another_task() -> None:
 
             async def late(shared: Any = shared, wait_s: float = wait_s) -> None:
                 began = trio.current_time()
-                with pytest.raises(LockTimeout, match="others of this session"):
+                with pytest.raises(LockTimeout, match="another task or thread of this process"):
                     await shared.__aenter__()
                 assert trio.current_time() - began == pytest.approx(wait_s)
 
@@ -209,8 +209,10 @@ def test_reentering_is_refused_and_the_lock_stays_held(make: Make) -> None:
     a_scenario(work)
 
 
-@everything
-def test_another_object_of_the_session_is_refused_to_another_task(make: Make) -> None:
+@pytest.mark.parametrize("kind", sorted(EVERYTHING.keys() - {"lock", "write_lock"}))
+def test_another_object_of_the_session_is_refused_to_another_task(kind: str) -> None:
+    make = EVERYTHING[kind]
+
     async def work(node: MachineNode, session: Session, client: Client) -> None:
         async def other() -> None:
             with pytest.raises(ValueError, match="use a session for each task"):

@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, Self
 
 from coord.client import requests
 from coord.client.clock import Clock
 from coord.client.driver import Driver
-from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, claim_timeout_text
+from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, claim_timeout_text, remove_keys
 from coord.client.recipes.lease.keepalive import KeepAlive, is_renewal_due
 from coord.client.recipes.lease.state import LeaseState
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import RETRY_S, StepsTimeout, call
 from coord.errors import CoordError, LockTimeout, OutcomeUnknown
-from coord.runtime.loop import Nursery
+from coord.runtime.loop import Loop, Nursery
 from coord.types import LeaseId
 
 _CLOSING_PASSES: Final = 3
 """The passes of asyncio's event loop until the blocks of a dropped generator have begun to end."""
+
+
+async def let_generators_close(loop: Loop) -> None:
+    """Wait before a task is refused. The holder may be a dropped generator, which asyncio is about to close."""
+    for _ in range(_CLOSING_PASSES):
+        await loop.checkpoint()
 
 
 class LeaseHolder(LeaseState):
@@ -117,9 +123,7 @@ class LeaseHolder(LeaseState):
         try:
             has_key = self._claims.join(claim)
         except ValueError:
-            # The key may be that of a dropped generator, which asyncio is about to close.
-            for _ in range(_CLOSING_PASSES):
-                await self._loop.checkpoint()
+            await let_generators_close(self._loop)
             has_key = self._claims.join(claim)
         if has_key:
             return
@@ -141,28 +145,30 @@ class LeaseHolder(LeaseState):
 
         `when_sent` is called once the request was sent, if one is needed.
         """
-        if not self._claims.has_key(claimant):
-            return True
-        is_removed = self.is_lost  # the key is deleted with the lease
-        self._claims.leave(claimant, pending_delete=True)  # from now on, any claim may wait for the key
+        return await self._leave_all([claimant], when_sent)
+
+    async def _leave_all(self, claimants: Sequence[Claimant], when_sent: Callable[[], object] | None) -> bool:
+        claimants = list(filter(self._claims.has_key, claimants))
+        is_removed = not claimants or self.is_lost  # a key is deleted with its lease
+        for claimant in claimants:
+            self._claims.leave(claimant, pending_delete=True)  # from now on, any claim may wait for the key
         try:
-            is_removed = is_removed or await self._remove(claimant, when_sent)
-        finally:
-            self._claims.leave(claimant, pending_delete=not is_removed)
             if not is_removed:
-                self.nursery.start_soon(self._retry_delete, claimant)
+                await run(self.driver, remove_keys(claimants), self.driver.cleanup_timeout_s, when_sent)
+                is_removed = True
+        except (CoordError, StepsTimeout):
+            pass
+        finally:
+            for claimant in claimants:
+                if is_removed:
+                    self._claims.leave(claimant)
+                else:
+                    self.nursery.start_soon(self._retry_delete, claimant)
         return is_removed
 
     def unclaim(self, claimant: Claimant) -> None:
         """Let the next task have a key at once. The caller sees to its delete."""
         self._claims.leave(claimant)
-
-    async def _remove(self, claimant: Claimant, when_sent: Callable[[], object] | None) -> bool:
-        try:
-            await run(self.driver, claimant.leave(), self.driver.cleanup_timeout_s, when_sent)
-        except (CoordError, StepsTimeout):
-            return False
-        return True
 
     async def _retry_delete(self, claimant: Claimant) -> None:
         """Remove a key that could not be removed in time. Until then, the session cannot queue there again."""

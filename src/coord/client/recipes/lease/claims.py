@@ -1,14 +1,15 @@
 """Which task of a session has which key, and which tasks wait for it. Pure.
 
-S25: if two tasks shared a key, both would count as its owner. So one task at a time has it. Tasks that enter the same
-object wait here for each other, in the order of their arrival. A task that enters another object for the same name is
-refused: a session is one contender, not several.
+S25: if two tasks shared a key, both would count as its owner. So one task at a time has it. Tasks that want an
+exclusive lock, or enter the same object, wait here for each other in the order of their arrival. Any other task is
+refused: it expects to hold the name beside the first one, but a session is one contender.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Protocol
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from typing import Final, Protocol
 
 from attrs import define, field
 
@@ -16,6 +17,10 @@ from coord.client import requests
 from coord.client.fence import Fence
 from coord.client.recipes.runner.steps import CallCluster, Steps, call
 from coord.errors import PermissionDenied
+
+TAKES_TURNS: Final = object()
+"""The `shared` of all claims that wait for each other, through whichever objects they come."""
+HELD_HERE: Final = "another task or thread of this process holds or awaits it"
 
 
 class Claimant(Protocol):
@@ -51,6 +56,13 @@ def remove_key(key: bytes, lease: int, fence: Fence | None = None) -> Steps[bool
     return True
 
 
+def remove_keys(claimants: Sequence[Claimant]) -> Steps[object]:
+    """Remove the keys of one claimant, or those of several locks in one write."""
+    if len(claimants) == 1:
+        return claimants[0].leave()
+    return call(requests.delete_keys([claimant.key for claimant in claimants]))
+
+
 class Dependent(Protocol):
     """Something that ends with a session."""
 
@@ -81,37 +93,58 @@ class Claim:
 class Claims:
     """The claims of a session: a queue for each key, whose first claim has the key.
 
-    A queue changes in a single step, because Ctrl-C may come between any two steps.
+    Ctrl-C may come between any two steps, and `leave` then cleans up. No step visits a whole queue: thousands of tasks
+    may join one at once, and must not block the event loop.
     """
 
-    _queues: dict[bytes, tuple[Claim, ...]] = field(factory=dict)
+    _queues: dict[bytes, OrderedDict[int, Claim]] = field(factory=dict)
+    """The claims of each key, by the `id` of their claimants."""
+    _by_task: dict[tuple[bytes, object], Claim] = field(factory=dict)
 
     def __bool__(self) -> bool:
         return bool(self._queues)
 
     def join(self, claim: Claim) -> bool:
         """Queue for a key, and return whether the claim has it at once. Raises `ValueError` if it must not wait."""
-        key = claim.claimant.key
-        queue = self._queues.get(key, ())
-        for other in queue:
-            if not other.is_pending_delete and (other.shared is not claim.shared or other.task == claim.task):
-                raise ValueError(_conflict_text(claim, other))
-        self._queues[key] = (*queue, claim)
-        return not queue
+        claimant = claim.claimant
+        queue = self._queues.get(claimant.key) or OrderedDict()
+        if queue:
+            own = self._by_task.get((claimant.key, claim.task))
+            if own is not None and not own.is_pending_delete:
+                raise reentry_error(claimant.name)
+            last = next(reversed(queue.values()))
+            if last.shared is not claim.shared and not last.is_pending_delete:
+                raise ValueError(f"another task of this session holds or awaits {claimant.name}: {claimant.advice}")
+        queue[id(claimant)] = claim
+        self._queues[claimant.key] = queue
+        self._by_task[claimant.key, claim.task] = claim
+        return len(queue) == 1
+
+    def join_if_free(self, claimants: Sequence[Claimant], task: object) -> bool:
+        """Claim the keys of several locks if no task has any of them, and return whether it did."""
+        if any(claimant.key in self._queues for claimant in claimants):
+            return False
+        for claimant in claimants:
+            self.join(Claim(claimant, TAKES_TURNS, task))
+        return True
+
+    def _first(self, key: bytes) -> Claim | None:
+        queue = self._queues.get(key)
+        return next(iter(queue.values())) if queue else None
 
     def has_turn(self, claim: Claim) -> bool:
         """Return whether a claim is the first in its queue."""
-        queue = self._queues.get(claim.claimant.key)
-        return queue is not None and queue[0] is claim
+        return self._first(claim.claimant.key) is claim
 
     def has_key(self, claimant: Claimant) -> bool:
         """Return whether `claimant` has its key and has not left. One that only waits must not remove the key."""
-        queue = self._queues.get(claimant.key)
-        return queue is not None and queue[0].claimant is claimant and not queue[0].is_pending_delete
+        first = self._first(claimant.key)
+        return first is not None and first.claimant is claimant and not first.is_pending_delete
 
     def has_pending_delete(self, key: bytes) -> bool:
         """Return whether a key is still to be removed after its task has left."""
-        return key in self._queues and self._queues[key][0].is_pending_delete
+        first = self._first(key)
+        return first is not None and first.is_pending_delete
 
     def leave(self, claimant: Claimant, *, pending_delete: bool = False) -> None:
         """Give up a key, or a place in its queue. With `pending_delete`, the next claim waits for the delete.
@@ -119,22 +152,24 @@ class Claims:
         Does nothing if the claimant has left before.
         """
         key = claimant.key
-        queue = self._queues.get(key, ())
-        if pending_delete:
-            for claim in queue:
-                claim.is_pending_delete = claim.is_pending_delete or claim.claimant is claimant
+        if (queue := self._queues.get(key)) is None:
             return
-        left = [claim for claim in queue if claim.claimant is not claimant]
-        if left:
-            self._queues[key] = tuple(left)
-            left[0].wake()
+        if (claim := queue.get(identity := id(claimant))) is not None:
+            if pending_delete:
+                claim.is_pending_delete = True
+                return
+            if self._by_task.get((key, claim.task)) is claim:
+                del self._by_task[key, claim.task]
+            del queue[identity]
+        if queue:
+            next(iter(queue.values())).wake()
         else:
-            self._queues.pop(key, None)
+            del self._queues[key]
 
     def wake_all(self) -> None:
         """Wake all waiting claims, because the session is lost."""
         for queue in tuple(self._queues.values()):
-            for claim in queue:
+            for claim in tuple(queue.values()):
                 claim.wake()
 
 
@@ -142,12 +177,9 @@ def claim_timeout_text(claims: Claims, claimant: Claimant) -> str:
     """Return the message for a claim that had no turn in time."""
     if claims.has_pending_delete(claimant.key):
         return f"{claimant.name} was not acquired: the key of an earlier try is not removed yet"
-    return f"{claimant.name} was not acquired: others of this session hold it through the same object"
+    return f"{claimant.name} was not acquired: {HELD_HERE}"
 
 
-def _conflict_text(claim: Claim, other: Claim) -> str:
-    name = claim.claimant.name
-    advice = "leave that block first, or use a session for each task"
-    if claim.task != other.task:
-        return f"another task of this session holds or awaits {name}: {claim.claimant.advice}"
-    return f"this task already holds or awaits {name}: {advice}"
+def reentry_error(name: str) -> ValueError:
+    """Return the error for a task that would wait for itself."""
+    return ValueError(f"this task already holds or awaits {name}: leave that block first")

@@ -5,13 +5,14 @@ from __future__ import annotations
 import math
 import threading
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, Self
 
 from attrs import define, field
 
 from coord.client import forks, requests
-from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, claim_timeout_text
+from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, claim_timeout_text, remove_keys
 from coord.client.recipes.lease.keepalive import KeepAlive, is_renewal_due
 from coord.client.recipes.lease.state import LeaseState
 from coord.client.recipes.runner.steps import RETRY_S, StepsTimeout
@@ -102,6 +103,14 @@ class BlockingLeaseHolder(LeaseState):
             self._finish()
             self._is_closed = True
 
+    def _close_if_unused(self) -> None:
+        # A thread that claims a key after this step finds the session lost, and sends nothing.
+        with self.claims.lock:
+            if self.claims._claims:
+                return
+            self.lease_deadline.lose(_CLOSED)
+        self.close()
+
     def _finish(self) -> None:
         if self.is_lost and not self.was_closed:
             # There is nothing to revoke. After a fork, the lease belongs to the parent.
@@ -175,7 +184,7 @@ class BlockingClaims:
         """
         self._reset_if_forked()
         woken = threading.Event()
-        claim = Claim(claimant, shared, threading.get_ident(), woken.set)
+        claim = Claim(claimant, shared, threads.current_task(), woken.set)
         try:
             with self.lock:
                 has_turn = self._claims.join(claim)
@@ -187,28 +196,34 @@ class BlockingClaims:
                 self._session.check()
                 with self.lock:
                     has_turn = self._claims.has_turn(claim)
-                if not has_turn and time.monotonic() >= deadline:
-                    raise LockTimeout(claim_timeout_text(self._claims, claimant))
+                    if not has_turn and time.monotonic() >= deadline:
+                        raise LockTimeout(claim_timeout_text(self._claims, claimant))
         except BaseException:
             with self.lock:
                 self._claims.leave(claimant)
             raise
 
-    def leave(self, claimant: Claimant) -> bool:
-        """Remove a key, and return whether the cluster has done it in time (S26)."""
+    def claim_if_free(self, claimants: Sequence[Claimant]) -> bool:
+        """Claim the keys of several locks if no thread has any of them, and return whether it did."""
+        with self.lock:
+            return self._claims.join_if_free(claimants, threads.current_task())
+
+    def leave(self, *claimants: Claimant) -> bool:
+        """Remove keys, and return whether the cluster has done it in time (S26)."""
         self._reset_if_forked()
-        if not self._claims.has_key(claimant):
-            return True
+        with self.lock:
+            owners = list(filter(self._claims.has_key, claimants))
         is_removed = False
         try:
-            is_removed = self._session.is_lost  # the key is deleted with the lease
+            is_removed = not owners or self._session.is_lost  # a key is deleted with its lease
             if not is_removed:
                 with suppress(CoordError, StepsTimeout):
                     driver = self._session.driver
-                    Runner(driver).run(claimant.leave(), time.monotonic() + driver.cleanup_timeout_s)
+                    Runner(driver).run(remove_keys(owners), time.monotonic() + driver.cleanup_timeout_s)
                     is_removed = True
         finally:
-            self.finish_leaving(claimant, is_removed)
+            for claimant in owners:
+                self.finish_leaving(claimant, is_removed)
         return is_removed
 
     def finish_leaving(self, claimant: Claimant, is_removed: bool) -> None:

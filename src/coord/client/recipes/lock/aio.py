@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import inspect
 import math
-from collections.abc import Callable
+import sys
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import ContextVar
 from types import TracebackType
 from typing import Final, TypeVar
 
+from coord.client.driver import Driver
 from coord.client.forks import Unpicklable
 from coord.client.recipes.lease.aio import LeaseHolder
+from coord.client.recipes.lease.claims import TAKES_TURNS
 from coord.client.recipes.lock.release import send_release
-from coord.client.recipes.lock.state import Held, Reusable, timeout_text
+from coord.client.recipes.lock.several import confirm, enter_if_free
+from coord.client.recipes.lock.state import Block, Held, HeldLock, Reusable, timeout_text
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import RETRY_S, Steps
+from coord.client.recipes.runner.steps import RETRY_S
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
 from coord.runtime.loop import Event, Loop, Nursery, Scope
 
@@ -60,26 +65,33 @@ class Ownership(Held):
     async def watch_key(self) -> None:
         """Watch its key while it is held, and end it if the key is deleted."""
         with self._loop.scope() as self._watching:
-            # It may be released before this task first runs, and then nobody cancels the task.
-            while not self.is_lost:
-                try:
-                    await run(self._session.driver, self._contender.watch_key())
-                except ClientClosed:
-                    return
-                except Exception:
-                    # The key could not be read. Until it can, the lease's deadline and the fence protect the owner's
-                    # work.
-                    await self._loop.sleep(RETRY_S)
-                else:
-                    self.end("its key was deleted")
-                    return
+            if len(self._contenders) == 1:
+                await self._watch(self._contender)
+                return
+            async with self._loop.nursery() as nursery:
+                for contender in self._contenders:
+                    nursery.start_soon(self._watch, contender)
+
+    async def _watch(self, contender: Contender) -> None:
+        # It may be released before this task first runs, and then nobody cancels the task.
+        while not self.is_lost:
+            try:
+                await run(self._session.driver, contender.watch_key())
+            except ClientClosed:
+                return
+            except Exception:
+                # The key could not be read. Until it can, the lease's deadline and the fence protect the owner's work.
+                await self._loop.sleep(RETRY_S)
+            else:
+                self.end("its key was deleted")
+                return
 
 
 Owned = TypeVar("Owned", bound=Ownership)
 
 
-class Lock(Ownership):
-    """A lock that is held; made by `lock`, `read_lock`, `write_lock` or `semaphore` of a session.
+class Lock(Ownership, HeldLock):
+    """A lock that is held; made by `lock`, `read_lock`, `write_lock` or `semaphore` of a client or a session.
 
     Pass it to writes as `fence=lock`. A holder that was paused for longer than its TTL does not know yet that the lock
     is lost, but the cluster rejects its writes. Other resources can compare the number `fence` with the highest that
@@ -87,7 +99,7 @@ class Lock(Ownership):
     """
 
 
-class LockContext(Reusable, AbstractAsyncContextManager[Owned]):
+class BaseLockContext(Reusable[Owned], AbstractAsyncContextManager[Owned]):
     """Holds a lock or a leadership while the block runs.
 
     Entering raises `LockTimeout` after `wait` seconds, and `SessionLost` if the session is lost. Several tasks may
@@ -96,7 +108,103 @@ class LockContext(Reusable, AbstractAsyncContextManager[Owned]):
     To save time, the block's scope is entered while the contender's key is on its way, and left while the removal is.
     """
 
-    __slots__ = ("_held", "_key_watchers", "_kind", "_session")
+    def __init__(
+        self,
+        driver: Driver,
+        key_watchers: KeyWatchers,
+        kind: Callable[[LeaseHolder, Contender], Owned],
+        templates: Sequence[Contender],
+        wait: float | None,
+        releases_in_background: bool,
+    ) -> None:
+        super().__init__(templates, wait, releases_in_background)
+        self._driver = driver
+        self._key_watchers = key_watchers
+        self._kind = kind
+
+    async def __aenter__(self) -> Owned:
+        driver = self._driver
+        driver.require_own_run()
+        block = self._new_block(driver.loop.task(), sys._getframe(1))
+        try:
+            block.held = await self._acquire(block, math.inf if self._wait is None else driver.now() + self._wait)
+        except BaseException:
+            self._finish(block)
+            raise
+        self._blocks[block] = None
+        return block.held
+
+    @abstractmethod
+    def _acquire(self, block: Block[Owned], deadline: float) -> Awaitable[Owned]:
+        """Choose a session, and call `_acquire_in`."""
+
+    async def _acquire_in(self, session: LeaseHolder, shared: object, deadline: float) -> Owned:
+        session.check()
+        driver = self._driver
+        contenders = [template.clone(session.lease_deadline) for template in self._templates]
+        await session.claim(contenders[0], shared, deadline)
+        owned = self._kind(session, contenders[0])
+        owned._contenders = contenders
+        session.dependents[owned] = None
+        error: BaseException | None = None
+        is_owner = False
+        try:
+            if self._wait is None or self._tries_once:
+                is_owner = await self._contend(owned, deadline, owned._scope.enter)
+            else:
+                owned._scope.enter()
+                with driver.loop.scope(deadline=deadline):
+                    is_owner = await self._contend(owned, deadline, None)
+            if is_owner:
+                owned._why_lost = ""
+                self._key_watchers.add(owned)
+                return owned
+        except BaseException as raised:
+            error = owned._scope.leave_with(raised)
+        is_removed = await _leave(owned)
+        if error is not None:
+            raise error
+        session.check()
+        raise LockTimeout(await _explain_timeout(session, owned._contender, self._wait, is_removed))
+
+    def _contend(self, owned: Owned, deadline: float, enter_scope: Callable[[], object] | None) -> Awaitable[bool]:
+        if len(owned._contenders) == 1:
+            steps = owned._contender.enter(tries_once=self._tries_once, on_node=self._driver.core.has_lock_wait)
+            return run(self._driver, steps, when_sent=enter_scope)
+        if enter_scope is not None:
+            enter_scope()
+        return _contend_for_several(owned, deadline, self._tries_once)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        block = self._block_of(self._driver.loop.task(), sys._getframe(1))
+        if block is None or (owned := block.held) is None:
+            return False
+        left = error
+        if owned._scope.is_in_another_task():
+            # asyncio closes a dropped generator in a task of its own.
+            if not is_in_async_generator():
+                holder = owned._loop.name_of(owned._task)
+                raise RuntimeError(f"{owned.name} is held by {holder}: the task that entered it has to leave it")
+            owned._scope.abandon()
+        del self._blocks[block]
+        if error is not None:
+            left = _error_to_raise(owned, owned._scope.leave_with(error))
+        was_lost = owned.has_failed
+        try:
+            await _leave(owned, self._releases_in_background)
+        finally:
+            self._finish(block)
+        if left is not None and left is not error:
+            raise left
+        if left is None and was_lost:
+            owned.check()
+        return left is None
+
+
+class LockContext(BaseLockContext[Owned]):
+    """Holds a lock or a leadership under a session of the program."""
 
     def __init__(
         self,
@@ -107,87 +215,48 @@ class LockContext(Reusable, AbstractAsyncContextManager[Owned]):
         wait: float | None,
         releases_in_background: bool = False,
     ) -> None:
-        super().__init__(template, wait, releases_in_background)
+        super().__init__(session.driver, key_watchers, kind, [template], wait, releases_in_background)
         self._session = session
-        self._key_watchers = key_watchers
-        self._kind = kind
-        self._held: Owned | None = None
-        """What the running block holds."""
 
-    async def __aenter__(self) -> Owned:
-        session, wait = self._session, self._wait
-        session.check()
-        deadline = math.inf if wait is None else session.driver.loop.now() + wait
-        contender = self._template.clone(session.lease_deadline)
-        await session.claim(contender, self, deadline)
-        owned = self._kind(session, contender)
-        tries_once = wait is not None and wait <= 0
-        session.dependents[owned] = None
-        error: BaseException | None = None
-        try:
-            steps = contender.enter(tries_once=tries_once, on_node=session.driver.core.has_lock_wait)
-            if await (
-                run(session.driver, steps, when_sent=owned._scope.enter)
-                if wait is None or tries_once
-                else _enter_until(owned, steps, deadline)
-            ):
-                owned._why_lost = ""
-                self._key_watchers.add(owned)
-                self._held = owned
-                return owned
-        except BaseException as raised:
-            error = owned._scope.leave_with(raised)
-        is_removed = await _leave(owned)
-        if error is not None:
-            raise error
-        session.check()
-        raise LockTimeout(await _explain_timeout(session, contender, wait, is_removed))
+    def _acquire(self, block: Block[Owned], deadline: float) -> Awaitable[Owned]:
+        return self._acquire_in(self._session, TAKES_TURNS if self._templates[0].is_exclusive else self, deadline)
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool:
-        owned, left = self._held, error
-        if owned is None:
+
+async def _contend_for_several(owned: Ownership, deadline: float, tries_once: bool) -> bool:
+    """Take several names, of which the task has claimed the first."""
+    session = owned._session
+    driver = session.driver
+    first, *others = owned._contenders
+    if session._claims.join_if_free(others, owned._task):
+        if await run(driver, enter_if_free(owned._contenders, tries_once)):
+            return True
+        # A claim keeps this process's other tasks out. So claims too must follow the order of the names.
+        for contender in others:
+            session.unclaim(contender)
+    for contender in owned._contenders:
+        owned._contender = contender
+        if contender is not first:
+            await session.claim(contender, TAKES_TURNS, deadline)
+        if not await run(driver, contender.enter(tries_once=tries_once, on_node=driver.core.has_lock_wait)):
             return False
-        if owned._scope.is_in_another_task():
-            # asyncio closes a dropped generator in a task of its own.
-            if not is_in_async_generator():
-                holder = owned._loop.name_of(owned._task)
-                raise RuntimeError(f"{owned.name} is held by {holder}: the task that entered it has to leave it")
-            owned._scope.abandon()
-        self._held = None
-        if error is not None:
-            left = _error_to_raise(owned, owned._scope.leave_with(error))
-        was_lost = owned.has_failed
-        await _leave(owned, self._releases_in_background)
-        if left is not None and left is not error:
-            raise left
-        if left is None and was_lost:
-            owned.check()
-        return left is None
-
-
-async def _enter_until(owned: Ownership, steps: Steps[bool], deadline: float) -> bool:
-    driver = owned._session.driver
-    owned._scope.enter()
-    with driver.loop.scope(deadline=deadline):
-        return await run(driver, steps)
-    return False
+    await run(driver, confirm(owned._contenders, tries_once))
+    return True
 
 
 async def _leave(owned: Ownership, in_background: bool = False) -> bool:
     """Release the lock, and return whether the cluster has removed the key."""
-    session, contender = owned._session, owned._contender
+    session = owned._session
     # Code that kept the object must see it as released before anybody else can hold the lock.
     owned.mark_released()
     session.dependents.pop(owned)
     is_removed = False
     try:
         if in_background and not session.is_lost:
-            send_release(session.driver, session.nursery, contender, contender.release())
-            session.unclaim(contender)
+            for contender in owned._contenders:
+                send_release(session.driver, session.nursery, contender, contender.release())
+                session.unclaim(contender)
         else:
-            is_removed = await session.leave(contender, owned._scope.leave)
+            is_removed = await session._leave_all(owned._contenders, owned._scope.leave)
     finally:
         owned._scope.leave()
         if owned._left is not None:
@@ -201,8 +270,7 @@ def _error_to_raise(owned: Ownership, error: BaseException | None) -> BaseExcept
     """Return the exception that the block raises after it ended with `error`."""
     if not isinstance(error, CoordError | ExceptionGroup):
         return error
-    if owned._contender.is_fenced_off(error):
-        owned.end("the cluster refused a write with its fence")
+    owned._end_if_fenced_off(error)
     # After a pause or a partition, a call in the block may fail before the loss is noticed. The program gets the loss,
     # whichever error came first.
     if not owned.has_failed or not _has_only_coord_errors(error):

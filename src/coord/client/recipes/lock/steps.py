@@ -19,6 +19,7 @@ from typing import ClassVar, Final
 from attrs import define, field
 
 from coord.client import op, requests
+from coord.client.arguments import wrong_type
 from coord.client.fence import KeyFence
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
@@ -68,18 +69,32 @@ class Contender:
     """How many may own the name at the same time."""
     lost: type[OwnershipLost] = LockLost
     """The error that reports a loss."""
+    given_name: Key = field(default=b"", kw_only=True)
+    """The name of a lock, as the program wrote it."""
+    is_exclusive: bool = field(default=False, kw_only=True)
+    """True for a lock or a write lock. The tasks of a session take turns for those (S25)."""
     create_revision: int = field(default=0, init=False)
     """The create revision of its key, once known: the fence of an owner (S27)."""
     key: bytes = field(init=False)
     outage: CoordError | None = field(default=None, init=False)
-    advice: ClassVar[str] = "let both enter one shared object, or use a session for each task"
+    advice: ClassVar[str] = "use a session for each task, as client.read_lock and client.semaphore do"
 
     def __attrs_post_init__(self) -> None:
         self.key = contender_key(self.prefix, self.lease_deadline.lease)
 
     def clone(self, lease_deadline: LeaseDeadline) -> Contender:
         """Return a new contender like this one, under the current lease of its session."""
-        return Contender(lease_deadline, self.name, self.prefix, self.kind, self.value, self.permits, self.lost)
+        return Contender(
+            lease_deadline,
+            self.name,
+            self.prefix,
+            self.kind,
+            self.value,
+            self.permits,
+            self.lost,
+            given_name=self.given_name,
+            is_exclusive=self.is_exclusive,
+        )
 
     @property
     def owner_key(self) -> bytes:
@@ -345,42 +360,64 @@ def _by_creation(kv: KeyValue) -> int:
     return kv.create_revision
 
 
+def _prefix_of(name: Key) -> bytes:
+    try:
+        return key_bytes(name) + b"/"
+    except TypeError:
+        raise wrong_type("name", "str or bytes", name) from None
+
+
 def _quoted(name: Key) -> str:
     return repr(name if isinstance(name, str) else name.decode("utf-8", "backslashreplace"))
 
 
 def lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
     """Return a contender for a lock."""
-    prefix = key_bytes(name) + b"/"
-    return Contender(lease_deadline, f"lock {_quoted(name)}", prefix, _PLAIN, value_bytes(value))
+    prefix = _prefix_of(name)
+    return Contender(
+        lease_deadline, f"lock {_quoted(name)}", prefix, _PLAIN, value_bytes(value), given_name=name, is_exclusive=True
+    )
 
 
 def election_of(lease_deadline: LeaseDeadline, name: Key, value: bytes) -> Contender:
     """Return a candidate of an election."""
-    prefix = key_bytes(name) + b"/"
+    prefix = _prefix_of(name)
     title = f"election {_quoted(name)}"
     return Contender(lease_deadline, title, prefix, int(LockKind.ELECTION), value_bytes(value), lost=LeadershipLost)
 
 
 def semaphore_of(lease_deadline: LeaseDeadline, name: Key, permits: int, value: bytes = b"") -> Contender:
     """Return a contender for one of the permits of a semaphore."""
-    if integer(permits) < 1:
+    if integer(permits, "permits") < 1:
         raise ValueError(f"a semaphore has at least one permit, not {permits}")
-    prefix = key_bytes(name) + b"/"
-    return Contender(lease_deadline, f"semaphore {_quoted(name)}", prefix, _PLAIN, value_bytes(value), permits)
+    prefix = _prefix_of(name)
+    return Contender(
+        lease_deadline, f"semaphore {_quoted(name)}", prefix, _PLAIN, value_bytes(value), permits, given_name=name
+    )
 
 
 def read_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
     """Return a contender for a share of a read-write lock."""
-    prefix = key_bytes(name) + b"/"
+    prefix = _prefix_of(name)
     return Contender(
-        lease_deadline, f"read lock {_quoted(name)}", prefix + READ, int(LockKind.READ), value_bytes(value)
+        lease_deadline,
+        f"read lock {_quoted(name)}",
+        prefix + READ,
+        int(LockKind.READ),
+        value_bytes(value),
+        given_name=name,
     )
 
 
 def write_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
     """Return a contender for the whole of a read-write lock."""
-    prefix = key_bytes(name) + b"/"
+    prefix = _prefix_of(name)
     return Contender(
-        lease_deadline, f"write lock {_quoted(name)}", prefix + WRITE, int(LockKind.WRITE), value_bytes(value)
+        lease_deadline,
+        f"write lock {_quoted(name)}",
+        prefix + WRITE,
+        int(LockKind.WRITE),
+        value_bytes(value),
+        given_name=name,
+        is_exclusive=True,
     )

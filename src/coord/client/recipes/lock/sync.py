@@ -7,16 +7,19 @@ import sys
 import threading
 import time
 import warnings
-from collections.abc import Callable
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from types import FrameType, TracebackType
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from coord.client.driver import Driver
+from coord.client.recipes.lease.claims import TAKES_TURNS
 from coord.client.recipes.lease.sync import BlockingLeaseHolder, LossEvent
 from coord.client.recipes.lock.release import send_release
-from coord.client.recipes.lock.state import Held, Reusable, timeout_text
+from coord.client.recipes.lock.several import confirm, enter_if_free
+from coord.client.recipes.lock.state import Block, Held, HeldLock, Reusable, timeout_text
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import RETRY_S, StepsTimeout
@@ -26,10 +29,6 @@ from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
 
 WATCH_DELAY_S: Final = 0.25
 """The key of a lock is watched only after this time, because a shorter block is not worth a watch."""
-
-
-def _nothing() -> None:
-    pass
 
 
 class BlockingOwnership(Held):
@@ -43,16 +42,11 @@ class BlockingOwnership(Held):
         super().__init__(contender)
         self._session = session
         self._has_left = False
-        self._was_exited = False
-        """True once its block has ended."""
-        self._outer: BlockingOwnership | None = None
-        """What its thread entered before through the same object and has not left yet: a leadership that it resigned.
-        """
-        self._entered_in: tuple[int, FrameType] | None = None
-        """The thread and the function that entered the block, until it ends."""
+        self._release: Callable[[], object] | None = None
+        """Set if `acquire` has taken it."""
         self._loss = LossEvent()
         self._loss.set()
-        self._stop_watching: Callable[[], object] = _nothing
+        self._stop_watching: list[Callable[[], object]] = []
 
     @property
     def is_lost(self) -> bool:
@@ -76,7 +70,8 @@ class BlockingOwnership(Held):
     def mark_held(self) -> None:
         """Mark it as held, and start to watch its key."""
         self._mark_owned()
-        self._stop_watching = self._session.driver.start(_watch_key, self)
+        for contender in self._contenders:
+            self._stop_watching.append(self._session.driver.start(_watch_key, self, contender))
 
     def _mark_owned(self) -> None:
         self._loss = LossEvent()
@@ -86,24 +81,26 @@ class BlockingOwnership(Held):
         """Release it, and remove its key; return whether the key is gone."""
         # In this order: nobody else may hold it while a thread here still sees it as held.
         self.end(why)
-        self._stop_watching()
+        for stop in self._stop_watching:
+            stop()
         self._has_left = True
-        session, contender = self._session, self._contender
+        session = self._session
         session.dependents.discard(self)
         if not in_background or session.is_lost:
-            return session.claims.leave(contender)
+            return session.claims.leave(*self._contenders)
         portal = session.driver.portal
-        portal.post(partial(send_release, portal.driver, portal.nursery, contender, contender.release()))
-        session.claims.finish_leaving(contender, True)
+        for contender in self._contenders:
+            portal.post(partial(send_release, portal.driver, portal.nursery, contender, contender.release()))
+            session.claims.finish_leaving(contender, True)
         return False
 
 
-async def _watch_key(driver: Driver, owned: BlockingOwnership) -> None:
+async def _watch_key(driver: Driver, owned: BlockingOwnership, contender: Contender) -> None:
     """Watch the key of what is held, and end it if the key is deleted."""
     await driver.loop.sleep(WATCH_DELAY_S)
     while not owned._why_lost:
         try:
-            await run(driver, owned._contender.watch_key())
+            await run(driver, contender.watch_key())
         except ClientClosed:
             return
         except Exception:
@@ -118,25 +115,154 @@ async def _watch_key(driver: Driver, owned: BlockingOwnership) -> None:
 Owned = TypeVar("Owned", bound=BlockingOwnership)
 
 
-class BlockingLock(BlockingOwnership):
-    """A lock that is held; made by `lock`, `read_lock`, `write_lock` or `semaphore` of a session.
+class BlockingLock(BlockingOwnership, HeldLock):
+    """A lock that is held; made by `lock`, `read_lock`, `write_lock` or `semaphore` of a client or a session.
 
     Pass it to writes as `fence=lock`. A holder that was paused for longer than its TTL does not know yet that the lock
     is lost, but the cluster rejects its writes. Other resources can compare the number `fence` with the highest that
     they have seen.
     """
 
+    def release(self) -> None:
+        """Release a lock that `acquire` has returned. Raises `LockLost` if it was lost before.
 
-class _ThreadState(threading.local):
-    """The last block that this thread entered through an object."""
+        Any thread may call this. A second call does nothing.
+        """
+        if self._release is None:
+            raise RuntimeError(f"{self.name} was not taken by acquire(), so it is released at the end of its block")
+        self._release()
 
-    held: Any = None
 
-
-class BlockingLockContext(Reusable, AbstractContextManager[Owned], Generic[Owned]):
-    """Holds a lock or a leadership while the block runs; like `LockContext`, for threads."""
+class AcquirableLock(Reusable[Owned], AbstractContextManager[Owned]):
+    """Holds a lock or a leadership while the block runs, or from `acquire` to `release`."""
 
     # A class, not a generator: after Ctrl-C between the two halves of a generator, nobody would release the lock.
+
+    def __init__(
+        self,
+        kind: Callable[[BlockingLeaseHolder, Contender], Owned],
+        templates: Sequence[Contender],
+        wait: float | None,
+        releases_in_background: bool,
+    ) -> None:
+        super().__init__(templates, wait, releases_in_background)
+        self._kind = kind
+
+    def acquire(self) -> Owned:
+        """Take the lock as entering does, and hold it until `release`."""
+        return self._enter(None)
+
+    def release(self) -> None:
+        """Release what `acquire` has taken. Raises `LockLost` if it was lost before."""
+        task = threads.current_task()
+        block = self._block_of(task, None)
+        if block is None or block.frame is not None or (block.task != task and len(self._blocks) > 1):
+            raise RuntimeError(f"this thread has not taken {self._templates[0].name} by acquire()")
+        self._leave(block, None)
+
+    def _of_holder(self, attribute: str) -> object:
+        task = threads.current_task()
+        block = self._block_of(task, None)
+        if block is not None and block.frame is None and block.task == task:
+            return getattr(block.held, attribute)
+        return super()._of_holder(attribute)
+
+    def __enter__(self) -> Owned:
+        return self._enter(sys._getframe(1))
+
+    def _enter(self, frame: FrameType | None) -> Owned:
+        block = self._new_block(threads.current_task(), frame)
+        try:
+            owned = self._acquire(block, math.inf if self._wait is None else time.monotonic() + self._wait)
+            if frame is None:
+                owned._release = partial(self._leave, block, None)
+            self._blocks[block] = None
+            return owned
+        except BaseException:
+            # S26: leave no key behind, even after Ctrl-C.
+            try:
+                if block.held is not None:
+                    block.held.leave("it was given up")
+            finally:
+                self._abandon(block)
+            raise
+
+    @abstractmethod
+    def _acquire(self, block: Block[Owned], deadline: float) -> Owned:
+        """Choose a session, and call `_acquire_in`."""
+
+    def _acquire_in(self, block: Block[Owned], session: BlockingLeaseHolder, shared: object, deadline: float) -> Owned:
+        """If this raises, the caller has to leave `block.held`."""
+        session.check()
+        contenders = [template.clone(session.lease_deadline) for template in self._templates]
+        owned = self._kind(session, contenders[0])
+        owned._contenders = contenders
+        block.held = owned
+        session.claims.claim(contenders[0], shared, deadline)
+        with suppress(StepsTimeout):
+            if _contend(owned, deadline, self._tries_once):
+                owned.mark_held()
+                session.dependents.add(owned)
+                return owned
+        is_removed = owned.leave("it was not acquired")
+        session.check()
+        raise _timeout_error(session, owned._contender, self._wait, is_removed)
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        # There is no call before the `try`, because Ctrl-C could interrupt it.
+        block = None
+        try:
+            block = self._block_to_exit(sys._getframe(1))
+            if block is not None:
+                self._leave(block, error)
+                return
+        except BaseException:
+            if block := block or self._block_to_exit(sys._getframe(1)):
+                self._abandon(block)
+            raise
+        if self._blocks:
+            text = f"another thread holds {self._templates[0].name}, and has to leave it"
+            warnings.warn(text, RuntimeWarning, stacklevel=2)
+
+    def _block_to_exit(self, frame: FrameType) -> Block[Owned] | None:
+        block = self._block_of(threads.current_task(), frame)
+        return None if block is None or _runs_in_another_thread(block) else block
+
+    def _leave(self, block: Block[Owned], error: BaseException | None) -> None:
+        owned = block.held
+        was_lost = False
+        try:
+            self._blocks.pop(block, None)
+            if owned is not None and not owned._has_left:
+                owned._end_if_fenced_off(error)
+                was_lost = owned.is_lost
+                owned.leave("it was released", self._releases_in_background)
+            self._finish(block)
+        except BaseException:
+            self._abandon(block)
+            raise
+        # After a pause or a partition, a call in the block may fail before the loss is noticed. The program gets the
+        # loss, whichever error came first.
+        is_of_coord = isinstance(error, CoordError) and not isinstance(error, OwnershipLost)
+        if owned is not None and was_lost and (error is None or is_of_coord):
+            raise owned.loss_error() from error
+
+    def _abandon(self, block: Block[Owned]) -> None:
+        """S26: finish in the background what Ctrl-C has interrupted."""
+        self._blocks.pop(block, None)
+        if (owned := block.held) is not None:
+            # Ctrl-C may have left the lock inside `owned.lost` taken, so this must not set that event.
+            Held.end(owned, "it was released")
+            owned._session.dependents.discard(owned)
+            for contender in owned._contenders:
+                owned._session.claims.finish_leaving(contender, False)
+        self._finish(block)
+
+
+class BlockingLockContext(AcquirableLock[Owned]):
+    """Holds a lock or a leadership under a session of the program."""
 
     def __init__(
         self,
@@ -146,85 +272,44 @@ class BlockingLockContext(Reusable, AbstractContextManager[Owned], Generic[Owned
         wait: float | None,
         releases_in_background: bool = False,
     ) -> None:
-        super().__init__(template, wait, releases_in_background)
+        super().__init__(kind, [template], wait, releases_in_background)
         self._session = session
-        self._kind = kind
-        self._this_thread = _ThreadState()
-        self._held: Owned | None = None
-        """The block that was entered last. A thread of a pool may leave the block that another one entered."""
 
-    def __enter__(self) -> Owned:
-        session, wait = self._session, self._wait
-        session.check()
-        deadline = math.inf if wait is None else time.monotonic() + wait
-        contender = self._template.clone(session.lease_deadline)
-        owned = self._kind(session, contender)
-        tries_once = wait is not None and wait <= 0
-        is_owner = False
-        try:
-            session.claims.claim(contender, self, deadline)
-            with suppress(StepsTimeout):
-                runner = Runner(session.driver, lambda: session.is_lost)
-                steps = contender.enter(tries_once=tries_once, on_node=session.driver.core.has_lock_wait)
-                is_owner = runner.run(steps, math.inf if tries_once else deadline)
-            if is_owner:
-                owned.mark_held()
-                session.dependents.add(owned)
-                outer = self._this_thread.held
-                owned._outer = None if outer is None or outer._was_exited else outer
-                owned._entered_in = threading.get_ident(), sys._getframe(1)
-                self._this_thread.held = self._held = owned
-                return owned
-            is_removed = owned.leave("it was not acquired")
-        except BaseException:
-            # S26: leave no key behind, even after Ctrl-C.
-            owned._was_exited = True
-            owned.leave("it was given up")
-            raise
-        session.check()
-        raise _timeout_error(session, contender, wait, is_removed)
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        # There is no call before the `try`, because Ctrl-C could interrupt it.
-        owned = self._this_thread.held
-        if owned is None or owned._was_exited:
-            owned = self._held
-            if owned is None or owned._was_exited:
-                return
-            if _is_inside(owned._entered_in):
-                # The function that entered the block still runs, so its own `with` will leave it.
-                warnings.warn(f"another thread holds {owned.name}, and has to leave it", RuntimeWarning, stacklevel=2)
-                return
-        else:
-            self._this_thread.held = owned._outer
-        owned._was_exited, owned._entered_in = True, None
-        if owned._has_left:
-            return
-        contender = owned._contender
-        try:
-            if contender.is_fenced_off(error):
-                owned.end("the cluster refused a write with its fence")
-            why_lost = owned._why_lost if owned.is_lost else ""
-            owned.leave("it was released", self._releases_in_background)
-        except BaseException:
-            # S26: finish in the background what Ctrl-C interrupted.
-            owned._session.claims.finish_leaving(contender, False)
-            raise
-        # After a pause or a partition, a call in the block may fail before the loss is noticed. The program gets the
-        # loss, whichever error came first.
-        if why_lost and (error is None or (isinstance(error, CoordError) and not isinstance(error, OwnershipLost))):
-            raise contender.lost(f"{contender.name} is lost: {why_lost}") from error
+    def _acquire(self, block: Block[Owned], deadline: float) -> Owned:
+        shared = TAKES_TURNS if self._templates[0].is_exclusive else self
+        return self._acquire_in(block, self._session, shared, deadline)
 
 
-def _is_inside(entered_in: tuple[int, FrameType] | None) -> bool:
-    """Return whether a thread is still in the function that entered a block."""
-    if entered_in is None:
+def _contend(owned: BlockingOwnership, deadline: float, tries_once: bool) -> bool:
+    """Take the names, of which the thread has claimed the first. Raises `StepsTimeout`."""
+    session = owned._session
+    runner = Runner(session.driver, lambda: session.is_lost)
+    until = math.inf if tries_once else deadline
+    first, *others = owned._contenders
+    if others and session.claims.claim_if_free(others):
+        if runner.run(enter_if_free(owned._contenders, tries_once), until):
+            return True
+        # A claim keeps this process's other threads out. So claims too must follow the order of the names.
+        for contender in others:
+            session.claims.finish_leaving(contender, True)
+    for contender in owned._contenders:
+        owned._contender = contender
+        if contender is not first:
+            session.claims.claim(contender, TAKES_TURNS, deadline)
+        if not runner.run(contender.enter(tries_once=tries_once, on_node=session.driver.core.has_lock_wait), until):
+            return False
+    if others:
+        runner.run(confirm(owned._contenders, tries_once), until)
+    return True
+
+
+def _runs_in_another_thread(block: Block[Any]) -> bool:
+    """Return whether another thread is still in the function that entered a block. Its own `with` will leave it."""
+    thread, _ = cast("tuple[int, object]", block.task)
+    if thread == threading.get_ident():
         return False
-    thread, entered = entered_in
     frame = sys._current_frames().get(thread)
-    while frame is not None and frame is not entered:
+    while frame is not None and frame is not block.frame:
         frame = frame.f_back
     return frame is not None
 

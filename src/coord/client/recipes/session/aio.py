@@ -84,9 +84,7 @@ class Session(LeaseHolder):
 
         If the lock is lost, the block is cancelled, and raises `LockLost`.
 
-        Several tasks may enter the returned object, again and again, and wait for each other. If they enter separate
-        objects for one name of one session, the second task gets `ValueError`. Entering raises `SessionLost` if the
-        session is lost.
+        Tasks that want the same name take turns. Entering raises `SessionLost` if the session is lost.
         """
         return LockContext(
             self, self._key_watchers, Lock, lock_of(self.lease_deadline, name, value), wait, release_in_background

@@ -16,7 +16,7 @@ from coord.client.lazy import LazyModule
 from coord.client.recipes.election.sync import BlockingLeadership
 from coord.client.recipes.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
-from coord.client.recipes.lock.sync import BlockingLock, BlockingLockContext
+from coord.client.recipes.lock.sync import AcquirableLock, BlockingLock, BlockingLockContext
 from coord.client.recipes.once.sync import BlockingRun
 from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
 from coord.client.txn import Key
@@ -70,7 +70,7 @@ class BlockingSession(BlockingLeaseHolder):
 
     def lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
-    ) -> AbstractContextManager[BlockingLock]:
+    ) -> AcquirableLock[BlockingLock]:
         """Hold the lock `name` while the block runs: `with session.lock("jobs/nightly", wait=30) as lock: ...`.
 
         - `wait`: how many seconds to wait for earlier contenders before `LockTimeout` is raised. None waits forever, 0
@@ -82,9 +82,7 @@ class BlockingSession(BlockingLeaseHolder):
         If the lock is lost, `lock.lost` is set. Calls that depend on the lock raise `LockLost`, and so does the end of
         the block.
 
-        Several threads may enter the returned object, again and again, and wait for each other. If they enter separate
-        objects for one name of one session, the second thread gets `ValueError`. Entering raises `SessionLost` if the
-        session is lost.
+        Threads that want the same name take turns. Entering raises `SessionLost` if the session is lost.
         """
         return BlockingLockContext(
             self, BlockingLock, lock_of(self.lease_deadline, name, value), wait, release_in_background
@@ -92,7 +90,7 @@ class BlockingSession(BlockingLeaseHolder):
 
     def read_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
-    ) -> AbstractContextManager[BlockingLock]:
+    ) -> AcquirableLock[BlockingLock]:
         """Share the read-write lock `name` with other readers while the block runs; otherwise as `lock`.
 
         Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
@@ -104,7 +102,7 @@ class BlockingSession(BlockingLeaseHolder):
 
     def write_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
-    ) -> AbstractContextManager[BlockingLock]:
+    ) -> AcquirableLock[BlockingLock]:
         """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
         return BlockingLockContext(
             self, BlockingLock, write_lock_of(self.lease_deadline, name, value), wait, release_in_background
@@ -118,7 +116,7 @@ class BlockingSession(BlockingLeaseHolder):
         wait: float | None = None,
         value: bytes = b"",
         release_in_background: bool = False,
-    ) -> AbstractContextManager[BlockingLock]:
+    ) -> AcquirableLock[BlockingLock]:
         """Hold one of the `permits` of the semaphore `name` while the block runs; otherwise as `lock`.
 
         All users of the name must give the same number, because each client counts for itself. Holders at the same time

@@ -12,6 +12,7 @@ from coord.client.recipes.lock.sync import BlockingLockContext, Owned
 from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import Runner
 from coord.client.recipes.work.steps import Work
+from coord.client.sync import threads
 from coord.errors import CoordError
 
 
@@ -42,8 +43,14 @@ class BlockingWorkContext(BlockingLockContext[Owned]):
             raise
         super().__exit__(kind, error, trace)
 
+    def acquire(self) -> Owned:
+        """Refuse, because only the end of a block says whether the work has succeeded."""
+        raise TypeError(f"hold the {self._templates[0].name} by a `with` block, whose end records the outcome")
+
     def _record(self, error: BaseException | None) -> None:
-        owned, driver = self._this_thread.held or self._held, self._session.driver
+        driver = self._session.driver
+        block = self._block_of(threads.current_task(), None)
+        owned = None if block is None else block.held
         if owned is None or owned.is_lost:
             return
         work = cast("Work", owned._contender)
