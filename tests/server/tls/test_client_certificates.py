@@ -108,6 +108,23 @@ def test_a_renewal_ends_the_warning() -> None:
     assert rig.logged == [("alice", "host:1", 50)]
 
 
+@pytest.mark.parametrize("days", [(20, 50), (50, 20)])
+def test_of_two_certificates_of_a_name_the_earlier_is_remembered(days: tuple[int, int]) -> None:
+    rig = Rig()
+    with rig.connection(days[0]):
+        rig.visit(days[1])
+    assert "in 20 days" in rig.warning(0)
+
+
+def test_an_old_certificate_beside_a_renewed_one_waits_for_its_turn_in_the_log() -> None:
+    rig = Rig()
+    rig.visit(10, "bob")
+    with rig.connection(730):
+        rig.visit(50)
+        rig.warning(0)
+    assert [name for name, *_ in rig.logged] == ["bob", "alice"]
+
+
 def test_a_full_table_keeps_what_expires_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.server.tls.client_certificates.RECENT_CLIENTS_KEPT", 2)
     rig = Rig()
