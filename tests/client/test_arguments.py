@@ -120,3 +120,13 @@ def test_text_is_no_option_of_a_range(name: str) -> None:
     options: Any = {name: "jobs/"}
     with pytest.raises(TypeError, match=f"^{name} must be"):
         coord.op.get("", **options)
+
+
+def test_a_union_is_checked_only_if_all_its_members_are_known() -> None:
+    def call(other: complex | None, name: str | None = None) -> object:
+        return other
+
+    loose: Any = checked(call)
+    assert loose(1j) == 1j
+    with pytest.raises(TypeError, match=r"^name must be str, not int$"):
+        loose(None, 5)

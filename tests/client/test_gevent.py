@@ -10,10 +10,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
+from typing import Any
 
+import greenlet
 import pytest
 import trustme
 
+from coord.runtime.current import current_loop, serving
 from tests.cli.runners import node
 
 pytestmark = pytest.mark.slow
@@ -102,3 +105,17 @@ def test_requests_take_turns_under_gunicorn(directory: Path, flags: list[str]) -
 
 def test_a_supervisor_that_was_imported_before_the_patch_works(directory: Path) -> None:
     subprocess.run([sys.executable, "-c", SUPERVISOR], cwd=directory, timeout=60, check=True)
+
+
+def test_each_green_thread_keeps_its_own_loop() -> None:
+    def serve(loop: Any) -> object:
+        with serving(loop):
+            main.switch()
+            return current_loop()
+
+    main = greenlet.getcurrent()
+    threads = {name: greenlet.greenlet(serve) for name in ("first", "second")}
+    for name, thread in threads.items():
+        thread.switch(name)
+    for name, thread in threads.items():
+        assert thread.switch() == name
