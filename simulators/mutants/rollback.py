@@ -16,7 +16,7 @@ MUTANTS: Final = (
             Patch(
                 "coord.store.data_directory",
                 "        self.remember_history(self.history.with_former(self.identity.incarnation))\n"
-                "        self._change(evolve(self.identity, incarnation=incarnation, join_mode=JoinMode.JOINED))\n",
+                "        self._change(incarnation=incarnation, join_mode=JoinMode.JOINED)\n",
                 "        self.identity = evolve(self.identity, incarnation=incarnation, join_mode=JoinMode.JOINED)\n",
             ),
             # Otherwise, what the others know to be committed would prevent the damage.

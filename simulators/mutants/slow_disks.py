@@ -1,4 +1,4 @@
-"""Bugs planted in handovers and elections on slow disks (S48). A scenario or a shared fault must find them."""
+"""Bugs planted in what members do on slow disks (S48, S54). A scenario or a shared fault must find them."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ _HANDOVER: Final = "coord.node.storage.disk_handover"
 _ELECTION: Final = "coord.raft.election"
 
 
-def _mutant(name: str, setting: str, patch: Patch, finds: str = "") -> Mutant:
-    return Mutant(name, "S48", (patch,), SEEDS_MAX, finds=finds, setting=setting)
+def _mutant(name: str, setting: str, patch: Patch, finds: str = "", rule: str = "S48") -> Mutant:
+    return Mutant(name, rule, (patch,), SEEDS_MAX, finds=finds, setting=setting)
 
 
 MUTANTS: Final = (
@@ -39,6 +39,18 @@ MUTANTS: Final = (
         "the_leader_is_lost_while_disks_are_slow",
         Patch(_ELECTION, "if not self.awaits(self._expected & linked):", "if True:"),
     ),
+    _mutant(
+        "checkpoint a lease while the log is stalled",
+        "a_holder_renews_late",
+        Patch("coord.node.leases.lessor", "not self.commits.confirm()", "False"),
+        rule="S54",
+    ),
+    _mutant(
+        "take a commit from before the stall for evidence",
+        "each_member_has_a_holder",
+        Patch("coord.node.storage.disk_health", "persisted_index, self._committed_when_stuck", "persisted_index, 0"),
+        rule="S54",
+    ),
 )
 
 
@@ -47,11 +59,13 @@ def hunt(seed: int, setting: str) -> SeedResult:
     from coord.testing.cluster import innermost
     from simulators.nodes.scenarios import play
     from simulators.nodes.slow_disk_scenarios import SLOW_DISK_SCENARIOS
+    from simulators.nodes.stall_scenarios import STALL_SCENARIOS
 
-    if setting not in SLOW_DISK_SCENARIOS:
+    scenarios = SLOW_DISK_SCENARIOS | STALL_SCENARIOS
+    if setting not in scenarios:
         return progress.hunt(seed, setting)
     try:
-        play(SLOW_DISK_SCENARIOS[setting], seed)
+        play(scenarios[setting], seed)
     except Exception as error:
         return SeedResult(0, repr(innermost(error)))
     return SeedResult(1, "")

@@ -2,6 +2,7 @@
 
 The file `slow` may hold the seconds that each sync takes longer.
 A write that meets such a fault leaves the file `noticed`. LMDB's own writes can be slow or hang, but do not fail.
+With `remote`, syncs take no time until the disk is `hung`. Then stderr and questions to the file system hang too.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Any
 
 from coord.cli.main import main
 from coord.disk import RealDisk
+from coord.server import root_reset
 from coord.store.lmdb.engine import LmdbEngine
 
 if __name__ == "__main__":
@@ -47,7 +49,13 @@ if __name__ == "__main__":
     def write_unless_full(*arguments: Any) -> int:
         if has("full"):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        return write(*arguments)
+        return write(*arguments[: 3 if is_remote else None])
+
+    is_remote = (directory / "remote").exists()
+    if is_remote:
+        os.statvfs = delayed(os.statvfs)
+        os.write = delayed(os.write)
+        root_reset._read = delayed(root_reset._read)
 
     os.pwritev = delayed(write_unless_full)
     os.fsync = delayed(os.fsync)

@@ -1,4 +1,4 @@
-"""Three real processes on storage that they share, and that becomes slow (S48)."""
+"""Three real processes on storage that they share, and that becomes slow (S48) or stalls (S54)."""
 
 from __future__ import annotations
 
@@ -40,3 +40,28 @@ def test_a_lock_outlasts_the_loss_of_a_follower_and_a_new_leader_is_elected(make
     began = time.monotonic()
     assert cluster.leader(40, besides=leader) != leader
     print(f"elected after {time.monotonic() - began:.1f} s")
+
+
+def test_a_lock_outlasts_the_first_stall_of_fast_storage(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(3)
+    for node in cluster.nodes.values():
+        use_faulty_disk(node)
+        node.directory.mkdir(parents=True, exist_ok=True)
+        (node.directory / "remote").touch()
+    cluster.start()
+
+    with coord.connect_sync(cluster.endpoints, timeout=40) as client, client.session(ttl=4) as session:
+        with session.lock("job") as lock:
+            for _ in range(200):
+                client.put("k", b"1")
+            for node in cluster.nodes.values():
+                (node.directory / "hung").touch()
+            try:
+                with pytest.raises(coord.errors.OutcomeUnknown):
+                    client.put("k", b"2", timeout=7)
+                lock.check()
+            finally:
+                for node in cluster.nodes.values():
+                    (node.directory / "hung").unlink()
+            client.put("k", b"3", fence=lock)
+        cluster[cluster.leader()].wait_for_event("node.disk.stuck")

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 from coord.codec import decode, encode
@@ -23,6 +24,7 @@ class LessorRig:
         self.rounds: list[Callable[[], None]] = []
         self.proposed: list[bytes] = []
         self.has_capacity = True
+        self.commits: Any = SimpleNamespace(confirm=lambda: True)
         self.machine = StateMachine(MemoryBackend())
         self.start(0.1)
         self.grant(7, ttl_s)
@@ -37,6 +39,7 @@ class LessorRig:
             term=lambda: self.term,
             interval_s=interval_s,
             wall_clock=lambda: self.now,
+            commits=self.commits,
         )
 
     def promote(self) -> None:

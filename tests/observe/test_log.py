@@ -3,6 +3,7 @@
 import json
 import logging
 import os
+import threading
 
 import pytest
 
@@ -283,3 +284,27 @@ def test_colours_on_a_terminal_only(environ, colours, monkeypatch) -> None:
     assert b"wal.segment.rolled" in text
     assert not text.startswith(b"{")
     assert (b"\x1b[" in text) is colours
+
+
+def test_lines_for_a_file_wait_in_memory_while_its_disk_stalls(tmp_path, monkeypatch) -> None:
+    has_recovered = threading.Event()
+    write = os.write
+    with (tmp_path / "log").open("wb") as file, monkeypatch.context() as patch:
+        patch.setattr(os, "write", lambda *arguments: (has_recovered.wait(10), write(*arguments))[1])
+        output = DescriptorOutput(file.fileno())
+        output.write("one")
+        output.write("two")
+        assert not output.pump()
+        has_recovered.set()
+        assert output.pump(30)
+    assert (tmp_path / "log").read_text() == "one\ntwo\n"
+
+
+def test_a_file_gets_its_line_before_the_call_returns_or_the_line_counts_as_dropped(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("coord.observe.output._FILE_WAIT_S", 30)
+    for mode, dropped in (("wb", 0), ("rb", 1)):
+        with (tmp_path / "log").open(mode) as file:
+            output = DescriptorOutput(file.fileno())
+            output.write("one")
+            assert (tmp_path / "log").read_text() == "one\n"
+            assert output.dropped == dropped

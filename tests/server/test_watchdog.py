@@ -17,7 +17,7 @@ from coord.server.watchdog import Watchdog
 
 @pytest.mark.parametrize(
     ("writing_s", "others", "is_fed"),
-    [(0.0, "faster", True), (0.5, "faster", True), (6.0, "faster", False), (6.0, "none", False), (6.0, "alike", True)],
+    [(0.0, "faster", True), (0.5, "faster", True), (6.0, "faster", False), (6.0, "none", True), (6.0, "alike", True)],
 )
 def test_the_watchdog_is_fed_unless_one_write_takes_seconds(writing_s: float, others: str, is_fed: bool) -> None:
     """A member whose disk is only busy must not be restarted. Nor must all members, when their storage stalls."""

@@ -292,13 +292,23 @@ class Dispatcher(Part):
             self.leader_proxy.forward(read)
             return None
         ids = self.lookahead.not_ending(asked)
-        if expiring := self.leases.is_expiring(ids):
-            # The expiry is in the log. Its result decides the answer, and is known soon.
-            self.reader.park(read, lambda: not self.leases.is_expiring(self.lookahead.not_ending([expiring])))
-        elif missed := self.leases.clear_checkpoints(ids):
-            self.reader.park(read, lambda: not self.leases.is_clearing(missed))
-        else:
-            return encode(self.leases.renew(ids))
+        lessor = self.leases
+        expiring = lessor.is_expiring(ids)
+        missed = 0 if expiring else lessor.clear_checkpoints(ids)
+        if not expiring and not missed:
+            return encode(lessor.renew(ids))
+        if others := lessor.renewable_in_stall(ids):
+            return encode(lessor.renew(others))  # S54: the client asks again for the rest
+
+        def is_over() -> bool:
+            if lessor.renewable_in_stall(ids):
+                return True
+            if expiring:
+                # The expiry is in the log. Its result decides the answer, and is known soon.
+                return not lessor.is_expiring(self.lookahead.not_ending([expiring]))
+            return not lessor.is_clearing(missed)
+
+        self.reader.park(read, is_over)
         return None
 
     def _watch_create(self, request: Request, *arguments: Any) -> None:

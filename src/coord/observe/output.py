@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import os
 import select
+import stat
+import threading
+from contextlib import suppress
+from queue import Empty, SimpleQueue
 from typing import Final, Protocol
 
 from coord.limits import STDERR_BACKLOG_BYTES_MAX
@@ -12,6 +16,8 @@ from coord.observe.stalls import disk_wait
 _CHUNK_BYTES: Final = 4096
 """A pipe that polls as writable takes this much at once (PIPE_BUF)."""
 _NEWLINE: Final = ord("\n")
+_FILE_WAIT_S: Final = 0.05
+"""How long the caller waits for a file. So on a working disk, a line is written before the answer that it records."""
 
 
 class Output(Protocol):
@@ -29,6 +35,40 @@ class Output(Protocol):
 
     def pump(self, timeout_s: float = 0.0) -> bool:
         """Write what waits, as far as the reader takes it; True if nothing waits any more."""
+
+
+class _FileWriter:
+    """Writes on a thread. A file always polls as writable, also while its disk stalls (S54)."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._chunks: SimpleQueue[bytearray] = SimpleQueue()
+        self._results: SimpleQueue[int | OSError] = SimpleQueue()
+        self._is_writing = False
+        threading.Thread(target=self._run, name="coord-output", daemon=True).start()
+
+    @disk_wait()
+    def write(self, backlog: bytearray, timeout_s: float) -> int:
+        """Like `os.write`. After a `BlockingIOError` the write goes on, and a later call returns its result."""
+        if not self._is_writing:
+            self._is_writing = True
+            self._chunks.put(backlog.copy())
+            timeout_s = max(timeout_s, _FILE_WAIT_S)
+        try:
+            result = self._results.get(timeout=timeout_s)
+        except Empty:
+            raise BlockingIOError from None
+        self._is_writing = False
+        if isinstance(result, OSError):
+            raise result
+        return result
+
+    def _run(self) -> None:
+        while True:
+            try:
+                self._results.put(os.write(self._descriptor, self._chunks.get()))
+            except OSError as error:
+                self._results.put(error)
 
 
 class DescriptorOutput:
@@ -49,6 +89,11 @@ class DescriptorOutput:
         self._poll.register(descriptor, select.POLLOUT)
         self._is_within_line = False
         """The last that was written was a part of a line."""
+        self._file: _FileWriter | None = None
+        # A node that gets no threads ends, and must still be able to say so.
+        with suppress(OSError, RuntimeError):
+            if stat.S_ISREG(os.fstat(descriptor).st_mode):
+                self._file = _FileWriter(descriptor)
 
     @property
     def is_nearly_full(self) -> bool:
@@ -84,8 +129,9 @@ class DescriptorOutput:
             if not self._poll.poll(int(timeout_s * 1000)):
                 return False
             try:
-                # A file always polls as writable.
-                with disk_wait():
+                if self._file is not None:
+                    written = self._file.write(self._backlog, timeout_s)
+                else:
                     written = os.write(self._descriptor, self._backlog[:_CHUNK_BYTES])
             except BlockingIOError:
                 return False

@@ -14,7 +14,8 @@ import trio
 from coord.errors import ApiError
 from coord.etcd.requester import Requester
 from coord.mvcc.auth.store import ROOT, SYSTEM
-from coord.node.ports import NodePort
+from coord.node.ports import NodePort, Worker
+from coord.node.storage.worker import run_on_worker
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import Op
@@ -28,19 +29,19 @@ _TIMEOUT_S: Final = 10.0
 """Twice a request's default. It ends only the wait, and not the write."""
 
 
-async def poll_reset_file(data_dir: str, node: NodePort, metrics: Metrics, log: Log) -> None:
+async def poll_reset_file(data_dir: str, worker: Worker, node: NodePort, metrics: Metrics, log: Log) -> None:
     """Poll for the file until cancelled."""
     path = Path(data_dir, RESET_FILE)
     why = ""
     while True:
         await trio.sleep(_POLL_S)
-        if hashed := _read(path):
+        if hashed := await run_on_worker(worker, partial(_read, path)):
             why_before, why = why, await _set_password(hashed, node, metrics)
             # No condition of the log: that would hide a second reset.
             if not why or why != why_before:
                 log("node.root.reset", reason=why)
             if not why:
-                path.unlink(missing_ok=True)  # noqa: ASYNC240  # once, and a thread may not be available
+                await run_on_worker(worker, partial(path.unlink, missing_ok=True))
 
 
 def _read(path: Path) -> str:

@@ -63,8 +63,8 @@ class Watchdog:
     def _feed(self) -> None:
         node = self.node
         writing_s = node.log_writer.writing_for_s
-        # S48: if the storage of all members stalls, they still renew leases. Killed, none could start again.
-        if writing_s > _DISK_STALL_S and (node.disk_health.is_log_outrun or node.election.is_single_voter):
+        # S54: if the storage of all members stalls, they still renew leases. Killed, none could start again.
+        if writing_s > _DISK_STALL_S and node.disk_health.is_log_outrun:
             self.log("loop.watchdog.withheld", reason=f"the log has been writing for {writing_s:.1f} s")
         else:
             self.notifier.watchdog()

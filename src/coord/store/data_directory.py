@@ -139,7 +139,7 @@ class DataDirectory:
             return
         if self.identity.join_mode is not JoinMode.UNDECIDED:
             raise ValueError(f"member {self.identity.member:x} is {self.identity.join_mode.name}, not {join_mode.name}")
-        self._change(evolve(self.identity, join_mode=join_mode))
+        self._change(join_mode=join_mode)
 
     def adopt(self, member: int) -> None:
         """Save the id that the cluster assigned to this member. Raises `ValueError` if it has used another one."""
@@ -147,7 +147,7 @@ class DataDirectory:
             return
         if self.identity.is_id_assigned or self.identity.join_mode is not JoinMode.UNDECIDED:
             raise ValueError(f"this is member {self.identity.member:x}, not {member:x}")
-        self._change(evolve(self.identity, member=member, is_id_assigned=True))
+        self._change(member=member, is_id_assigned=True)
 
     def note_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
         """Record a member's identity in memory. It must be saved before the answer to its hello (S1)."""
@@ -212,7 +212,7 @@ class DataDirectory:
         self.begin_replay()
         # This order matters: a start that finds its own incarnation among the former ones chooses a new one.
         self.remember_history(self.history.with_former(self.identity.incarnation))
-        self._change(evolve(self.identity, incarnation=incarnation, join_mode=JoinMode.JOINED))
+        self._change(incarnation=incarnation, join_mode=JoinMode.JOINED)
 
     def is_replaying(self) -> bool:
         """Return True between `begin_replay` and `end_replay`, also after a restart (S44)."""
@@ -240,11 +240,13 @@ class DataDirectory:
     def need(self, cluster_version: int) -> None:
         """Save that only releases that know this cluster version may start here. Raises `DiskFullError`."""
         if self.identity.needs != cluster_version:
-            self._change(evolve(self.identity, needs=cluster_version))
+            self._change(needs=cluster_version)
 
-    def _change(self, identity: Identity) -> None:
-        _write_identity(self._disk, self.path, identity)
-        self.identity = identity
+    def _change(self, **changes: Any) -> None:
+        with self._saving:  # `need` runs on a thread
+            identity = evolve(self.identity, **changes)
+            _write_identity(self._disk, self.path, identity)
+            self.identity = identity
 
     @property
     def wal(self) -> Path:

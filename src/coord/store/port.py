@@ -180,6 +180,9 @@ class StorePort(Backend, Protocol):
         The overlay is dropped with the old store, and the state machine must be loaded again.
         """
 
+    def measure_disk(self) -> None:
+        """Ask the file system for its free space, on any thread. From then on, `space` uses the last answer."""
+
     def space(self) -> Space:
         """Return the disk space of the store."""
 

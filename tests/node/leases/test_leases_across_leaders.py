@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from coord.codec import decode
+from coord.errors import Unavailable
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind, Method, Op
 from coord.testing.cluster import Cluster
@@ -86,22 +87,18 @@ def test_a_leader_that_is_cut_off_acknowledges_no_renewal_that_waits() -> None:
         await trio.sleep(TTL_S * 0.7)
         for name in followers:
             cluster.slow_disk(name, 0.5, log_only=True)
-        answers: list[Any] = []
 
         async def renew() -> None:
-            old = client(cluster, leader)
-            answers.append(await old.request(Method.LEASE_KEEP_ALIVE, [[lease]], timeout_ms=15_000))
+            with pytest.raises(Unavailable, match="no leader"):
+                await client(cluster, leader).request(Method.LEASE_KEEP_ALIVE, [[lease]], timeout_ms=15_000)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(renew)
             await until_clearing(cluster, leader, lease)
             cluster.partition([leader], followers)
-            while await cluster.leader() == leader:  # noqa: ASYNC110  # virtual time
-                await trio.sleep(0.1)
-            await trio.sleep(1)
-            assert answers == []
-            cluster.heal()
-        assert answers == [[[lease, TTL_S]]]
+        cluster.heal()
+        await trio.sleep(1)
+        assert await client(cluster, leader).request(Method.LEASE_KEEP_ALIVE, [[lease]]) == [[lease, TTL_S]]
         assert cluster.node(leader).leases.renewed == 0
 
     play(scenario)

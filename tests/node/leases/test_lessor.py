@@ -148,7 +148,7 @@ def test_many_leases_expire_in_bounded_entries() -> None:
         index = node.machine.applied_index
         await trio.sleep(4)
         assert await client.request(Method.LEASE_LEASES, []) == []
-        assert node.machine.applied_index - index == 2 + 3, "checkpoints, then expiries"
+        assert node.machine.applied_index - index == 1 + 2 + 3, "a probe, checkpoints, then expiries"
 
     play(scenario)
 

@@ -163,6 +163,24 @@ def test_a_full_disk_is_logged_and_records_the_version_when_it_has_space() -> No
     play_on_cluster(scenario)
 
 
+def test_the_version_is_recorded_off_the_loop_and_before_the_answer() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        leader = await cluster.leader()
+        node = cluster.nodes[leader]
+        node.env.store_worker.hang()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(request_version, cluster, leader)
+            await until(lambda: node.machine.version == NEWEST)
+            await trio.sleep(1.5)
+            assert node.env.directory.identity.needs == 1
+            assert nursery.child_tasks
+            node.env.store_worker.resume()
+        assert node.env.directory.identity.needs == NEWEST
+        assert len(cluster.hosts[leader].log.of("node.directory.needs")) == 1
+
+    play_on_cluster(scenario)
+
+
 def test_a_downgrade_works_until_the_upgrade_is_finished_and_is_then_refused() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         await restart_as(cluster, "n1", FIRST)

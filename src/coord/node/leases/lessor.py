@@ -30,6 +30,7 @@ from coord.limits import (
 )
 from coord.mvcc.apply_result import ApplyResult
 from coord.node.context import Part
+from coord.node.leases.commit_probe import CommitProbe
 from coord.node.leases.expiries import ExpiryLog, Silence
 from coord.node.leases.stalls import Stalls
 from coord.node.leases.terms import Term, Terms
@@ -68,6 +69,7 @@ class Lessor(Part):
     term: Callable[[], int]
     interval_s: float
     wall_clock: Callable[[], float]
+    commits: CommitProbe
     expired: int = 0
     renewed: int = 0
     checkpointed: int = 0
@@ -221,6 +223,12 @@ class Lessor(Part):
                 self.to_clear[lease] = None
         return found[0]
 
+    def renewable_in_stall(self, leases: Sequence[int]) -> list[int]:
+        """Return the leases whose renewal needs no entry, if the log is stalled. They must not wait for the others."""
+        if not self.commits.is_stalled:
+            return []
+        return [lease for lease in leases if lease not in self._expiring and lease not in self._with_checkpoint]
+
     def is_clearing(self, lease: int) -> bool:
         """Return True if a lease's checkpoint is being cleared, since this member leads."""
         return lease in self._clearing and lease in self._with_checkpoint
@@ -294,6 +302,12 @@ class Lessor(Part):
                 self._check_again(lease, now)
             else:
                 missed.append(lease)
+        if not self._with_checkpoint.issuperset(missed) and not self.commits.confirm():
+            # S54: the storage stalls, a renewal is late, and its lease gets a checkpoint. The renewal then waits for
+            # the entry that clears it, and the holder gives up. So a first checkpoint needs a log that commits.
+            for lease in missed:
+                self._timers.set(lease, now)
+            missed.clear()
         for first in range(0, len(missed), LEASES_CHECKPOINTED_PER_ENTRY):
             self._checkpoint(missed[first : first + LEASES_CHECKPOINTED_PER_ENTRY], now)
         return bool(self._overdue)

@@ -54,6 +54,9 @@ class Upgrade(Part):
     """The requests that wait, each with the version that it asked for."""
     _is_raising: bool = False
     """True while this leader raises the version by itself."""
+    _recording: list[int] = field(factory=list)
+    """The versions that are being written to the data directory, in order."""
+    _failure: BaseException | None = None
 
     def __attrs_post_init__(self) -> None:
         self._version = self.machine.version
@@ -180,6 +183,8 @@ class Upgrade(Part):
 
     def turn(self) -> bool:
         """Log a change of the version, and answer those who asked for it."""
+        if self._failure is not None:
+            raise self._failure
         version = self.machine.version
         if version != self._version:
             self.log(
@@ -189,6 +194,8 @@ class Upgrade(Part):
                 self.lowered_index = self.machine.applied_index  # it may have come in a snapshot
             self._version, self._changed_at, self.is_new = version, self.clock(), False
             self.check()
+        if self._recording:
+            return False
         if self._waiting and (version in {wanted for wanted, _ in self._waiting} or not self.is_leading()):
             asked, self._waiting = self._waiting, []
             for wanted, done in asked:
@@ -200,7 +207,8 @@ class Upgrade(Part):
         """Record which version the data need. Call it about once a second."""
         # S36: before this, the older release would find entries or a store that it cannot read.
         is_truncated = self.truncate_log(max(self.lowered_index, self.machine.lowered_index))
-        if self._version > self.needs or (self._version < self.needs and is_truncated):
+        needs = self._recording[-1] if self._recording else self.needs
+        if self._version > needs or (self._version < needs and is_truncated):
             self._record_needed(self._version)
 
     def raise_if_due(self) -> None:
@@ -224,13 +232,20 @@ class Upgrade(Part):
             self._changed_at = self.clock()  # try again after the same delay
 
     def _record_needed(self, version: int) -> None:
-        try:
-            self.env.directory.need(version)
-        except DiskFullError as error:
-            self.log("node.directory.full", error=str(error))
-            return  # try again at the next check
-        self.needs = version
-        self.log("node.directory.needs", version=version, release=RELEASES.get(version, ""))
+        def done(error: BaseException | None) -> None:
+            self._recording.pop(0)
+            self.wake()
+            if isinstance(error, DiskFullError):
+                self.log("node.directory.full", error=str(error))  # the next check tries again
+            elif error is not None:
+                self._failure = error
+            else:
+                self.needs = version
+                self.log("node.directory.needs", version=version, release=RELEASES.get(version, ""))
+
+        self._recording.append(version)
+        # S36: on the store's thread, this comes before the flush of what the version has brought.
+        self.env.store_worker.submit(lambda: self.env.directory.need(version), done)
 
 
 def _refused(version: int, why: str) -> FailedPrecondition:

@@ -6,6 +6,8 @@ has given up the first. A snapshot that is being installed is not disturbed.
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -26,7 +28,6 @@ from coord.limits import PEER_PING_IDLE_S, SPACE_RESERVE_BYTES
 from coord.node.context import Part
 from coord.node.ports import ReceivingNode, Worker
 from coord.node.storage.worker import ignore, run_on_worker
-from coord.observe.stalls import disk_wait
 from coord.protocol.peer.messages import SnapshotReceived
 from coord.protocol.peer.snapshot import (
     SnapshotChunk,
@@ -117,6 +118,9 @@ class SnapshotReceiver(Part):
         refusal = ""
         try:
             self._check_head(head)
+            async with _kept_alive(link):
+                await run_on_worker(self.worker, partial(self._check_space, head))
+            self._check_head(head)  # another snapshot may have come meanwhile
         except SnapshotRejectedError as error:
             refusal = str(error)
             self.log("snapshot.receipt.refused", member=sender, index=head.index, term=head.term, reason=refusal)
@@ -130,7 +134,6 @@ class SnapshotReceiver(Part):
         index, why = self._refused
         return why if index > self.node.applied_index else ""
 
-    @disk_wait()
     def _check_head(self, head: SnapshotHead) -> None:
         if head.term < self.node.raft_term:
             raise SnapshotRejectedError(f"its term {head.term} is over, this member is in term {self.node.raft_term}")
@@ -138,7 +141,9 @@ class SnapshotReceiver(Part):
             raise SnapshotRejectedError(f"entries up to {self.node.applied_index} {APPLIED_ALREADY}")
         if self.is_installing:
             raise SnapshotRejectedError("another snapshot is being installed here")
-        # Space for the file, for the store that is built from it, and for deletes meanwhile (S16).
+
+    def _check_space(self, head: SnapshotHead) -> None:
+        """The file needs space, and so do the store that is built from it, and deletes meanwhile (S16). This blocks."""
         needed = 2 * head.size_bytes + SPACE_RESERVE_BYTES
         self.disk.make_directory(self.directory)
         free = self.disk.free_bytes(self.directory)
@@ -199,23 +204,14 @@ class SnapshotReceiver(Part):
                 offset += len(frame.data)
 
     async def _take(self, link: Link, head: SnapshotHead, part: _PartFile, began: float) -> None:
-        """Fetch and install. The disk may take longer than the sender would wait in silence (S45)."""
-        failure: CoordError | None = None
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(_keep_alive, link)
+        async with _kept_alive(link) as nursery:
+            await self._fetch(link, head, part)
+            self._fetching, self.is_installing = None, True
+            nursery.start_soon(_listen, link)
             try:
-                await self._fetch(link, head, part)
-                self._fetching, self.is_installing = None, True
-                nursery.start_soon(_listen, link)
-                try:
-                    await self._install(head, part, began)
-                finally:
-                    self.is_installing = False
-            except CoordError as error:
-                failure = error
-            nursery.cancel_scope.cancel()
-        if failure is not None:
-            raise failure
+                await self._install(head, part, began)
+            finally:
+                self.is_installing = False
 
     async def _install(self, head: SnapshotHead, part: _PartFile, began: float) -> None:
         await run_on_worker(self.worker, part.finish)
@@ -246,6 +242,21 @@ def _read_head(frame: object, sender: int, own_id: int) -> SnapshotHead:
     if (frame.sender, frame.to) != (sender, own_id):
         raise ProtocolViolation(f"a snapshot from {frame.sender:x} to {frame.to:x} on the link of {sender:x}")
     return frame
+
+
+@asynccontextmanager
+async def _kept_alive(link: Link) -> AsyncIterator[trio.Nursery]:
+    """The disk may take longer than the sender would wait in silence (S45)."""
+    failure: CoordError | None = None
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_keep_alive, link)
+        try:
+            yield nursery
+        except CoordError as error:
+            failure = error
+        nursery.cancel_scope.cancel()
+    if failure is not None:
+        raise failure
 
 
 async def _keep_alive(link: Link) -> None:

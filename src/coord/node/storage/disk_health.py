@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
 from attrs import define
 
@@ -58,6 +59,8 @@ class DiskHealth(Part):
     """Returns why this member could not take the snapshot that it needs, or an empty string."""
     timeout_s: float
     """A write to the log that takes longer has kept every client waiting beyond its timeout."""
+    _committed_when_stuck: float = inf
+    """The commit index when the current write of the log was found stuck."""
 
     def __attrs_post_init__(self) -> None:
         self.schedule.second.add(self.check)
@@ -74,8 +77,12 @@ class DiskHealth(Part):
 
     @property
     def is_log_outrun(self) -> bool:
-        """True if other members have committed what this member's log lacks. So their disks do better (S48)."""
-        return self.raft.log.committed > self.raft.log.persisted_index
+        """True if other members have committed while this member's log was stuck. So their disks do better (S48).
+
+        S54: an earlier commit is no evidence. When all disks stall, some member always lacks the last entry.
+        """
+        log = self.raft.log
+        return log.committed > max(log.persisted_index, self._committed_when_stuck)
 
     @property
     def sync_s(self) -> float:
@@ -98,6 +105,8 @@ class DiskHealth(Part):
 
     def check(self) -> None:
         """Log the writes that hang. Call it each second."""
+        is_stuck = self.log_writer().writing_for_s >= DISK_STUCK_S
+        self._committed_when_stuck = min(self._committed_when_stuck, self.raft.log.committed) if is_stuck else inf
         for what, for_s in self._stuck():
             self.log("node.disk.stuck", file=what, ms=round(for_s * 1000, 1))
 
