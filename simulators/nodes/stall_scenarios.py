@@ -34,7 +34,7 @@ async def _hold_lock(cluster: Cluster, stack: AsyncExitStack, endpoints: list[st
 
 
 async def each_member_has_a_holder(cluster: Cluster) -> None:
-    """One member lacks the last committed entry. That is no reason to send its clients away, or to restart it."""
+    """One member lacks the last committed entry. That is no reason to refuse renewals, or to restart it."""
     await cluster.leader()
     async with AsyncExitStack() as stack:
         for name in cluster.names:
@@ -45,8 +45,8 @@ async def each_member_has_a_holder(cluster: Cluster) -> None:
         async with stalled(cluster), writing(cluster):
             await cluster.advance(3 * TTL_S)
             for node in map(cluster.node, cluster.names):
-                assert not node.disk_health.is_log_outrun, "the watchdog would end a member"
-                assert not node.readiness.is_suspended
+                assert not node.disk_health.is_stuck_alone, "the watchdog would end a member"
+                assert node.service.can_renew
 
 
 async def the_holders_member_dies(cluster: Cluster) -> None:

@@ -80,6 +80,27 @@ def test_a_caller_that_needs_a_leader_is_told_that_there_is_none() -> None:
     play_on_cluster(scenario)
 
 
+@pytest.mark.slow
+def test_a_member_with_a_stalled_disk_still_has_a_leader_for_renewals() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        node = cluster.nodes[cluster.followers()[0]]
+        client = GrpcClient(node)
+        before = begin(client, "Lease/LeaseKeepAlive", 1, hasleader="true")
+        await client.run(0.1)
+        node.env.log_worker.hang()
+        await cluster.client(await cluster.leader()).put(b"k", b"v")
+        await until(lambda: node.service.is_leaderless, 10)
+        after = begin(client, "Lease/LeaseKeepAlive", 1, hasleader="true")
+        client.socket.each_tick()
+        await client.run(0.2)
+        for stream in (before, after):
+            assert client.answers[stream].data
+            assert not client.answers[stream].is_ended
+        assert await status(client, "Watch/Watch", [b"k"], hasleader="true") == NO_LEADER
+
+    play_on_cluster(scenario)
+
+
 # ---- the order on a watch stream
 
 

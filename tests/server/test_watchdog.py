@@ -26,7 +26,7 @@ def test_the_watchdog_is_fed_unless_one_write_takes_seconds(writing_s: float, ot
     node: Any = SimpleNamespace(
         env=SimpleNamespace(clock=lambda: now_s),
         log_writer=SimpleNamespace(writing_for_s=writing_s),
-        disk_health=SimpleNamespace(is_log_outrun=others == "faster"),
+        disk_health=SimpleNamespace(is_stuck_alone=others == "faster"),
         election=SimpleNamespace(is_single_voter=others == "none"),
     )
     notifier: Any = SimpleNamespace(watchdog_interval_s=1.0, watchdog=lambda: fed.append(now_s))

@@ -151,6 +151,10 @@ class NodePort(Protocol):
         """True if this member knows a leader, and is not cut off from it (S41)."""
 
     @property
+    def can_renew(self) -> bool:
+        """True if renewals reach a leader. Unlike `has_leader`, this does not depend on the disk (S54)."""
+
+    @property
     def is_leaderless(self) -> bool:
         """True if it has had none for an election timeout. Clients that wait here should go elsewhere (S30)."""
 

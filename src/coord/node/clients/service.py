@@ -49,6 +49,10 @@ class Service:
         return bool(self.node.raft.leader_id) and not self.node.readiness.is_suspended
 
     @property
+    def can_renew(self) -> bool:
+        return bool(self.node.raft.leader_id) and not self.node.readiness.is_cut_off
+
+    @property
     def is_leaderless(self) -> bool:
         return self.node.readiness.is_leaderless
 

@@ -77,7 +77,12 @@ class DiskHealth(Part):
 
     @property
     def is_log_outrun(self) -> bool:
-        """True if other members have committed while this member's log was stuck. So their disks do better (S48).
+        """True if other members have committed what this member's log lacks. So their disks do better (S48)."""
+        return self.raft.log.committed > self.raft.log.persisted_index
+
+    @property
+    def is_stuck_alone(self) -> bool:
+        """True if other members have committed while this member's log was stuck. So they do not need this one.
 
         S54: an earlier commit is no evidence. When all disks stall, some member always lacks the last entry.
         """
