@@ -281,8 +281,8 @@ MUTANTS: Final = (
         "S22",
         (
             "coord.node.dispatch",
-            "        if expiring := self.leases.is_expiring(ids):\n",
-            "        if expiring := 0:\n",
+            "lessor.is_expiring(ids)",
+            "0",
         ),
         (
             "coord.node.leases.lessor",
@@ -316,8 +316,8 @@ MUTANTS: Final = (
         "S23",
         (
             "coord.node.dispatch",
-            "        elif missed := self.leases.clear_checkpoints(ids):\n",
-            "        elif missed := 0:\n",
+            "lessor.clear_checkpoints(ids)",
+            "0",
         ),
         setting="a_renewal_comes_late",
         seeds_max=5,
@@ -327,8 +327,8 @@ MUTANTS: Final = (
         "S23",
         (
             "coord.node.dispatch",
-            "        elif missed := self.leases.clear_checkpoints(ids):\n",
-            "        elif (missed := self.leases.clear_checkpoints(ids)) and False:\n",
+            "lessor.clear_checkpoints(ids)",
+            "lessor.clear_checkpoints(ids) and 0",
         ),
         setting="a_renewal_overtakes_a_proposed_checkpoint",
         seeds_max=20,

@@ -63,7 +63,7 @@ class Watchdog:
     def _feed(self) -> None:
         node = self.node
         writing_s = node.log_writer.writing_for_s
-        # S54: if the storage of all members stalls, they still renew leases. Killed, none could start again.
+        # S48, S54: if the storage of all members stalls, they still renew leases. Killed, none could start again.
         if writing_s > _DISK_STALL_S and node.disk_health.is_stuck_alone:
             self.log("loop.watchdog.withheld", reason=f"the log has been writing for {writing_s:.1f} s")
         else:
