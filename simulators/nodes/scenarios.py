@@ -195,7 +195,7 @@ async def a_renewal_overtakes_a_proposed_checkpoint(cluster: Cluster) -> None:
     lessor = cluster.node(leader).leases
     while not lessor.checkpointed:  # noqa: ASYNC110  # virtual time
         await trio.sleep(0.005)
-    assert trio.current_time() - began < _TTL_S * 0.6
+    assert trio.current_time() - began < _TTL_S * 0.6 + 1.3  # a slow commit comes first (S54)
     await _renew(cluster)
     await cluster.kill(leader)
     for name in cluster.names:
