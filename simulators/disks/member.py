@@ -16,7 +16,7 @@ from attrs import evolve, frozen
 from coord.node.identity.hello_check import LocalView, Responder, boot_id_of, check_hello, recheck_hello
 from coord.protocol.entries import Member as Row
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
-from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
+from coord.protocol.peer.rollback_evidence import EntryId, RollbackEvidence
 from coord.protocol.release import FIRST
 from coord.raft.log import RaftLog
 from coord.raft.options import RaftOptions
@@ -120,7 +120,7 @@ class View(NamedTuple):
     is_rejoining: bool
     configuration: Configuration
     reachable: frozenset[int]
-    knowledge: Knowledge
+    evidence: RollbackEvidence
 
 
 @cache
@@ -134,7 +134,7 @@ def view(member: Member) -> View:
     configuration = Configuration(frozenset(rows), blank=frozenset() if member.counts_rolled_back else gone)
     heard = frozenset(other for other, end in zip(IDS, member.ends, strict=True) if end is not None)
     held = disk.place(disk.commit)
-    knowledge = Knowledge(
+    evidence = RollbackEvidence(
         committed=max(held, disk.reported_committed),
         last=disk.last,
         is_rejoining=is_rejoining,
@@ -144,7 +144,7 @@ def view(member: Member) -> View:
         is_voter=member.id in rows,
         held=held,
     )
-    return View(rows, gone, is_rejoining, configuration, heard - member.silent - {member.id}, knowledge)
+    return View(rows, gone, is_rejoining, configuration, heard - member.silent - {member.id}, evidence)
 
 
 def _log_of(disk: Disk) -> RaftLog:
@@ -160,34 +160,34 @@ def vote_guard(member: Member, fault: Fault) -> VoteGuard:
     state = State(member.id, _OPTIONS, _log_of(disk), HardState(), view(member).configuration, int, 0, 0, ticks=ticks)
     found = VoteGuard(state)
     found.await_peers(0 if fault is Fault.DOES_NOT_LISTEN else _LISTEN_TICKS)
-    found.on_knowledge(0, Knowledge(disk.reported_committed))
+    found.on_evidence(0, RollbackEvidence(disk.reported_committed))
     for other, end in zip(IDS, member.ends, strict=True):
         if end is not None and other != member.id:
-            found.on_knowledge(other, Knowledge(last=end, is_voter=other in member.called_voters))
+            found.on_evidence(other, RollbackEvidence(last=end, is_voter=other in member.called_voters))
     found.reachable -= member.silent
     return found
 
 
 @cache
-def hear(member: Member, other: int, knowledge: Knowledge) -> Member:
+def hear(member: Member, other: int, evidence: RollbackEvidence) -> Member:
     """Return a member after it has taken what another one said at a hello."""
     disk, rows, end = member.disk, view(member).rows, member.ends[other - 1]
     asked = VoteGuard(vote_guard(member, Fault.NONE)._state, disk.reported_committed)
     asked.await_peers(0)
     if end is not None:
-        asked.on_knowledge(other, Knowledge(last=end))
-    term = max(disk.term, asked.on_knowledge(other, knowledge))
-    for about, incarnation, place in knowledge.acknowledged:
+        asked.on_evidence(other, RollbackEvidence(last=end))
+    term = max(disk.term, asked.on_evidence(other, evidence))
+    for about, incarnation, place in evidence.acknowledged:
         if about != member.id and rows.get(about) == incarnation:
             disk = with_acknowledged(disk, about, incarnation, place)
     ends = list(member.ends)
-    ends[other - 1] = min(end or knowledge.last, knowledge.last)
+    ends[other - 1] = min(end or evidence.last, evidence.last)
     return changed(
         member,
         disk=disk._replace(term=term, reported_committed=asked.committed),
         leads=member.leads and term == disk.term and asked.committed <= disk.last,
         ends=tuple(ends),
-        called_voters=member.called_voters | {other} if knowledge.is_voter else member.called_voters,
+        called_voters=member.called_voters | {other} if evidence.is_voter else member.called_voters,
     )
 
 
@@ -241,14 +241,14 @@ def refusal_of(local: Member, sender: Member, before: Member | None, fault: Faul
 
     `before` is `local` at the moment when it asked again, and `sender` answered. It is None if no answer came.
     """
-    knowledge = view(sender).knowledge
+    evidence = view(sender).evidence
     boot_id = sender.disk.incarnation, 1 if sender.has_old_boot else 3, 1
-    hello = Hello(0, 1, sender.id, (), *boot_id, local.id, "", (), knowledge.last[1], knowledge=knowledge)
+    hello = Hello(0, 1, sender.id, (), *boot_id, local.id, "", (), evidence.last[1], evidence=evidence)
     now = _local_view(local, fault)
     if before is None and fault is Fault.STALE_EVIDENCE:
         answer = check_hello(hello, now)
     else:
-        responder = None if before is None else Responder("", boot_id_of(hello), knowledge)
+        responder = None if before is None else Responder("", boot_id_of(hello), evidence)
         answer = recheck_hello(hello, _local_view(before or local, fault), now, responder)
     return answer.code if isinstance(answer, Refusal) else None
 
@@ -270,7 +270,7 @@ def _local_view(member: Member, fault: Fault) -> LocalView:
         peers={other: (under, 2, 1) for other, under in seen.rows.items()},
         leader_id=0,
         acknowledged={other: place for other, _, place in disk.acknowledged},
-        knowledge=None,
+        evidence=None,
         rolled_back={other: tuple(under for one, under in disk.rolled_back if one == other) for other in IDS},
         went_on_without=_log_of(disk).went_on_without,
         cluster_version=1,

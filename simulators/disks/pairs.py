@@ -29,7 +29,7 @@ def meet(one: Member, other: Member, fault: Fault) -> tuple[Member, Member, bool
     for _ in range(2):
         code = refusal_of(other, one, other, fault)
         is_let_in = is_let_in and code is None
-        one, other = after_hello(hear(one, other.id, view(other).knowledge), other, one, code)
+        one, other = after_hello(hear(one, other.id, view(other).evidence), other, one, code)
         one, other = other, one
     return one, other, is_let_in
 
@@ -41,7 +41,7 @@ def after_hello(sender: Member, local: Member, said: Member, code: RefusalCode |
         raise Violation(f"n{local.id} refuses n{sender.id}, whose disk is intact")
     if code is not None and code not in ROLLBACK_CODES:
         return sender, local
-    local, row = hear(local, said.id, view(said).knowledge), view(local).rows.get(said.id)
+    local, row = hear(local, said.id, view(said).evidence), view(local).rows.get(said.id)
     gone = row if view(said).is_rejoining and row != said.disk.incarnation else None
     gone = said.disk.incarnation if code in ROLLBACK_DETECTED else gone
     if gone is not None:

@@ -148,8 +148,8 @@ MUTANTS: Final = (
     _mutant(
         "take the end of a wait for the lock",
         "S25",
-        (_LOCK_STEPS, "while standing.state == LockState.QUEUED:", "while False:"),
-        (_LOCK_STEPS, "if standing.state == LockState.OWNED:", "if standing.state in (0, 1):"),
+        (_LOCK_STEPS, "while status.state == LockState.QUEUED:", "while False:"),
+        (_LOCK_STEPS, "if status.state == LockState.OWNED:", "if status.state in (0, 1):"),
         setting="a_waiter_keeps_its_place_after_kill",
         seeds_max=5,
     ),

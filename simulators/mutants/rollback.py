@@ -36,7 +36,7 @@ MUTANTS: Final = (
             ),
             Patch(
                 "coord.node.identity.hello_check",
-                "    if knowledge is not None and knowledge.is_rejoining and",
+                "    if evidence is not None and evidence.is_rejoining and",
                 "    if False and",
             ),
         ),
@@ -66,7 +66,7 @@ MUTANTS: Final = (
     Mutant(
         "vote in a term that had a leader",
         "S1",
-        (Patch("coord.raft.vote_guard", "return max(term, knowledge.last[0], campaigned)", "return 0"),),
+        (Patch("coord.raft.vote_guard", "return max(term, evidence.last[0], campaigned)", "return 0"),),
         SEEDS_MAX,
         setting="a_leader_is_rolled_back_to_before_its_term",
     ),
@@ -84,7 +84,7 @@ MUTANTS: Final = (
     Mutant(
         "know a member that rejoined twice by its first rejoin",
         "S1",
-        (Patch("coord.node.identity.hello_check", " and not _was_published_since(knowledge, local):\n", ":\n"),),
+        (Patch("coord.node.identity.hello_check", " and not _was_published_since(evidence, local):\n", ":\n"),),
         SEEDS_MAX,
         setting="a_leader_rejoined_twice_while_a_member_was_down",
     ),
@@ -92,7 +92,7 @@ MUTANTS: Final = (
         "know a position in the log by its index",
         "S31",
         (
-            Patch("coord.node.identity.hello_check", " or (knowledge is not None and knowledge.last[0] < term)", ""),
+            Patch("coord.node.identity.hello_check", " or (evidence is not None and evidence.last[0] < term)", ""),
             Patch("coord.node.peers.handler", "node.consensus.enqueue(node.raft.restarted, member)", "pass"),
             Patch("coord.raft.follower", "        if state.log.last_term == state.term:\n", "        if True:\n"),
         ),
@@ -105,7 +105,7 @@ MUTANTS: Final = (
         (
             Patch(
                 "coord.node.identity.hello_check",
-                "is_fresh = is_answered and hello.knowledge is not None",
+                "is_fresh = is_answered and hello.evidence is not None",
                 "is_fresh = True",
             ),
         ),
@@ -132,7 +132,8 @@ MUTANTS: Final = (
             Patch(
                 "coord.node.identity.rejoin",
                 "        self.raft.report_unreachable(member)\n",
-                "        self.raft.on_knowledge(member, Knowledge())\n        self.raft.report_unreachable(member)\n",
+                "        self.raft.on_evidence(member, RollbackEvidence())\n"
+                "        self.raft.report_unreachable(member)\n",
             ),
         ),
         SEEDS_MAX,

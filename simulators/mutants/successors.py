@@ -31,7 +31,7 @@ MUTANTS: Final = (
     Mutant(
         "forget the quorum's service at a restart",
         "S49",
-        (Patch(_ACTOR, "hello.cluster_id and standing.served is not None:", "hello.cluster_id and False:"),),
+        (Patch(_ACTOR, "hello.cluster_id and status.served is not None:", "hello.cluster_id and False:"),),
         SEEDS_MAX,
         first_seed=3,
         finds="a recovery was a mistake",

@@ -23,7 +23,7 @@ from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind, Method
 from coord.protocol.release import OWN
 from coord.store.offline import replay as archives
-from coord.store.offline.reader import open_survivor
+from coord.store.offline.reader import open_member
 from coord.store.offline.recover import force_new_cluster
 from coord.store.offline.restore import NewCluster, restore
 from coord.store.snapshot.contents import inspect
@@ -133,7 +133,7 @@ class Disaster:
         """Do what `coord recover` does. Return the entries that count, or None if this member is not fit for it."""
         cluster, host = self.cluster, self.cluster.members[name].host
         export_data_dir(host, path)
-        with open_survivor(RealDisk(), path) as survivor:
+        with open_member(RealDisk(), path) as survivor:
             urls = sorted(url for member in survivor.machine.members.values() for url in member.peer_urls)
             if survivor.is_alone or urls != sorted(map(peer_url, cluster.names)):
                 self.restore_method = RestoreMethod.BACKUP

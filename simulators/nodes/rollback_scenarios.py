@@ -25,7 +25,7 @@ WRITES: Final = 5
 
 
 async def a_follower_is_rolled_back_and_its_leader_dies(cluster: Cluster) -> None:
-    """Only the leader knew of the writes. That knowledge must survive its death, and a restart of the victim."""
+    """Only the leader knew of the writes. That evidence must survive its death, and a restart of the victim."""
     leader, victim, absent = await _others(cluster)
     await _lose_writes(cluster, victim, leader, absent)
     await cluster.start(victim)

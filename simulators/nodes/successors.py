@@ -26,7 +26,7 @@ from coord.node.identity.succession import ClusterStopped
 from coord.node.node import Node
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method, PeerFrame
 from coord.protocol.peer.hello import RefusalCode
-from coord.store.offline.reader import open_survivor
+from coord.store.offline.reader import open_member
 from coord.store.offline.recover import force_new_cluster, resume_cluster
 from coord.store.offline.restore import NewCluster, restore
 from coord.testing.cluster import PING_TIMEOUTS, TracingLog
@@ -166,7 +166,7 @@ class Site:
         host = self.machines[name].host
         with temp_directory() as work:
             export_data_dir(host, work)
-            with open_survivor(RealDisk(), work) as survivor:
+            with open_member(RealDisk(), work) as survivor:
                 force_new_cluster(RealDisk(), survivor, self._random64, wall_clock=trio.current_time)
             import_data_dir(work, host)
 

@@ -35,7 +35,7 @@ from coord.observe.output import MemoryOutput
 from coord.server.etcd_runbooks import prepare, why_refused
 from coord.store.data_directory import open_data_directory
 from coord.store.layout import CONTENT
-from coord.store.offline.reader import open_survivor
+from coord.store.offline.reader import open_member
 from coord.transport.listener import listen_unix
 from coord.transport.tls.revocation import read_trust, revoked_serials
 from tests.etcd.files.files import real
@@ -74,7 +74,7 @@ def prepared(path: Path, *flags: str, disk: RealDisk | None = None) -> Path:
 
 
 def members_in(path: Path) -> dict[int, str]:
-    with open_survivor(RealDisk(), path) as survivor:
+    with open_member(RealDisk(), path) as survivor:
         assert survivor.keys == 503
         return {member.id: member.name for member in survivor.machine.members.values()}
 
@@ -109,7 +109,7 @@ def wait_for_line(node: Server, text: str) -> None:
 def test_one_backup_gives_equal_stores_and_another_gives_other_members(tmp_path: Path) -> None:
     stores = []
     for own in (1, 2):
-        with open_survivor(RealDisk(), prepared(restored(tmp_path / str(own), own=own))) as survivor:
+        with open_member(RealDisk(), prepared(restored(tmp_path / str(own), own=own))) as survivor:
             stores.append([list(survivor.pairs(name)) for name in CONTENT])
     assert stores[0] == stores[1]
     other = prepared(restored(tmp_path / "3", own=3, release="3.6"))

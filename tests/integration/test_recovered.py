@@ -12,7 +12,7 @@ import coord
 from bench.launcher import until
 from coord.disk import RealDisk
 from coord.mvcc.restore import JUMP
-from coord.store.offline.reader import open_survivor
+from coord.store.offline.reader import open_member
 
 from .cluster import NodeProcess
 from .conftest import MakeCluster
@@ -109,7 +109,7 @@ def test_a_directory_of_an_earlier_release_is_recovered(make_cluster: MakeCluste
 def test_a_node_that_is_started_meanwhile_waits_for_recover(node: NodeProcess) -> None:
     node.start()
     node.kill()
-    with open_survivor(RealDisk(), node.data):
+    with open_member(RealDisk(), node.data):
         node.spawn()
         assert "which runs 'coord recover'" in node.wait_for_event("node.directory.busy")["reason"]
     node.wait_ready()

@@ -26,7 +26,6 @@ from coord.client.profile import read_profile
 from coord.disk import RealDisk
 from coord.errors import ConnectionFailed, CoordError
 from coord.node.clients import tokens
-from coord.node.identity.clone_check import ask
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.hello import Hello, Purpose, RefusalCode, Welcome
 from coord.protocol.release import OWN
@@ -36,6 +35,7 @@ from coord.tools.certs.issue import make_node, new_key
 from coord.tools.setup import membership
 from coord.transport.tls.context import Tls
 from coord.transport.websocket.dial import open_link
+from tests.node.peer_rig import ask
 
 from .test_ca_rotation import join, running
 from .test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401

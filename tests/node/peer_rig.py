@@ -14,13 +14,14 @@ from trio.testing import MockClock
 from coord.node.identity.hello_check import BootId, Introduction, LocalView
 from coord.node.identity.keyring import Keyring
 from coord.node.peers.links import Peers
+from coord.node.peers.probe import Answer, Dial, probe
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import Member
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, encode_hello
 from coord.protocol.peer.messages import Heartbeat, PeerMessage
-from coord.protocol.peer.rollback_evidence import Knowledge
+from coord.protocol.peer.rollback_evidence import RollbackEvidence
 from coord.protocol.release import FIRST
 from coord.testing.sim.network import SimNetwork
 from coord.transport.link import Link, PingTimeouts
@@ -32,7 +33,7 @@ PING_TIMEOUTS = TIMEOUTS.pings
 plain_view = partial(
     LocalView,
     acknowledged={},
-    knowledge=None,
+    evidence=None,
     rolled_back={},
     went_on_without=lambda term, index: False,
     cluster_version=1,
@@ -99,7 +100,7 @@ class Rig:
     events: list[tuple[Any, ...]] = field(factory=list)
     """Every call of the handler. The time is the last item of each event."""
     got: dict[int, list[PeerMessage]] = field(factory=dict)
-    informed_by: dict[int, Knowledge | None] = field(factory=dict)
+    informed_by: dict[int, RollbackEvidence | None] = field(factory=dict)
     scope: trio.CancelScope = field(factory=trio.CancelScope)
     peers: Peers = field(init=False)
     members: dict[int, Member] = field(init=False)
@@ -212,10 +213,10 @@ class Rig:
     def refused(self, member: int, refusal: Refusal) -> None:
         self._note("refused", member, str(refusal.code))
 
-    def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
-        self.informed_by[member] = knowledge
+    def on_evidence(self, member: int, evidence: RollbackEvidence | None) -> None:
+        self.informed_by[member] = evidence
 
-    def standing(self) -> None:
+    def cluster_status(self) -> None:
         return None
 
     def on_hello(self, hello, key) -> None:
@@ -258,3 +259,7 @@ async def dial_as(cluster: PeerCluster, number: int, hello: Hello, to: int) -> L
 
 def of_kind(messages: Sequence[PeerMessage], kind: type[Any]) -> list[Any]:
     return [message for message in messages if isinstance(message, kind)]
+
+
+async def ask(dial: Dial, url: str, hello: Hello) -> Answer:
+    return (await probe(dial, url, hello, 60)).answer

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from coord.protocol.entries import WritesHeader, encode_version, encode_writes
 from coord.protocol.features import FEATURES, NEWEST
-from coord.protocol.peer.standing import Replacement
+from coord.protocol.peer.cluster_status import Replacement
 from coord.raft.types import HardState
 from coord.store.data_directory import open_data_directory
 from coord.store.layout import pack_applied, pack_format, stored_records

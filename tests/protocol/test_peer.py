@@ -46,7 +46,7 @@ from coord.protocol.peer.messages import (
     VoteReply,
     VoteRequest,
 )
-from coord.protocol.peer.rollback_evidence import Knowledge
+from coord.protocol.peer.rollback_evidence import RollbackEvidence
 from coord.protocol.peer.snapshot import (
     SnapshotChunk,
     SnapshotFrame,
@@ -88,9 +88,9 @@ MESSAGES: list[PeerMessage] = [
     BackupClaim(7, 8, True),
 ]
 MEMBER = Member(9, "n3", ("http://n3:7380",), (), True, 0, True)
-KNOWLEDGE = Knowledge((2, 90), (3, 100), True, (5, 6), ((8, 21, (2, 80)),), 4, True, (2, 85))
-HELLO = Hello(5, 0, 7, ("http://n1:7380",), 11, 1, 12, 8, "n1", ("http://n1:7379",), 100, knowledge=KNOWLEDGE)
-WELCOME = Welcome(99, 8, 7, (MEMBER, Member(8, "", (), (), incarnation=4)), 21, 3, 22, 0, knowledge=KNOWLEDGE)
+EVIDENCE = RollbackEvidence((2, 90), (3, 100), True, (5, 6), ((8, 21, (2, 80)),), 4, True, (2, 85))
+HELLO = Hello(5, 0, 7, ("http://n1:7380",), 11, 1, 12, 8, "n1", ("http://n1:7379",), 100, evidence=EVIDENCE)
+WELCOME = Welcome(99, 8, 7, (MEMBER, Member(8, "", (), (), incarnation=4)), 21, 3, 22, 0, evidence=EVIDENCE)
 SNAPSHOT: list[SnapshotFrame] = [
     SnapshotHead(7, 8, 4, 100, 3, 5_000_000),
     SnapshotChunk(4096, b"x"),
@@ -129,16 +129,16 @@ def test_entries_keep_index_term_and_bytes(previous: int, term: int, items: list
     assert decode_frame(encode_frame([message])) == [message]
 
 
-def test_the_log_knowledge_of_release_0_2_is_decoded() -> None:
+def test_the_log_evidence_of_release_0_2_is_decoded() -> None:
     sent = decode(encode_hello(HELLO))[:18]
     sent[16] = [2, 90, 3, 100, True, [5], [[8, 21, 80]]]
-    assert decode_hello(encode(sent)).knowledge == Knowledge(
+    assert decode_hello(encode(sent)).evidence == RollbackEvidence(
         (2, 90), (3, 100), True, (5,), ((8, 21, (0, 80)),), held=(2, 90)
     )
 
 
-def test_a_refusal_can_carry_its_senders_knowledge() -> None:
-    refusal = Refusal(RefusalCode.RETURNING, "wait", KNOWLEDGE)
+def test_a_refusal_can_carry_its_senders_evidence() -> None:
+    refusal = Refusal(RefusalCode.RETURNING, "wait", EVIDENCE)
     assert SCHEMA.allows("refusal", decode(encode_answer(refusal)))
     assert decode_answer(encode_answer(refusal)) == refusal
 
@@ -243,7 +243,7 @@ def test_a_hello_of_the_first_release_is_understood() -> None:
     """It has neither listen URLs nor claimants. The first release ignores both, like all that is unknown to it."""
     first = decode(encode_hello(HELLO))[:14]
     assert SCHEMA.allows("hello", first)
-    assert decode_hello(encode(first)) == evolve(HELLO, knowledge=None)
+    assert decode_hello(encode(first)) == evolve(HELLO, evidence=None)
 
 
 @pytest.mark.parametrize("answer", [WELCOME, *(Refusal(code, "do this") for code in RefusalCode)], ids=str)

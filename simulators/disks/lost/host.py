@@ -19,7 +19,7 @@ from coord.node.members.bootstrap import Flags, hello_of
 from coord.node.members.membership import configuration_of, is_member
 from coord.protocol.entries import Member, Membership
 from coord.protocol.peer.hello import Hello, Refusal, Welcome
-from coord.protocol.peer.rollback_evidence import Knowledge
+from coord.protocol.peer.rollback_evidence import RollbackEvidence
 from coord.protocol.release import OWN
 from coord.raft.types import Configuration
 from coord.store.data_directory import Identity
@@ -138,7 +138,7 @@ def answer(host: Host, sender: Host, *, is_joining: bool = False) -> Welcome | R
         peers={member: (incarnation, 1, 1) for member, incarnation in host.peers},
         leader_id=0,
         acknowledged={},
-        knowledge=Knowledge(last=host.last),
+        evidence=RollbackEvidence(last=host.last),
         rolled_back={},
         went_on_without=lambda term, index: False,
         cluster_version=1,

@@ -309,7 +309,7 @@ def compare_and_set(
     return txn([is_same], change, [Operation(Op.RANGE, [start])], fence=fence)
 
 
-class Standing(NamedTuple):
+class LockStatus(NamedTuple):
     """Where a contender stood at `revision`. `state` is a `LockState`, or None from a node that knows no locks."""
 
     state: int | None
@@ -319,19 +319,21 @@ class Standing(NamedTuple):
 
 def queue_and_wait(
     key: bytes, value: bytes, lease: int, kind: int, permits: int, tries_once: bool
-) -> Request[Standing]:
+) -> Request[LockStatus]:
     """Put the key of a lock's contender, and wait on the node until it owns the name."""
-    return Request(True, Op.PUT, [key, value, lease], _standing, inf, None, (kind, permits, tries_once))
+    return Request(True, Op.PUT, [key, value, lease], _lock_status, inf, None, (kind, permits, tries_once))
 
 
-def lock_wait(key: bytes, create_revision: int, kind: int, permits: int, tries_once: bool) -> Request[Standing]:
+def lock_wait(key: bytes, create_revision: int, kind: int, permits: int, tries_once: bool) -> Request[LockStatus]:
     """Wait on the node for a contender that is queued already."""
-    return Request(False, Method.LOCK_WAIT, [key, create_revision, kind, permits, tries_once], _standing, lock_wait=())
+    return Request(
+        False, Method.LOCK_WAIT, [key, create_revision, kind, permits, tries_once], _lock_status, lock_wait=()
+    )
 
 
-def _standing(header: r.Header, wire: Any) -> Standing:
+def _lock_status(header: r.Header, wire: Any) -> LockStatus:
     state, create_revision = (None, 0) if wire is None else wire[:2]
-    return Standing(state, create_revision, header.revision)
+    return LockStatus(state, create_revision, header.revision)
 
 
 def contend(

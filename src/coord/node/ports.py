@@ -24,10 +24,10 @@ if TYPE_CHECKING:
     from coord.protocol.entries import Member
     from coord.protocol.id_run import Ids
     from coord.protocol.locks import LockWait
+    from coord.protocol.peer.cluster_status import ClusterStatus
     from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome
     from coord.protocol.peer.messages import PeerMessage, SnapshotReceived
-    from coord.protocol.peer.rollback_evidence import Knowledge
-    from coord.protocol.peer.standing import Standing
+    from coord.protocol.peer.rollback_evidence import RollbackEvidence
     from coord.transport.link import Link
 
 
@@ -309,13 +309,13 @@ class PeerHandler(Protocol):
     def refused(self, member: int, refusal: Refusal) -> None:
         """Note that a member refused this node's hello. Called at every try."""
 
-    def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
+    def on_evidence(self, member: int, evidence: RollbackEvidence | None) -> None:
         """Handle what a member reported of the logs, in case this node's disk was rolled back (S1)."""
 
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         """Note that this node refused a member, though that is the process at the member's registered address."""
 
-    def standing(self) -> Standing | None:
+    def cluster_status(self) -> ClusterStatus | None:
         """Return what the answer to a probe says of this node's cluster (S49)."""
 
     def on_hello(self, hello: Hello, key: bytes) -> None:

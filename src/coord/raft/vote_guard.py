@@ -14,7 +14,7 @@ from typing import Final
 from attrs import define, field
 
 from coord.protocol.peer.messages import RaftMessage, VoteRequest
-from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
+from coord.protocol.peer.rollback_evidence import EntryId, RollbackEvidence
 from coord.raft.state import State
 
 _FEW_VOTERS: Final = 2
@@ -67,19 +67,19 @@ class VoteGuard:
         # A refused connection is no answer: that member may be starting too.
         return state.ticks < state.options.election_ticks and bool(voters - {state.member_id} - self._log_ends.keys())
 
-    def on_knowledge(self, member: int, knowledge: Knowledge) -> int:
+    def on_evidence(self, member: int, evidence: RollbackEvidence) -> int:
         """Record what `member` knows. Return the last term in which this member may have voted and forgotten it."""
         log = self._state.log
-        term, index = knowledge.committed
+        term, index = evidence.committed
         if index > log.committed and not log.holds(index, term):
-            self.committed = max(self.committed, knowledge.committed)
+            self.committed = max(self.committed, evidence.committed)
         # A candidate may still count a vote from before this start. Later it campaigns for new ones.
-        campaigned = knowledge.term if self.until and member not in self._log_ends else 0
-        self._log_ends[member] = min(self._log_ends.get(member, knowledge.last), knowledge.last)
+        campaigned = evidence.term if self.until and member not in self._log_ends else 0
+        self._log_ends[member] = min(self._log_ends.get(member, evidence.last), evidence.last)
         self.reachable.add(member)
-        if knowledge.is_voter:
+        if evidence.is_voter:
             self._voters.add(member)
-        return max(term, knowledge.last[0], campaigned)
+        return max(term, evidence.last[0], campaigned)
 
     def on_vote_request(self, request: VoteRequest) -> None:
         """Note where a candidate's log ends. A leader may have truncated it since its hello."""

@@ -17,11 +17,11 @@ import trio
 from attrs import define
 
 from coord.config import ServeConfig
-from coord.node.identity.clone_check import dial_known
 from coord.node.identity.keyring import Keyring
 from coord.node.identity.stopped_member import StoppedMember
 from coord.node.members.auto_rejoin import EmptyMember
 from coord.node.members.bootstrap import Flags, found_or_join
+from coord.node.peers.probe import dial_known
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.observe.log import Log, LogContext
 from coord.protocol.peer.member_keys import MemberKeys
@@ -38,7 +38,7 @@ def peer_timeouts_of(config: ServeConfig) -> PeerTimeouts:
 
 
 @define(eq=False)
-class Arrival:
+class WaitingProcess:
     """Asks the other members, and answers health checks meanwhile. `on_wait` is called before each new try."""
 
     directory: DataDirectory

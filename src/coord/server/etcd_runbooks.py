@@ -26,7 +26,7 @@ from coord.etcd.files.restored_log import RestoredLog, read_restored_log
 from coord.node.members.membership import initial_members
 from coord.observe.log import Log
 from coord.store.data_directory import ETCD_DATABASE, IDENTITY_NAME, OWN_NAMES
-from coord.store.offline.reader import open_survivor
+from coord.store.offline.reader import open_member
 from coord.store.offline.recover import force_new_cluster
 from coord.store.offline.restore import NewCluster, restore
 
@@ -141,7 +141,7 @@ def _cluster_of(config: ServeConfig, restored: RestoredLog, digest: bytes) -> Ne
 
 
 def _force(disk: Disk, path: Path, log: Log) -> None:
-    with open_survivor(disk, path) as survivor:
+    with open_member(disk, path) as survivor:
         others = [member for member in survivor.machine.members.values() if member != survivor.member]
         if others or survivor.is_ahead_of_log:
             notes = force_new_cluster(disk, survivor, _random64, keeps_others=False)

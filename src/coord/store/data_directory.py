@@ -21,7 +21,7 @@ from coord.disk import Disk, Lock, remove_if_there
 from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskError, DiskFullError
 from coord.observe.stalls import disk_wait
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
-from coord.protocol.peer.standing import Replacement
+from coord.protocol.peer.cluster_status import Replacement
 from coord.store.lineage import LINEAGE_FORMAT, Lineage
 from coord.store.peer_history import HISTORY_FORMAT, PeerHistory
 from coord.wal.recovery import clear, is_unused

@@ -8,7 +8,7 @@ from typing import Any, Final
 from attrs import evolve, frozen
 
 from coord.protocol.cluster_ids import is_related, restored_id
-from coord.protocol.peer.standing import REPLACEMENTS_MAX, Replacement
+from coord.protocol.peer.cluster_status import REPLACEMENTS_MAX, Replacement
 
 LINEAGE_FORMAT: Final = 1
 

@@ -21,8 +21,8 @@ from coord.protocol.entries import Member, encode_version
 from coord.protocol.features import USERS
 from coord.protocol.ops import Op
 from coord.protocol.passwords import DUMMY_HASH
-from coord.protocol.peer.rollback_evidence import Knowledge
-from coord.store.offline.reader import open_survivor
+from coord.protocol.peer.rollback_evidence import RollbackEvidence
+from coord.store.offline.reader import open_member
 from coord.tools.certs.cluster_ca import fingerprint_of, new_ca
 from coord.tools.setup import systemd
 from coord.tools.setup.host import Host
@@ -79,7 +79,7 @@ def test_a_backup_is_restored_once_and_with_the_newest_ca(
     said = capsys.readouterr().err
     assert not any(text in said for text in ("CA is new", "no authentication", "cert register", "root keeps"))
     assert (HOME / "ca.key").read_text() == key
-    with open_survivor(RealDisk(), HOME / "data") as survivor:
+    with open_member(RealDisk(), HOME / "data") as survivor:
         assert [one.key for one in survivor.machine.members.values()] == [fingerprint_of(HOME / "members.host.key")]
         assert survivor.machine.revision > 4 * JUMP
     before = contents(HOME / "data")
@@ -101,7 +101,7 @@ def test_a_backup_without_authentication_is_not_open_and_says_so(init: Callable[
     assert init(f"--from={snapshot_of(rig, Path.cwd())}") == 0
     said = capsys.readouterr().err
     assert all(text in said for text in ("CA is new", "no authentication", "register FILE': ann.", "root keeps"))
-    with open_survivor(RealDisk(), HOME / "data") as survivor:
+    with open_member(RealDisk(), HOME / "data") as survivor:
         assert survivor.machine.requires_keys
 
 
@@ -173,7 +173,7 @@ def test_a_recovery_drops_the_lost_members_and_remembers_them(calls: list[str], 
     for _ in range(2):
         assert main(["recover", "--yes"]) == 0
         assert json.loads(Path("etc/coord/setup.json").read_text())["lost"] == ["n2", "n3"]
-        with open_survivor(RealDisk(), Path("data")) as survivor:
+        with open_member(RealDisk(), Path("data")) as survivor:
             assert (len(survivor.machine.members), survivor.machine.revision // JUMP) == (1, 1)
     assert (calls, len(starts)) == (["stop", "stop"], 2)
     assert main(["recover", "--show"]) == 0
@@ -196,7 +196,7 @@ def test_the_member_with_the_newest_data_is_recovered(
 ) -> None:
     shutil.rmtree("data")
     make_directory(Path("data"), members=(OWN, *OTHERS, Member(10, "n4", ("http://127.0.0.1:3",), ())))
-    others[OTHERS[0].peer_urls[0]] = evolve(running(), knowledge=Knowledge(last=last))
+    others[OTHERS[0].peer_urls[0]] = evolve(running(), evidence=RollbackEvidence(last=last))
     assert main(["recover", "--yes"]) == status
     assert ("newer data is left: it runs on n2" in capsys.readouterr().err) == status
 

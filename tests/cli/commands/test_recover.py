@@ -18,12 +18,12 @@ from coord.codec import encode
 from coord.disk import RealDisk
 from coord.errors import ConnectionCause
 from coord.protocol.cluster_ids import restored_id
+from coord.protocol.peer.cluster_status import ClusterStatus, Replacement
 from coord.protocol.peer.hello import Refusal, RefusalCode, Welcome, encode_answer
-from coord.protocol.peer.standing import Replacement, Standing
 from coord.server.peer_listener import SocketNetwork
 from coord.store.data_directory import LOG_NAME, open_data_directory
 from coord.store.lineage import Lineage
-from coord.store.offline.reader import open_survivor
+from coord.store.offline.reader import open_member
 from coord.store.peer_history import PeerHistory
 from coord.transport.link import LinkFailed
 from coord.wal.segment import segment_name
@@ -55,7 +55,7 @@ def others(monkeypatch: pytest.MonkeyPatch) -> dict[str, object]:
         async def recv() -> bytes:
             return encode_answer(answer)
 
-        return SimpleNamespace(send=len, recv=recv, close=int, abort=int)
+        return SimpleNamespace(send=len, recv=recv, close=int, abort=int, key=b"")
 
     monkeypatch.setattr(SocketNetwork, "dial", dial)
     return found
@@ -205,10 +205,10 @@ def test_a_successor_that_serves_is_a_living_quorum(
 ) -> None:
     """A second recovery, on a host that has returned, would give up all writes since the first."""
     shutil.copytree(made, path := tmp_path / "n1")
-    with open_survivor(RealDisk(), path) as survivor:
+    with open_member(RealDisk(), path) as survivor:
         cluster_id = restored_id(survivor.machine.cluster_id, 7) ^ (not is_related)
-    standing = Standing(cluster_id, -9000, served=(-8000, 0) if serves else None)
-    others[OTHERS[0].peer_urls[0]] = Refusal(RefusalCode.OTHER_CLUSTER, "", standing=standing)
+    status = ClusterStatus(cluster_id, -9000, served=(-8000, 0) if serves else None)
+    others[OTHERS[0].peer_urls[0]] = Refusal(RefusalCode.OTHER_CLUSTER, "", status=status)
     is_refused = is_related and serves
     assert main(["recover", "--yes", f"--data-dir={path}"]) == is_refused
     assert ("another cluster serves in place of this one: it runs on n2\n" in capfd.readouterr().err) == is_refused

@@ -19,7 +19,7 @@ from coord.node.identity.hello_check import (
 )
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
-from coord.protocol.peer.rollback_evidence import Knowledge
+from coord.protocol.peer.rollback_evidence import RollbackEvidence
 from coord.protocol.release import FIRST, OWN
 from tests.node.peer_rig import plain_view
 
@@ -127,7 +127,7 @@ REFUSED = [
     pytest.param({"nonce": 34}, {}, RefusalCode.OLD_BOOT, "its start 3 has been seen before", id="an old copy too"),
     pytest.param({"last_index": 99}, {}, RefusalCode.LOST_ENTRIES, "ends at 99, below what it ack", id="lost entries"),
     pytest.param(
-        {"incarnation": 112, "knowledge": Knowledge(is_rejoining=True, former=(102,))},
+        {"incarnation": 112, "evidence": RollbackEvidence(is_rejoining=True, former=(102,))},
         {},
         RefusalCode.RETURNING,
         "once the other members have a leader",
@@ -157,8 +157,11 @@ def test_invalid_hellos_are_refused(hello: dict[str, Any], local: dict[str, Any]
 @pytest.mark.parametrize("change", [{"boot": 2}, {"nonce": 34}, {"last_index": 99}])
 def test_a_release_that_cannot_rejoin_gets_another_remedy(change: dict[str, Any]) -> None:
     """The first release does not report what it knows. It ends for good when its disk was rolled back."""
-    for knowledge, text in ((None, "start it with theirs; else remove it"), (Knowledge(), "it recovers by itself")):
-        answer = check_hello(evolve(HELLO, knowledge=knowledge, **change), LOCAL)
+    for evidence, text in (
+        (None, "start it with theirs; else remove it"),
+        (RollbackEvidence(), "it recovers by itself"),
+    ):
+        answer = check_hello(evolve(HELLO, evidence=evidence, **change), LOCAL)
         assert isinstance(answer, Refusal)
         assert text in answer.text
 
@@ -180,8 +183,8 @@ def test_every_refusal_is_in_the_table() -> None:
     ],
 )
 def test_a_hello_that_may_be_late_is_not_called_a_copy(incarnation, boots_later, former, code) -> None:
-    hello = evolve(HELLO, knowledge=Knowledge(is_rejoining=incarnation != HELLO.incarnation))
-    responder = Responder("http://n2:7380", (incarnation, HELLO.boot + boots_later, 1), Knowledge(former=former))
+    hello = evolve(HELLO, evidence=RollbackEvidence(is_rejoining=incarnation != HELLO.incarnation))
+    responder = Responder("http://n2:7380", (incarnation, HELLO.boot + boots_later, 1), RollbackEvidence(former=former))
     assert check_hello(evolve(hello, release=OWN), LOCAL, responder).code is code
     assert check_hello(hello, LOCAL, responder).code is RefusalCode.COPIED, "an earlier release stops only for this"
 
@@ -240,9 +243,11 @@ def test_only_some_refusal_codes_are_temporary() -> None:
 
 def test_a_rejoined_member_is_accepted_by_those_that_have_not_applied_its_publication() -> None:
     """They learn of its new incarnation from the log, and it may be the only member that can send it."""
-    back = evolve(HELLO, incarnation=112, knowledge=Knowledge(former=(102,)))
+    back = evolve(HELLO, incarnation=112, evidence=RollbackEvidence(former=(102,)))
     welcomed(back, LOCAL)
-    assert isinstance(check_hello(evolve(back, knowledge=Knowledge(former=(7,))), LOCAL), Refusal), "another directory"
+    assert isinstance(check_hello(evolve(back, evidence=RollbackEvidence(former=(7,))), LOCAL), Refusal), (
+        "another directory"
+    )
     unpublished = evolve(LOCAL, members={N2: member(N2, 0)})
     welcomed(back, unpublished)
 
@@ -251,20 +256,20 @@ def test_a_member_rolled_back_twice_may_have_forgotten_its_known_incarnation() -
     """Its disk was rolled back to the same copy again. An entry that this member lacks has published it since."""
     back = evolve(HELLO, incarnation=122)
     local = evolve(LOCAL, members={**LOCAL.members, N2: member(N2, 112)}, applied_index=50)
-    published = Knowledge(committed=(2, 60), last=(2, 70), former=(102,))
-    welcomed(evolve(back, knowledge=published), local)
-    for untrue, knowledge in {
+    published = RollbackEvidence(committed=(2, 60), last=(2, 70), former=(102,))
+    welcomed(evolve(back, evidence=published), local)
+    for untrue, evidence in {
         "all of that is applied here": evolve(published, committed=(2, 50)),
         "its log lacks that entry": evolve(published, last=(2, 59)),
         "it was never rolled back": evolve(published, former=()),
         "it is not published yet": evolve(published, is_rejoining=True),
     }.items():
-        assert isinstance(check_hello(evolve(back, knowledge=knowledge), local), Refusal), untrue
+        assert isinstance(check_hello(evolve(back, evidence=evidence), local), Refusal), untrue
 
 
 # ---- S31, S32, S35: evidence of a disk that was rolled back
 
-KNOWING = evolve(LOCAL, acknowledged={N2: (3, 100)}, knowledge=Knowledge(committed=(3, 120)))
+KNOWING = evolve(LOCAL, acknowledged={N2: (3, 100)}, evidence=RollbackEvidence(committed=(3, 120)))
 
 
 def code_of(answer: Welcome | Refusal) -> RefusalCode | None:
@@ -272,24 +277,26 @@ def code_of(answer: Welcome | Refusal) -> RefusalCode | None:
 
 
 def test_a_log_of_an_earlier_term_has_lost_entries_however_long_it_is() -> None:
-    answer = check_hello(evolve(HELLO, last_index=140, knowledge=Knowledge(last=(2, 140))), KNOWING)
+    answer = check_hello(evolve(HELLO, last_index=140, evidence=RollbackEvidence(last=(2, 140))), KNOWING)
     assert isinstance(answer, Refusal)
-    assert (answer.code, answer.knowledge) == (RefusalCode.LOST_ENTRIES, KNOWING.knowledge)
+    assert (answer.code, answer.evidence) == (RefusalCode.LOST_ENTRIES, KNOWING.evidence)
 
 
 @pytest.mark.parametrize(
     ("before", "answer", "code"),
     [
-        pytest.param(KNOWING, Knowledge(last=(3, 90)), RefusalCode.LOST_ENTRIES, id="it says so again"),
-        pytest.param(KNOWING, Knowledge(last=(3, 100)), None, id="it has the entries by now"),
+        pytest.param(KNOWING, RollbackEvidence(last=(3, 90)), RefusalCode.LOST_ENTRIES, id="it says so again"),
+        pytest.param(KNOWING, RollbackEvidence(last=(3, 100)), None, id="it has the entries by now"),
         pytest.param(KNOWING, None, RefusalCode.NOT_READY, id="no answer"),
-        pytest.param(evolve(KNOWING, acknowledged={}), Knowledge(last=(3, 90)), RefusalCode.NOT_READY, id="news since"),
+        pytest.param(
+            evolve(KNOWING, acknowledged={}), RollbackEvidence(last=(3, 90)), RefusalCode.NOT_READY, id="news since"
+        ),
     ],
 )
 def test_only_a_fresh_answer_proves_a_rollback(
-    before: LocalView, answer: Knowledge | None, code: RefusalCode | None
+    before: LocalView, answer: RollbackEvidence | None, code: RefusalCode | None
 ) -> None:
-    hello = evolve(HELLO, last_index=90, knowledge=Knowledge(last=(3, 90)))
+    hello = evolve(HELLO, last_index=90, evidence=RollbackEvidence(last=(3, 90)))
     responder = None if answer is None else Responder("http://n2:7380", boot_id_of(hello), answer)
     assert code_of(recheck_hello(refreshed(hello, responder), before, KNOWING, responder)) is code
 
@@ -302,7 +309,7 @@ def test_a_rolled_back_member_is_refused_until_it_takes_a_new_incarnation() -> N
 def test_when_rolled_back_members_count_they_are_accepted_but_their_clones_are_not() -> None:
     """It still lacks what it had acknowledged, and is not refused for that again."""
     hello = evolve(
-        HELLO, incarnation=112, last_index=9, knowledge=Knowledge(last=(3, 9), is_rejoining=True, former=(102,))
+        HELLO, incarnation=112, last_index=9, evidence=RollbackEvidence(last=(3, 9), is_rejoining=True, former=(102,))
     )
     local, responder = evolve(LOCAL, counts_rolled_back=True), Responder("http://n2:7380", boot_id_of(hello))
     assert code_of(recheck_hello(hello, local, local, responder)) is None
@@ -311,8 +318,8 @@ def test_when_rolled_back_members_count_they_are_accepted_but_their_clones_are_n
 
 def test_a_member_with_another_history_is_refused_whatever_it_has_learned_since() -> None:
     local = evolve(LOCAL, went_on_without=lambda term, index: (term, index) == (2, 100))
-    knowledge = Knowledge(committed=(3, 120), last=(2, 100), held=(2, 100))
-    assert code_of(check_hello(evolve(HELLO, knowledge=knowledge), local)) is RefusalCode.OTHER_INCARNATION
+    evidence = RollbackEvidence(committed=(3, 120), last=(2, 100), held=(2, 100))
+    assert code_of(check_hello(evolve(HELLO, evidence=evidence), local)) is RefusalCode.OTHER_INCARNATION
 
 
 # ---- the dialer's side

@@ -9,26 +9,26 @@ import pytest
 import trio
 from attrs import evolve
 
-from coord.node.identity.clone_check import ask
 from coord.node.identity.key_monitor import applied_keys
 from coord.node.peers.links import Peers
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method
+from coord.protocol.peer.cluster_status import ClusterStatus, Replacement
 from coord.protocol.peer.frames import decode_frame, encode_frame
 from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode, Welcome, decode_hello, encode_answer
 from coord.protocol.peer.member_keys import MemberKeys
 from coord.protocol.peer.messages import Call, CallReply, Heartbeat
-from coord.protocol.peer.rollback_evidence import Knowledge
-from coord.protocol.peer.standing import Replacement, Standing
+from coord.protocol.peer.rollback_evidence import RollbackEvidence
 from coord.testing.sim.node import peer_url
 from coord.transport.link import LinkClosed, LinkFailed
 from tests.node.cluster_rig import NAMES, until
+from tests.node.peer_rig import ask
 from tests.node.test_removal_and_logins import found, key_of, play, remove, root
 from tests.node.test_users import NEW
 
 pytestmark = pytest.mark.slow
 
-FAR = Knowledge(committed=(99, 10**6), last=(99, 10**6), term=99)
+FAR = RollbackEvidence(committed=(99, 10**6), last=(99, 10**6), term=99)
 
 
 async def add(cluster, name, *, has_token=True):
@@ -85,7 +85,7 @@ def test_another_key_speaks_for_no_member_and_no_joiner():
     async def scenario(cluster):
         await found(cluster)
         one, two, three = map(cluster.nodes.get, NAMES)
-        hello = evolve(two.peers.handler.hello(one.member_id, Purpose.MESSAGES), knowledge=FAR)
+        hello = evolve(two.peers.handler.hello(one.member_id, Purpose.MESSAGES), evidence=FAR)
         await add(cluster, "n4")
         await cluster.agree()
         joiner = evolve(hello, cluster_id=0, bootstrap_id=0, member=0, to=0, peer_urls=(peer_url("n4"),))
@@ -121,11 +121,11 @@ def test_another_key_at_the_address_of_a_member_gets_nothing_and_stops_nothing(k
         await cluster.kill(name)
         old = dead.cluster_id
         new = restored_id(old, 1)
-        standing = Standing(new, -(10**9), (Replacement(old, new, -(10**9), 7),), (-(10**9), 0))
+        status = ClusterStatus(new, -(10**9), (Replacement(old, new, -(10**9), 7),), (-(10**9), 0))
         answers = {
-            "welcome": evolve(welcome, knowledge=FAR),
+            "welcome": evolve(welcome, evidence=FAR),
             "keys": evolve(welcome, keys=MemberKeys(old, 10**9, {dead.member_id: b"x" * 32})),
-            "successor": Refusal(RefusalCode.OTHER_CLUSTER, "", FAR, standing),
+            "successor": Refusal(RefusalCode.OTHER_CLUSTER, "", FAR, status),
         }
         received = answer_at(cluster, name, lambda _: answers.get(kind) or Refusal(RefusalCode(kind), "", FAR))
         [restarted] = cluster.followers()
@@ -340,13 +340,18 @@ def test_unknown_keys_cause_one_question_a_second_and_only_a_member_that_is_ahea
     async def scenario(cluster):
         await found(cluster)
         one, two, _ = map(cluster.nodes.get, NAMES)
-        hello, calls = evolve(two.peers.handler.hello(one.member_id, Purpose.MESSAGES), knowledge=FAR), []
+        hello, calls = evolve(two.peers.handler.hello(one.member_id, Purpose.MESSAGES), evidence=FAR), []
         monkeypatch.setattr(Peers, "broadcast_hello", lambda _: calls.append("asked"))
         monkeypatch.setattr(type(one.raft), "listen_longer", lambda *_: calls.append("delayed"))
         one.key_monitor.on_unknown_key(None, "other")
         assert not calls, "a member that is current has nothing to learn"
         one.keyring.is_current = bool
-        for change in ({"knowledge": None}, {"knowledge": Knowledge()}, {"purpose": Purpose.PROBE}, {"cluster_id": 5}):
+        for change in (
+            {"evidence": None},
+            {"evidence": RollbackEvidence()},
+            {"purpose": Purpose.PROBE},
+            {"cluster_id": 5},
+        ):
             one.key_monitor.on_unknown_key(evolve(hello, **change), "other")
         assert calls == ["asked"]
         one.key_monitor.on_unknown_key(hello, "other")

@@ -137,8 +137,8 @@ def test_a_hello_overtaken_by_acknowledgements_does_not_indicate_a_disk_rollback
         before = cluster.nodes[slow].rejoin.incarnation
         for number in range(100):
             await cluster.client(leader).put(b"k", b"%d" % number)
-            cluster.nodes[receiver].rejoin.on_knowledge(
-                cluster.nodes[leader].member_id, cluster.nodes[leader].rejoin.knowledge()
+            cluster.nodes[receiver].rejoin.on_evidence(
+                cluster.nodes[leader].member_id, cluster.nodes[leader].rejoin.evidence()
             )
             await trio.sleep(0.02)
         await until(lambda: cluster.nodes[slow].peers.is_linked(cluster.nodes[receiver].member_id))

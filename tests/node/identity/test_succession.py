@@ -8,24 +8,24 @@ from attrs import evolve
 
 from coord.codec import decode, encode
 from coord.errors import DecodeError, DiskFullError
-from coord.node.identity.clone_check import ask
 from coord.node.identity.hello_check import check_hello
-from coord.node.identity.succession import ClusterStopped, question
+from coord.node.identity.succession import ClusterStopped
 from coord.node.identity.succession_rule import joined, learned, merged
+from coord.node.peers.probe import status_probe
 from coord.protocol.cluster_ids import is_related, is_successor, replaces, restored_id
 from coord.protocol.entries import Member
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.checksum import encode_with_checksum
+from coord.protocol.peer.cluster_status import REPLACEMENTS_MAX, ClusterStatus, Replacement
 from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode, Welcome, decode_answer, decode_hello, encode_answer
-from coord.protocol.peer.rollback_evidence import Knowledge
-from coord.protocol.peer.standing import REPLACEMENTS_MAX, Replacement, Standing
+from coord.protocol.peer.rollback_evidence import RollbackEvidence
 from coord.protocol.release import Release
 from coord.store.lineage import Lineage
 from coord.testing.cluster import open_cluster
 from coord.testing.deterministic import run_seeded
 from coord.testing.sim.node import peer_url
 from simulators.nodes.clones import clone_machine, run_clone
-from tests.node.peer_rig import plain_view
+from tests.node.peer_rig import ask, plain_view
 
 OLD = 0x1234_0000_0077
 NEW, SIBLING = restored_id(OLD, 500), restored_id(OLD, 1)
@@ -33,15 +33,15 @@ NEWER = restored_id(NEW, 1)
 MADE = Replacement(OLD, NEW, 100)
 
 
-def old(served=None, *known) -> Standing:
-    return Standing(OLD, 0, known, served)
+def old(served=None, *known) -> ClusterStatus:
+    return ClusterStatus(OLD, 0, known, served)
 
 
-def new(choice=0) -> Standing:
-    return Standing(NEW, 150, (evolve(MADE, choice=choice),))
+def new(choice=0) -> ClusterStatus:
+    return ClusterStatus(NEW, 150, (evolve(MADE, choice=choice),))
 
 
-def stops(own: Standing, other: Standing, is_at_member: bool = True) -> bool:
+def stops(own: ClusterStatus, other: ClusterStatus, is_at_member: bool = True) -> bool:
     return evolve(own, replacements=learned(own, other, is_at_member=is_at_member)).stopped_by is not None
 
 
@@ -74,7 +74,7 @@ def test_the_highest_choice_holds_whatever_the_quorum_does() -> None:
 
 def test_a_member_learns_from_a_fellow_member() -> None:
     assert stops(old((101, 200)), old(None, evolve(MADE, choice=1)))
-    assert learned(Standing(NEW, 900), new(), is_at_member=True) == (MADE,)
+    assert learned(ClusterStatus(NEW, 900), new(), is_at_member=True) == (MADE,)
 
 
 def test_at_another_address_than_a_members_only_a_predecessor_counts() -> None:
@@ -84,30 +84,30 @@ def test_at_another_address_than_a_members_only_a_predecessor_counts() -> None:
 
 
 def test_a_foreign_or_a_stopped_cluster_stops_nobody() -> None:
-    assert not stops(old(), Standing(NEW + 1, 150))
-    assert not stops(old(), Standing(0, 150))
-    assert learned(old(), Standing(NEW, 150, (MADE, Replacement(NEW, NEWER, 120, 1))), is_at_member=True) == ()
+    assert not stops(old(), ClusterStatus(NEW + 1, 150))
+    assert not stops(old(), ClusterStatus(0, 150))
+    assert learned(old(), ClusterStatus(NEW, 150, (MADE, Replacement(NEW, NEWER, 120, 1))), is_at_member=True) == ()
 
 
 def test_a_successors_successor_counts_from_the_first_recovery() -> None:
     lineage = Lineage((evolve(MADE, choice=1),)).continued(NEW, NEWER, 300, ["url"])
     assert lineage == Lineage((Replacement(OLD, NEWER, 100), Replacement(NEW, NEWER, 300, 0, ("url",))))
-    assert stops(old((200, 400)), Standing(NEWER, 350, lineage.replacements))
-    restored = Standing(NEWER, 350, lineage.replacements[1:])
+    assert stops(old((200, 400)), ClusterStatus(NEWER, 350, lineage.replacements))
+    restored = ClusterStatus(NEWER, 350, lineage.replacements[1:])
     assert stops(old((301, 400)), restored)
     assert not stops(old((300, 400)), restored)
     assert Lineage((evolve(MADE, choice=2),)).continued(NEW, NEWER, 300, []).replacements[0].old == NEW
 
 
 def test_of_two_restores_of_one_backup_the_later_is_new_once_it_serves() -> None:
-    later = Standing(SIBLING, 350, (Replacement(OLD, SIBLING, 300),))
+    later = ClusterStatus(SIBLING, 350, (Replacement(OLD, SIBLING, 300),))
     assert not stops(new(), later)
     assert stops(new(), evolve(later, served=(360, 400)))
     assert not stops(evolve(later, served=(360, 400)), new())
 
 
 def test_a_cluster_is_at_least_as_old_as_its_process() -> None:
-    for successor in (Standing(NEW, 50), evolve(new(), started_ms=50)):
+    for successor in (ClusterStatus(NEW, 50), evolve(new(), started_ms=50)):
         assert stops(old((51, 200)), successor)
         assert stops(successor, old((50, 200)))
 
@@ -145,24 +145,24 @@ def test_a_client_follows_a_successor_or_the_highest_choice() -> None:
     assert not replaces(OLD, {NEW: 2}, NEW, {OLD: 3})
 
 
-def test_the_standing_is_an_item_that_earlier_releases_lack() -> None:
-    standing = Standing(NEW, 150, (evolve(MADE, choice=1, old_urls=("url",)),), (160, 170)).shifted(-200)
-    assert standing == Standing(NEW, -50, (Replacement(OLD, NEW, -100, 1, ("url",)),), (-40, -30))
+def test_the_status_is_an_item_that_earlier_releases_lack() -> None:
+    status = ClusterStatus(NEW, 150, (evolve(MADE, choice=1, old_urls=("url",)),), (160, 170)).shifted(-200)
+    assert status == ClusterStatus(NEW, -50, (Replacement(OLD, NEW, -100, 1, ("url",)),), (-40, -30))
     welcome = Welcome(NEW, 1, 2, (), 3, 4, 5, 1)
     for answer in (welcome, Refusal(RefusalCode.STOPPED, "why")):
-        for sent in (answer, evolve(answer, standing=standing)):
+        for sent in (answer, evolve(answer, status=status)):
             assert decode_answer(encode_answer(sent)) == sent
-    data = encode_answer(evolve(welcome, standing=standing))
+    data = encode_answer(evolve(welcome, status=status))
     with pytest.raises(DecodeError, match="checksum"):
         decode_answer(data.replace(b"url", b"urm"))
     for wrong in ([NEW, 0, [MADE.to_wire()] * 33, []], [NEW, 0, [[1, 2, 3, 4, [5]]], []], [NEW, 0, [], [1]]):
         with pytest.raises(DecodeError):
             decode_answer(encode_with_checksum([*decode(data)[:-2], wrong]))
-    assert decode_answer(encode([2, 1, "of a later release", "why", None, standing.to_wire()])).standing == standing
+    assert decode_answer(encode([2, 1, "of a later release", "why", None, status.to_wire()])).status == status
 
 
 async def answer_as_earlier_release(cluster, name: str, up_s: int) -> None:
-    """Be a successor at a member's address that knows no standing."""
+    """Be a successor at a member's address that knows no status."""
     old_id, port = cluster.node("n1").cluster_id, cluster.network.listen(name, peer_url(name))
     members = {1: Member(1, "n1", (peer_url("n1"),), ())}
     empty, release = frozenset(), Release("0.4.0", 3, up_s)
@@ -202,9 +202,9 @@ def test_the_question_of_a_restored_node_bars_no_election() -> None:
             await cluster.advance(3)
             node, dial = cluster.node("n1"), cluster.network.endpoint("n2", PEER_SUBPROTOCOL).dial
             hello = cluster.node("n2").peers.handler.hello(node.member_id, Purpose.PROBE)
-            hello = evolve(hello, cluster_id=0, bootstrap_id=0, knowledge=Knowledge((9, 10**9), (9, 10**9)))
-            assert (await ask(dial, peer_url("n1"), hello)).standing is None
-            assert (await ask(dial, peer_url("n1"), question(hello))).standing.served
+            hello = evolve(hello, cluster_id=0, bootstrap_id=0, evidence=RollbackEvidence((9, 10**9), (9, 10**9)))
+            assert (await ask(dial, peer_url("n1"), hello)).status is None
+            assert (await ask(dial, peer_url("n1"), status_probe(hello))).status.served
             await cluster.advance(1)
             assert node.raft.known_committed[1] < 10**9
 
@@ -240,21 +240,22 @@ def test_a_copy_of_an_earlier_start_stops_and_is_logged_by_its_member() -> None:
 
 
 def test_without_records_on_both_sides_the_higher_id_is_new() -> None:
-    assert not stops(Standing(NEWER, 0), Standing(OLD, 500))
-    assert stops(new(), Standing(NEWER, 50))
+    assert not stops(ClusterStatus(NEWER, 0), ClusterStatus(OLD, 500))
+    assert stops(new(), ClusterStatus(NEWER, 50))
     # That it has outlasted a mistaken recovery does not make a cluster younger.
     assert stops(
-        Standing(OLD, 900, (Replacement(OLD, SIBLING, 800, 2),)), Standing(NEWER, 350, (Replacement(NEW, NEWER, 300),))
+        ClusterStatus(OLD, 900, (Replacement(OLD, SIBLING, 800, 2),)),
+        ClusterStatus(NEWER, 350, (Replacement(NEW, NEWER, 300),)),
     )
 
 
 def test_a_record_decides_which_cluster_is_new_whatever_the_ids_say() -> None:
     known = Replacement(NEW, SIBLING, 300)
-    assert not stops(Standing(NEW, 0, (), (200, 400)), Standing(SIBLING, 350, (known,)))
+    assert not stops(ClusterStatus(NEW, 0, (), (200, 400)), ClusterStatus(SIBLING, 350, (known,)))
 
 
 def test_a_clock_that_was_set_back_makes_no_restored_cluster_younger_than_its_process() -> None:
-    assert stops(old((200, 400)), Standing(NEWER, 150, (Replacement(NEW, NEWER, 900),)))
+    assert stops(old((200, 400)), ClusterStatus(NEWER, 150, (Replacement(NEW, NEWER, 900),)))
 
 
 def test_a_later_choice_brings_the_urls_that_a_member_lacked() -> None:

@@ -12,7 +12,7 @@ from coord.node.members.bootstrap import Flags, hello_of
 from coord.node.members.conf_change import View, replace
 from coord.protocol.entries import Member, Membership
 from coord.protocol.peer.hello import Refusal, Welcome
-from coord.protocol.peer.rollback_evidence import Knowledge
+from coord.protocol.peer.rollback_evidence import RollbackEvidence
 from coord.protocol.release import OWN, Release
 from coord.store.data_directory import Identity
 
@@ -59,12 +59,12 @@ def test_nobody_is_replaced(case: dict[str, Any]) -> None:
 
 
 def test_a_founder_is_empty_only_while_it_knows_of_no_entry() -> None:
-    founder = Welcome(0, 2, 0, (), 2, 1, 1, 0, knowledge=Knowledge())
+    founder = Welcome(0, 2, 0, (), 2, 1, 1, 0, evidence=RollbackEvidence())
     assert is_empty(founder, 2)
     assert not is_empty(founder, 1)
     assert not is_empty(evolve(founder, cluster_id=5), 2)
-    for knowledge in (None, Knowledge(last=(1, 1)), Knowledge(committed=(1, 1))):
-        assert not is_empty(evolve(founder, knowledge=knowledge), 2)
+    for evidence in (None, RollbackEvidence(last=(1, 1)), RollbackEvidence(committed=(1, 1))):
+        assert not is_empty(evolve(founder, evidence=evidence), 2)
 
 
 def test_an_id_is_taken_once_it_is_published_or_from_an_older_leader() -> None:

@@ -15,7 +15,7 @@ from coord.mvcc.machine import StateMachine
 from coord.protocol.entries import Member, Membership, encode_members
 from coord.raft.types import HardState
 from coord.store.data_directory import LOG_NAME, DataDirectory, JoinMode, open_data_directory
-from coord.store.offline.reader import open_survivor
+from coord.store.offline.reader import open_member
 from coord.store.snapshot.file import copy_pairs
 from coord.store.store import open_store
 from coord.wal.batch import SnapshotMark
@@ -119,7 +119,7 @@ def keys_of(machine: StateMachine) -> dict[bytes, bytes | None]:
 
 def install_unswitched(path: Path) -> None:
     """Install a snapshot of the same state ten entries later, as from a leader, and crash before the switch (S6)."""
-    with open_survivor(RealDisk(), path) as survivor:
+    with open_member(RealDisk(), path) as survivor:
         index, term = survivor.applied
         stage = survivor.engine.stage()
         copy_pairs(survivor, stage)

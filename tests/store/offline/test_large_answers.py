@@ -10,7 +10,7 @@ from pathlib import Path
 from coord.disk import RealDisk
 from coord.limits import MIB
 from coord.raft.types import HardState
-from coord.store.offline.reader import open_survivor
+from coord.store.offline.reader import open_member
 from coord.store.offline.replay import RestorePoint
 from coord.wal.recovery import recover
 from tests.mvcc.drawn_logs import entry_of
@@ -41,7 +41,7 @@ def test_a_recovery_does_not_build_large_answers(tmp_path: Path) -> None:
     for index, data in enumerate((*VALUES, GREEDY), last + 1):
         wal.plan([(index, 2, data)], HardState(2, 8, index)).run()
     wal.close()
-    with little_memory(), open_survivor(RealDisk(), tmp_path / "data") as survivor:
+    with little_memory(), open_member(RealDisk(), tmp_path / "data") as survivor:
         assert survivor.machine.get(b"z") is not None
 
 

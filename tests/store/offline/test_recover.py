@@ -16,10 +16,10 @@ from coord.mvcc.backend import Table
 from coord.mvcc.restore import JUMP
 from coord.node.members.bootstrap import forget_old_cluster
 from coord.protocol.cluster_ids import is_successor
-from coord.protocol.peer.standing import Replacement
+from coord.protocol.peer.cluster_status import Replacement
 from coord.store.data_directory import LINEAGE_NAME, write_lineage
 from coord.store.lineage import Lineage
-from coord.store.offline.reader import open_survivor
+from coord.store.offline.reader import open_member
 from coord.store.offline.recover import force_new_cluster
 from tests.kill_points import kill_at_every_step
 from tests.mvcc.rig import Rig
@@ -28,7 +28,7 @@ from .directories import OTHERS, OWN, install_unswitched, keys_of, make_director
 
 
 def recovered(path: Path) -> None:
-    with open_survivor(RealDisk(), path) as survivor:
+    with open_member(RealDisk(), path) as survivor:
         force_new_cluster(RealDisk(), survivor, random64)
 
 
@@ -65,7 +65,7 @@ def test_all_that_the_log_holds_is_kept(tmp_path: Path) -> None:
 def test_reading_a_directory_changes_nothing_and_shows_its_last_entry(tmp_path: Path) -> None:
     rig = make_directory(tmp_path / "data")
     before = contents(tmp_path / "data")
-    with open_survivor(ReadOnlyDisk(), tmp_path / "data") as survivor:
+    with open_member(ReadOnlyDisk(), tmp_path / "data") as survivor:
         assert survivor.place == (2, rig.machine.applied_index)
         assert (survivor.keys, survivor.machine.revision, survivor.uncertain) == (6, rig.machine.revision, 2)
     assert contents(tmp_path / "data") == before
@@ -76,7 +76,7 @@ def test_a_snapshot_that_was_being_installed_counts(tmp_path: Path) -> None:
     index = rig.machine.applied_index
     install_unswitched(tmp_path / "data")
     before = contents(tmp_path / "data")
-    with open_survivor(ReadOnlyDisk(), tmp_path / "data") as survivor:
+    with open_member(ReadOnlyDisk(), tmp_path / "data") as survivor:
         assert (survivor.place, keys_of(survivor.machine)) == ((2, index + 10), keys_of(rig.machine))
     assert contents(tmp_path / "data") == before
     rig.machine.applied_index += 10
@@ -121,7 +121,7 @@ def test_a_recovery_that_is_killed_leaves_the_old_cluster_or_the_new_one(tmp_pat
     shutil.copytree(tmp_path / "made", path)
     outcomes = []
     for _ in kill_at_every_step(partial(recovered, path)):
-        with open_survivor(ReadOnlyDisk(), path) as survivor:
+        with open_member(ReadOnlyDisk(), path) as survivor:
             is_new = survivor.is_alone
             assert keys_of(survivor.machine) == keys_of(rig.machine)
         with started(path) as found:
@@ -144,7 +144,7 @@ def test_the_new_cluster_records_what_it_replaces_and_no_longer_counts_as_stoppe
     """S49."""
     old = make_directory(path := tmp_path / "data").machine.cluster_id
     write_lineage(RealDisk(), path / LINEAGE_NAME, Lineage((Replacement(old, old + 1, 1, 1),), old))
-    with open_survivor(RealDisk(), path) as survivor:
+    with open_member(RealDisk(), path) as survivor:
         force_new_cluster(RealDisk(), survivor, random64, wall_clock=lambda: 5.0)
     urls = tuple(member.peer_urls[0] for member in (OWN, *OTHERS))
     with started(path) as found:

@@ -16,7 +16,7 @@ from coord.protocol.entries import Membership, encode_issued_tokens, encode_memb
 from coord.protocol.features import OLDEST, REGISTERED_KEYS
 from coord.protocol.invites import Token, claim_hash
 from coord.protocol.ops import Op, Resolved
-from coord.store.offline.reader import open_survivor
+from coord.store.offline.reader import open_member
 from coord.store.offline.restore import NewCluster, restore
 from tests.mvcc.rig import Rig
 
@@ -119,5 +119,5 @@ def test_a_restore_says_if_more_clients_get_in(
     assert main(["snapshot", "restore", str(file), f"--config-file={tmp_path}/coord.toml"]) == 0
     said = [line for line in capsys.readouterr().out.splitlines() if line.startswith("Warning")]
     assert all(one in line for one, line in zip(warnings, said, strict=True))
-    with open_survivor(RealDisk(), tmp_path / "data") as survivor:
+    with open_member(RealDisk(), tmp_path / "data") as survivor:
         assert survivor.machine.requires_keys == (not warnings and is_trusting)

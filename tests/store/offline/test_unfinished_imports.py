@@ -14,7 +14,7 @@ from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op
 from coord.raft.types import Entry, HardState
 from coord.store.data_directory import JoinMode, open_data_directory
-from coord.store.offline.reader import open_survivor
+from coord.store.offline.reader import open_member
 from coord.store.offline.recover import force_new_cluster
 from coord.store.offline.replay import RestorePoint
 from coord.store.store import open_store
@@ -97,7 +97,7 @@ def test_a_backup_and_a_recovery_leave_nothing_or_all_and_say_which(
     assert keys_in(tmp_path / "data") == keys
     assert [note in one for one in notes] == [True] * bool(note)
     leave_directory(history.entries[:end], tmp_path / "left")
-    with open_survivor(RealDisk(), tmp_path / "left") as survivor:
+    with open_member(RealDisk(), tmp_path / "left") as survivor:
         assert force_new_cluster(RealDisk(), survivor, random64) == notes
     with started(tmp_path / "left") as found:
         assert keys_after_imports(found.machine) == keys

@@ -30,7 +30,7 @@ from coord.runtime.shared_tasks import supervise
 from coord.server.bootstrap import peer_timeouts_of
 from coord.server.peer_listener import SocketNetwork
 from coord.server.tls.settings import read_peer_tls
-from coord.store.offline.reader import Survivor, open_survivor
+from coord.store.offline.reader import OfflineMember, open_member
 from coord.store.offline.recover import check_recoverable, force_new_cluster, resume_cluster
 from coord.store.offline.replay import time_text
 from coord.store.offline.restore import chown_to_owner
@@ -56,7 +56,7 @@ def _recover(line: Parsed, settings: Settings) -> None:
         _recover_host(line)
         return
     printer, path = settings.printer("report"), _data_dir(line)
-    with file_errors(), open_survivor(RealDisk(), path) as survivor:
+    with file_errors(), open_member(RealDisk(), path) as survivor:
         check_recoverable(survivor)
         if not line.on("force"):
             _check_quorum_is_lost(survivor, _config(line))
@@ -89,13 +89,13 @@ def _is_on_host(line: Parsed) -> bool:
 def _recover_host(line: Parsed) -> None:
     from coord.tools.setup.recovery import Recovery  # only here: it loads `cryptography`
 
-    def confirm(survivor: Survivor) -> None:
+    def confirm(survivor: OfflineMember) -> None:
         check_recoverable(survivor)
         if not line.on("force"):
             _check_quorum_is_lost(survivor, host.config, counts_own=True)
         _confirm(survivor, is_sure=line.on("yes"))
 
-    def force(survivor: Survivor) -> None:
+    def force(survivor: OfflineMember) -> None:
         # S52: a member without a key could be claimed with the CA's key, which the lost hosts have.
         notes = force_new_cluster(RealDisk(), survivor, _random64, keeps_others=False)
         for text in (_recovered(survivor), *notes, WAIT_FOR_HOLDERS):
@@ -110,7 +110,7 @@ def _recover_host(line: Parsed) -> None:
         host.recover(confirm, force, show_tokens)
 
 
-def _recovered(survivor: Survivor) -> str:
+def _recovered(survivor: OfflineMember) -> str:
     return f"Recovered {survivor.keys} keys in {survivor.path}. The revision is now {survivor.machine.revision + JUMP}."
 
 
@@ -129,7 +129,7 @@ def _resume(path: Path, settings: Settings) -> None:
     show(printer.report(Report("recover", (), (), {"data_dir": str(path), "chosen": f"{chosen:x}"}, words)))
 
 
-def _check_quorum_is_lost(survivor: Survivor, config: ServeConfig, *, counts_own: bool = False) -> None:
+def _check_quorum_is_lost(survivor: OfflineMember, config: ServeConfig, *, counts_own: bool = False) -> None:
     network = SocketNetwork(peer_timeouts_of(config), read_peer_tls(config))
     ask = partial(living_quorum, network.dial, survivor, network.timeouts.dial_s, counts_own=counts_own)
     quorum: LivingQuorum | None = trio.run(supervise, ask)
@@ -162,7 +162,7 @@ def _config(line: Parsed) -> ServeConfig:
         return load(given, os.environ, read_file)
 
 
-def _confirm(survivor: Survivor, *, is_sure: bool) -> None:
+def _confirm(survivor: OfflineMember, *, is_sure: bool) -> None:
     """Say what may be missing, and end the command unless the user is sure."""
     assert survivor.member is not None
     show_message(f"{survivor.member.name} will be a cluster of its own, with what {survivor.path} holds:")
@@ -177,13 +177,13 @@ def _confirm(survivor: Survivor, *, is_sure: bool) -> None:
         raise CommandError("nothing was changed")
 
 
-def _describe(survivor: Survivor) -> str:
+def _describe(survivor: OfflineMember) -> str:
     (term, index), written = survivor.place, _time(survivor)
     when = f", last written at {written}" if written else ""
     return f"term {term}, entry {index}, revision {survivor.machine.revision}, {survivor.keys} keys{when}"
 
 
-def _possible_losses(survivor: Survivor) -> Iterator[str]:
+def _possible_losses(survivor: OfflineMember) -> Iterator[str]:
     names = _others(survivor)
     if survivor.is_ahead_of_log:
         yield "The log ends before the store, as in a copy of a running member. It may be torn: a backup is safer"
@@ -203,7 +203,7 @@ def _possible_losses(survivor: Survivor) -> Iterator[str]:
         yield f"The last {survivor.uncertain} entries may never have been acknowledged. They are kept"
 
 
-def _others(survivor: Survivor) -> str:
+def _others(survivor: OfflineMember) -> str:
     return _names(member for member in survivor.machine.members.values() if member != survivor.member)
 
 
@@ -215,7 +215,7 @@ def _joined(names: Sequence[str]) -> str:
     return " and ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
 
 
-def _time(survivor: Survivor) -> str:
+def _time(survivor: OfflineMember) -> str:
     return time_text(survivor.last_write_ms) if survivor.last_write_ms else ""
 
 
@@ -238,7 +238,7 @@ def _show(line: Parsed, settings: Settings) -> None:
     failures: list[str] = []
     for path in [Path(word) for word in line.words] or [_data_dir(line)]:
         try:
-            with file_errors(), open_survivor(ReadOnlyDisk(), path) as survivor:
+            with file_errors(), open_member(ReadOnlyDisk(), path) as survivor:
                 found.append(_inspect(path, survivor))
         except CommandError as failure:
             failures.append(failure.text)
@@ -250,7 +250,7 @@ def _show(line: Parsed, settings: Settings) -> None:
         raise CommandError(join_lines(failures))
 
 
-def _inspect(path: Path, survivor: Survivor) -> _Directory:
+def _inspect(path: Path, survivor: OfflineMember) -> _Directory:
     name = survivor.member.name if survivor.member else "a removed member"
     others = _others(survivor)
     (term, index), machine = survivor.place, survivor.machine

@@ -7,22 +7,15 @@ another boot of it.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 
-import trio
-
-from coord.errors import DataDirError, DecodeError
+from coord.errors import DataDirError
 from coord.node.identity.hello_check import LocalView, Responder, clone_error
-from coord.node.identity.keyring import Keyring, unknown_key
+from coord.node.peers.probe import Dial, ask_each, probe
 from coord.node.ports import Prober
 from coord.protocol.entries import Member
-from coord.protocol.peer.hello import Hello, Refusal, Welcome, decode_answer, encode_hello
+from coord.protocol.peer.hello import Hello, Welcome
 from coord.reasons import Reason, ReasonCode
-from coord.transport.link import Link, LinkClosed, LinkFailed
-
-Dial = Callable[[str], Awaitable[Link]]
-Answer = Welcome | Refusal | str
-"""The answer to a hello, or why none came."""
 
 
 def unheard_warning(member: Member) -> str:
@@ -35,65 +28,17 @@ def unheard_warning(member: Member) -> str:
     )
 
 
-async def dial_known(dial: Dial, keyring: Keyring, url: str) -> Link:
-    """Dial, but fail unless a member's key answers (S52). Raises `LinkFailed`."""
-    link = await dial(url)
-    if not keyring.knows(link.key):
-        link.close()
-        link.abort()
-        raise LinkFailed(unknown_key(url, link.key).text)
-    return link
-
-
 async def probe_member(dial: Dial, urls: Sequence[str], hello: Hello, timeout_s: float) -> Responder | None:
     """Say `hello` at all `urls` at once. Return the first process that answers as `hello.to`, or None."""
-    found: list[Responder] = []
 
-    async def probe(url: str) -> None:
-        welcome = await probe_url(dial, url, hello)
-        if welcome is not None and welcome.member == hello.to:
-            found.append(Responder(url, (welcome.incarnation, welcome.boot, welcome.nonce), welcome.knowledge))
-            nursery.cancel_scope.cancel()
+    async def responder_at(url: str) -> Responder | None:
+        answer = (await probe(dial, url, hello, timeout_s)).answer
+        if isinstance(answer, Welcome) and answer.member == hello.to:
+            return Responder(url, (answer.incarnation, answer.boot, answer.nonce), answer.evidence)
+        return None
 
-    with trio.move_on_after(timeout_s):
-        async with trio.open_nursery() as nursery:
-            for url in urls:
-                nursery.start_soon(probe, url)
-    return found[0] if found else None
-
-
-async def probe_url(dial: Dial, url: str, hello: Hello) -> Welcome | None:
-    """Say `hello` at a URL. Return the welcome, or None if there was none."""
-    answer = await ask(dial, url, hello)
-    return answer if isinstance(answer, Welcome) else None
-
-
-async def ask_all(dial: Dial, urls: Sequence[str], hello: Hello, timeout_s: float) -> dict[str, Answer]:
-    """Say `hello` at all `urls` at once, and return the answer of each. Nothing is checked or remembered."""
-    answers: dict[str, Answer] = dict.fromkeys(urls, f"none came within {timeout_s:g} s")
-
-    async def ask_at(url: str) -> None:
-        answers[url] = await ask(dial, url, hello)
-
-    with trio.move_on_after(timeout_s):
-        async with trio.open_nursery() as nursery:
-            for url in urls:
-                nursery.start_soon(ask_at, url)
-    return answers
-
-
-async def ask(dial: Dial, url: str, hello: Hello) -> Answer:
-    """Say `hello` at a URL, and return the answer."""
-    try:
-        link = await dial(url)
-        try:
-            link.send(encode_hello(hello))
-            return decode_answer(await link.recv())
-        finally:
-            link.close()
-            link.abort()
-    except (LinkFailed, LinkClosed, DecodeError) as error:
-        return str(error)
+    found = await ask_each(urls, responder_at, until=bool)
+    return next(filter(None, found.values()), None)
 
 
 async def check_not_a_clone(peers: Prober, local: LocalView, *, is_single_voter: bool) -> None:

@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 from coord.protocol.entries import Member
 from coord.protocol.features import RELEASES
 from coord.protocol.peer.hello import Claimant, Hello, Purpose, Refusal, RefusalCode, Welcome
-from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
+from coord.protocol.peer.rollback_evidence import EntryId, RollbackEvidence
 from coord.protocol.release import FIRST, Release, numbers_of
 
 BootId = tuple[int, int, int]
@@ -60,7 +60,7 @@ class LocalView:
     leader_id: int
     acknowledged: Mapping[int, EntryId]
     """By member: the last committed entry that it was known to have acknowledged when this view was made."""
-    knowledge: Knowledge | None
+    evidence: RollbackEvidence | None
     rolled_back: Mapping[int, tuple[int, ...]]
     """By member: the incarnations whose disks are known to have been rolled back."""
     went_on_without: Callable[[int, int], bool]
@@ -87,7 +87,7 @@ class Introduction:
     client_urls: tuple[str, ...]
     last_index: int
     release: Release = FIRST
-    knowledge: Knowledge | None = None
+    evidence: RollbackEvidence | None = None
 
 
 @frozen
@@ -96,7 +96,7 @@ class Responder:
 
     url: str
     boot_id: BootId
-    knowledge: Knowledge | None = None
+    evidence: RollbackEvidence | None = None
 
 
 def boot_id_of(hello: Hello) -> BootId:
@@ -107,7 +107,7 @@ def boot_id_of(hello: Hello) -> BootId:
 def introduction_of(hello: Hello) -> Introduction:
     """Return what the node needs to know of an accepted hello."""
     who = hello.member, hello.incarnation, hello.boot, hello.name, hello.peer_urls, hello.client_urls
-    return Introduction(*who, hello.last_index, hello.release, hello.knowledge)
+    return Introduction(*who, hello.last_index, hello.release, hello.evidence)
 
 
 def bootstrap_id(token: str, initial_cluster: Sequence[tuple[str, Sequence[str]]]) -> int:
@@ -146,7 +146,7 @@ def check_hello(hello: Hello, local: LocalView, responder: Responder | None = No
         else:
             your_member = found
     if refusal is not None:
-        return evolve(refusal, knowledge=local.knowledge) if refusal.code in _DISK_CODES else refusal
+        return evolve(refusal, evidence=local.evidence) if refusal.code in _DISK_CODES else refusal
     is_member = bool(local.cluster_id)
     return Welcome(
         cluster_id=local.cluster_id,
@@ -157,7 +157,7 @@ def check_hello(hello: Hello, local: LocalView, responder: Responder | None = No
         boot=local.boot,
         nonce=local.nonce,
         leader=local.leader_id,
-        knowledge=local.knowledge,
+        evidence=local.evidence,
         release=local.release,
     )
 
@@ -177,20 +177,20 @@ def needs_probe(hello: Hello, answer: Welcome | Refusal, local: LocalView) -> bo
     return isinstance(answer, Welcome) or answer.code in ROLLBACK_CODES
 
 
-def has_lost_acknowledged(acknowledged: EntryId | None, last_index: int, knowledge: Knowledge | None) -> bool:
+def has_lost_acknowledged(acknowledged: EntryId | None, last_index: int, evidence: RollbackEvidence | None) -> bool:
     """Return whether a log lacks a committed entry that its member has acknowledged.
 
     S31: an old log can be as long, with entries that were never committed. The first release does not send its term.
     """
     term, index = acknowledged or (0, 0)
-    return last_index < index or (knowledge is not None and knowledge.last[0] < term)
+    return last_index < index or (evidence is not None and evidence.last[0] < term)
 
 
 def refreshed(hello: Hello, responder: Responder | None) -> Hello:
     """Return the hello with what its sender has reported since, in its answer to the probe."""
-    if responder is None or responder.boot_id != boot_id_of(hello) or responder.knowledge is None:
+    if responder is None or responder.boot_id != boot_id_of(hello) or responder.evidence is None:
         return hello
-    return evolve(hello, last_index=responder.knowledge.last[1], knowledge=responder.knowledge)
+    return evolve(hello, last_index=responder.evidence.last[1], evidence=responder.evidence)
 
 
 def recheck_hello(hello: Hello, before: LocalView, local: LocalView, responder: Responder | None) -> Welcome | Refusal:
@@ -202,16 +202,16 @@ def recheck_hello(hello: Hello, before: LocalView, local: LocalView, responder: 
     answer = check_hello(hello, local, responder)
     is_answered = responder is not None and responder.boot_id == boot_id_of(hello)
     if isinstance(answer, Refusal) and answer.code is RefusalCode.LOST_ENTRIES:
-        is_fresh = is_answered and hello.knowledge is not None
+        is_fresh = is_answered and hello.evidence is not None
         if not is_fresh or not has_lost_acknowledged(
-            before.acknowledged.get(hello.member), hello.last_index, hello.knowledge
+            before.acknowledged.get(hello.member), hello.last_index, hello.evidence
         ):
-            remedy = "" if hello.knowledge else f". If its disk was rolled back, {_rejoin_remedy(hello.member, None)}"
+            remedy = "" if hello.evidence else f". If its disk was rolled back, {_rejoin_remedy(hello.member, None)}"
             why = f"this hello is older than the member's last acknowledgement: try again{remedy}"
-            return Refusal(RefusalCode.NOT_READY, why, local.knowledge)
+            return Refusal(RefusalCode.NOT_READY, why, local.evidence)
     if isinstance(answer, Welcome) and local.counts_rolled_back and not is_answered:
         # The caller would be published, and it may be a clone.
-        return Refusal(RefusalCode.NOT_READY, "the member does not answer at its peer URLs: try again", local.knowledge)
+        return Refusal(RefusalCode.NOT_READY, "the member does not answer at its peer URLs: try again", local.evidence)
     return answer
 
 
@@ -248,7 +248,7 @@ def check_welcome(welcome: Welcome, to: int, local: LocalView) -> Refusal | None
     return (
         _check_cluster(welcome.cluster_id, 0, local)
         or _check_release(welcome.release, local)
-        or _check_history(welcome.member, boot_id, welcome.knowledge, local)
+        or _check_history(welcome.member, boot_id, welcome.evidence, local)
     )
 
 
@@ -333,28 +333,28 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
             "'coord member add' and start it with an empty --data-dir and --initial-cluster-state existing",
         )
     boot_id = boot_id_of(hello)
-    is_rejoining = hello.knowledge is not None and hello.knowledge.is_rejoining
+    is_rejoining = hello.evidence is not None and hello.evidence.is_rejoining
     if responder is not None and responder.boot_id != boot_id and (is_rejoining or responder.boot_id[0] == boot_id[0]):
         # S1: the member is whoever answers at its registered address.
         return _not_the_responder(hello, responder)
-    if refusal := _check_history(member, boot_id, hello.knowledge, local):
+    if refusal := _check_history(member, boot_id, hello.evidence, local):
         return refusal
     # What was acknowledged binds the published incarnation. A new one would be refused for the same loss forever.
     is_published = member in local.members and local.members[member].incarnation == boot_id[0]
     acknowledged = local.acknowledged.get(member) if is_published else None
-    if has_lost_acknowledged(acknowledged, hello.last_index, hello.knowledge) and local.has_majority_without(member):
+    if has_lost_acknowledged(acknowledged, hello.last_index, hello.evidence) and local.has_majority_without(member):
         # S1: committed entries may rest on its acknowledgement. Others may be truncated from its log.
         return Refusal(
             RefusalCode.LOST_ENTRIES,
             f"the log of member {member:x} ends at {hello.last_index}, below what it acknowledged or in an earlier "
-            f"term: its disk was rolled back to an older copy; {_rejoin_remedy(member, hello.knowledge)}",
+            f"term: its disk was rolled back to an older copy; {_rejoin_remedy(member, hello.evidence)}",
         )
     return None
 
 
 def _not_the_responder(hello: Hello, responder: Responder) -> Refusal:
     """A network can hold up a hello until its member has started again. Only the sender knows that it still runs."""
-    former = responder.knowledge.former if responder.knowledge is not None else ()
+    former = responder.evidence.former if responder.evidence is not None else ()
     member, (incarnation, boot, _) = hello.member, responder.boot_id
     is_earlier = hello.incarnation in former or (hello.incarnation == incarnation and hello.boot < boot)
     # A copy that runs an earlier release would not stop for this code.
@@ -364,10 +364,10 @@ def _not_the_responder(hello: Hello, responder: Responder) -> Refusal:
     return Refusal(RefusalCode.COPIED, clone_error(member, responder))
 
 
-def _check_history(member: int, boot_id: BootId, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:
-    if knowledge is not None and local.went_on_without(*knowledge.held):
+def _check_history(member: int, boot_id: BootId, evidence: RollbackEvidence | None, local: LocalView) -> Refusal | None:
+    if evidence is not None and local.went_on_without(*evidence.held):
         # S1: two histories must not be mixed unnoticed. It would answer with writes that the others do not have.
-        term, index = knowledge.held
+        term, index = evidence.held
         return Refusal(
             RefusalCode.OTHER_INCARNATION,
             f"member {member:x} has committed entry {index} of term {term}, and the others went on without it: their "
@@ -379,13 +379,13 @@ def _check_history(member: int, boot_id: BootId, knowledge: Knowledge | None, lo
         return Refusal(
             RefusalCode.OLD_BOOT,
             f"the data directory of member {member:x} was rolled back to an older copy; "
-            f"{_rejoin_remedy(member, knowledge)}",
+            f"{_rejoin_remedy(member, evidence)}",
         )
     row = local.members.get(member)
-    if knowledge is not None and knowledge.is_rejoining and row is not None and row.incarnation not in (0, boot_id[0]):
+    if evidence is not None and evidence.is_rejoining and row is not None and row.incarnation not in (0, boot_id[0]):
         # S33, S35: it is accepted once the cluster has published its new incarnation, or cannot do so without it.
         return None if local.counts_rolled_back else _rejoining(member)
-    refusal = _check_boot_id(member, boot_id, knowledge, local)
+    refusal = _check_boot_id(member, boot_id, evidence, local)
     if refusal is not None and refusal.code is RefusalCode.OLD_BOOT and not local.has_majority_without(member):
         # Its vote is still bound by what the others know: see `raft.vote_guard`.
         return None
@@ -400,16 +400,16 @@ def _rejoining(member: int) -> Refusal:
     )
 
 
-def _check_boot_id(member: int, boot_id: BootId, knowledge: Knowledge | None, local: LocalView) -> Refusal | None:
+def _check_boot_id(member: int, boot_id: BootId, evidence: RollbackEvidence | None, local: LocalView) -> Refusal | None:
     """S1: a member keeps its incarnation, its boots rise, and each boot has one nonce."""
     row = local.members.get(member)
     known = local.peers.get(member, (0, 0, 0))
-    former = knowledge.former if knowledge is not None else ()
+    former = evidence.former if evidence is not None else ()
     # The log decides, because a member that never joined may have been accepted again since it was seen here.
     expected = (row.incarnation if row is not None else 0) or known[0] or boot_id[0]
     # A rolled-back member may have been published again since. This node may have to learn that from the member
     # itself, if that one leads.
-    if boot_id[0] != expected and expected not in former and not _was_published_since(knowledge, local):
+    if boot_id[0] != expected and expected not in former and not _was_published_since(evidence, local):
         return Refusal(
             RefusalCode.OTHER_INCARNATION,
             f"member {member:x} is known with another data directory: this one is new, restored, or another member's. "
@@ -421,30 +421,30 @@ def _check_boot_id(member: int, boot_id: BootId, knowledge: Knowledge | None, lo
         return Refusal(
             RefusalCode.OLD_BOOT,
             f"the data directory of member {member:x} was rolled back to an older copy: this is its start "
-            f"{boot_id[1]}, and start {known[1]} has been seen; {_rejoin_remedy(member, knowledge)}",
+            f"{boot_id[1]}, and start {known[1]} has been seen; {_rejoin_remedy(member, evidence)}",
         )
     if boot_id[1] == known[1] and boot_id[2] != known[2]:
         return Refusal(
             RefusalCode.OLD_BOOT,
             f"the data directory of member {member:x} was rolled back to an older copy: its start {boot_id[1]} "
-            f"has been seen before, in another process; {_rejoin_remedy(member, knowledge)}",
+            f"has been seen before, in another process; {_rejoin_remedy(member, evidence)}",
         )
     return None
 
 
-def _was_published_since(knowledge: Knowledge | None, local: LocalView) -> bool:
+def _was_published_since(evidence: RollbackEvidence | None, local: LocalView) -> bool:
     """Return whether a rolled-back member was published again by an entry that is not applied here yet.
 
     After a second rollback, it may have forgotten the incarnation by which it is known here.
     """
-    if knowledge is None or not knowledge.former or knowledge.is_rejoining:
+    if evidence is None or not evidence.former or evidence.is_rejoining:
         return False
-    return knowledge.committed <= knowledge.last and knowledge.committed[1] > local.applied_index
+    return evidence.committed <= evidence.last and evidence.committed[1] > local.applied_index
 
 
-def _rejoin_remedy(member: int, knowledge: Knowledge | None) -> str:
-    """Return how a rolled-back member can rejoin. The first release sends no knowledge, and stops instead."""
-    return _REJOINS if knowledge is not None else _CANNOT_REJOIN.format(_REMEDY.format(member))
+def _rejoin_remedy(member: int, evidence: RollbackEvidence | None) -> str:
+    """Return how a rolled-back member can rejoin. The first release sends no evidence, and stops instead."""
+    return _REJOINS if evidence is not None else _CANNOT_REJOIN.format(_REMEDY.format(member))
 
 
 def _check_joiner(hello: Hello, local: LocalView) -> int | Refusal:

@@ -5,17 +5,15 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-import trio
 from attrs import frozen
 
 from coord.errors import ConnectionCause
-from coord.node.identity.clone_check import Dial, ask
+from coord.node.peers.probe import Dial, ask_each, probe
 from coord.protocol.cluster_ids import is_related
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.release import OWN
-from coord.store.offline.reader import Survivor
-from coord.transport.link import Link, LinkFailed
+from coord.store.offline.reader import OfflineMember
 
 _WANT_TLS: Final = (
     ConnectionCause.TLS_REQUIRED,
@@ -36,7 +34,7 @@ class LivingQuorum:
 
 
 async def living_quorum(
-    dial: Dial, survivor: Survivor, timeout_s: float, *, counts_own: bool = False
+    dial: Dial, survivor: OfflineMember, timeout_s: float, *, counts_own: bool = False
 ) -> LivingQuorum | None:
     """Return the other members that run, if they are a quorum, know a leader, or serve a related cluster.
 
@@ -51,38 +49,29 @@ async def living_quorum(
     replaced: set[int] = set()
     ahead: set[int] = set()
 
-    async def ask_at(member: int, url: str) -> None:
-        async def dial_member(url: str) -> Link:
-            try:
-                return await dial(url)
-            except LinkFailed as error:
-                # The command may lack the certificate that members need. The port still shows that a node runs.
-                if error.cause in _WANT_TLS:
-                    running.add(member)
-                raise
-
-        answer = await ask(dial_member, url, hello)
-        if isinstance(answer, Welcome) and answer.cluster_id:
+    others = [member for member in machine.members.values() if member.id != own.id]
+    member_at = {url: member.id for member in others for url in member.peer_urls}
+    replies = await ask_each(member_at, lambda url: probe(dial, url, hello, timeout_s))
+    for url, reply in replies.items():
+        member = member_at[url]
+        answer = reply.answer
+        if reply.cause in _WANT_TLS:
+            # The command may lack the certificate that members need. The port still shows that a node runs.
+            running.add(member)
+        elif isinstance(answer, Welcome) and answer.cluster_id:
             running.add(member)
             leaders.add(answer.leader)
-            if counts_own and answer.knowledge is not None and answer.knowledge.last > survivor.place:
+            if counts_own and answer.evidence is not None and answer.evidence.last > survivor.place:
                 ahead.add(member)
         elif isinstance(answer, Refusal) and answer.code in (RefusalCode.NOT_ADDED, RefusalCode.ALREADY_JOINED):
             running.add(member)  # the cluster has gone on, and has removed or replaced the survivor
         elif (
             isinstance(answer, Refusal)
-            and (other := answer.standing) is not None
+            and (other := answer.status) is not None
             and other.served is not None
             and is_related(other.cluster_id, machine.cluster_id)
         ):
             replaced.add(member)
-
-    others = [member for member in machine.members.values() if member.id != own.id]
-    with trio.move_on_after(timeout_s):
-        async with trio.open_nursery() as nursery:
-            for member in others:
-                for url in member.peer_urls:
-                    nursery.start_soon(ask_at, member.id, url)
     if replaced or leaders - {0, own.id} or _are_quorum(running, machine.members.values()):
         return LivingQuorum([member for member in others if member.id in (replaced or running)], bool(replaced))
     return LivingQuorum([member for member in others if member.id in ahead], False, True) if ahead else None

@@ -57,4 +57,4 @@ class Publication(Part):
             if self.is_blank and not self.raft.leader_id:
                 others = [member for member in self.members.by_id().values() if member.id != self.member_id]
                 urls = [url for member in others for url in member.peer_urls]
-                await self.members.peers.probe(urls, self.options.election_s)
+                await self.members.peers.probe(urls, self.options.peer_timeouts.probe_s)

@@ -23,7 +23,7 @@ from coord.errors import DiskFullError
 from coord.node.context import Part
 from coord.node.storage.directory_writer import DirectoryWriter
 from coord.protocol.entries import Member
-from coord.protocol.peer.rollback_evidence import EntryId, Knowledge
+from coord.protocol.peer.rollback_evidence import EntryId, RollbackEvidence
 from coord.store.peer_history import PeerHistory
 
 _LEADERLESS_TIMEOUTS: Final = 2
@@ -57,7 +57,7 @@ class Rejoin(Part):
 
     def __attrs_post_init__(self) -> None:
         self._members = self.machine.members
-        self.raft.on_knowledge(0, Knowledge(self.env.directory.history.committed))
+        self.raft.on_evidence(0, RollbackEvidence(self.env.directory.history.committed))
         if self.is_rejoining:
             self.why = "its disk was rolled back to an older copy before this start"
         self.schedule.second.add(lambda: self.check(self.clock()))
@@ -79,12 +79,12 @@ class Rejoin(Part):
 
     # What hellos carry.
 
-    def knowledge(self) -> Knowledge:
+    def evidence(self) -> RollbackEvidence:
         """Return what this member reports in a hello."""
         log = self.raft.log
         history = self._history()
         rows = tuple((member, *known) for member, known in sorted(history.acknowledged.items()))
-        return Knowledge(
+        return RollbackEvidence(
             committed=self.raft.known_committed,
             last=(log.last_term, log.last_index),
             is_rejoining=self.is_rejoining,
@@ -101,15 +101,15 @@ class Rejoin(Part):
         rows = self._history().acknowledged.items()
         return {member: entry for member, (incarnation, entry) in rows if incarnation == self._incarnation_of(member)}
 
-    def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
+    def on_evidence(self, member: int, evidence: RollbackEvidence | None) -> None:
         """Record what another member reported in a hello. It is None if that member's release reports nothing."""
-        knowledge = knowledge or Knowledge()
+        evidence = evidence or RollbackEvidence()
         history = self.env.directory.history
-        for about, incarnation, entry in knowledge.acknowledged:
+        for about, incarnation, entry in evidence.acknowledged:
             if about != self.member_id and self._incarnation_of(about) == incarnation:
                 history = history.with_acknowledged(about, incarnation, entry)
         before = self.raft.known_committed
-        self.raft.on_knowledge(member, knowledge)
+        self.raft.on_evidence(member, evidence)
         if self.raft.known_committed > before:
             history = evolve(history, committed=self.raft.known_committed)
         self._remember(history)

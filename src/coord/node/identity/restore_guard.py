@@ -11,10 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 import trio
-from attrs import evolve
 
-from coord.node.identity.clone_check import probe_url
 from coord.node.node import Node
+from coord.node.peers.probe import Reply, address_probe, ask_each, probe
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Purpose, Welcome
@@ -46,22 +45,17 @@ async def wait_for_free_addresses(node: Node, on_wait: Callable[[str], None]) ->
 
 async def _find_clusters(node: Node, others: Mapping[int, Member]) -> dict[int, Welcome]:
     """Return the answer of another cluster for each member whose address it has."""
-    found: dict[int, Welcome] = {}
+    member_at = {url: member.id for member in others.values() for url in member.peer_urls}
 
-    async def probe(member: Member) -> None:
-        # A process that belongs to another cluster answers only a probe that names none. It must learn nothing of
-        # this cluster's log, or it would wait for these entries before each election.
-        hello = evolve(node.peers.handler.hello(member.id, Purpose.PROBE), cluster_id=0, bootstrap_id=0, knowledge=None)
-        for url in member.peer_urls:
-            welcome = await probe_url(node.env.network.dial, url, hello)
-            if welcome is not None and welcome.cluster_id not in (0, node.cluster_id):
-                found[member.id] = welcome
+    async def ask(url: str) -> Reply:
+        hello = address_probe(node.peers.handler.hello(member_at[url], Purpose.PROBE))
+        return await probe(node.env.network.dial, url, hello, node.peers.timeouts.probe_s)
 
-    with trio.move_on_after(node.peers.timeouts.probe_s):
-        async with trio.open_nursery() as nursery:
-            for member in others.values():
-                nursery.start_soon(probe, member)
-    return found
+    return {
+        member_at[url]: reply.answer
+        for url, reply in (await ask_each(member_at, ask)).items()
+        if isinstance(reply.answer, Welcome) and reply.answer.cluster_id not in (0, node.cluster_id)
+    }
 
 
 def why_waiting(own: int, found: Mapping[str, Welcome]) -> str:

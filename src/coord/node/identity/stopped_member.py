@@ -15,15 +15,15 @@ from attrs import define, evolve, field
 
 from coord.errors import DecodeError
 from coord.limits import PEER_HELLO_BYTES_MAX
-from coord.node.identity.clone_check import Dial
 from coord.node.identity.keyring import Keyring
 from coord.node.identity.succession import Succession
 from coord.node.members.bootstrap import RETRY_S, Flags, hello_of
+from coord.node.peers.probe import Dial
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log
+from coord.protocol.peer.cluster_status import Replacement
 from coord.protocol.peer.hello import Refusal, RefusalCode, decode_hello, encode_answer
 from coord.protocol.peer.member_keys import MemberKeys
-from coord.protocol.peer.standing import Replacement
 from coord.protocol.release import OWN
 from coord.store.data_directory import DataDirectory
 from coord.transport.link import Link, LinkClosed
@@ -92,7 +92,7 @@ class StoppedMember:
     async def run(self, on_wait: Callable[[str], None] = lambda _: None) -> None:
         """Return when this member's cluster was chosen. `on_wait` is called before each new try."""
         logged_at = float("-inf")
-        while why := self._succession.standing().stopped_by:
+        while why := self._succession.cluster_status().stopped_by:
             if why.choice != self.cause.choice or trio.current_time() - logged_at >= _REMIND_S:
                 self.cause, logged_at = why, trio.current_time()
                 ids = {"stopped": why.stopped, "chosen": why.chosen}
@@ -109,7 +109,7 @@ class StoppedMember:
             with trio.move_on_after(self.timeouts.dial_s):
                 try:
                     decode_hello(await link.recv_short(PEER_HELLO_BYTES_MAX))
-                    refusal = Refusal(RefusalCode.STOPPED, self.why, standing=self._succession.standing())
+                    refusal = Refusal(RefusalCode.STOPPED, self.why, status=self._succession.cluster_status())
                     link.send(encode_answer(refusal))
                     await link.recv_short(PEER_HELLO_BYTES_MAX)
                 except (LinkClosed, DecodeError):

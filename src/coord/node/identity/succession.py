@@ -13,16 +13,15 @@ import trio
 from attrs import define, evolve, field, frozen
 
 from coord.errors import DiskFullError, NodeError
-from coord.node.identity.clone_check import Dial, ask
 from coord.node.identity.keyring import Keyring
 from coord.node.identity.succession_rule import between, doubted, joined, learned, merged
+from coord.node.peers.probe import Dial, ask_each, probe, status_probe
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log
-from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
-from coord.protocol.peer.standing import Interval, Replacement, Standing
+from coord.protocol.peer.cluster_status import ClusterStatus, Interval, Replacement
+from coord.protocol.peer.hello import Hello, Refusal, RefusalCode, Welcome
 from coord.store.data_directory import DataDirectory
 from coord.store.lineage import Lineage
-from coord.transport.link import Link
 
 _PAUSE_S: Final = 0.5
 """Between two rounds of questions. Each refused dial asks for another."""
@@ -35,18 +34,13 @@ class ClusterStopped(NodeError):
 @frozen
 class _Answer:
     url: str
-    standing: Standing
+    status: ClusterStatus
     has_known_key: bool
-
-
-def question(hello: Hello) -> Hello:
-    """Return a member's hello as a mere question. It names no member, so that the receiver takes no note of one."""
-    return evolve(hello, member=0, to=0, bootstrap_id=0, knowledge=None, purpose=Purpose.PROBE)
 
 
 @define(eq=False, repr=False)
 class Succession:
-    """Asks the other members for the standing of their clusters. `ask` and `run` raise `ClusterStopped`."""
+    """Asks the other members for the status of their clusters. `ask` and `run` raise `ClusterStopped`."""
 
     directory: DataDirectory
     dial: Dial
@@ -70,7 +64,7 @@ class Succession:
     def __attrs_post_init__(self) -> None:
         self._started_ms = self._now_ms()
 
-    def standing(self) -> Standing:
+    def cluster_status(self) -> ClusterStatus:
         """Return what this member says in its answers."""
         return self._own().shifted(-self._now_ms())
 
@@ -127,7 +121,7 @@ class Succession:
         answers: list[_Answer] = []
         missing = set(urls)
 
-        async def ask_at(url: str) -> None:
+        async def ask_at(url: str) -> bool:
             if (answer := await self._answer_at(url)) is not None:
                 answers.append(answer)
             missing.remove(url)
@@ -136,12 +130,10 @@ class Succession:
                 self._decide(answers, members)
             if missing and until():
                 self.ask_soon()
-                nursery.cancel_scope.cancel()
+                return True
+            return False
 
-        with trio.move_on_after(self.timeouts.dial_s):
-            async with trio.open_nursery() as nursery:
-                for url in urls:
-                    nursery.start_soon(ask_at, url)
+        await ask_each(urls, ask_at, until=bool)
         self._decide(answers, members)
 
     def adopt(self, replacements: Iterable[Replacement]) -> None:
@@ -150,32 +142,29 @@ class Succession:
         self._save(own, merged(own.cluster_id, (*own.replacements, *replacements)))
 
     async def _answer_at(self, url: str) -> _Answer | None:
-        asked_ms, hello, key = self._now_ms(), question(self.hello()), b""
-
-        async def dial(url: str) -> Link:
-            nonlocal key
-            key = (link := await self.dial(url)).key
-            return link
-
-        answer = await ask(dial, url, hello)
-        if isinstance(answer, Refusal) and answer.code is RefusalCode.OTHER_CLUSTER and answer.standing is None:
+        asked_ms = self._now_ms()
+        hello = status_probe(self.hello())
+        reply = await probe(self.dial, url, hello, self.timeouts.dial_s)
+        answer = reply.answer
+        if isinstance(answer, Refusal) and answer.code is RefusalCode.OTHER_CLUSTER and answer.status is None:
             # An earlier release tells its cluster only to a node that has none.
-            answer = await ask(dial, url, evolve(hello, cluster_id=0))
-        is_known = self.keyring.knows(key)
-        if isinstance(answer, Welcome) and answer.standing is None:
-            return _Answer(url, Standing(answer.cluster_id, asked_ms - 1000 * (answer.release.up_s + 1)), is_known)
-        if isinstance(answer, str) or (standing := answer.standing) is None:
+            reply = await probe(self.dial, url, evolve(hello, cluster_id=0), self.timeouts.dial_s)
+            answer = reply.answer
+        is_known = self.keyring.knows(reply.key)
+        if isinstance(answer, Welcome) and answer.status is None:
+            return _Answer(url, ClusterStatus(answer.cluster_id, asked_ms - 1000 * (answer.release.up_s + 1)), is_known)
+        if isinstance(answer, str) or (status := answer.status) is None:
             return None
-        if is_known and standing.cluster_id == hello.cluster_id and standing.served is not None:
+        if is_known and status.cluster_id == hello.cluster_id and status.served is not None:
             # A delay must not lengthen the time of service, or it would grow with each exchange.
-            begin, end = standing.served
+            begin, end = status.served
             self._served = joined(self._served, (begin + self._now_ms(), end + asked_ms), self._break_ms)
         # Each side thus takes the other for a little older. In a tie both would stop, and the higher choice holds.
-        return _Answer(url, standing.shifted(asked_ms), is_known)
+        return _Answer(url, status.shifted(asked_ms), is_known)
 
     def _decide(self, answers: list[_Answer], members: Collection[str]) -> None:
         for answer in answers:
-            own, other, url = self._own(), answer.standing, answer.url
+            own, other, url = self._own(), answer.status, answer.url
             if other.cluster_id != own.cluster_id and not other.stopped_by and (found := between(own, other)):
                 self.log("cluster.successor.met", old=found.old, new=found.new, url=url)
             is_alone, since_ms = len(self.keyring.newest.keys or ()) <= 1, self._now_ms() - self._break_ms
@@ -184,7 +173,7 @@ class Succession:
                 self._save(own, learned(own, believed, is_at_member=url in members))
         answers.clear()
 
-    def _save(self, own: Standing, replacements: tuple[Replacement, ...]) -> None:
+    def _save(self, own: ClusterStatus, replacements: tuple[Replacement, ...]) -> None:
         if replacements == own.replacements:
             return
         why = evolve(own, replacements=replacements).stopped_by
@@ -199,12 +188,12 @@ class Succession:
         if why is not None and own.stopped_by is None:
             raise ClusterStopped(f"cluster {why.chosen:x} serves in place of this member's cluster {why.stopped:x}")
 
-    def _own(self) -> Standing:
+    def _own(self) -> ClusterStatus:
         self.note_quorum()
         cluster_id, served = self.cluster_id(), self._served
         lasts = served is not None and self._now_ms() - served[1] <= self._break_ms
         replacements = merged(cluster_id, self.directory.lineage.of(cluster_id))
-        return Standing(cluster_id, self._started_ms, replacements, served if lasts else None)
+        return ClusterStatus(cluster_id, self._started_ms, replacements, served if lasts else None)
 
     @property
     def _break_ms(self) -> int:

@@ -19,7 +19,7 @@ from typing import Final
 from attrs import evolve
 
 from coord.protocol.cluster_ids import is_related
-from coord.protocol.peer.standing import REPLACEMENTS_MAX, Interval, Replacement, Standing
+from coord.protocol.peer.cluster_status import REPLACEMENTS_MAX, ClusterStatus, Interval, Replacement
 
 _OLD_STOPS: Final = 1
 _NEW_STOPS: Final = 2
@@ -33,7 +33,7 @@ def joined(served: Interval | None, other: Interval | None, break_ms: int) -> In
     return (begin if later_begin - end <= break_ms else later_begin), max(end, later_end)
 
 
-def learned(own: Standing, other: Standing, *, is_at_member: bool) -> tuple[Replacement, ...]:
+def learned(own: ClusterStatus, other: ClusterStatus, *, is_at_member: bool) -> tuple[Replacement, ...]:
     """Return the replacements that a member knows after the answer `other`. Both have `served` only if that lasts.
 
     `is_at_member` is true if the answer came from the address of one of its members. Else that was a predecessor's.
@@ -52,7 +52,7 @@ def learned(own: Standing, other: Standing, *, is_at_member: bool) -> tuple[Repl
     )
 
 
-def doubted(own: Standing, other: Standing, *, is_alone: bool, since_ms: int) -> Standing | None:
+def doubted(own: ClusterStatus, other: ClusterStatus, *, is_alone: bool, since_ms: int) -> ClusterStatus | None:
     """Return what counts of an answer from an unknown key, or None (S52).
 
     A cluster that was restored on other hosts shares no key with its predecessor, and a removed host can claim to be
@@ -65,15 +65,15 @@ def doubted(own: Standing, other: Standing, *, is_alone: bool, since_ms: int) ->
     if found is None or found.old != own.cluster_id or other.stopped_by is not None:
         return None
     made = Replacement(own.cluster_id, other.cluster_id, max(found.made_ms, since_ms))
-    return Standing(other.cluster_id, max(other.started_ms, since_ms), (made,))
+    return ClusterStatus(other.cluster_id, max(other.started_ms, since_ms), (made,))
 
 
-def between(one: Standing, other: Standing) -> Replacement | None:
+def between(one: ClusterStatus, other: ClusterStatus) -> Replacement | None:
     """Return how one of two clusters replaces the other, or None if none does."""
     if not is_related(one.cluster_id, other.cluster_id):
         return None
     known = merged(other.cluster_id, merged(one.cluster_id, (*one.replacements, *other.replacements)))
-    old, new = sorted((one, other), key=lambda standing: standing.cluster_id)
+    old, new = sorted((one, other), key=lambda status: status.cluster_id)
     if known:
         found = known[0]
         new = one if found.new == one.cluster_id else other
@@ -99,7 +99,7 @@ def merged(cluster_id: int, replacements: Iterable[Replacement]) -> tuple[Replac
     return tuple(sorted(best.values(), key=lambda one: one.made_ms)[-REPLACEMENTS_MAX:])
 
 
-def _decided(found: Replacement, own: Standing, other: Standing) -> Replacement:
+def _decided(found: Replacement, own: ClusterStatus, other: ClusterStatus) -> Replacement:
     # A stopped cluster stops no other, or three could stop each other in a circle.
     if other.stopped_by is not None:
         return found
@@ -114,10 +114,10 @@ def _began_before(served: Interval | None, replacement: Replacement) -> bool:
     return served is not None and served[0] <= replacement.made_ms
 
 
-def _origins(standing: Standing) -> list[int]:
-    return [one.made_ms for one in standing.replacements if one.new == standing.cluster_id]
+def _origins(status: ClusterStatus) -> list[int]:
+    return [one.made_ms for one in status.replacements if one.new == status.cluster_id]
 
 
-def _made_ms(standing: Standing) -> int:
+def _made_ms(status: ClusterStatus) -> int:
     """A cluster that an earlier release has made does not know when. It is at least as old as its process."""
-    return min(max(_origins(standing), default=standing.started_ms), standing.started_ms)
+    return min(max(_origins(status), default=status.started_ms), status.started_ms)

@@ -19,10 +19,10 @@ from attrs import define, evolve, field
 
 from coord.errors import DecodeError
 from coord.limits import PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX
-from coord.node.identity.clone_check import Answer, Dial, ask_all
 from coord.node.identity.hello_check import check_flags
 from coord.node.members.bootstrap import RETRY_S, Flags, hello_of, join
 from coord.node.peers.certificates import check_certificate_names
+from coord.node.peers.probe import Answer, Dial, probe_all
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log
 from coord.protocol.entries import Member, initial_member_id
@@ -78,7 +78,7 @@ def is_empty(answer: Answer, member: int) -> bool:
     if answer.empty is not None:
         return answer.empty.id == member
     # It has begun to found the cluster. After a restart, its log can hold a cluster that it has not applied yet.
-    known = answer.knowledge
+    known = answer.evidence
     return answer.member == member and known is not None and known.last == known.committed == (0, 0)
 
 
@@ -141,7 +141,7 @@ class EmptyMember:
         flags, incarnation = self.flags, self.directory.identity.incarnation
         # The flags may be older than the cluster's members, so only the peer URL says which member this is.
         joining = self._hello(evolve(flags, is_existing=True))
-        answers = await ask_all(self.dial, [*flags.other_urls, *self._later_urls], joining, self.timeouts.dial_s)
+        answers = await probe_all(self.dial, [*flags.other_urls, *self._later_urls], joining, self.timeouts.dial_s)
         for answer in answers.values():
             if isinstance(answer, Welcome) and is_published(answer, incarnation):
                 join(self.directory, answer, self.log)
@@ -149,7 +149,7 @@ class EmptyMember:
         if flags.is_existing or self._later_urls or any(map(_is_of_a_cluster, answers.values())):
             self._wait(_why_not_joined(answers.values(), self._later_urls), answers)
         elif may_found:
-            answers = await ask_all(self.dial, flags.other_urls, self._hello(flags), self.timeouts.dial_s)
+            answers = await probe_all(self.dial, flags.other_urls, self._hello(flags), self.timeouts.dial_s)
             missing = [
                 member.name
                 for member in flags.members

@@ -18,12 +18,12 @@ from attrs import evolve, frozen
 from coord.codec import decode_trusted
 from coord.errors import DataDirError, DataDirSettingError
 from coord.mvcc.machine import StateMachine
-from coord.node.identity.clone_check import ask_all
 from coord.node.identity.hello_check import RESTORED_BOOTSTRAP_ID, Introduction, LocalView, bootstrap_id
 from coord.node.identity.keyring import Keyring
 from coord.node.members.membership import initial_members
 from coord.node.options import Options
 from coord.node.peers.links import Peers
+from coord.node.peers.probe import probe_all
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log, Network
 from coord.protocol.entries import Member, decode_entry, initial_member_id
@@ -31,7 +31,7 @@ from coord.protocol.ops import EntryKind
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.peer.member_keys import MemberKeys
 from coord.protocol.peer.messages import PeerMessage
-from coord.protocol.peer.rollback_evidence import Knowledge
+from coord.protocol.peer.rollback_evidence import RollbackEvidence
 from coord.protocol.release import OWN, Release
 from coord.store.data_directory import DataDirectory, Identity, JoinMode
 from coord.wal.recovery import Recovery
@@ -183,7 +183,7 @@ class _ProbeHandler:
             peers=self.directory.peers,
             leader_id=0,
             acknowledged={},
-            knowledge=None,
+            evidence=None,
             rolled_back={},
             went_on_without=lambda term, index: False,
             cluster_version=1,
@@ -223,13 +223,13 @@ class _ProbeHandler:
     def refused(self, member: int, refusal: Refusal) -> None:
         """Not needed: `found_or_join` checks the answers."""
 
-    def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
+    def on_evidence(self, member: int, evidence: RollbackEvidence | None) -> None:
         """Not needed: there is no history yet."""
 
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         """Not called."""
 
-    def standing(self) -> None:
+    def cluster_status(self) -> None:
         """Not called."""
 
     def on_hello(self, hello: Hello, key: bytes) -> None:
@@ -273,7 +273,7 @@ async def found_or_join(
 ) -> None:
     """Ask the peers, and make durable how this member enters the cluster and who it is.
 
-    The others have an election timeout to answer. A member that joins an existing cluster asks until one does, and
+    The others have the time of a probe to answer. A member that joins an existing cluster asks until one does, and
     calls `on_wait` before each new try. Raises `DataDirError` with the remedy if this data directory is refused.
     """
     if try_decide_alone(directory, flags):
@@ -282,7 +282,7 @@ async def found_or_join(
     peers = Peers(network, handler, log, clock, randomness, timeouts, Keyring.without_state(keys))
     is_logged = False
     while True:
-        answers = await peers.probe(flags.other_urls, timeouts.election_s)
+        answers = await peers.probe(flags.other_urls, timeouts.probe_s)
         welcomes = [answer for answer in answers if isinstance(answer, Welcome) and answer.cluster_id]
         refusals = [answer for answer in answers if isinstance(answer, Refusal)]
         if not flags.is_existing and any(refusal.code in _OTHER_ID_CODES for refusal in refusals):
@@ -309,7 +309,7 @@ async def _check_not_added(directory: DataDirectory, flags: Flags, peers: Peers,
     The refusal of that id would tell the operator to add the member, which is done already.
     """
     hello = hello_of(evolve(flags, is_existing=True), directory.identity, release)
-    for answer in (await ask_all(peers.dial_known, flags.other_urls, hello, peers.timeouts.dial_s)).values():
+    for answer in (await probe_all(peers.dial_known, flags.other_urls, hello, peers.timeouts.dial_s)).values():
         if isinstance(answer, Welcome) and answer.cluster_id and answer.your_member != flags.member_id:
             raise DataDirSettingError(
                 f"{flags.name} was added to cluster {answer.cluster_id:x} as member {answer.your_member:x}: start it "

@@ -11,13 +11,12 @@ from typing import Final
 import trio
 from attrs import define, field
 
-from coord.errors import DecodeError
 from coord.limits import PEER_URLS_MAX
 from coord.node.context import Part
 from coord.node.members.membership import MembershipManager
 from coord.node.peers.known_members import KnownMembers
-from coord.protocol.peer.hello import Hello, Purpose, Welcome, decode_answer, encode_hello
-from coord.transport.link import LinkClosed, LinkFailed
+from coord.node.peers.probe import ask_each, probe
+from coord.protocol.peer.hello import Hello, Purpose, Welcome
 from coord.types import Role
 
 _PAUSE_S: Final = 0.5
@@ -60,9 +59,7 @@ class Moves(Part):
         while True:
             urls, self._listed = self._urls_to_ask(), {}
             if urls:
-                async with trio.open_nursery() as nursery:
-                    for url in urls:
-                        nursery.start_soon(self._look_at, url, name="probe")
+                await ask_each(urls, self._look_at)
             self._publish()
             await trio.sleep(_PAUSE_S)
 
@@ -115,20 +112,10 @@ class Moves(Part):
     async def _ask(self, url: str) -> Welcome | None:
         """Return the welcome at a URL, if another member has sent it with its registered key."""
         peers = self.members.peers
-        with trio.move_on_after(peers.timeouts.dial_s):
-            try:
-                link = await self.env.network.dial(url)
-                try:
-                    key = link.key
-                    link.send(encode_hello(peers.handler.hello(0, Purpose.PROBE)))
-                    answer = decode_answer(await link.recv())
-                finally:
-                    link.close()
-                    link.abort()
-            except (LinkFailed, LinkClosed, DecodeError):
-                return None
-            if isinstance(answer, Welcome) and self._is_key_of(answer.member, answer.cluster_id, key):
-                return answer
+        reply = await probe(self.env.network.dial, url, peers.handler.hello(0, Purpose.PROBE), peers.timeouts.dial_s)
+        answer = reply.answer
+        if isinstance(answer, Welcome) and self._is_key_of(answer.member, answer.cluster_id, reply.key):
+            return answer
         return None
 
     def _is_key_of(self, member: int, cluster_id: int, key: bytes) -> bool:

@@ -11,6 +11,7 @@ from coord.node.effects import end_membership
 from coord.node.identity.hello_check import ROLLBACK_CODES, Introduction, LocalView
 from coord.node.node import Node
 from coord.protocol.entries import Member
+from coord.protocol.peer.cluster_status import ClusterStatus
 from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
 from coord.protocol.peer.messages import (
     BackupClaim,
@@ -21,8 +22,7 @@ from coord.protocol.peer.messages import (
     SnapshotReceived,
     SpaceReport,
 )
-from coord.protocol.peer.rollback_evidence import Knowledge
-from coord.protocol.peer.standing import Standing
+from coord.protocol.peer.rollback_evidence import RollbackEvidence
 
 ROLLBACK_DETECTED = (RefusalCode.LOST_ENTRIES, RefusalCode.OLD_BOOT)
 """The refusals for a data directory that is the member's own, but older than what the member said before."""
@@ -50,7 +50,7 @@ class NodePeerHandler:
             peers=node.env.directory.peers,
             leader_id=node.raft.leader_id,
             acknowledged=node.rejoin.acknowledged(),
-            knowledge=node.rejoin.knowledge(),
+            evidence=node.rejoin.evidence(),
             rolled_back=node.env.directory.history.rolled_back,
             went_on_without=node.raft.log.went_on_without,
             cluster_version=max(machine.version, node.upgrade.needs),  # S36: the log may still hold newer entries
@@ -75,7 +75,7 @@ class NodePeerHandler:
             name=options.name,
             client_urls=options.client_urls,
             last_index=node.raft.log.last_index,
-            knowledge=node.rejoin.knowledge(),
+            evidence=node.rejoin.evidence(),
             purpose=purpose,
             listen_urls=options.listen_urls,
             release=node.upgrade.own_release(),
@@ -107,7 +107,7 @@ class NodePeerHandler:
 
     def introduced(self, peer: Introduction) -> None:
         node = self.node
-        if peer.knowledge is not None and peer.knowledge.is_rejoining:
+        if peer.evidence is not None and peer.evidence.is_rejoining:
             node.consensus.enqueue(node.rejoin.on_peer_rejoining, peer.member, peer.incarnation)
         node.members.discover(Member(peer.member, peer.name, peer.peer_urls, peer.client_urls))
         node.hash_check.on_hello(peer.member, peer.incarnation, peer.boot)
@@ -116,9 +116,9 @@ class NodePeerHandler:
         node.consensus.enqueue(node.upgrade.begin)
         node.consensus.enqueue(node.forwarder.link_opened, peer.member)
 
-    def on_knowledge(self, member: int, knowledge: Knowledge | None) -> None:
+    def on_evidence(self, member: int, evidence: RollbackEvidence | None) -> None:
         node = self.node
-        node.consensus.enqueue(node.rejoin.on_knowledge, member, knowledge)
+        node.consensus.enqueue(node.rejoin.on_evidence, member, evidence)
 
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         soon, rejoin = self.node.consensus.enqueue, self.node.rejoin
@@ -127,10 +127,10 @@ class NodePeerHandler:
         elif refusal.code is RefusalCode.RETURNING:
             soon(rejoin.on_peer_rejoining, hello.member, hello.incarnation)
         if refusal.code in ROLLBACK_CODES:
-            self.on_knowledge(hello.member, hello.knowledge)
+            self.on_evidence(hello.member, hello.evidence)
 
-    def standing(self) -> Standing:
-        return self.node.succession.standing()
+    def cluster_status(self) -> ClusterStatus:
+        return self.node.succession.cluster_status()
 
     def on_hello(self, hello: Hello, key: bytes) -> None:
         self.node.moves.on_hello(hello, key)

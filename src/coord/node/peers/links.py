@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -16,7 +17,7 @@ from attrs import define, evolve, field
 
 from coord.errors import DecodeError, DiskFullError, NodeError, ProtocolViolation
 from coord.limits import PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX, PEER_URLS_MAX
-from coord.node.identity.clone_check import dial_known, probe_member
+from coord.node.identity.clone_check import probe_member
 from coord.node.identity.hello_check import (
     ROLLBACK_CODES,
     BootId,
@@ -32,6 +33,7 @@ from coord.node.identity.hello_check import (
 )
 from coord.node.identity.keyring import Keyring, unknown_key
 from coord.node.peers.certificates import check_certificate_names
+from coord.node.peers.probe import ask_each, asks_for_status, dial_known, is_address_probe, say_hello
 from coord.node.peers.replicator import HelloRefused, Replicator
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log, Network, PeerHandler, SnapshotLinkHandler
@@ -45,10 +47,8 @@ from coord.protocol.peer.hello import (
     Refusal,
     RefusalCode,
     Welcome,
-    decode_answer,
     decode_hello,
     encode_answer,
-    encode_hello,
 )
 from coord.protocol.peer.messages import CallReply, Heartbeat, PeerMessage
 from coord.reasons import Reason, ReasonCode
@@ -259,26 +259,20 @@ class Peers:
     # Outbound links.
 
     async def probe(self, urls: Sequence[str], timeout_s: float) -> list[Welcome | Refusal]:
-        """Probe every URL, and return the answers (S1)."""
-        answers: list[Welcome | Refusal] = []
+        """Say hello at every URL. Return the answers, which are checked and remembered like those for a link (S1)."""
 
-        async def probe_one(url: str) -> None:
-            try:
-                link, welcome = await self._open(0, url, Purpose.PROBE)
-            except HelloRefused as error:
-                answers.append(error.refusal)
-            except LinkFailed:
-                return
-            else:
+        async def ask(url: str) -> Welcome | Refusal | None:
+            with trio.move_on_after(timeout_s), suppress(LinkFailed):
+                try:
+                    link, welcome = await self._open(0, url, Purpose.PROBE)
+                except HelloRefused as error:
+                    return error.refusal
                 link.close()
                 link.abort()
-                answers.append(welcome)
+                return welcome
+            return None
 
-        with trio.move_on_after(timeout_s):
-            async with trio.open_nursery() as nursery:
-                for url in urls:
-                    nursery.start_soon(probe_one, url)
-        return answers
+        return [answer for answer in (await ask_each(urls, ask)).values() if answer is not None]
 
     async def dial_known(self, url: str) -> Link:
         """Return a link to `url` if a member's key answers there. Raises `LinkFailed`."""
@@ -341,8 +335,7 @@ class Peers:
     async def _send_hello(self, link: Link, member: int, url: str, purpose: Purpose) -> Welcome:
         hello = self.handler.hello(member, purpose)
         known = self.handler.local_view().members.get(member)
-        link.send(encode_hello(hello))
-        answer = decode_answer(await link.recv())
+        answer = await say_hello(link, hello)
         if hello.incarnation != self.handler.local_view().incarnation:
             raise LinkFailed(f"{url}: this member has taken a new incarnation since its hello")
         self._check_answerer(link, url, known, answer)
@@ -350,8 +343,8 @@ class Peers:
             raise LinkFailed(f"{url}: {_TOO_MANY}")
         # S33: what a member knows counts even if no link comes of it.
         if isinstance(answer, Refusal):
-            if member and answer.knowledge is not None:
-                self.handler.on_knowledge(member, answer.knowledge)
+            if member and answer.evidence is not None:
+                self.handler.on_evidence(member, answer.evidence)
             if answer.code is RefusalCode.EARLIER_START:
                 # This process still runs, so its hello was not late. The member learns of this copy only from it.
                 await self.find_responder(hello.member)
@@ -365,7 +358,7 @@ class Peers:
         refusal = check_welcome(answer, member, self.handler.local_view())
         if refusal is not None:
             if refusal.code in ROLLBACK_CODES:
-                self.handler.on_knowledge(answer.member, answer.knowledge)
+                self.handler.on_evidence(answer.member, answer.evidence)
             raise HelloRefused(url, refusal, is_theirs=False)
         self._accept_welcome(answer)
         # S1: the identity of who answered is durable here before any message goes to it.
@@ -382,7 +375,7 @@ class Peers:
             if keyring.knows(key):
                 return
             if known is not None and answer.code in (RefusalCode.OTHER_CLUSTER, RefusalCode.STOPPED):
-                # These only make this node ask for the other's standing.
+                # These only make this node ask for the other's status.
                 raise HelloRefused(url, Refusal(answer.code, answer.text), is_theirs=True)
         else:
             if answer.keys is not None and keyring.learn(answer.keys, key):
@@ -420,7 +413,7 @@ class Peers:
         if inbound is not None and inbound.boot_id != (welcome.incarnation, welcome.boot, welcome.nonce):
             # S31: what another process has still on its way must not count for this one.
             inbound.link.abort()
-        self.handler.on_knowledge(welcome.member, welcome.knowledge)
+        self.handler.on_evidence(welcome.member, welcome.evidence)
         if welcome.cluster_id:
             self.handler.on_welcome(welcome)
 
@@ -465,8 +458,8 @@ class Peers:
         """S52: answer a hello that names no member, or lacks its member's key. Nothing that it says is noted."""
         local = self.handler.local_view()
         answer = self.keyring.check_hello(hello, link.key, check_hello(hello, local), local)
-        if hello.purpose is Purpose.PROBE and not hello.member:
-            answer = evolve(answer, standing=self.handler.standing())
+        if asks_for_status(hello):
+            answer = evolve(answer, status=self.handler.cluster_status())
         if isinstance(answer, Refusal):
             self._refuse(link, hello, answer)
             if answer.code is RefusalCode.UNKNOWN_KEY:
@@ -508,8 +501,8 @@ class Peers:
             answer = Refusal(RefusalCode.NOT_READY, why)
         if not self.keyring.allows(hello.member, link.key):
             answer = Refusal(RefusalCode.NOT_READY, _KEY_ENDED)
-        if hello.purpose is Purpose.PROBE and not hello.member:
-            answer = evolve(answer, standing=self.handler.standing())
+        if asks_for_status(hello):
+            answer = evolve(answer, status=self.handler.cluster_status())
         if isinstance(answer, Refusal):
             self._refuse(link, hello, answer)
             if responder is not None and responder.boot_id == boot_id_of(hello):
@@ -519,9 +512,9 @@ class Peers:
             return None
         self._welcome(link, hello, answer)
         # A restored node asks without naming its cluster. Its entries would count as committed, and bar all elections.
-        is_foreign = hello.purpose is Purpose.PROBE and hello.to and not hello.cluster_id and view.cluster_id
+        is_foreign = is_address_probe(hello) and view.cluster_id
         if hello.member and not is_foreign:
-            self.handler.on_knowledge(hello.member, hello.knowledge)
+            self.handler.on_evidence(hello.member, hello.evidence)
         return hello
 
     def _admit(self, member: int) -> bool:
@@ -543,8 +536,8 @@ class Peers:
                 self.log("peer.member.copied", address=one.address, boot=one.boot)
 
     def _refuse(self, link: Link, hello: Hello, refusal: Refusal) -> None:
-        # A question for the standing has got its answer. If it caused one in return, two nodes would never end.
-        if not hello.cluster_id or refusal.standing is None:
+        # A question for the status has got its answer. If it caused one in return, two nodes would never end.
+        if not hello.cluster_id or refusal.status is None:
             who = {"peer": link.peer, "member": hello.member, "name": hello.name}
             self.log("peer.hello.refused", **who, code=str(refusal.code), reason=refusal.text)
             if refusal.code is RefusalCode.OTHER_CLUSTER:

@@ -53,7 +53,7 @@ class HelloRefused(LinkFailed):
         super().__init__(f"{url}: {refusal.text}")
         self.refusal = refusal
         self.is_theirs = is_theirs
-        self.is_answer = refusal.code in ROLLBACK_CODES or refusal.knowledge is not None
+        self.is_answer = refusal.code in ROLLBACK_CODES or refusal.evidence is not None
 
 
 @define

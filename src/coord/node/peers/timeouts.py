@@ -40,8 +40,12 @@ class PeerTimeouts:
 
     @property
     def probe_s(self) -> float:
-        """For dialing back. The member that has dialed waits meanwhile."""
-        return self.dial_s / 2
+        """For a probe that holds up a start, or the answer to a hello.
+
+        Its five round trips may take 250 ms each, whatever the timers: a guard that hears nothing lets a member pass.
+        It is below `dial_s`, because the first releases wait only so long for a member that dials back.
+        """
+        return 0.75 * self.dial_s
 
     @property
     def connect_s(self) -> float:

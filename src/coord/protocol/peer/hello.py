@@ -17,9 +17,9 @@ from coord.protocol.entries import Member
 from coord.protocol.fields import BOOL, LIST, TEXT, UINT, Field, name_of, read_fields
 from coord.protocol.ops import PEER_PROTOCOL_VERSION, PeerFrame
 from coord.protocol.peer.checksum import encode_with_checksum, verify_checksum
+from coord.protocol.peer.cluster_status import ClusterStatus, read_cluster_status
 from coord.protocol.peer.member_keys import MemberKeys, read_member_keys
-from coord.protocol.peer.rollback_evidence import Knowledge, read_knowledge
-from coord.protocol.peer.standing import Standing, read_standing
+from coord.protocol.peer.rollback_evidence import RollbackEvidence, read_evidence
 from coord.protocol.release import FIRST, Release, read_release
 
 _MEMBERS_MAX: Final = 1_000
@@ -110,7 +110,7 @@ class Hello:
     version: int = PEER_PROTOCOL_VERSION
     listen_urls: tuple[str, ...] = ()
     claimants: tuple[Claimant, ...] = ()
-    knowledge: Knowledge | None = None
+    evidence: RollbackEvidence | None = None
     release: Release = FIRST
 
 
@@ -130,9 +130,9 @@ class Welcome:
     nonce: int
     leader: int
     version: int = PEER_PROTOCOL_VERSION
-    knowledge: Knowledge | None = None
+    evidence: RollbackEvidence | None = None
     release: Release = FIRST
-    standing: Standing | None = None
+    status: ClusterStatus | None = None
     keys: MemberKeys | None = None
 
     @property
@@ -145,13 +145,13 @@ class Welcome:
 class Refusal:
     """The other answer to a hello. `text` tells the operator of the refused member what to do.
 
-    A member that is refused for a disk rollback gets `knowledge` all the same, because it needs that most (S33).
+    A member that is refused for a disk rollback gets `evidence` all the same, because it needs that most (S33).
     """
 
     code: RefusalCode
     text: str
-    knowledge: Knowledge | None = None
-    standing: Standing | None = None
+    evidence: RollbackEvidence | None = None
+    status: ClusterStatus | None = None
 
 
 _HELLO: Final = (
@@ -216,7 +216,7 @@ def encode_hello(hello: Hello) -> bytes:
             int(hello.purpose),
             list(hello.listen_urls),
             [[one.incarnation, one.boot, one.nonce, one.address] for one in hello.claimants],
-            *_later_items(hello.knowledge, hello.release),
+            *_later_items(hello.evidence, hello.release),
         ]
     )
 
@@ -249,7 +249,7 @@ def decode_hello(data: bytes) -> Hello:
         purpose=purpose,
         listen_urls=_texts("the hello", listen_urls),
         claimants=tuple(Claimant(*read_fields("a claimant", one, _CLAIMANT)) for one in claimants),
-        knowledge=read_knowledge("the hello", sent, len(_HELLO) + len(_HELLO_LATER)),
+        evidence=read_evidence("the hello", sent, len(_HELLO) + len(_HELLO_LATER)),
         release=read_release("the hello", sent, len(_HELLO) + len(_HELLO_LATER) + 1),
     )
     verify_checksum(data, len(_HELLO) + len(_HELLO_LATER) + 2)
@@ -258,12 +258,12 @@ def decode_hello(data: bytes) -> Hello:
 
 def encode_answer(answer: Welcome | Refusal) -> bytes:
     """Return the answer to a hello."""
-    standing: list[Any] = [] if answer.standing is None else [answer.standing.to_wire()]
+    status: list[Any] = [] if answer.status is None else [answer.status.to_wire()]
     if isinstance(answer, Refusal):
-        knowledge = None if answer.knowledge is None else answer.knowledge.to_wire()
-        later = [knowledge, *standing] if knowledge or standing else []
+        evidence = None if answer.evidence is None else answer.evidence.to_wire()
+        later = [evidence, *status] if evidence or status else []
         return encode([int(PeerFrame.REFUSAL), PEER_PROTOCOL_VERSION, str(answer.code), answer.text, *later])
-    last = standing if answer.keys is None else [*(standing or [None]), answer.keys.to_wire()]
+    last = status if answer.keys is None else [*(status or [None]), answer.keys.to_wire()]
     return encode_with_checksum(
         [
             int(PeerFrame.WELCOME),
@@ -276,7 +276,7 @@ def encode_answer(answer: Welcome | Refusal) -> bytes:
             answer.boot,
             answer.nonce,
             answer.leader,
-            *_later_items(answer.knowledge, answer.release),
+            *_later_items(answer.evidence, answer.release),
             *last,
         ]
     )
@@ -287,13 +287,13 @@ def decode_answer(data: bytes) -> Welcome | Refusal:
     items = decode(data)
     if type(items) is list and items and items[0] == PeerFrame.REFUSAL:
         _, _, code, text = read_fields("the refusal", items, _REFUSAL)
-        knowledge = read_knowledge("the refusal", items, len(_REFUSAL))
-        standing = read_standing("the refusal", items, len(_REFUSAL) + 1)
+        evidence = read_evidence("the refusal", items, len(_REFUSAL))
+        status = read_cluster_status("the refusal", items, len(_REFUSAL) + 1)
         try:
-            return Refusal(RefusalCode(code), text, knowledge, standing)
+            return Refusal(RefusalCode(code), text, evidence, status)
         except ValueError:
             # A newer release can have other reasons. Treat them as temporary.
-            return Refusal(RefusalCode.NOT_READY, text, standing=standing)
+            return Refusal(RefusalCode.NOT_READY, text, status=status)
     sent = items
     items = read_fields("the welcome", sent, _WELCOME)
     if items[0] != PeerFrame.WELCOME or not items[1]:
@@ -311,18 +311,18 @@ def decode_answer(data: bytes) -> Welcome | Refusal:
         nonce,
         leader,
         version,
-        read_knowledge("the welcome", sent, len(_WELCOME)),
+        read_evidence("the welcome", sent, len(_WELCOME)),
         read_release("the welcome", sent, len(_WELCOME) + 1),
-        read_standing("the welcome", sent, len(_WELCOME) + 2),
+        read_cluster_status("the welcome", sent, len(_WELCOME) + 2),
         read_member_keys("the welcome", sent, len(_WELCOME) + 3),
     )
-    verify_checksum(data, len(_WELCOME) + 2 + (2 if welcome.keys is not None else welcome.standing is not None))
+    verify_checksum(data, len(_WELCOME) + 2 + (2 if welcome.keys is not None else welcome.status is not None))
     return welcome
 
 
-def _later_items(knowledge: Knowledge | None, release: Release) -> list[Any]:
+def _later_items(evidence: RollbackEvidence | None, release: Release) -> list[Any]:
     """Return the items that the first release neither sends nor reads."""
-    return [None if knowledge is None else knowledge.to_wire(), release.to_wire()]
+    return [None if evidence is None else evidence.to_wire(), release.to_wire()]
 
 
 def _member(item: Any) -> Member:

@@ -31,7 +31,7 @@ _ROWS_MAX: Final = 1_000
 
 
 @frozen
-class Knowledge:
+class RollbackEvidence:
     """What the sender knows.
 
     `committed` is the last entry that it knows to be committed, and `last` the last one in its log. `former` are its
@@ -59,12 +59,12 @@ class Knowledge:
         return [*self.committed, *self.last, self.is_rejoining, list(self.former), rows, *later]
 
 
-def read_knowledge(what: str, items: list[Any], position: int) -> Knowledge | None:
-    """Return the knowledge at `position` of a message, or None if the sender's release has none. Raises
+def read_evidence(what: str, items: list[Any], position: int) -> RollbackEvidence | None:
+    """Return the evidence at `position` of a message, or None if the sender's release has none. Raises
     `DecodeError`."""
     if len(items) <= position or items[position] is None:
         return None
-    name = f"the knowledge of {what}"
+    name = f"the evidence of {what}"
     *ids, is_rejoining, former, rows = read_fields(name, items[position], _FIELDS)
     if len(former) > _ROWS_MAX or len(rows) > _ROWS_MAX:
         raise DecodeError(f"{name} has more than {_ROWS_MAX} rows")
@@ -77,7 +77,7 @@ def read_knowledge(what: str, items: list[Any], position: int) -> Knowledge | No
         term, is_voter, held_term, held_index = read_fields(name, later, _LATER)
         held = held_term, held_index
     acknowledged = tuple(_read_row(f"a row of {name}", row) for row in rows)
-    return Knowledge(committed, last, is_rejoining, tuple(former), acknowledged, term, is_voter, held)
+    return RollbackEvidence(committed, last, is_rejoining, tuple(former), acknowledged, term, is_voter, held)
 
 
 def _read_row(what: str, row: Any) -> tuple[int, int, EntryId]:

@@ -85,7 +85,7 @@ class ReadOnlyEngine(LmdbEngine):
 
 
 @frozen(eq=False)
-class Survivor:
+class OfflineMember:
     """What a data directory holds. It is a `View` of the store with all entries of the log applied."""
 
     path: Path
@@ -152,7 +152,7 @@ class Survivor:
 
 
 @contextmanager
-def open_survivor(disk: Disk, path: Path) -> Iterator[Survivor]:
+def open_member(disk: Disk, path: Path) -> Iterator[OfflineMember]:
     """Lock and read a data directory. This blocks.
 
     Raises `DataDirError` if a node uses the directory, if it holds no cluster, or if it needs another release. Raises
@@ -169,7 +169,7 @@ def open_survivor(disk: Disk, path: Path) -> Iterator[Survivor]:
 
 
 @contextmanager
-def _opened(disk: Disk, path: Path) -> Iterator[Survivor]:
+def _opened(disk: Disk, path: Path) -> Iterator[OfflineMember]:
     lock = disk.lock(path / LOCK_NAME, "coord recover") if disk.exists(path / LOCK_NAME) else None
     try:
         identity, history = read_data_directory(disk, path)
@@ -187,7 +187,7 @@ def _opened(disk: Disk, path: Path) -> Iterator[Survivor]:
             machine.flush_rows()
             if not machine.cluster_id and not machine.members:
                 raise DataDirError(f"{path} holds nothing yet: its member never came into a cluster")
-            yield Survivor(path, identity, history, log, engine, store, machine)
+            yield OfflineMember(path, identity, history, log, engine, store, machine)
         finally:
             engine.close()
     finally:

@@ -16,7 +16,7 @@ from attrs import evolve
 from coord.disk import Disk
 from coord.errors import DataDirError
 from coord.protocol.entries import Membership
-from coord.protocol.peer.standing import Replacement
+from coord.protocol.peer.cluster_status import Replacement
 from coord.raft.types import HardState
 from coord.store.data_directory import (
     CHOICE_NAME,
@@ -26,14 +26,14 @@ from coord.store.data_directory import (
     read_lineage,
     write_lineage,
 )
-from coord.store.offline.reader import Survivor
+from coord.store.offline.reader import OfflineMember
 from coord.store.offline.restore import NewClusterWriter, chown_to_owner
 from coord.store.snapshot.file import copy_pairs
 from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import recover as recover_log
 
 
-def check_recoverable(survivor: Survivor, *, keeps_others: bool = True) -> None:
+def check_recoverable(survivor: OfflineMember, *, keeps_others: bool = True) -> None:
     """Raise `DataDirError` if there is nothing to recover, or if the cluster had removed this member."""
     if survivor.is_alone and keeps_others:
         raise DataDirError(
@@ -46,7 +46,7 @@ def check_recoverable(survivor: Survivor, *, keeps_others: bool = True) -> None:
 
 def force_new_cluster(
     disk: Disk,
-    survivor: Survivor,
+    survivor: OfflineMember,
     random64: Callable[[], int],
     *,
     keeps_others: bool = True,
@@ -104,7 +104,7 @@ def resume_cluster(disk: Disk, path: Path) -> tuple[Replacement, ...]:
     return choice.replacements
 
 
-def _membership(survivor: Survivor, keeps_others: bool) -> Membership:
+def _membership(survivor: OfflineMember, keeps_others: bool) -> Membership:
     """Return the members.
 
     S1: no incarnation is known, so that the others can come with empty data directories. S52: their keys end.

@@ -21,7 +21,7 @@ from coord.limits import GIB
 from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.mvcc.machine import StateMachine
 from coord.node.compose import build_node
-from coord.node.identity.clone_check import check_not_a_clone, dial_known
+from coord.node.identity.clone_check import check_not_a_clone
 from coord.node.identity.keyring import Keyring
 from coord.node.identity.stopped_member import StoppedMember
 from coord.node.members.auto_rejoin import EmptyMember
@@ -35,6 +35,7 @@ from coord.node.members.bootstrap import (
 )
 from coord.node.node import Node
 from coord.node.options import Environment
+from coord.node.peers.probe import dial_known
 from coord.node.ports import Network
 from coord.observe.log import LogContext, RecordingLog
 from coord.observe.metrics import Metrics

@@ -16,7 +16,7 @@ from coord.disk import RealDisk
 from coord.errors import ApiError, ConnectionFailed, DeadlineExceeded, NodeError, Unavailable
 from coord.members_file import MemberUrls, read_members
 from coord.protocol.invites import Token
-from coord.store.offline.reader import Survivor, open_survivor
+from coord.store.offline.reader import OfflineMember, open_member
 from coord.tools.errors import CommandError
 from coord.tools.setup import exchange, keys, membership
 from coord.tools.setup.host import Host
@@ -73,8 +73,8 @@ class Recovery(Host):
 
     def recover(
         self,
-        confirm: Callable[[Survivor], None],
-        force: Callable[[Survivor], None],
+        confirm: Callable[[OfflineMember], None],
+        force: Callable[[OfflineMember], None],
         show: Callable[[Sequence[Token]], None],
     ) -> None:
         """Make this host a cluster of one, by `force` unless `confirm` raises. Show a token for each lost host."""
@@ -90,8 +90,8 @@ class Recovery(Host):
                 raise
             self.start(lambda: self._invite(show))
 
-    def _recover_data(self, confirm: Callable[[Survivor], None], force: Callable[[Survivor], None]) -> None:
-        with open_survivor(RealDisk(), Path(self.config.data_dir)) as survivor:
+    def _recover_data(self, confirm: Callable[[OfflineMember], None], force: Callable[[OfflineMember], None]) -> None:
+        with open_member(RealDisk(), Path(self.config.data_dir)) as survivor:
             if survivor.is_alone:
                 self.say(f"{self.config.name} needs no other member, so its data stay as they are")
                 return

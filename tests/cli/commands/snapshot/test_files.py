@@ -11,7 +11,7 @@ from coord.cli.commands.snapshot.download import to_file
 from coord.cli.main import main
 from coord.disk import ReadOnlyDisk
 from coord.mvcc.restore import JUMP
-from coord.store.offline.reader import open_survivor
+from coord.store.offline.reader import open_member
 from tests.cli.runners import clean_environ, run_here
 from tests.etcd.files.files import real
 from tests.kill_points import kill_at_every_step
@@ -64,7 +64,7 @@ def test_etcds_flags_can_only_increase_the_revision_bump(
     assert main(["snapshot", "restore", str(file), f"--data-dir={tmp_path / 'data'}", *flags]) == 0
     revision = rig.machine.revision + jump
     assert f"The revision is now {revision}." in capfd.readouterr().out
-    with open_survivor(ReadOnlyDisk(), tmp_path / "data") as survivor:
+    with open_member(ReadOnlyDisk(), tmp_path / "data") as survivor:
         assert (survivor.machine.revision, survivor.machine.compact_revision) == (revision, revision)
 
 

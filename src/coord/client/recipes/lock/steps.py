@@ -24,7 +24,7 @@ from coord.client.fence import KeyFence
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
 from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps
-from coord.client.requests import Answer, RangeOptions, Request, Standing
+from coord.client.requests import Answer, LockStatus, RangeOptions, Request
 from coord.client.responses import PutResponse, RangeResponse, TxnResponse
 from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, value_bytes
 from coord.errors import (
@@ -189,25 +189,25 @@ class Contender:
         put = requests.queue_and_wait(
             self.key, self.value, self.lease_deadline.lease, self.kind, self.permits, tries_once
         )
-        standing: Standing = (yield from self._put(put, tries_once)).answer
-        while standing.state in (None, LockState.ABSENT):
+        status: LockStatus = (yield from self._put(put, tries_once)).answer
+        while status.state in (None, LockState.ABSENT):
             # S26: the put may have found a key that was released, and whose delete is still on its way. Only a key
             # that this put has created is safe from that, and an older node does not say so.
-            yield from self._remove_up_to(standing.revision, tries_once)
-            if standing.state is None:
+            yield from self._remove_up_to(status.revision, tries_once)
+            if status.state is None:
                 return (yield from self._enter_by_watching(tries_once))
-            standing = (yield from self._put(put, tries_once)).answer
-        self.create_revision = standing.create_revision
-        while standing.state == LockState.QUEUED:
+            status = (yield from self._put(put, tries_once)).answer
+        self.create_revision = status.create_revision
+        while status.state == LockState.QUEUED:
             # The wait has ended without an answer, for example with its connection. The key keeps its place.
             again = requests.lock_wait(self.key, self.create_revision, self.kind, self.permits, tries_once)
             try:
-                standing = (yield from self._call(again, tries_once)).answer
+                status = (yield from self._call(again, tries_once)).answer
             except Unimplemented:
                 return (yield from self._watch_until_owned(tries_once))
-        if standing.state == LockState.OWNED:
-            return standing.revision
-        if standing.state == LockState.BEHIND:
+        if status.state == LockState.OWNED:
+            return status.revision
+        if status.state == LockState.BEHIND:
             return 0
         raise self._key_deleted()
 

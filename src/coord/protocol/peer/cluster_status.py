@@ -16,7 +16,7 @@ from coord.protocol.fields import INT, LIST, UINT, Field, read_fields
 REPLACEMENTS_MAX: Final = 32
 """A member forgets the oldest beyond these."""
 _URLS_MAX: Final = 1_000
-_STANDING: Final = (Field("cluster id", UINT), Field("start", INT), Field("replacements", LIST), Field("served", LIST))
+_STATUS: Final = (Field("cluster id", UINT), Field("start", INT), Field("replacements", LIST), Field("served", LIST))
 _SERVED: Final = (Field("begin", INT), Field("end", INT))
 _REPLACEMENT: Final = (
     Field("old", UINT),
@@ -67,7 +67,7 @@ class Replacement:
 
 
 @frozen
-class Standing:
+class ClusterStatus:
     """`started_ms` is the start of the process. `served` is from when to when its quorum has had no break."""
 
     cluster_id: int
@@ -80,25 +80,25 @@ class Standing:
         """Why the cluster must not serve, or None."""
         return next((one for one in self.replacements if one.stopped == self.cluster_id != 0), None)
 
-    def shifted(self, by_ms: int) -> Standing:
+    def shifted(self, by_ms: int) -> ClusterStatus:
         """Return the same by another clock."""
         replacements = tuple(evolve(one, made_ms=one.made_ms + by_ms) for one in self.replacements)
         served = self.served and (self.served[0] + by_ms, self.served[1] + by_ms)
-        return Standing(self.cluster_id, self.started_ms + by_ms, replacements, served)
+        return ClusterStatus(self.cluster_id, self.started_ms + by_ms, replacements, served)
 
     def to_wire(self) -> list[Any]:
         """Return peer.cddl's `standing`."""
         return [self.cluster_id, self.started_ms, [one.to_wire() for one in self.replacements], list(self.served or ())]
 
 
-def read_standing(what: str, items: list[Any], position: int) -> Standing | None:
-    """Return the standing at `position` of a message, or None if it has none. Raises `DecodeError`."""
+def read_cluster_status(what: str, items: list[Any], position: int) -> ClusterStatus | None:
+    """Return the status at `position` of a message, or None if it has none. Raises `DecodeError`."""
     # Release 0.4 has the checksum of a welcome there.
     if len(items) <= position or type(items[position]) is bytes or items[position] is None:
         return None
-    name = f"the standing of {what}"
-    cluster_id, started_ms, rows, served = read_fields(name, items[position], _STANDING)
+    name = f"the status of {what}"
+    cluster_id, started_ms, rows, served = read_fields(name, items[position], _STATUS)
     if len(rows) > REPLACEMENTS_MAX:
         raise DecodeError(f"{name} has more than {REPLACEMENTS_MAX} replacements")
     interval = tuple(read_fields(name, served, _SERVED)) if served else None
-    return Standing(cluster_id, started_ms, tuple(map(Replacement.from_wire, rows)), interval)
+    return ClusterStatus(cluster_id, started_ms, tuple(map(Replacement.from_wire, rows)), interval)

@@ -1,0 +1,126 @@
+"""The one way to ask another member without a link to it: dial, say one hello, read the answer, and hang up.
+
+All probes are hellos with `Purpose.PROBE`. Their meaning depends on which fields are 0. Earlier releases read them so,
+and therefore this cannot change:
+
+    probe     asks                             member    to         cluster id
+    member    what do you know? I know this    own       0          own, if any
+    identity  which process has this address?  own       expected   own, if any
+    address   which cluster has this address?  own       expected   0
+    status    was your cluster replaced?       0         0          own
+    join      which id do I get?               0         0          0
+
+Nothing here checks or remembers an answer. Each caller decides by `Reply.key` what it believes (S52), or dials with
+`dial_known`. `Peers.probe` adds the checks of a new link, because the node acts on what it hears there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TypeVar
+
+import trio
+from attrs import evolve, frozen
+
+from coord.errors import ConnectionCause, DecodeError
+from coord.node.identity.keyring import Keyring, unknown_key
+from coord.protocol.peer.hello import Hello, Purpose, Refusal, Welcome, decode_answer, encode_hello
+from coord.transport.link import Link, LinkClosed, LinkFailed
+
+T = TypeVar("T")
+Dial = Callable[[str], Awaitable[Link]]
+Answer = Welcome | Refusal | str
+"""The answer to a hello, or why none came."""
+
+
+@frozen
+class Reply:
+    """What came of one probe. `key` is the public key that has answered. `cause` is why the dial has failed."""
+
+    answer: Answer
+    key: bytes = b""
+    cause: ConnectionCause | None = None
+
+
+def status_probe(hello: Hello) -> Hello:
+    """Return a question for the status of the receiver's cluster. It names no member, so that none is noted."""
+    return evolve(hello, member=0, to=0, bootstrap_id=0, evidence=None, purpose=Purpose.PROBE)
+
+
+def asks_for_status(hello: Hello) -> bool:
+    """Return whether the answer to this hello carries the status of the cluster."""
+    return hello.purpose is Purpose.PROBE and not hello.member
+
+
+def address_probe(hello: Hello) -> Hello:
+    """Return a question that a member of any cluster welcomes, because it names no cluster.
+
+    That member must learn nothing of the sender's log, or it would wait for these entries before each election.
+    """
+    return evolve(hello, cluster_id=0, bootstrap_id=0, evidence=None, purpose=Purpose.PROBE)
+
+
+def is_address_probe(hello: Hello) -> bool:
+    """Return whether this hello may come from another cluster, although it names a member."""
+    return hello.purpose is Purpose.PROBE and bool(hello.to) and not hello.cluster_id
+
+
+async def dial_known(dial: Dial, keyring: Keyring, url: str) -> Link:
+    """Dial, but fail unless a member's key answers (S52). Raises `LinkFailed`."""
+    link = await dial(url)
+    if not keyring.knows(link.key):
+        link.close()
+        link.abort()
+        raise LinkFailed(unknown_key(url, link.key).text)
+    return link
+
+
+async def say_hello(link: Link, hello: Hello) -> Welcome | Refusal:
+    """Send a hello on a new link, and return its answer. Raises `LinkClosed` and `DecodeError`."""
+    link.send(encode_hello(hello))
+    return decode_answer(await link.recv())
+
+
+async def probe(dial: Dial, url: str, hello: Hello, timeout_s: float) -> Reply:
+    """Say `hello` at a URL, and return what came of it."""
+    with trio.move_on_after(timeout_s):
+        try:
+            link = await dial(url)
+            try:
+                key = link.key
+                return Reply(await say_hello(link, hello), key)
+            finally:
+                link.close()
+                link.abort()
+        except LinkFailed as error:
+            return Reply(str(error), cause=error.cause)
+        except (LinkClosed, DecodeError) as error:
+            return Reply(str(error))
+    return Reply(f"none came within {timeout_s:g} s")
+
+
+async def probe_all(dial: Dial, urls: Iterable[str], hello: Hello, timeout_s: float) -> dict[str, Answer]:
+    """Say `hello` at all `urls` at once. Return the answer of each, in the order of the URLs."""
+    urls = list(urls)
+    replies = await ask_each(urls, lambda url: probe(dial, url, hello, timeout_s))
+    return {url: replies[url].answer for url in urls}
+
+
+async def ask_each(
+    urls: Iterable[str], ask: Callable[[str], Awaitable[T]], until: Callable[[T], bool] = lambda _: False
+) -> dict[str, T]:
+    """Run `ask` for all `urls` at once, so that a silent one holds up no other. Return the results as they came.
+
+    The rest is given up once `until` accepts a result.
+    """
+    results: dict[str, T] = {}
+
+    async def ask_at(url: str) -> None:
+        results[url] = await ask(url)
+        if until(results[url]):
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for url in dict.fromkeys(urls):
+            nursery.start_soon(ask_at, url, name="probe")
+    return results
