@@ -23,6 +23,7 @@ from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind, Method
 from coord.protocol.release import OWN
 from coord.store.offline import replay as archives
+from coord.store.offline.policy import Policy
 from coord.store.offline.reader import open_member
 from coord.store.offline.recover import force_new_cluster
 from coord.store.offline.restore import NewCluster, restore
@@ -41,6 +42,8 @@ from simulators.nodes.operator import Operator
 ARCHIVE: Final = Path("/archive")
 """Where a member keeps its archive."""
 _RETURN_S: Final = 1.0
+_POLICY: Final = Policy(bump=2 * 10**15)
+"""The new cluster gets revisions as large as a real clock gives (S55)."""
 
 
 class RestoreMethod(StrEnum):
@@ -122,7 +125,7 @@ class Disaster:
             kept = kept or self._restore(first, work)
         cluster.trace("restored", member=first, method=self.restore_method.value, index=len(kept))
         replay(Ledger(kept, dict.fromkeys(kept, 0.0)), self.model)
-        self.model.restore(JUMP, is_point_in_time=self.is_point_in_time)
+        self.model.restore(_POLICY.bump, is_point_in_time=self.is_point_in_time)
         cluster.ledger = Ledger(first_index=len(kept) + JUMP + 1)
         await self._start(first)
 
@@ -138,7 +141,7 @@ class Disaster:
             if survivor.is_alone or urls != sorted(map(peer_url, cluster.names)):
                 self.restore_method = RestoreMethod.BACKUP
                 return None
-            force_new_cluster(RealDisk(), survivor, self._random64, wall_clock=trio.current_time)
+            force_new_cluster(RealDisk(), survivor, self._random64, policy=_POLICY, wall_clock=trio.current_time)
             # What it knew to be committed must be the ledger's. The rest counts too, whichever other member had it.
             committed = survivor.applied[0] - survivor.uncertain
             tail = {index: (term, data) for index, term, data in survivor.log.entries if index > committed}
@@ -162,7 +165,7 @@ class Disaster:
         flags = host.settings.flags
         (own,) = (evolve(one, client_urls=flags.client_urls) for one in flags.members if one.id == flags.member_id)
         own = evolve(own, key=host.settings.options.get("key", b""))
-        founders = NewCluster(flags.token, own, [one for one in flags.members if one.id != own.id])
+        founders = NewCluster(flags.token, own, [one for one in flags.members if one.id != own.id], _POLICY)
         read, clock = BytesIO(data).read, trio.current_time
         restored = restore(RealDisk(), read, "backup", work / "new", founders, self._random64, wall_clock=clock)
         import_data_dir(work / "new", host)

@@ -76,7 +76,7 @@ def test_a_restored_node_does_not_serve_beside_another_cluster(cluster: ProcessC
         node.wait_ready()
     with coord.connect_sync(cluster.endpoints) as client:
         assert client.get("kept").value == b"x"  # type: ignore[union-attr]
-        assert client.revision == revision + JUMP
+        assert client.revision > revision + JUMP
         until(lambda: all(not member.is_learner for member in client.member_list().members), 60, "all vote")
     cluster.check_agreement()
 

@@ -81,7 +81,7 @@ def test_older_cluster_versions_store_no_times(rig: Rig) -> None:
 
 def test_times_outlive_a_restore(rig: Rig) -> None:
     put_at(rig, T)
-    rig.backend.put_row(Table.META, META_KEY, restored_meta(rig.rows()["meta"][META_KEY], 1))
+    rig.backend.put_row(Table.META, META_KEY, restored_meta(rig.rows()["meta"][META_KEY], 1, 2 + JUMP))
     machine = StateMachine(rig.backend)
     run(machine.load())
     assert decode(run(past.key_history(machine, b"k"))) == [[[[b"k", 2, 2, 1, 0, b"v"], T]], 0, 2 + JUMP]

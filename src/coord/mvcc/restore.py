@@ -11,7 +11,7 @@ from coord.limits import CLIENT_RECORDS_MAX
 from coord.types import NEVER_COMPACTED
 
 JUMP: Final = 10**9
-"""What a restore adds to the revision and the index.
+"""What a restore adds to the index, and to the revision if that cannot follow the clock (S55).
 
 The old cluster kept running after its backup. Its clients may have seen later revisions, and hold client ids and
 fencing tokens from them. In the new cluster, none of these can come again (S17, S27, S38).
@@ -39,13 +39,13 @@ def foreign_meta(meta: Meta) -> bytes:
     return encode([1, 1, meta.revision, meta.revision, meta.cluster_id, meta.cluster_version, CLIENT_RECORDS_MAX])
 
 
-def restored_meta(row: bytes, cluster_id: int, jump: int = JUMP, version_min: int = 0) -> bytes:
+def restored_meta(row: bytes, cluster_id: int, revision: int, version_min: int = 0) -> bytes:
     """Return the row for the new cluster. With a `cluster_id` of 0, it has none yet.
 
-    S27: the revision goes ahead by `jump`, and all before it counts as compacted.
+    S27: it begins at `revision`, and all before it counts as compacted.
     """
-    index, term, revision, _, _, version, *rest = decode_trusted(row)
-    return encode([index + JUMP, term, revision + jump, revision + jump, cluster_id, max(version, version_min), *rest])
+    index, term, _, _, _, version, *rest = decode_trusted(row)
+    return encode([index + JUMP, term, revision, revision, cluster_id, max(version, version_min), *rest])
 
 
 def restored_lease(row: bytes) -> bytes:

@@ -123,6 +123,11 @@ _info("node.conversion.started", "`coord etcd` converts what `etcdutl snapshot r
 _info("node.conversion.finished",
       "The restored data are converted. They are served when most of these members run with the same `backup`.",
       backup=TEXT, keys=INT, revision=INT, members=TEXTS)
+_warn("node.fencing.uncertain",
+      "A restore by etcd's tools, or --force-new-cluster, has raised the revision by a fixed jump. If another restore "
+      "or recovery came after this data was saved, fencing tokens have fallen. Then stop all holders of locks, and set "
+      "the tokens that your databases store to 0.",
+      revision=INT)
 _warn("node.cluster.forced",
       "--force-new-cluster has made this member a cluster of its own. Writes that only the dropped members had are "
       "lost. Take the flag out, and add members with empty data directories.",

@@ -26,6 +26,7 @@ from coord.etcd.files.restored_log import RestoredLog, read_restored_log
 from coord.node.members.membership import initial_members
 from coord.observe.log import Log
 from coord.store.data_directory import ETCD_DATABASE, IDENTITY_NAME, OWN_NAMES
+from coord.store.offline.policy import ETCD_RUNBOOK
 from coord.store.offline.reader import open_member
 from coord.store.offline.recover import force_new_cluster
 from coord.store.offline.restore import NewCluster, restore
@@ -116,9 +117,10 @@ def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress:
         "node.conversion.finished",
         backup=hashlib.sha256(digest).hexdigest()[:16],
         keys=contents.keys,
-        revision=contents.meta.revision + cluster.jump,
+        revision=contents.restored_revision,
         members=sorted(member.name for member in (cluster.own, *cluster.others)),
     )
+    log("node.fencing.uncertain", revision=contents.restored_revision)
 
 
 def _cluster_of(config: ServeConfig, restored: RestoredLog, digest: bytes) -> NewCluster:
@@ -137,15 +139,16 @@ def _cluster_of(config: ServeConfig, restored: RestoredLog, digest: bytes) -> Ne
     members = initial_members(id_seed.hex(), [(member, tuple(map(str, urls))) for member, urls in listed])
     (own,) = (member for member in members if member.name == name)
     others = [member for member in members if member is not own]
-    return NewCluster(config.initial_cluster_token, own, others, is_restored_by_each=True)
+    return NewCluster(config.initial_cluster_token, own, others, ETCD_RUNBOOK, is_restored_by_each=True)
 
 
 def _force(disk: Disk, path: Path, log: Log) -> None:
     with open_member(disk, path) as survivor:
         others = [member for member in survivor.machine.members.values() if member != survivor.member]
         if others or survivor.is_ahead_of_log:
-            notes = force_new_cluster(disk, survivor, _random64, keeps_others=False)
+            revision, notes = force_new_cluster(disk, survivor, _random64, policy=ETCD_RUNBOOK)
             log("node.cluster.forced", dropped=sorted(one.name or f"{one.id:x}" for one in others), notes=notes)
+            log("node.fencing.uncertain", revision=revision)
 
 
 def _stamp(path: Path) -> bytes:

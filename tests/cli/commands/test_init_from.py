@@ -16,7 +16,6 @@ from bench.launcher import free_port
 from coord.cli.commands import setup
 from coord.cli.main import main
 from coord.disk import RealDisk
-from coord.mvcc.restore import JUMP
 from coord.protocol.entries import Member, encode_version
 from coord.protocol.features import USERS
 from coord.protocol.ops import Op
@@ -81,7 +80,7 @@ def test_a_backup_is_restored_once_and_with_the_newest_ca(
     assert (HOME / "ca.key").read_text() == key
     with open_member(RealDisk(), HOME / "data") as survivor:
         assert [one.key for one in survivor.machine.members.values()] == [fingerprint_of(HOME / "members.host.key")]
-        assert survivor.machine.revision > 4 * JUMP
+        assert survivor.machine.revision > 10**15, "S55"
     before = contents(HOME / "data")
     assert init(f"--from={backup}", "--ca=saved") == init() == 0
     assert len(starts) == 3
@@ -170,11 +169,14 @@ def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 def test_a_recovery_drops_the_lost_members_and_remembers_them(calls: list[str], starts: list[Host]) -> None:
     assert (main(["recover"]), calls) == (1, []), "it cannot ask, so the node runs on"
+    revisions = []
     for _ in range(2):
         assert main(["recover", "--yes"]) == 0
         assert json.loads(Path("etc/coord/setup.json").read_text())["lost"] == ["n2", "n3"]
         with open_member(RealDisk(), Path("data")) as survivor:
-            assert (len(survivor.machine.members), survivor.machine.revision // JUMP) == (1, 1)
+            assert len(survivor.machine.members) == 1
+            revisions.append(survivor.machine.revision)
+    assert revisions[0] == revisions[1] > 10**15
     assert (calls, len(starts)) == (["stop", "stop"], 2)
     assert main(["recover", "--show"]) == 0
 

@@ -16,7 +16,6 @@ from attrs import define, evolve, field
 
 from bench.launcher import until
 from coord.errors import DamageError
-from coord.mvcc.restore import JUMP
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind
 from coord.testing.checks.history import History
@@ -71,10 +70,10 @@ class RoundChecker:
             found += [] if is_undecided else [verdict]
         return found
 
-    def restore(self) -> None:
-        """Go on with a cluster that is restored from the present state. No node may run."""
+    def restore(self, revision: int) -> None:
+        """Go on with a cluster that is restored from the present state, and begins at `revision`. No node may run."""
         self.archive.rename(self.archive.with_name(f"archive-until-{self.model.revision}"))
-        self.model.restore(JUMP, is_point_in_time=False)
+        self.model.restore(revision - self.model.revision, is_point_in_time=False)
         self._next_index, self._ledger, self._read_bytes = 0, Ledger(), {}
 
     def _has(self, last_index: int) -> bool:

@@ -21,7 +21,9 @@ from attrs import define, field
 
 import coord
 from bench.launcher import until
+from coord.disk import ReadOnlyDisk
 from coord.protocol.features import NEWEST
+from coord.store.offline.reader import open_member
 from coord.store.snapshot.contents import inspect
 from simulators.explain.judge import judge
 from simulators.explain.record import SUFFIX
@@ -261,10 +263,11 @@ class Soak:
             shutil.rmtree(node.data)
             node.is_wipe_planned = True
             shutil.rmtree(node.directory / DISK_COPY, ignore_errors=True)
-        self.checker.restore()
         flags = (f"--name={first.name}", f"--data-dir={first.data}", f"--initial-advertise-peer-urls={first.peer_url}")
         restored = self.cluster.command("snapshot", "restore", str(self.backup_file), *flags, first.flags[0])
         assert restored.returncode == 0, restored.stderr
+        with open_member(ReadOnlyDisk(), first.data) as stored:
+            self.checker.restore(stored.machine.revision)
         first.start()
         self.cluster.start()
         with self.cluster.root() as root:

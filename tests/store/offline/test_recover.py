@@ -42,7 +42,7 @@ def check_recovered(path: Path, rig: Rig) -> None:
         machine = found.machine
         assert is_successor(before.cluster_id, machine.cluster_id)
         assert keys_of(machine) == keys_of(before)
-        assert machine.revision == machine.compact_revision == before.revision + JUMP, "S27"
+        assert machine.revision == machine.compact_revision > before.revision + JUMP, "S27"
         assert found.log.last_index == before.applied_index + JUMP, "S17: no client's id comes again"
         assert (before.client_count, machine.client_count) == (1, 0)
         assert (list(machine.leases()), machine.lease_keys(5)) == ([(5, 60)], [b"leased"])

@@ -114,7 +114,9 @@ def test_a_restored_cluster_has_the_data_and_a_new_identity(made: tuple[Path, Ri
         for key in (b"gone", b"kept", b"leased"):
             assert machine.get(key) == before.get(key)
         assert is_successor(before.cluster_id, machine.cluster_id)
-        assert machine.revision == machine.compact_revision == before.revision + JUMP, "S27"
+        assert machine.revision == machine.compact_revision == contents.restored_revision > before.revision + JUMP, (
+            "S27"
+        )
         assert machine.applied_index == before.applied_index + JUMP, "S17: no client's id comes again"
         assert (before.client_count, machine.client_count) == (1, 0)
         assert (list(machine.leases()), machine.lease_keys(5)) == ([(5, 60)], [b"leased"])

@@ -16,6 +16,7 @@ from coord.protocol.entries import Membership, encode_issued_tokens, encode_memb
 from coord.protocol.features import OLDEST, REGISTERED_KEYS
 from coord.protocol.invites import Token, claim_hash
 from coord.protocol.ops import Op, Resolved
+from coord.store.offline.policy import Policy
 from coord.store.offline.reader import open_member
 from coord.store.offline.restore import NewCluster, restore
 from tests.mvcc.rig import Rig
@@ -50,7 +51,7 @@ def trusting(rig: Rig) -> Rig:
 
 
 def restored(file: Path, path: Path, **choices: object) -> None:
-    cluster = NewCluster(TOKEN, HOSTS[0], [evolve(member, incarnation=0) for member in OTHERS], **choices)
+    cluster = NewCluster(TOKEN, HOSTS[0], [evolve(member, incarnation=0) for member in OTHERS], Policy(**choices))
     with file.open("rb") as opened:
         restore(RealDisk(), opened.read, "backup", path, cluster, random64)
 

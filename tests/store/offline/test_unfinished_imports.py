@@ -98,7 +98,7 @@ def test_a_backup_and_a_recovery_leave_nothing_or_all_and_say_which(
     assert [note in one for one in notes] == [True] * bool(note)
     leave_directory(history.entries[:end], tmp_path / "left")
     with open_member(RealDisk(), tmp_path / "left") as survivor:
-        assert force_new_cluster(RealDisk(), survivor, random64) == notes
+        assert force_new_cluster(RealDisk(), survivor, random64)[1] == notes
     with started(tmp_path / "left") as found:
         assert keys_after_imports(found.machine) == keys
 

@@ -14,7 +14,6 @@ from attrs import frozen
 
 from coord.cli.command import Command
 from coord.cli.commands.setup import HOST_FLAGS, existing_host, layout_of, show_tokens
-from coord.cli.commands.snapshot.restore import WAIT_FOR_HOLDERS
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import Report
@@ -22,7 +21,6 @@ from coord.cli.stdin import LINE_BYTES_MAX
 from coord.cli.stdio import show, show_message
 from coord.config import ServeConfig, load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
-from coord.mvcc.restore import JUMP
 from coord.node.identity.living_quorum import LivingQuorum, living_quorum
 from coord.printable import join_lines
 from coord.protocol.entries import Member
@@ -30,6 +28,7 @@ from coord.runtime.shared_tasks import supervise
 from coord.server.bootstrap import peer_timeouts_of
 from coord.server.peer_listener import SocketNetwork
 from coord.server.tls.settings import read_peer_tls
+from coord.store.offline.policy import RECOVER_HOST, WAIT_FOR_HOLDERS
 from coord.store.offline.reader import OfflineMember, open_member
 from coord.store.offline.recover import check_recoverable, force_new_cluster, resume_cluster
 from coord.store.offline.replay import time_text
@@ -61,9 +60,10 @@ def _recover(line: Parsed, settings: Settings) -> None:
         if not line.on("force"):
             _check_quorum_is_lost(survivor, _config(line))
         _confirm(survivor, is_sure=line.on("yes"))
-        notes = force_new_cluster(RealDisk(), survivor, _random64)
-        names, revision, keys = _others(survivor), survivor.machine.revision + JUMP, survivor.keys
-        words = [_recovered(survivor), *notes]
+        revision, notes = force_new_cluster(RealDisk(), survivor, _random64)
+        names = _others(survivor)
+        keys = survivor.keys
+        words = [_recovered(survivor, revision), *notes]
     if names:
         words.append(f"Start its node. When it is ready, start {names} with empty data directories.")
     summary = {"data_dir": str(path), "revision": revision, "totalKey": keys}
@@ -96,9 +96,8 @@ def _recover_host(line: Parsed) -> None:
         _confirm(survivor, is_sure=line.on("yes"))
 
     def force(survivor: OfflineMember) -> None:
-        # S52: a member without a key could be claimed with the CA's key, which the lost hosts have.
-        notes = force_new_cluster(RealDisk(), survivor, _random64, keeps_others=False)
-        for text in (_recovered(survivor), *notes, WAIT_FOR_HOLDERS):
+        revision, notes = force_new_cluster(RealDisk(), survivor, _random64, policy=RECOVER_HOST)
+        for text in (_recovered(survivor, revision), *notes, WAIT_FOR_HOLDERS):
             show_message(text)
 
     with file_errors(), cluster_errors():
@@ -110,8 +109,8 @@ def _recover_host(line: Parsed) -> None:
         host.recover(confirm, force, show_tokens)
 
 
-def _recovered(survivor: OfflineMember) -> str:
-    return f"Recovered {survivor.keys} keys in {survivor.path}. The revision is now {survivor.machine.revision + JUMP}."
+def _recovered(survivor: OfflineMember, revision: int) -> str:
+    return f"Recovered {survivor.keys} keys in {survivor.path}. The revision is now {revision}."
 
 
 def _resume(path: Path, settings: Settings) -> None:
@@ -286,7 +285,7 @@ recover = Command(
     it changes only the directory of a stopped node, and the old members join with empty data directories.
 
     The directory keeps all that it has. The command first says what may be missing, and asks. It makes another cluster.
-    As after a restore, the revision jumps ahead by 10⁹, and users log in again. The command refuses while it can reach
+    As after a restore, the revision jumps far ahead, and users log in again. The command refuses while it can reach
     a quorum of the old cluster, or of its successor.
 
     Old members that return with their data stop serving when they reach the new cluster. If their quorum has served

@@ -270,7 +270,7 @@ init = Command(
     After a failure or Ctrl-C, the same command finishes the job. It overwrites no data and no edited file.
 
     With --from, the cluster begins with the keys, leases, users and roles in a backup of coord or etcd. Its revision
-    jumps ahead by 4·10⁹. Authentication is on, also if it was off in the backup. With --ca, the profiles of the
+    jumps far ahead. Authentication is on, also if it was off in the backup. With --ca, the profiles of the
     backup's users stay valid. A host that is set up already needs an empty data directory, and keeps its CA.
     """,
     examples="""

@@ -18,7 +18,7 @@ from coord.reasons import ReasonCode
 
 _LOGGED: Final = attrgetter("logged_s")
 _RESTORED_REVISION_MIN: Final = 10**9
-"""S27: a restore raises the revision by so much."""
+"""S27: a restore raises the revision by at least so much."""
 
 
 @define

@@ -26,6 +26,7 @@ from coord.store.data_directory import (
     read_lineage,
     write_lineage,
 )
+from coord.store.offline.policy import BY_HAND, Policy
 from coord.store.offline.reader import OfflineMember
 from coord.store.offline.restore import NewClusterWriter, chown_to_owner
 from coord.store.snapshot.file import copy_pairs
@@ -49,24 +50,23 @@ def force_new_cluster(
     survivor: OfflineMember,
     random64: Callable[[], int],
     *,
-    keeps_others: bool = True,
+    policy: Policy = BY_HAND,
     wall_clock: Callable[[], float] = time.time,
-) -> list[str]:
+) -> tuple[int, list[str]]:
     """Make the survivor the only voter of a new cluster. All is durable on return. This blocks.
 
-    The other members stay in the list, and join with empty data directories. `random64` returns random numbers from 1
-    to 2⁶⁴−1. Raises as `check_recoverable`, and `DiskError`. Then the directory still belongs to the old cluster.
-    Returns what to tell the operator. Without `keeps_others`, the list has only the survivor, as in etcd.
+    Returns the new revision, and what to tell the operator. `random64` returns random numbers from 1 to 2⁶⁴−1.
+    Raises as `check_recoverable`, and `DiskError`. Then the directory still belongs to the old cluster.
     """
-    check_recoverable(survivor, keeps_others=keeps_others)
+    check_recoverable(survivor, keeps_others=policy.keeps_others)
     lineage = read_lineage(disk, survivor.path / LINEAGE_NAME)
     survivor.engine.finish_install()
     index, term = survivor.applied
     stage = survivor.engine.stage()
     try:
-        writer = NewClusterWriter.begin(stage, random64)
+        writer = NewClusterWriter.begin(stage, random64, policy, wall_clock())
         copy_pairs(survivor, writer)
-        index = writer.finish(_membership(survivor, keeps_others), index, term)
+        index = writer.finish(_membership(survivor, policy.keeps_others), index, term)
     finally:
         stage.close()
     wal, log = recover_log(
@@ -83,9 +83,9 @@ def force_new_cluster(
         wal.close()
     survivor.engine.install()
     # Not earlier: a stopped member must stay stopped if this fails.
-    write_lineage(disk, survivor.path / LINEAGE_NAME, writer.lineage(lineage, wall_clock()))
+    write_lineage(disk, survivor.path / LINEAGE_NAME, writer.lineage(lineage))
     chown_to_owner(survivor.path)
-    return writer.imports.notes
+    return writer.revision, writer.notes
 
 
 def resume_cluster(disk: Disk, path: Path) -> tuple[Replacement, ...]:

@@ -43,6 +43,7 @@ from coord.store.engine import Stage
 from coord.store.layout import CHECKSUM_BYTES, seal_value
 from coord.store.lineage import Lineage
 from coord.store.lmdb.engine import open_engine
+from coord.store.offline.policy import BY_HAND, Policy
 from coord.store.offline.unfinished_imports import UnfinishedImports
 from coord.store.snapshot.contents import Contents, ContentsCollector
 from coord.store.snapshot.file import Read, scan_snapshot
@@ -59,21 +60,14 @@ _LEFTOVERS: Final = frozenset((RESTORED_PART, LINEAGE_NAME, LOCK_NAME, LOG_NAME,
 
 @frozen
 class NewCluster:
-    """The new cluster: the member whose directory is made, and those that join it with empty ones.
-
-    `jump` is what its revision is ahead of the backup's.
-    """
+    """The new cluster: the member whose directory is made, and those that join it with empty ones."""
 
     token: str
     own: Member
     others: Sequence[Member] = ()
-    jump: int = JUMP
+    policy: Policy = BY_HAND
     is_restored_by_each: bool = False
     """All members must then get the same store. So the first leader chooses the cluster's id, and its token key."""
-    requires_keys: bool | None = None
-    """Whether only registered keys count (S52). With None, that stays as in the backup."""
-    skipped: int = 0
-    """How many restores or recoveries may have happened since the backup. The new id is above theirs."""
 
     def membership(self, incarnation: int) -> Membership:
         """Return the members. Only `own` votes at first. The others get a vote when they have caught up (S1)."""
@@ -88,25 +82,25 @@ class NewClusterWriter:
     """Passes pairs to a new store, as those of a new cluster. Tables that it does not know stay.
 
     The id of the new cluster follows from the number `random`, if there is one. `token_key` signs its auth tokens.
-    `NewCluster` explains the other fields.
+    `now_s` is the Unix time.
     """
 
     stage: Stage
     random: int | None
     token_key: bytes
-    jump: int = JUMP
-    imports: UnfinishedImports = field(factory=UnfinishedImports)
-    requires_keys: bool | None = None
-    skipped: int = 0
+    policy: Policy
+    now_s: float
+    _imports: UnfinishedImports = field(factory=UnfinishedImports, init=False)
+    _old_revision: int = field(default=0, init=False)
     _old_id: int = field(default=0, init=False)
     _version: int = field(default=0, init=False)
     _required_keys: bool = field(default=False, init=False)
     _old_urls: list[str] = field(factory=list)
 
     @classmethod
-    def begin(cls, stage: Stage, random64: Callable[[], int], jump: int = JUMP) -> NewClusterWriter:
+    def begin(cls, stage: Stage, random64: Callable[[], int], policy: Policy, now_s: float) -> NewClusterWriter:
         """Return a writer with a new cluster id and token key."""
-        return cls(stage, random64(), b"".join(random64().to_bytes(8, "big") for _ in range(4)), jump)
+        return cls(stage, random64(), b"".join(random64().to_bytes(8, "big") for _ in range(4)), policy, now_s)
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """See `PairConsumer`."""
@@ -119,9 +113,10 @@ class NewClusterWriter:
         if name == Table.META:
             meta = read_meta(values[0][CHECKSUM_BYTES:])
             # To raise the version after the start would let each certificate of the CA in until then.
-            self._version = max(meta.cluster_version, REGISTERED_KEYS.since if self.requires_keys else 0)
+            self._version = max(meta.cluster_version, REGISTERED_KEYS.since if self.policy.requires_keys else 0)
             self._old_id = meta.cluster_id
-            values = [restored_meta(value[CHECKSUM_BYTES:], self._new_id, self.jump, self._version) for value in values]
+            self._old_revision = meta.revision
+            values = [restored_meta(one[CHECKSUM_BYTES:], self._new_id, self.revision, self._version) for one in values]
         elif name == Table.LEASES:
             values = [restored_lease(value[CHECKSUM_BYTES:]) for value in values]
         elif name == Table.AUTH:
@@ -130,7 +125,7 @@ class NewClusterWriter:
             values = [with_token_key(key, value[CHECKSUM_BYTES:], self.token_key) for key, value in rows]
         else:
             if name == Table.IMPORTS:
-                kept = dict(self.imports.kept(zip(keys, values, strict=True)))
+                kept = dict(self._imports.kept(zip(keys, values, strict=True)))
                 keys, values = list(kept), list(kept.values())
             self.stage.put(name, keys, values)
             return
@@ -138,17 +133,27 @@ class NewClusterWriter:
 
     def finish(self, membership: Membership, index: int, term: int) -> int:
         """Add the members, and end the store. Return its index, which follows from the one in the old cluster."""
-        requires_keys = self._required_keys if self.requires_keys is None else self.requires_keys
+        requires_keys = self._required_keys if self.policy.requires_keys is None else self.policy.requires_keys
         membership = evolve(membership, requires_keys=requires_keys).at_version(self._version)
         self._put_rows(Table.MEMBERS, membership_rows(membership))
         self.stage.finish(index + JUMP, term)
         return index + JUMP
 
-    def lineage(self, old: Lineage, now_s: float) -> Lineage:
+    def lineage(self, old: Lineage) -> Lineage:
         """Return which clusters the new one replaces (S49). `old` is the lineage of the one that it is made from."""
         if not self._old_id:
             return Lineage()
-        return old.continued(self._old_id, self._new_id, round(now_s * 1000), self._old_urls)
+        return old.continued(self._old_id, self._new_id, round(self.now_s * 1000), self._old_urls)
+
+    @property
+    def revision(self) -> int:
+        """The first revision of the new cluster."""
+        return self.policy.revision_after(self._old_revision, self.now_s)
+
+    @property
+    def notes(self) -> list[str]:
+        """What to tell the operator."""
+        return [*self._imports.notes, *self.policy.revision_warnings(self._old_revision, self.now_s)]
 
     @property
     def version(self) -> int:
@@ -157,7 +162,7 @@ class NewClusterWriter:
 
     @property
     def _new_id(self) -> int:
-        return 0 if self.random is None else restored_id(self._old_id, self.random, self.skipped)
+        return 0 if self.random is None else restored_id(self._old_id, self.random, self.policy.skipped)
 
     def _put_rows(self, name: str, rows: Sequence[tuple[bytes, bytes]]) -> None:
         self.stage.put(name, [key for key, _ in rows], [seal_value(key, value) for key, value in rows])
@@ -191,8 +196,8 @@ def restore(
         member = 0 if cluster.is_restored_by_each else cluster.own.id
         directory = open_data_directory(disk, part, member=member, token=cluster.token, random64=random64)
         try:
-            contents, writer = _fill(disk, read, name, directory, cluster, random64)
-            directory.remember_lineage(writer.lineage(Lineage(), wall_clock()))
+            contents, writer = _fill(disk, read, name, directory, cluster, random64, wall_clock())
+            directory.remember_lineage(writer.lineage(Lineage()))
             chown_to_owner(path)
             _move_up(disk, part, path)
         finally:
@@ -242,19 +247,24 @@ def _move_up(disk: Disk, part: Path, path: Path) -> None:
 
 
 def _fill(
-    disk: Disk, read: Read, name: str, directory: DataDirectory, cluster: NewCluster, random64: Callable[[], int]
+    disk: Disk,
+    read: Read,
+    name: str,
+    directory: DataDirectory,
+    cluster: NewCluster,
+    random64: Callable[[], int],
+    now_s: float,
 ) -> tuple[Contents, NewClusterWriter]:
     engine = open_engine(disk, directory.store)
     try:
         stage = engine.stage()
         try:
-            writer = NewClusterWriter.begin(stage, random64, cluster.jump)
-            writer = evolve(writer, requires_keys=cluster.requires_keys, skipped=cluster.skipped)
+            writer = NewClusterWriter.begin(stage, random64, cluster.policy, now_s)
             if cluster.is_restored_by_each:
                 writer = evolve(writer, random=None, token_key=b"" if cluster.others else writer.token_key)
             collector = ContentsCollector(name, writer)
             head = scan_snapshot(read, name, collector)
-            contents = evolve(collector.result(head), notes=writer.imports.notes)
+            contents = evolve(collector.result(head), notes=writer.notes, restored_revision=writer.revision)
             index = writer.finish(cluster.membership(directory.identity.incarnation), head.index, head.term)
         finally:
             stage.close()

@@ -31,6 +31,8 @@ class Contents:
     """What a restore or an export has to tell the operator."""
     auth: StoredAuth = field(factory=StoredAuth, repr=False)
     requires_keys: bool = False
+    restored_revision: int = 0
+    """After a restore, the first revision of the new cluster."""
 
     @property
     def hash(self) -> int:

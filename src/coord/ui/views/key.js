@@ -44,7 +44,7 @@ function current(pair, route) {
 }
 
 function revisionOf(parameter) {
-  return /^\d{1,15}$/.test(parameter) ? Number(parameter) : 0;
+  return /^\d+$/.test(parameter) && Number.isSafeInteger(Number(parameter)) ? Number(parameter) : 0;
 }
 
 /** Returns a source of the version that the key had at a revision. Its data is null if there is none. */

@@ -10,7 +10,6 @@ import pytest
 from coord.cli.commands.snapshot.download import to_file
 from coord.cli.main import main
 from coord.disk import ReadOnlyDisk
-from coord.mvcc.restore import JUMP
 from coord.store.offline.reader import open_member
 from tests.cli.runners import clean_environ, run_here
 from tests.etcd.files.files import real
@@ -55,15 +54,15 @@ def test_a_backup_is_restored_and_not_imported(tmp_path: Path, capfd: pytest.Cap
     assert "makes a new cluster: coord snapshot restore" in capfd.readouterr().err
 
 
-@pytest.mark.parametrize(("bump", "jump"), [(5, JUMP), (JUMP, JUMP), (3 * JUMP, 3 * JUMP)])
-def test_etcds_flags_can_only_increase_the_revision_bump(
-    bump: int, jump: int, tmp_path: Path, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_etcds_flags_can_increase_the_revision_bump(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    bump = 7 * 10**15
     file, rig = make_snapshot(tmp_path)
     flags = [f"--bump-revision={bump}", "--mark-compacted", "--initial-memory-map-size=1024"]
     assert main(["snapshot", "restore", str(file), f"--data-dir={tmp_path / 'data'}", *flags]) == 0
-    revision = rig.machine.revision + jump
-    assert f"The revision is now {revision}." in capfd.readouterr().out
+    revision = rig.machine.revision + bump
+    said = capfd.readouterr().out
+    assert f"The revision is now {revision}." in said
+    assert "ahead of the clock" in said
     with open_member(ReadOnlyDisk(), tmp_path / "data") as survivor:
         assert (survivor.machine.revision, survivor.machine.compact_revision) == (revision, revision)
 

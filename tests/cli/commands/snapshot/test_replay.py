@@ -90,5 +90,5 @@ def test_a_killed_replay_leaves_nothing(
     assert restore(file, path, *flags) == ["The archive brought it to revision 12, of 2027-01-15 08:00:14Z."]
     assert not list(tmp_path.glob(".*")), "the last restore has cleaned up after the others"
     machine, close = opened(path)
-    assert machine.revision == 12 + JUMP
+    assert machine.revision > 12 + JUMP
     close()

@@ -10,25 +10,24 @@ from typing import Final
 from attrs import evolve
 
 from coord.cli.commands.snapshot.files import PIPE, inspect, open_snapshot
-from coord.cli.commands.snapshot.restore import WAIT_FOR_HOLDERS, check_archive, founders_of, jump_of, restore_file
+from coord.cli.commands.snapshot.restore import bump_of, check_archive, founders_of, restore_file
 from coord.cli.flags import Parsed
 from coord.cli.stdio import show_message
 from coord.config import ServeConfig
 from coord.mvcc.auth.store import ROOT
-from coord.mvcc.restore import JUMP
 from coord.printable import printable
+from coord.store.offline.policy import INIT_FROM, WAIT_FOR_HOLDERS
 from coord.store.snapshot.contents import Contents
 from coord.tools.errors import bad_arguments
 from coord.tools.setup.saved import Backup
 
-_SKIPPED: Final = 3
-"""The lost cluster may have been recovered since its backup. Ids and fencing tokens stay above so many recoveries."""
 _NAMES_MAX: Final = 20
 
 
 def backup_of(line: Parsed) -> Backup:
     """Return the backup that `--from` names."""
-    file, jump = line.text("from"), jump_of(line, (1 + _SKIPPED) * JUMP)
+    file = line.text("from")
+    policy = evolve(INIT_FROM, bump=bump_of(line))
     if not file:
         raise bad_arguments("--from needs the file of a backup", "or - for standard input")
     if file != PIPE and Path(file).is_dir():
@@ -42,7 +41,7 @@ def backup_of(line: Parsed) -> Backup:
 
     def restore(config: ServeConfig) -> None:
         show_message("Restoring the backup")
-        founders = evolve(founders_of(config, jump), requires_keys=True, skipped=_SKIPPED)
+        founders = founders_of(config, policy)
         contents, words = restore_file(line, file, Path(config.data_dir), founders)
         for text in (*words, *_who_gets_in(contents), WAIT_FOR_HOLDERS):
             show_message(text)

@@ -24,8 +24,8 @@ from coord.config import ServeConfig, load, read_file
 from coord.disk import RealDisk
 from coord.errors import NodeError
 from coord.moments import TIME_EXAMPLES, parse_time_ms, understood
-from coord.mvcc.restore import JUMP
 from coord.sizes import size_bytes
+from coord.store.offline.policy import BUMPED_REVISION_MAX, WAIT_FOR_HOLDERS, Policy, restore_policy
 from coord.store.offline.replay import RestorePoint, replay, time_text
 from coord.store.offline.restore import NewCluster, check_free
 from coord.store.offline.restore import restore as restore_snapshot
@@ -40,12 +40,6 @@ _OPTIONS = (
     "initial-cluster",
     "initial-advertise-peer-urls",
     "initial-cluster-token",
-)
-_JUMP_MAX: Final = 10**12
-"""Clients that read JSON numbers as floats still get exact revisions after thousands of such restores."""
-WAIT_FOR_HOLDERS: Final = (
-    "The new cluster does not know who took a lock in the writes that are lost. Wait out the longest TTL of your "
-    "sessions, from the stop of the old cluster, before clients may lock again."
 )
 
 
@@ -80,7 +74,7 @@ FILE_FLAGS: Final = (
     Flag("skip-hash-check", "Take a file of etcd without a SHA-256: one copied from a data directory."),
     Flag("bump-revision", "How far the revision jumps, if that is more than the default.", 0, int_value, "N"),
 )  # fmt: skip
-"""The flags that `jump_of` and `restore_file` read."""
+"""The flags that `bump_of` and `restore_file` read."""
 
 
 def check_archive(line: Parsed) -> None:
@@ -149,15 +143,15 @@ def _work_beside(disk: RealDisk, path: Path) -> Iterator[Path]:
         lock.release()
 
 
-def jump_of(line: Parsed, least: int = JUMP) -> int:
-    """Return how far the revision jumps."""
-    jump = max(line.number("bump-revision"), least)
-    if jump > _JUMP_MAX:
-        raise bad_arguments(f"--bump-revision={jump}", f"it takes at most {_JUMP_MAX}")
-    return jump
+def bump_of(line: Parsed) -> int:
+    """Return how far the revision must jump at least."""
+    bump = line.number("bump-revision")
+    if bump > BUMPED_REVISION_MAX:
+        raise bad_arguments(f"--bump-revision={bump}", f"it takes at most {BUMPED_REVISION_MAX}")
+    return bump
 
 
-def founders_of(config: ServeConfig, jump: int) -> NewCluster:
+def founders_of(config: ServeConfig, policy: Policy) -> NewCluster:
     """Return the cluster that a node with these settings would found."""
     from coord.server.main import flags_of
 
@@ -168,7 +162,7 @@ def founders_of(config: ServeConfig, jump: int) -> NewCluster:
         from coord.tools.certs.cluster_ca import fingerprint_of
 
         own = evolve(own, key=fingerprint_of(host.key))
-    return NewCluster(flags.token, evolve(own, client_urls=flags.client_urls), others, jump)
+    return NewCluster(flags.token, evolve(own, client_urls=flags.client_urls), others, policy)
 
 
 def restore_file(line: Parsed, file: str, path: Path, founders: NewCluster) -> tuple[Contents, list[str]]:
@@ -181,26 +175,13 @@ def restore_file(line: Parsed, file: str, path: Path, founders: NewCluster) -> t
     ):
         contents = restore_snapshot(RealDisk(), read, name, path, founders, lambda: rng.randrange(1, 2**64))
         compared = compare(read, path)
-    done = f"Restored {contents.keys} keys into {path}. The revision is now {contents.meta.revision + founders.jump}."
+    done = f"Restored {contents.keys} keys into {path}. The revision is now {contents.restored_revision}."
     return contents, [done, *notes, *compared, *contents.notes]
 
 
-def _access_warnings(contents: Contents, config: ServeConfig, founders: NewCluster) -> Iterator[str]:
-    """Yield where the backup or the settings let in more than the other did."""
-    is_from_init = config.host_files is not None
-    if contents.requires_keys and founders.requires_keys is False:
-        yield (
-            "Warning: the backup's cluster accepted only registered certificates. These settings are not from "
-            "'coord init', so the new cluster accepts each certificate of its CA."
-        )
-    if is_from_init and not contents.requires_keys:
-        yield "Warning: the backup accepts each certificate of the CA. 'coord cert require' ends that."
-    if config.client_cert_optional and not contents.auth.is_enabled:
-        yield "Warning: authentication is off in the backup. Until 'coord auth enable', clients need certificates."
-
-
 def _restore(line: Parsed, settings: Settings) -> None:
-    printer, jump = settings.printer("report"), jump_of(line)
+    printer = settings.printer("report")
+    bump = bump_of(line)
     if line.text("wal-dir"):
         raise bad_arguments("coord keeps its log in the data directory", "leave out --wal-dir")
     given = {name: line.given[name] for name in _OPTIONS if name in line.given}
@@ -208,14 +189,11 @@ def _restore(line: Parsed, settings: Settings) -> None:
         # The same options as of `coord serve`, so that both agree on who this member is.
         options = {**given, "initial-cluster-state": "new"}
         config = load(options, os.environ, read_file)
-        founders = founders_of(config, jump)
-    # S52: flags alone do not show which certificates the node will have, so they never open the cluster.
-    if config.host_files is None and (config.peer_cert_file or config.cert_file):
-        founders = evolve(founders, requires_keys=False)
+        founders = founders_of(config, restore_policy(config, bump))
     path, others = Path(config.data_dir), founders.others
     contents, words = restore_file(line, file_of(line), path, founders)
-    revision = contents.meta.revision + jump
-    words += _access_warnings(contents, config, founders)
+    revision = contents.restored_revision
+    words += founders.policy.access_warnings(contents, config)
     if others:
         names = ", ".join(member.name for member in others)
         words.append(f"Start {config.name}. When it is ready, start {names} with empty data directories.")
@@ -231,9 +209,9 @@ restore = Command(
     Make the data directory of a new cluster from a snapshot file of coord or etcd. It needs no node.
 
     Do this for one member only, with the settings that its node has. Start that node first. When it is ready,
-    start the others with empty data directories: they get the data from it. The revision jumps ahead by 10⁹,
-    so that watches, caches and fencing tokens never go back. Leases have their full TTL again. Users stay, but
-    have to log in again.
+    start the others with empty data directories: they get the data from it. The revision jumps to the Unix time in
+    microseconds, so that watches, caches and fencing tokens never go back. Leases have their full TTL again. Users
+    stay, but have to log in again.
 
     With --archive, the state is that of a later moment than the backup.
     """,

@@ -1,0 +1,92 @@
+"""What differs between the ways to make a new cluster from old data: its revision, its id, and whom it trusts.
+
+Each command names its `Policy`, and decides none of this itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from attrs import evolve, frozen
+
+from coord.config import ServeConfig
+from coord.errors import NodeError
+from coord.mvcc.restore import JUMP
+from coord.mvcc.revision_floor import CLOCK_MAX_S, REVISIONS_PER_S, clock_floor, first_revision
+from coord.store.snapshot.contents import Contents
+
+BUMPED_REVISION_MAX: Final = CLOCK_MAX_S * REVISIONS_PER_S
+WAIT_FOR_HOLDERS: Final = (
+    "The new cluster does not know who took a lock in the writes that are lost. Wait out the longest TTL of your "
+    "sessions, from the stop of the old cluster, before clients may lock again."
+)
+
+
+@frozen(kw_only=True)
+class Policy:
+    """The choices of one restore or recovery."""
+
+    reads_clock: bool = True
+    """Whether the revision follows this host's clock (S55). Otherwise it makes a fixed jump."""
+    bump: int = 0
+    """The least jump that the operator has asked for."""
+    skipped: int = 0
+    """How many recoveries may have happened since the backup. The new id, and a fixed jump, are above theirs."""
+    requires_keys: bool | None = None
+    """Whether only registered keys count (S52). With None, that stays as in the old data."""
+    keeps_others: bool = True
+    """Whether a recovery keeps the other members in the list, so that they can join with empty data directories."""
+
+    def revision_after(self, old: int, now_s: float) -> int:
+        """Return the first revision of a cluster whose data has the revision `old`. Raises `NodeError`."""
+        if self.bump and old + self.bump > BUMPED_REVISION_MAX:
+            raise NodeError(f"--bump-revision={self.bump} leads above revision {BUMPED_REVISION_MAX}: lower it")
+        jump = (1 + self.skipped) * JUMP
+        chosen = first_revision(old, now_s, jump) if self.reads_clock else old + jump
+        return max(chosen, old + self.bump)
+
+    def revision_warnings(self, old: int, now_s: float) -> Iterator[str]:
+        """Yield why fencing tokens may fall, now or at the next restore, although the clock should prevent that."""
+        if not self.reads_clock:
+            return
+        floor = clock_floor(now_s)
+        if floor <= old:
+            yield (
+                "Warning: the revision could not follow this host's clock, which is wrong, or behind the revision of "
+                "the data. Fencing tokens may be below those of another restore or recovery. Check the clock."
+            )
+        elif (ahead := old + self.bump - floor) > 0:
+            yield (
+                f"Warning: --bump-revision puts the revision {ahead / REVISIONS_PER_S:.0f} s ahead of the clock. "
+                "Another restore within that time can lower fencing tokens, unless it jumps further."
+            )
+
+    def access_warnings(self, contents: Contents, config: ServeConfig) -> Iterator[str]:
+        """Yield where the backup or the settings let in more than the other did."""
+        if contents.requires_keys and self.requires_keys is False:
+            yield (
+                "Warning: the backup's cluster accepted only registered certificates. These settings are not from "
+                "'coord init', so the new cluster accepts each certificate of its CA."
+            )
+        if config.host_files is not None and not contents.requires_keys:
+            yield "Warning: the backup accepts each certificate of the CA. 'coord cert require' ends that."
+        if config.client_cert_optional and not contents.auth.is_enabled:
+            yield "Warning: authentication is off in the backup. Until 'coord auth enable', clients need certificates."
+
+
+BY_HAND: Final = Policy()
+"""`coord snapshot restore`, and `coord recover` with a directory."""
+INIT_FROM: Final = Policy(requires_keys=True, skipped=3)
+"""`coord init --from`."""
+RECOVER_HOST: Final = Policy(keeps_others=False)
+"""`coord recover` on a host from `init`. S52: the lost hosts have the CA's key, which could claim a kept member."""
+ETCD_RUNBOOK: Final = Policy(reads_clock=False, keeps_others=False)
+"""`coord etcd` on a restored directory, or with `--force-new-cluster`. Members that restore separately must agree."""
+
+
+def restore_policy(config: ServeConfig, bump: int) -> Policy:
+    """Return the policy of `coord snapshot restore` for a node with these settings."""
+    # S52: flags alone do not show which certificates the node will have, so they never open the cluster.
+    has_own_certificates = config.host_files is None and (config.peer_cert_file or config.cert_file)
+    return evolve(BY_HAND, bump=bump, requires_keys=False if has_own_certificates else None)
