@@ -394,6 +394,29 @@ async def test_a_take_without_an_answer_takes_one_item(client, session, monkeypa
 
 
 @on_a_node
+async def test_a_take_without_an_answer_adopts_no_other_claim_of_its_session(client, session, monkeypatch):
+    queue = await filled(client, b"a", b"b")
+    call = Driver.call
+
+    async def hold(task_status):
+        async with client.queue("q").claim(session) as item:
+            task_status.started(item.value)
+            await trio.sleep_forever()
+
+    async def lose_request(driver, is_write, code, *rest, **options):
+        if is_write and code == Op.TXN:
+            monkeypatch.setattr(Driver, "call", call)
+            assert await nursery.start(hold) == b"a"
+            raise OutcomeUnknown("no answer")
+        return await call(driver, is_write, code, *rest, **options)
+
+    monkeypatch.setattr(Driver, "call", lose_request)
+    async with trio.open_nursery() as nursery:
+        assert await done(queue, session, wait=5) == (b"b", 1)
+        nursery.cancel_scope.cancel()
+
+
+@on_a_node
 async def test_a_take_that_is_refused_is_tried_again(client, session, monkeypatch):
     queue, call, refusals = await filled(client, b"a", b"b"), Driver.call, [no_space(), too_many_ops()]
     queue._state.candidates = 2

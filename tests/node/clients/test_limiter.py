@@ -559,3 +559,28 @@ def test_use_is_that_of_the_busiest_member_and_the_operator_closes_clients_at_al
         assert list((await root.limit_use()).silent) == list((await root.close_clients(user="bob")).silent) == ["n3"]
 
     play(scenario, 3, watches=5)
+
+
+def test_a_write_is_refused_if_its_login_has_ended_while_it_waited() -> None:
+    async def scenario(team: Team) -> None:
+        async def change_password() -> None:
+            await trio.sleep(0.05)
+            assert team.cluster.node("n1").limiter.backlog
+            await SimClient(team.cluster.node("n1"), login=Login("root")).write(
+                Op.USER_PASSWORD, ["ann", _hashed("new")]
+            )
+
+        # The node ends the connections of such a login too, but only later.
+        ann = SimClient(
+            team.cluster.node("n1"), login=Login("ann", team.cluster.node("n1").machine.auth.users["ann"].generation)
+        )
+        for _ in range(2):
+            await ann.put(b"early", b"")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(change_password)
+            with pytest.raises(ApiError) as refused:
+                await ann.put(b"late", b"")
+        assert refused.value.code is Code.UNAUTHENTICATED
+        assert await team.root.get("late") is None
+
+    play(scenario, requests_per_s=2)

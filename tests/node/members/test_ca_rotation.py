@@ -205,6 +205,20 @@ def test_only_a_member_with_a_registered_key_gets_the_key_or_gives_one() -> None
     play(scenario)
 
 
+def test_a_removed_member_that_still_votes_in_a_joint_configuration_gets_no_key() -> None:
+    async def scenario(cluster: ClusterRig, cas: Cas) -> None:
+        node = cluster.nodes["n1"]
+        gone = cluster.nodes["n3"].member_id
+        first = list(cas.files["n1"].saved.rank)
+        await step(cluster, cas, "n1")
+        assert await gets_key(node, gone, first)
+        node.machine._cluster.removed = frozenset((gone,))
+        assert not await gets_key(node, gone, first)
+        assert gone in node.machine.members
+
+    play(scenario)
+
+
 async def gets_key(node: Node, sender: int, rank: list[Any]) -> bool:
     replies: list[bytes] = []
     call = Call(sender, node.member_id, 1, Method.MEMBER_CA, 2000, rank, SYSTEM.name)

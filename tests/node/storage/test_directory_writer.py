@@ -71,3 +71,17 @@ def test_a_full_disk_refuses_those_who_wait_and_a_failed_one_ends_the_node() -> 
 
     rig = Rig()
     trio.run(main)
+
+
+def test_a_new_boot_of_a_known_member_is_saved_before_its_hello_is_answered() -> None:
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(rig.wait_for, 2)
+            await wait_all_tasks_blocked()
+            assert rig.calls == []
+            rig.worker.work()
+        assert rig.calls == [2]
+
+    rig = Rig()
+    rig.directory.remember_peer(2, 5, 0, 7)
+    trio.run(main)
