@@ -96,7 +96,7 @@ class Options:
     is_audit_strict: bool = False
     """Writes are refused while the log takes no lines."""
     founds_newest: bool = False
-    """A new cluster begins with the newest cluster version that all its first members know."""
+    """A new cluster begins with the newest cluster version that the members know who run by then."""
     hash_check_interval_s: float = HASH_CHECK_INTERVAL_S_DEFAULT
     """Time between hash checks. With 0, only when a member has come back."""
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from coord.errors import DataDirError, FailedPrecondition, Unavailable
+from coord.errors import DataDirError, FailedPrecondition
 from coord.node.node import Node
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method, Op
@@ -59,17 +59,63 @@ def test_the_cluster_version_rises_on_request_if_all_members_support_it(through:
     play_on_cluster(scenario)
 
 
-def test_users_can_be_added_once_all_members_of_a_new_cluster_have_joined() -> None:
+@pytest.mark.parametrize("name", ["n1", "n2"])
+def test_a_new_cluster_takes_users_from_its_first_read_on_though_a_founder_is_late(name: str) -> None:
     async def scenario(cluster: ClusterRig) -> None:
-        await cluster.leader()
-        for name in ("n1", "n2"):
-            with pytest.raises(Unavailable, match="some have not come yet"):
-                await cluster.client(name).write(Op.ROLE_ADD, ["app"])
+        cluster.network.slow("n1", "n2", 0.05)
+        await until(lambda: cluster.nodes[name].readiness.why_not_ready() is None)
+        with trio.fail_after(0.5):
+            await cluster.client(name).write(Op.ROLE_ADD, ["app"])
         await cluster.start("n3")
         await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
-        await cluster.client("n1").write(Op.ROLE_ADD, ["app"])
 
     play_on_cluster(scenario, start=("n1", "n2"), options={"founds_newest": True})
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_a_late_founder_that_is_too_old_stops_and_says_why(is_cut_off: bool) -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await until(lambda: versions(cluster) == {(NEWEST, NEWEST)})
+        cluster.hosts["n3"].release = Release("0.4", 3)
+        for name in ("n1", "n2") * is_cut_off:
+            cluster.network.cut(name, "n3")
+            cluster.network.cut("n3", name)
+        await cluster.start("n3")
+        cluster.network.heal()
+        await trio.sleep(20)
+
+    why = pytest.RaisesExc(DataDirError, match=r"needs coord .* or later, and the member runs coord 0\.4")
+    with pytest.RaisesGroup(why, flatten_subgroups=True):
+        play_on_cluster(scenario, start=("n1", "n2"), options={"founds_newest": True})
+
+
+def test_an_old_founder_that_comes_while_the_version_rises_keeps_no_link() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        cluster.network.slow("n1", "n2", 0.05)
+        leader = cluster.nodes[await cluster.leader()]
+        assert (leader.machine.version, leader.peers.handler.local_view().cluster_version) == (1, NEWEST)
+        (follower,) = cluster.followers()
+        # To the follower, the leader now looks like a founder that is too old, and has a link.
+        node = cluster.nodes[follower]
+        node.upgrade.introduced(leader.member_id, Release("0.4", 3))
+        await until(
+            lambda: not node.peers.is_linked(leader.member_id) and not node.peers.is_dialed_by(leader.member_id)
+        )
+
+    play_on_cluster(scenario, start=("n1", "n2"), options={"founds_newest": True})
+
+
+@pytest.mark.parametrize("release", [FIRST, Release("0.4", 3)])
+def test_an_old_founder_that_is_in_time_decides_the_version(release: Release) -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        cluster.hosts["n2"].release = release
+        await cluster.start("n1", "n2")
+        await cluster.leader()
+        await cluster.client("n1").put(b"k", b"v")
+        await trio.sleep(2)
+        assert versions(cluster) == {(release.knows, release.knows)}
+
+    play_on_cluster(scenario, start=(), options={"founds_newest": True})
 
 
 @pytest.mark.parametrize("late_s", [0.1, 0.35, 0.6, 0.85])

@@ -136,7 +136,7 @@ def check_hello(hello: Hello, local: LocalView, responder: Responder | None = No
     # process that asks for this member's id may have been copied before its store had the cluster's id.
     is_question = hello.purpose is Purpose.PROBE and (hello.to or hello.cluster_id == local.cluster_id != 0)
     if refusal is None and not is_question:
-        refusal = _check_release(hello.release, local)
+        refusal = _check_dialer_release(hello, local)
     if refusal is None and not is_question:
         refusal = _check_sender(hello, local, responder)
     if refusal is None and not your_member:
@@ -292,6 +292,17 @@ def _check_release(release: Release, local: LocalView) -> Refusal | None:
         f"this cluster needs coord {needed} or later, and the member runs coord {release.name}: start coord {needed} "
         f"there, or go back with 'coord upgrade lower' first",
     )
+
+
+def _check_dialer_release(hello: Hello, local: LocalView) -> Refusal | None:
+    refusal = _check_release(hello.release, local)
+    row = local.members.get(hello.member)
+    is_late_founder = hello.bootstrap_id and not hello.cluster_id and row is not None and not row.incarnation
+    if refusal is not None and is_late_founder and hello.purpose is Purpose.MESSAGES:
+        # It was cut off while the others began, and would wait for a leader forever. A running node of an earlier
+        # release stops, and shows the text, only for a code that is about its data directory.
+        return evolve(refusal, code=RefusalCode.OTHER_INCARNATION)
+    return refusal
 
 
 def _check_receiver(to: int, local: LocalView) -> Refusal | None:

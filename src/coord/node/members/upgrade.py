@@ -23,6 +23,8 @@ from coord.protocol.release import Release
 from coord.protocol.requests import check_request
 
 NOT_BY_ITSELF: Final = -1
+_HOLD_S_MAX: Final = 3.0
+"""With a founder of an older release, the version may not rise at all."""
 _WRITES_PER_ENTRY_MAX: Final = 1 << 20
 """No entry holds more changes of users. So its index times this is above every auth revision until then."""
 
@@ -37,12 +39,14 @@ class Upgrade(Part):
     """Runs a hash check, and calls back with the result."""
     is_leading: Callable[[], bool]
     is_linked: Callable[[int], bool]
+    disconnect: Callable[[int], None]
+    hold_writes: Callable[[bool], None]
     truncate_log: Callable[[int], bool]
     """Truncates the log up to an index, and returns whether that is done."""
     needs: int
     """The cluster version that the data directory needs."""
     is_new: bool = False
-    """True while a new cluster has its first version. It rises as soon as all members know the next one."""
+    """True while a new cluster has its first version. It rises as soon as there is a leader."""
     lowered_index: int = 0
     """The log up to here may hold entries that the release of the cluster version does not know."""
     _started_at: float = 0.0
@@ -52,6 +56,7 @@ class Upgrade(Part):
     """What each other member runs, and since when by this member's clock."""
     _waiting: list[tuple[int, Done]] = field(factory=list)
     """The requests that wait, each with the version that it asked for."""
+    _holds_until: float | None = None
     _is_raising: bool = False
     """True while this leader raises the version by itself."""
     _recording: list[int] = field(factory=list)
@@ -63,7 +68,7 @@ class Upgrade(Part):
         if self._version < self.needs:
             self.lowered_index = self.machine.applied_index
         self.schedule.start.add(self.start)
-        self.schedule.second.add(self.check)
+        self.schedule.second.add(self.check, self._hold_first_writes)
 
     def start(self) -> None:
         """Start to count the time."""
@@ -192,10 +197,18 @@ class Upgrade(Part):
             )
             if version < self._version:
                 self.lowered_index = self.machine.applied_index  # it may have come in a snapshot
+            elif self.is_new:
+                # S36: a founder that is too old may have linked to this member after the leader had decided.
+                for member, (release, _) in self._others.items():
+                    if release.knows < version:
+                        self.disconnect(member)
             self._version, self._changed_at, self.is_new = version, self.clock(), False
+            self.hold_writes(False)
             self.check()
         if self._recording:
             return False
+        if self.is_new:
+            self._hold_first_writes()
         if self._waiting and (version in {wanted for wanted, _ in self._waiting} or not self.is_leading()):
             asked, self._waiting = self._waiting, []
             for wanted, done in asked:
@@ -219,11 +232,40 @@ class Upgrade(Part):
             self.change(self._next(), self._on_raised)
 
     def begin(self) -> None:
-        """Raise the version of a new cluster, if this member leads it and all others have come."""
-        if self.is_new and self.is_leading() and not self._is_raising and self._next() != self.machine.version:
-            # Nothing older has written here, so there is nothing to compare or to go back to.
+        """Raise the version of a new cluster, if this member leads it."""
+        if not self.is_new or not self.is_leading() or self._is_raising:
+            return
+        version = self._first_version()
+        # Nothing older has written here, so there is nothing to compare or to go back to.
+        if version > self.machine.version and self.propose(encode_version(version, 0)):
             self._is_raising = True
-            self._propose(self._next(), self._on_raised)
+            self._waiting.append((version, self._on_raised))
+
+    def _first_version(self) -> int:
+        """Return the newest version that all founders know who have come. A late one is refused if it is too old."""
+        known = [self.release.knows]
+        for member, row in self.machine.members.items():
+            if member in self._others:
+                known.append(self._others[member][0].knows)
+            elif member != self.member_id and (row.incarnation or self.is_linked(member)):
+                return self.machine.version  # its hello will name its release
+        return min(known)
+
+    @property
+    def required_version(self) -> int:
+        """The version that another member must know to get a link.
+
+        S36: the log may still hold entries of a higher version than the applied one, or hold them already.
+        """
+        proposed = [version for version, _ in self._waiting] if self.is_new else []
+        return max(self.machine.version, self.needs, *proposed)
+
+    def _hold_first_writes(self) -> None:
+        """A new cluster is ready a few entries before its version rises, and etcd's clients repeat no refused write."""
+        if self._holds_until is None and self.is_beginning and self.raft.leader_id:
+            self._holds_until = self.clock() + _HOLD_S_MAX
+        if self._holds_until is not None:
+            self.hold_writes(self.is_beginning and self.clock() < self._holds_until)
 
     def _on_raised(self, result: Any) -> None:
         self._is_raising = False

@@ -53,7 +53,7 @@ class NodePeerHandler:
             evidence=node.rejoin.evidence(),
             rolled_back=node.env.directory.history.rolled_back,
             went_on_without=node.raft.log.went_on_without,
-            cluster_version=max(machine.version, node.upgrade.needs),  # S36: the log may still hold newer entries
+            cluster_version=node.upgrade.required_version,
             release=node.upgrade.own_release(),
             has_majority_without=node.rejoin.has_majority_without,
             counts_rolled_back=node.rejoin.counts_rolled_back,

@@ -170,6 +170,12 @@ class Peers:
         self._snapshot_links = {one: other for one, other in self._snapshot_links.items() if one.closed is None}
         self._snapshot_links[link] = member
 
+    def disconnect(self, member: int, reason: str) -> None:
+        """End both links with a member, so that its next hello is checked."""
+        self._close_inbound(member, reason)
+        if member in self._replicators:
+            self._replicators[member].drop()
+
     def reconnect_all(self) -> None:
         """End all links and dial again, because this member has a new incarnation."""
         for member in tuple(self._inbound):

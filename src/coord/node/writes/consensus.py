@@ -86,6 +86,7 @@ class Consensus(Part):
     has_heard: bool = False
     """True if a message of Raft has come since the node last reset this."""
     _known_leader: int = 0
+    _holds_writes: bool = False
     _is_tick_due: bool = False
     _inbox: deque[tuple[Sink, int, int, Ids, bytes, list[Any]]] = field(factory=deque)
     _permits: dict[tuple[Sink, int], tuple[int, bool]] = field(factory=dict)
@@ -117,6 +118,12 @@ class Consensus(Part):
         """Queue a frame of a client's writes."""
         self._inbox.append((sink, client, low, ids, body, decoded))
         self.loop.wake_for_requests()
+
+    def hold_writes(self, holds: bool) -> None:
+        """Leave the writes of clients in their queue, or let them pass again."""
+        if self._holds_writes and not holds:
+            self.wake()
+        self._holds_writes = holds
 
     def note_lock(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> None:
         """Note what kind of lock a queued put is for, because its key does not show it."""
@@ -175,7 +182,7 @@ class Consensus(Part):
             raft.tick()
         if self._internal:
             self._propose_internal()
-        if self._inbox:
+        if self._inbox and not self._holds_writes:
             self._submit_writes()
         self.forwarder.turn()
         if round_id := self.start_read_index():
