@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import fcntl
+import shutil
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -101,6 +103,32 @@ def test_all_hosts_leave_one_after_the_other(
     assert "only copy" in capsys.readouterr().err
     assert three.process.wait(WAIT_S) == 0
     assert secrets_of(three) == ["ca.key"]
+
+
+def test_no_command_on_a_copy_acts_as_the_member(hosts: list[Host], capsys: Capture) -> None:  # noqa: F811
+    one, two, *others = hosts
+    one.flags.append("--set=election-timeout=1500ms")
+    form(one, two)
+    assert 'election-timeout = "1500ms"' in (two.dir / "coord.toml").read_text(), "a join inherits tuned timers"
+    for original, copy, start in zip((one, two), others, ("init", "join"), strict=True):
+        shutil.copytree(
+            original.dir, copy.dir, ignore=shutil.ignore_patterns("*.wal", "*.tmp", "*.part", "store", "backups")
+        )
+        settings = copy.dir / "coord.toml"
+        settings.write_text(settings.read_text().replace(str(original.dir), str(copy.dir)))
+        for line in (start, "recover --yes --force", "renumber --address=127.0.0.2"):
+            assert main([*line.split(), f"--dir={copy.dir}"]) == 1
+            assert "this host is a copy of it" in capsys.readouterr().err
+        shutil.rmtree(copy.dir / "data/certificates")
+        with (copy.dir / "data/lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # as while the copy's own node runs
+            assert main([start, f"--dir={copy.dir}"]) == 1
+            assert "this host is a copy of it" in capsys.readouterr().err
+        (copy.dir / "members.json").unlink(missing_ok=True)
+        assert leave(copy) == 0
+        assert "stays a member" in capsys.readouterr().err
+        assert secrets_of(copy) == []
+    assert one.voters() == two.voters() == ["n1", "n2"]
 
 
 @pytest.mark.nightly

@@ -313,6 +313,12 @@ _warn("peer.link.congested", "A member reads too slowly. This node dropped entri
 _error("peer.task.failed", "A bug in coord closed a connection between members. Please report it.",
        limited=True, member=ID, name=TEXT, error=TEXT)
 _info("peer.listener.opened", "The node listens for other members.", url=TEXT)
+_warn("peer.lookup.failed",
+      "The name server gave no address for a member in time, so the node dials the last known ones. Check DNS.",
+      host=TEXT, addresses=TEXTS, reason=TEXT)
+_warn("peer.addresses.unsaved",
+      "The node cannot save the members' IP addresses in its data directory. After a restart it needs DNS.",
+      reason=TEXT)
 _warn("peer.listener.paused", "The node cannot accept connections of other members for a moment.",
       url=TEXT, error=TEXT, ms=FLOAT)
 _warn("peer.connection.refused", "This node refused an HTTP request or connection at its peer port.",
@@ -602,6 +608,8 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "peer.hello.refused": Condition(("peer", "member", "code")),
     "cluster.successor.met": Condition(("old", "new", "url")),
     "peer.member.copied": Condition(("boot",)),
+    "peer.lookup.failed": Condition(("host",)),
+    "peer.addresses.unsaved": Condition(),
     "peer.listener.paused": Condition(("url",)),
     "peer.connection.refused": Condition(("peer", "reason")),
     "wal.sync.slow": _TIMED,

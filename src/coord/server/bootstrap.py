@@ -26,6 +26,7 @@ from coord.node.peers.timeouts import PeerTimeouts
 from coord.observe.log import Log, LogContext
 from coord.protocol.peer.member_keys import MemberKeys
 from coord.server.metrics_listener import MetricsListener, answer_while_starting
+from coord.server.peer_addresses import PeerAddresses
 from coord.server.peer_listener import Acceptor, PeerListener, SocketNetwork
 from coord.server.tls.settings import NodeTls
 from coord.store.data_directory import DataDirectory
@@ -69,15 +70,19 @@ class WaitingProcess:
             self.log("node.shutdown.started", reason=signal.Signals(await anext(signals)).name)
         scope.cancel()
 
+    def _network(self) -> SocketNetwork:
+        addresses = PeerAddresses(self.directory.path, self.log)
+        return SocketNetwork(peer_timeouts_of(self.config), self.tls.members, addresses)
+
     async def _found_or_join(self) -> None:
         timeouts = peer_timeouts_of(self.config)
-        network = SocketNetwork(timeouts, self.tls.members)
+        network = self._network()
         surroundings = network, self.log, random.Random(), trio.current_time, timeouts
         await found_or_join(self.directory, self.flags, *surroundings, self.on_wait, keys=self.keys)
 
     async def _rejoin(self) -> None:
         timeouts = peer_timeouts_of(self.config)
-        dial, what = SocketNetwork(timeouts, self.tls.members).dial, f"{self.config.name} has an empty data directory"
+        dial, what = self._network().dial, f"{self.config.name} has an empty data directory"
         empty = EmptyMember(
             self.directory, self.flags, partial(dial_known, dial, Keyring.without_state(self.keys)), self.log, timeouts
         )
@@ -86,7 +91,7 @@ class WaitingProcess:
 
     async def _stay_stopped(self) -> None:
         timeouts = peer_timeouts_of(self.config)
-        dial = SocketNetwork(timeouts, self.tls.members).dial
+        dial = self._network().dial
         cluster_id = self.directory.lineage.stopped
         self.log.context = lambda: LogContext(self.config.name, cluster_id)
         stopped = StoppedMember(self.directory, self.flags, dial, self.log, time.time, timeouts, self.keys)

@@ -74,7 +74,7 @@ class JoinService:
             with suppress(OSError, ValueError):
                 if (state := read_ca_state(self.config)).step:
                     ca, earlier = state.for_clients, "".join(state.certificates[1:])
-            return _json(ca=ca, earlier_ca=earlier, time=time.time(), peer_url=peer_url)
+            return _json(ca=ca, earlier_ca=earlier, time=time.time(), peer_url=peer_url, timers_ms=self._timers_ms())
         if request.method != "POST":
             raise RefusedError(405, "this path is for 'coord join'", ("Allow", "GET, POST"))
         if not self._attempts.admit(address_of(peer), trio.current_time()):
@@ -83,6 +83,15 @@ class JoinService:
         with trio.move_on_after(_TIMEOUT_S):
             return await self._redeem(request.headers, peer)
         raise RefusedError(503, "the cluster does not answer")
+
+    def _timers_ms(self) -> dict[str, int]:
+        """Return the timers that the operator has set, for the new host to take."""
+        timers_ms = {
+            "heartbeat-interval": self.config.heartbeat_interval_ms,
+            "election-timeout": self.config.election_timeout_ms,
+            "suspicion-timeout": self.config.suspicion_timeout_ms,
+        }
+        return {name: ms for name, ms in timers_ms.items() if name in self.config.sources}
 
     async def _redeem(self, headers: dict[str, str], peer: str) -> HttpResponse:
         node = self.node

@@ -22,6 +22,7 @@ from coord.protocol.features import OLDEST
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.server.listen_sockets import ListenSockets
 from coord.server.pages import ONLY_GET, version_page
+from coord.server.peer_addresses import PeerAddresses
 from coord.transport.http import AllowedNames, HttpRequest, HttpResponse, Router
 from coord.transport.link import CLOSE_RESTART, Link, LinkFailed
 from coord.transport.tcp import peer_name
@@ -74,6 +75,7 @@ class SocketNetwork:
 
     timeouts: PeerTimeouts
     tls: PeerTls | None = None
+    addresses: PeerAddresses | None = None
 
     async def dial(self, url: str) -> Link:
         """Return a link to the member that listens at `url`. Raises `LinkFailed`."""
@@ -84,17 +86,19 @@ class SocketNetwork:
         tls = self.tls
         if tls is not None and tls.mode != "accept":
             try:
-                link = await _open(where, tls.dialing, self.timeouts)
+                link = await _open(where, tls.dialing, self.timeouts, self.addresses)
                 tls.track(link)
                 return link
             except LinkFailed as error:
                 # If nobody listens there, this is no matter of TLS (S10).
                 if tls.mode == "require" or error.is_refused:
                     raise
-        return await _open(where, None, self.timeouts)
+        return await _open(where, None, self.timeouts, self.addresses)
 
 
-async def _open(where: Url, tls: ReloadingContext | None, timeouts: PeerTimeouts) -> Link:
+async def _open(
+    where: Url, tls: ReloadingContext | None, timeouts: PeerTimeouts, addresses: PeerAddresses | None
+) -> Link:
     return await open_link(
         where.host,
         where.port,
@@ -107,6 +111,7 @@ async def _open(where: Url, tls: ReloadingContext | None, timeouts: PeerTimeouts
         tls=tls,
         handshake=trio_handshake,
         may_block=False,
+        resolver=None if addresses is None else addresses.resolve,
     )
 
 

@@ -54,8 +54,9 @@ RESTORED_PART: Final = "restore.part"
 """Holds what a restore has made, until it is whole."""
 _SNAPSHOTS: Final = "snapshots"
 EVENTS_NAME: Final = "events"
-OF_EVENTS: Final = frozenset((EVENTS_NAME, EVENTS_NAME + _PART))
-"""The saved log events are no data. A directory that has only these counts as empty."""
+ADDRESSES_NAME: Final = "addresses"
+NO_DATA: Final = frozenset((EVENTS_NAME, EVENTS_NAME + _PART, ADDRESSES_NAME, f".{ADDRESSES_NAME}{_PART}"))
+"""The saved log events and IP addresses are no data. A directory that has only these counts as empty."""
 OWN_NAMES: Final = frozenset(
     (IDENTITY_NAME, LOCK_NAME, LOG_NAME, STORE_NAME, RESTORED_PART, _PEERS, _HISTORY, _REPLAYING, _SNAPSHOTS)
 ) | {LINEAGE_NAME, CHOICE_NAME}
@@ -345,7 +346,7 @@ def write_lineage(disk: Disk, file: Path, lineage: Lineage) -> None:
 
 def names_in(disk: Disk, path: Path, *, ignores_others: bool) -> list[str]:
     """Return what keeps a directory from counting as empty."""
-    names = [name for name in disk.list(path) if name not in OF_EVENTS]
+    names = [name for name in disk.list(path) if name not in NO_DATA]
     return [name for name in names if (name in OWN_NAMES if ignores_others else name not in OF_OTHERS)]
 
 

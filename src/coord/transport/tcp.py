@@ -6,13 +6,16 @@ import os
 import re
 import socket
 import sys
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from coord.limits import HTTP_HEAD_BYTES_MAX
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Event
-from coord.transport.resolver import Address, Addresses, address_of, look_up
+from coord.transport.resolver import Address, Addresses, Lookup, address_of, look_up
 
+Resolver = Callable[[str, int], Awaitable[Addresses]]
+"""Takes the place of `resolve`."""
 STAGGER_S: Final = 0.25
 """As in RFC 8305. The earlier attempt goes on."""
 _HEAD_END: Final = re.compile(rb"\n\r?\n")
@@ -24,13 +27,13 @@ class HeadTooLargeError(Exception):
     """The other side sent more than an HTTP head may have."""
 
 
-async def connect(host: str, port: int, *, may_block: bool = True) -> socket.socket:
+async def connect(host: str, port: int, *, may_block: bool = True, resolver: Resolver | None = None) -> socket.socket:
     """Return a socket that is connected to the first address of the host that answers. Raises `OSError`.
 
     Each next address is tried after `STAGGER_S`, or as soon as the one before fails. So one that drops all packets
     delays nobody. `may_block` is for `resolver.look_up`.
     """
-    addresses = address_of(host, port) or await resolve(host, port, may_block)
+    addresses = address_of(host, port) or await (resolver(host, port) if resolver else resolve(host, port, may_block))
     if len(addresses) == 1:
         return await _connect_to(addresses[0])
     loop, found, failures = current_loop(), list[socket.socket](), list[OSError]()
@@ -69,7 +72,11 @@ def is_refused(error: OSError) -> bool:
 
 async def resolve(host: str, port: int, may_block: bool = True) -> Addresses:
     """Return the addresses of a name. Raises `OSError`. `may_block` is for `resolver.look_up`."""
-    lookup = look_up(host, port, may_block)
+    return await result_of(look_up(host, port, may_block))
+
+
+async def result_of(lookup: Lookup) -> Addresses:
+    """Wait for the end of a lookup. Raises `OSError`."""
     while lookup.result is None:
         # Others may wait for the same lookup, and a file can have only one reader.
         fd = os.dup(lookup.fileno())

@@ -1,9 +1,10 @@
-"""`coord leave`, with a fake cluster and a fake systemd."""
+"""`coord leave`, and what it shares with other commands of a host, with a fake cluster and a fake systemd."""
 
 from __future__ import annotations
 
 import fcntl
 import os
+import shutil
 import subprocess
 import sys
 from contextlib import nullcontext
@@ -22,7 +23,7 @@ from coord.members_file import MemberUrls, render_members
 from coord.mvcc.auth.store import unregistered_key
 from coord.protocol.entries import Member
 from coord.tools.certs.cluster_ca import new_ca, new_host_key
-from coord.tools.setup import keys, process, removal, systemd
+from coord.tools.setup import checks, exchange, keys, process, removal, systemd
 from coord.tools.setup.host import Host
 from coord.tools.setup.layout import Layout, render_settings
 from coord.tools.setup.progress import Progress, Stage
@@ -45,6 +46,8 @@ class World:
     layout: Layout
     members: list[Member] = field(factory=lambda: [member(1), member(2), member(3)])
     down: set[int] = field(factory=set)
+    runs_here: bool = False
+    runs_elsewhere: bool = False
     failure: Exception | None = None
     answer: Exception | None = None
     calls: list[str] = field(factory=list)
@@ -55,7 +58,8 @@ class World:
         return SimpleNamespace(members=self.members)
 
     def overview(self) -> SimpleNamespace:
-        rows = [SimpleNamespace(id=one.id, is_reachable=one.id not in self.down) for one in self.members]
+        down = self.down if self.is_running or self.runs_elsewhere else {1, *self.down}
+        rows = [SimpleNamespace(id=one.id, is_reachable=one.id not in down, problem="") for one in self.members]
         return SimpleNamespace(members=rows)
 
     def member_remove(self, member_id: int) -> None:
@@ -89,6 +93,10 @@ class World:
         """Return all files, without the time in the name of the kept data."""
         found = (path.relative_to(self.root).parts for path in self.root.rglob("*") if path.is_file())
         return {"/".join(part for part in parts if not part.endswith("Z")) for parts in found}
+
+    @property
+    def is_running(self) -> bool:
+        return self.runs_here and "stop" not in self.calls
 
     @property
     def ids(self) -> list[int]:
@@ -182,6 +190,7 @@ def test_the_refusal_of_a_new_key_proves_no_removal(world: World) -> None:
 @pytest.mark.parametrize(("key", "down", "ids"), [(b"", {1}, [2, 3]), (b"", set(), [1, 2, 3]), (b"x", {1}, [1, 2, 3])])
 def test_a_successor_at_the_same_address_stays(world: World, key: bytes, down: set[int], ids: list[int]) -> None:
     world.members[0], world.down = evolve(member(1), key=key), down
+    world.runs_elsewhere = True
     world.set_up()
     assert main(["leave"]) == 0
     assert world.ids == ids
@@ -212,6 +221,110 @@ def test_settings_that_no_command_has_written_stay(world: World, capsys: Capture
     assert "is not from 'coord init'" in capsys.readouterr().err
     assert world.calls == []
     assert {"etc/coord/coord.toml", "var/lib/coord/store/data.mdb"} <= world.files()
+
+
+@pytest.mark.parametrize("flags", [[], ["--force"]])
+def test_a_copy_that_does_not_reach_its_original_is_known_by_the_cluster(
+    world: World, flags: list[str], capsys: Capture
+) -> None:
+    world.set_up()
+    world.runs_elsewhere = True
+    assert main(["leave", *flags]) == 0
+    assert (world.ids, world.files()) == ([1, 2, 3], KEPT)
+    assert "a copy of n1, which runs elsewhere and stays a member" in capsys.readouterr().err
+
+
+def test_a_member_whose_lock_file_is_gone_is_no_copy(world: World) -> None:
+    world.set_up()
+    world.runs_here = True
+    assert main(["leave"]) == 0
+    assert world.ids == [2, 3]
+
+
+@pytest.mark.parametrize("runs", [False, True])
+def test_nothing_changes_on_what_may_be_a_copy(
+    world: World, runs: bool, monkeypatch: pytest.MonkeyPatch, capsys: Capture
+) -> None:
+    def request(*_: object) -> None:
+        raise exchange.NotYetError("no leader")
+
+    world.set_up()
+    world.runs_here = world.runs_elsewhere = runs
+    monkeypatch.setattr(Host, "is_running", lambda _: world.is_running)
+    monkeypatch.setattr(exchange, "request", request)
+    monkeypatch.setattr(checks, "_is_local", lambda _: runs)
+    before = world.files()
+    assert main(["leave"]) == 1
+    assert "may be a copy" in capsys.readouterr().err
+    assert (world.files(), world.calls) == (before, [])
+    assert main(["leave", "--force"]) == 0
+    assert world.ids == [1, 2, 3]
+
+
+@pytest.mark.parametrize("line", ["leave --force", "join", "init", "recover --yes", "renumber"])
+def test_a_copied_directory_does_not_act_on_the_files_of_its_original(world: World, line: str, capsys: Capture) -> None:
+    world.set_up()
+    copy = shutil.copytree(world.layout.home, world.root / "copy")
+    before = world.files()
+    assert main([*line.split(), f"--dir={copy}"]) == 1
+    assert f"is a copy of {world.layout.home}" in capsys.readouterr().err
+    assert (world.ids, world.files()) == ([1, 2, 3], before)
+
+
+def test_a_wrong_directory_fails_and_a_repetition_does_not(world: World, capsys: Capture) -> None:
+    world.layout = Layout.within(world.root / "n1")
+    world.set_up()
+    (world.root / "data/mine").mkdir(parents=True)
+    for wrong in ("typo", ".", "n1/data"):
+        assert main(["leave", f"--dir={world.root / wrong}"]) == 1
+        assert "no node is set up in" in capsys.readouterr().err
+    for flags in ([], [], ["--delete-data"], []):
+        assert main(["leave", f"--dir={world.layout.home}", *flags]) == 0
+
+
+def test_a_node_that_still_stops_is_not_taken_for_another_command(world: World, capsys: Capture) -> None:
+    world.set_up()
+    line = ["leave", f"--dir={world.layout.home}", "--wait=1ms"]
+    lock = os.open(world.layout.home, os.O_RDONLY)
+    fcntl.flock(lock, fcntl.LOCK_EX)
+    assert main(line) == 1
+    os.close(lock)
+    assert f"s: the node in {world.layout.home} has not stopped yet" in capsys.readouterr().err
+    assert main(line) == 0
+
+
+@pytest.mark.parametrize(
+    ("file", "is_new", "waits_s"),
+    [
+        ("snapshots/received-1.part", False, 110),
+        ("store/data.new", False, 110),
+        ("wal/1.wal", True, 110),
+        ("store/data.mdb", True, 110),
+        ("wal/1.wal", False, 10),
+        ("events", True, 10),
+    ],
+)
+def test_a_join_waits_while_data_arrives(
+    world: World, file: str, is_new: bool, waits_s: int, monkeypatch: pytest.MonkeyPatch, capsys: Capture
+) -> None:
+    def check_ready(_: Host) -> None:
+        if len(seconds) <= 100:
+            path.write_bytes(bytes(len(seconds)))
+        raise exchange.NotYetError("no data")
+
+    world.set_up(stage=Stage.MEMBER)
+    seconds: list[float] = []
+    path = world.layout.data / file
+    path.parent.mkdir(exist_ok=True)
+    if is_new:
+        (world.layout.data / "replaying").touch()
+    monkeypatch.setattr("coord.tools.setup.host.time", SimpleNamespace(monotonic=seconds.__len__, sleep=seconds.append))
+    monkeypatch.setattr(Host, "check_ready", check_ready)
+    for name in ("start", "check_running"):
+        monkeypatch.setattr(systemd.Systemd, name, lambda _: None)
+    assert main(["join", "--wait=10s"]) == 1
+    assert len(seconds) == waits_s
+    assert ("data is arriving" in capsys.readouterr().err) == (waits_s > 10)
 
 
 class KilledError(BaseException):

@@ -44,7 +44,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.tools.setup.steps.run_beside", lambda *_, **__: None)
     monkeypatch.setattr(Setup, "start", lambda *_: None)
     monkeypatch.setattr(Renumbering, "start", lambda *_: None)
-    monkeypatch.setattr(Renumbering, "_check_not_a_copy", lambda *_: None)
+    monkeypatch.setattr("coord.tools.setup.copies._certificate_at", lambda _: b"")
     monkeypatch.chdir(tmp_path)
 
 

@@ -26,6 +26,7 @@ from coord.printable import join_lines
 from coord.protocol.entries import Member
 from coord.runtime.shared_tasks import supervise
 from coord.server.bootstrap import peer_timeouts_of
+from coord.server.peer_addresses import PeerAddresses
 from coord.server.peer_listener import SocketNetwork
 from coord.server.tls.settings import read_peer_tls
 from coord.store.offline.policy import RECOVER_HOST, WAIT_FOR_HOLDERS
@@ -129,7 +130,7 @@ def _resume(path: Path, settings: Settings) -> None:
 
 
 def _check_quorum_is_lost(survivor: OfflineMember, config: ServeConfig, *, counts_own: bool = False) -> None:
-    network = SocketNetwork(peer_timeouts_of(config), read_peer_tls(config))
+    network = SocketNetwork(peer_timeouts_of(config), read_peer_tls(config), PeerAddresses(survivor.path))
     ask = partial(living_quorum, network.dial, survivor, network.timeouts.dial_s, counts_own=counts_own)
     quorum: LivingQuorum | None = trio.run(supervise, ask)
     if quorum is None:

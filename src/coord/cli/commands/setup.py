@@ -22,7 +22,7 @@ from coord.config.serve import CLIENT_URL_DEFAULT
 from coord.protocol.invites import Token
 from coord.tools.cert_subjects import read_host
 from coord.tools.errors import CommandError, bad_arguments, file_errors
-from coord.tools.setup import checks, membership
+from coord.tools.setup import checks, copies, membership
 from coord.tools.setup.exchange import members_in
 from coord.tools.setup.layout import Layout, render_settings
 from coord.tools.setup.progress import Stage, read_progress, refuse_while_leaving
@@ -157,6 +157,7 @@ def _setup(line: Parsed, name: str, members: Sequence[Url]) -> Setup:
         setup.systemd.check(checks.places_of(setup.config))
     if not line.on("dry-run"):
         refuse_while_leaving(layout.progress)
+        copies.refuse_copy(setup.config)
     ignored = [option for option in OPTIONS if os.environ.get(option.variable)]
     report_ignored(f"{option.variable} has no effect here: use --set {option.name}=VALUE" for option in ignored)
     return setup
@@ -172,17 +173,20 @@ def existing_host(line: Parsed, kind: type[Kind]) -> Kind:
     if host.systemd:
         host.systemd.check(checks.places_of(host.config))
     refuse_while_leaving(layout.progress)
+    copies.refuse_copy(host.config)
     return host
 
 
 def host_of(line: Parsed, kind: type[Kind], text: str) -> Kind:
-    """Return the host with the settings `text`, and check nothing."""
+    """Return the host with the settings `text`. It only checks that these are its own."""
     layout, systemd = layout_of(line), None if "dir" in line.given else SYSTEMD
 
     def run(node: ServeConfig) -> None:
         run_node(node, (), lambda: load({"config-file": str(layout.settings)}, {}, read_file))
 
-    return kind(layout, text, _load(layout, text), systemd, line.seconds("wait"), run, show_message)
+    config = _load(layout, text)
+    copies.refuse_copied_directory(layout, config)
+    return kind(layout, text, config, systemd, line.seconds("wait"), run, show_message)
 
 
 def _new_settings(line: Parsed, layout: Layout, name: str, members: Sequence[Url]) -> str:
@@ -238,7 +242,11 @@ def _more(line: Parsed) -> dict[str, str]:
 
 
 _WAIT: Final = Flag(
-    "wait", "How long each step may wait for the node or the cluster.", 300.0, duration_value, "DURATION"
+    "wait",
+    "How long each step may wait for the node or the cluster. The time begins anew while data arrives.",
+    300.0,
+    duration_value,
+    "DURATION",
 )
 HOST_FLAGS: Final = (Flag("dir", "The --dir that 'coord init' or 'coord join' had.", "", text_value, "DIR"), _WAIT)
 """The flags of each command for a host that is set up."""

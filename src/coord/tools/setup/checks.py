@@ -17,13 +17,13 @@ from typing import Final
 
 from coord.config import ServeConfig, Url
 from coord.limits import MIB, SPACE_RESERVE_BYTES, WAL_SEGMENT_BYTES
-from coord.store.data_directory import IDENTITY_NAME, LEFT_NAME, LOCK_NAME, LOST_AND_FOUND, OF_EVENTS
+from coord.store.data_directory import IDENTITY_NAME, LEFT_NAME, LOCK_NAME, LOST_AND_FOUND, NO_DATA
 from coord.tools.errors import CommandError, bad_arguments
 
 ALL_INTERFACES: Final = "0.0.0.0"
 """A node then takes IPv6 too."""
 _FREE_BYTES_MIN: Final = 3 * WAL_SEGMENT_BYTES + SPACE_RESERVE_BYTES
-_OF_WAITING_NODE: Final = frozenset((IDENTITY_NAME, LEFT_NAME, LOCK_NAME, LOST_AND_FOUND, "certificates", *OF_EVENTS))
+_OF_WAITING_NODE: Final = frozenset((IDENTITY_NAME, LEFT_NAME, LOCK_NAME, LOST_AND_FOUND, "certificates", *NO_DATA))
 _CLOCK_SKEW_S_MAX: Final = 60.0
 """Logins allow for as much."""
 _YEAR_MIN: Final = 2025

@@ -21,6 +21,7 @@ from coord.protocol.invites import JOIN_PATH, Token, ca_pin
 from coord.tools.errors import CommandError
 from coord.transport.tls.context import Tls
 
+TIMERS: Final = frozenset(("heartbeat-interval", "election-timeout", "suspicion-timeout"))
 _DIAL_S: Final = 10.0
 _ANSWER_S: Final = 30.0
 
@@ -37,6 +38,14 @@ class Contact:
     peer_url: Url
     ca: str
     ahead_s: float
+    timers_ms: Mapping[str, int]
+    """By setting, those that were tuned. Releases before 0.6 tell none."""
+
+    def context(self) -> ssl.SSLContext:
+        """Return a context that proves that the server is a member. Anybody can show the CA's certificate."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(cadata=self.ca)
+        return context
 
 
 def request(url: Url, context: ssl.SSLContext, path: str, headers: Mapping[str, str] | None = None) -> bytes:
@@ -65,8 +74,9 @@ def contact(url: Url, context: ssl.SSLContext, pin: bytes = b"") -> Contact:
         page = json.loads(request(url, context, JOIN_PATH))
         earlier = page.get("earlier_ca", "")
         ca = (earlier if earlier and ca_pin(earlier) == pin else page["ca"]).encode("ascii").decode()
-        return Contact(url, parse_url(page["peer_url"]), ca, time.time() - page["time"])
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        timers_ms = {name: int(ms) for name, ms in page.get("timers_ms", {}).items() if name in TIMERS}
+        return Contact(url, parse_url(page["peer_url"]), ca, time.time() - page["time"], timers_ms)
+    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
         raise CommandError(f"{url.authority} is no node of coord") from None
 
 
@@ -110,11 +120,8 @@ def redeem(
     }
     problems = []
     for member in members:
-        # Anybody can show the CA's certificate. Only this handshake proves that the server is a member.
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(cadata=member.ca)
         try:
-            answer = json.loads(request(member.url, context, JOIN_PATH, headers))
+            answer = json.loads(request(member.url, member.context(), JOIN_PATH, headers))
             return str(answer["ca_key"]), str(answer.get("member_keys", ""))
         except NotYetError as error:
             problems.append(error.text)

@@ -7,7 +7,7 @@ import os
 import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -71,13 +71,19 @@ class Host:
             if self.is_running():
                 raise exchange.NotYetError(f"a process still uses {self.config.data_dir}: stop it")
 
+        def lock() -> None:
+            try:
+                held.enter_context(self.locked())
+            except exchange.NotYetError:
+                raise exchange.NotYetError(f"the node in {self.layout.home} has not stopped yet") from None
+
         with ExitStack() as held:
             if self.systemd:
                 held.enter_context(self.locked())
                 self.systemd.stop()
             else:
                 process.ask_to_stop(Path(self.config.data_dir))
-                self.retry(lambda: held.enter_context(self.locked()))
+                self.retry(lock)
             self.retry(check_stopped)
             yield
 
@@ -94,7 +100,7 @@ class Host:
             self.check_ready()
 
         def finish() -> None:
-            self.retry(check_started)
+            self.retry(check_started, lambda: _arriving_files(Path(self.config.data_dir)))
             then()
 
         self.say("Starting the node, and waiting until it has all data")
@@ -108,20 +114,27 @@ class Host:
         """Raise `NotYetError` unless this host's node serves."""
         exchange.request(self.local_url, self.context(), "/readyz?exclude=non_learner")
 
-    def retry(self, step: Callable[[], Result]) -> Result:
-        """Repeat a step while its failure may pass, and say what it waits for."""
-        began = reported = time.monotonic()
+    def retry(self, step: Callable[[], Result], progress: Callable[[], object] = lambda: None) -> Result:
+        """Repeat a step while its failure may pass, and say what it waits for.
+
+        S45: the wait begins anew whenever `progress` returns something else.
+        """
+        began = reported = advanced = time.monotonic()
+        reached = progress()
         while True:
             try:
                 return step()
             except (exchange.NotYetError, Unavailable, DeadlineExceeded, ConnectionFailed) as error:
                 now = time.monotonic()
-                if now - began >= self.wait_s:
+                if (latest := progress()) != reached:
+                    reached = latest
+                    advanced = now
+                if now - advanced >= self.wait_s:
                     log = "'journalctl -u coord'" if self.systemd else "the node's log"
                     hint = f"{log} may say more; the same command goes on from here, and --wait gives it more time"
                     raise CommandError(f"gave up after {self.wait_s:g} s: {error}", hint=hint) from None
                 if now - reported >= _REPORT_S:
-                    self.say(f"Waiting: {error}")
+                    self.say("Waiting: data is arriving" if advanced > reported else f"Waiting: {error}")
                     reported = now
             time.sleep(min(0.1 + (now - began) / 4, _PAUSE_S_MAX))
 
@@ -170,6 +183,23 @@ class Host:
     def how_to_use(self) -> str:
         """The sentence that says how root's commands find the node."""
         return "root needs no flags here." if self.systemd else f"Use it with COORD_PROFILE={self.layout.profile}"
+
+
+def _arriving_files(data: Path) -> dict[Path, tuple[int, int]]:
+    """Return the size and the time of each file by which a node catches up.
+
+    The disk is asked, because a node without its data lets nobody log in.
+    """
+    patterns = ["snapshots/received-*", "store/data.new"]
+    # A member that has been current writes these all the time, also if it never becomes ready.
+    if (data / "replaying").exists():
+        patterns += ["wal/*.wal", "store/data.mdb"]
+    found = {}
+    for path in (one for pattern in patterns for one in data.glob(pattern)):
+        with suppress(FileNotFoundError):
+            status = path.stat()
+            found[path] = status.st_size, status.st_mtime_ns
+    return found
 
 
 def give(directory: Path, owner: tuple[int, int]) -> None:

@@ -15,7 +15,7 @@ from coord.atomic_file import write_atomically
 from coord.config import read_file
 from coord.disk import RealDisk
 from coord.host_files import HostFiles
-from coord.store.data_directory import EVENTS_NAME, IDENTITY_NAME, LEFT_NAME, LOST_AND_FOUND, OWN_NAMES
+from coord.store.data_directory import IDENTITY_NAME, LEFT_NAME, LOST_AND_FOUND, NO_DATA, OWN_NAMES
 from coord.tools.errors import CommandError
 from coord.tools.setup import checks
 from coord.tools.setup.host import Host, make_directory
@@ -28,7 +28,7 @@ _OWN_END_S: Final = 10.0
 _POLL_S: Final = 0.05
 _CERTIFICATES: Final = "certificates"
 """It has a copy of the host's key."""
-_OF_NODE: Final = OWN_NAMES | {EVENTS_NAME, "backups"}
+_OF_NODE: Final = OWN_NAMES | NO_DATA | {"backups"}
 """Other files are the operator's, who may have named a wrong directory."""
 _SAVED: Final = "setup"
 """The directory beside the kept data that has the settings, and the CA if it may be the only copy."""
@@ -64,7 +64,7 @@ class Leaving(Host):
             remove_files(self.layout, members, self.layout.settings)
             if self.systemd:
                 _remove_if_empty([self.layout.home, self.layout.members.parent])
-        self.say(f"{self.config.name} has left, and its keys and settings are gone from {self.layout.home}.")
+        self.say(f"This host has left, and its keys and settings are gone from {self.layout.home}.")
         report_kept(data, [self.config.backup_dir, self.config.archive_dir], self.say)
 
     def _remove_member(self, progress: Progress, *, force: bool) -> bool:
@@ -72,14 +72,23 @@ class Leaving(Host):
         name = self.config.name
         try:
             outcome = Removal(self, progress).run()
+            if outcome is Outcome.COPY:
+                # The node that has answered may be this host's after all, for example if its lock file was deleted.
+                with self.stopped():
+                    outcome = Removal(self, progress).run()
         except (CommandError, OSError) as error:
             if not force:
                 raise
             self.say(f"Warning: {error}")
-            self.say(f"Warning: {name} may still count as a member. Run 'coord member remove {name}' on another one.")
+            self.say(
+                f"Warning: {name} may still count as a member. Unless it runs on another host, "
+                f"run 'coord member remove {name}' on another member."
+            )
             return False
         if outcome is Outcome.LAST:
             self.say(f"{name} is the last member, so the cluster ends with it")
+        elif outcome is Outcome.COPY:
+            self.say(f"This host is a copy of {name}, which runs elsewhere and stays a member")
         elif outcome is Outcome.NOT_JOINED:
             self.say(f"{name} has not joined. If it was added as a learner, that expires with its token")
         else:

@@ -19,13 +19,14 @@ from coord.members_file import read_members
 from coord.protocol.entries import Member
 from coord.store.data_directory import read_data_directory
 from coord.tools.errors import CommandError, describe_error
-from coord.tools.setup import keys
+from coord.tools.setup import checks, copies, exchange, keys
 from coord.tools.setup.exchange import NotYetError
 from coord.tools.setup.host import Host
 from coord.tools.setup.progress import Progress, Stage
 from coord.transport.tls.der import key_in
 
 if TYPE_CHECKING:
+    from coord.client.overview import MemberOverview
     from coord.client.sync.client import BlockingClient
 
 _CHECK_TIMEOUT_S: Final = 10.0
@@ -42,6 +43,8 @@ class Outcome(Enum):
     LAST = auto()
     """It is the only voter, so the cluster ends with it."""
     NOT_JOINED = auto()
+    COPY = auto()
+    """The member runs on another host."""
 
 
 @define(eq=False)
@@ -56,6 +59,8 @@ class Removal:
     def run(self) -> Outcome:
         """Remove the member, unless that costs the quorum. Raises `CommandError` if it may still be a member."""
         host, is_member = self.host, self.progress.stage in (Stage.MEMBER, Stage.DONE)
+        if copies.runs_elsewhere(host.config):
+            return Outcome.COPY
         if self.progress.command == "init" and not is_member:
             return Outcome.LAST  # no token was made yet
         listed = self._listed()
@@ -103,9 +108,12 @@ class Removal:
     def _ask(self, urls: Sequence[Url]) -> Outcome:
         with self.host.client(urls, _REQUEST_S) as client:
             members = client.member_list().members
-            running = {one.id for one in client.overview().members if one.is_reachable}
+            seen = {one.id: one for one in client.overview().members}
+            running = {one.id for one in seen.values() if one.is_reachable}
             if (own := self._own(members, running)) is None:
                 return Outcome.REMOVED
+            if not self._is_open and self._is_copy(own, seen.get(own.id)):
+                return Outcome.COPY
             if voters := [one for one in members if not one.is_learner and one is not own]:
                 # The leader checks this too, but still counts a member that has died within an election timeout.
                 down = [one.name for one in voters if one.id not in running]
@@ -117,6 +125,33 @@ class Removal:
             hint = "let the learners finish their join, or leave first; --force leaves in spite of it"
             raise CommandError(f"{own.name} is the only voter, and {', '.join(learners)} would have none", hint=hint)
         return Outcome.LAST
+
+    def _is_copy(self, own: Member, seen: MemberOverview | None) -> bool:
+        """Compare this host with the member as the cluster sees it. Raises `CommandError` if that leaves a doubt.
+
+        A copy may not reach its original: that one has moved, or its name leads to the copy itself.
+        """
+        host = self.host
+        hint = "--force cleans only this host, and spares the member"
+        if seen is None or not seen.is_reachable:
+            address = host.config.listen_peer_urls[0].host
+            try:
+                checks.check_local(address)
+            except CommandError as error:
+                if not own.is_learner:
+                    raise CommandError(
+                        f"this may be a copy of {own.name}, which is down: {error.text}", hint=hint
+                    ) from None
+            return False
+        if not host.is_running():
+            return True
+        if not seen.problem:
+            try:
+                exchange.request(host.local_url, host.context(), "/readyz/linearizable_read")
+            except CommandError as error:
+                text = f"this host may be a copy: {own.name} is ready, but the node here is not ({error.text})"
+                raise NotYetError(text, hint=hint) from None
+        return False
 
     def _remove(self, client: BlockingClient, own: Member, voters: int) -> None:
         stays_open = keys.requires_keys(client) is False

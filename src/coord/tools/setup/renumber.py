@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import socket
 import time
 import tomllib
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from attrs import define, evolve
@@ -19,18 +17,16 @@ from coord.errors import ConnectionFailed, DeadlineExceeded, FailedPrecondition,
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError
 from coord.tools.profile_file import replace_text, update_profile
-from coord.tools.setup import checks, exchange
+from coord.tools.setup import checks, copies, exchange
 from coord.tools.setup.host import Host
 from coord.tools.setup.layout import LOOPBACK
 from coord.tools.setup.progress import Stage, read_progress
-from coord.transport.tls.der import key_in, key_of
 
 QUORUM_WAIT_S: Final = 10.0
 """After this time, the other hosts are taken to be down or not renumbered yet."""
 _NO_QUORUM: Final = " waits for "
 """In the answer of `/readyz`, if the node reaches too few voters."""
 _POLL_S: Final = 0.25
-_OLD_ADDRESS_S: Final = 2.0
 _WITHOUT_KEY: Final = (
     "this host has no registered key, so it needs a quorum of the other members at their known addresses: "
     "renumber one host at a time, or run 'coord recover'"
@@ -74,7 +70,7 @@ class Renumbering(Host):
         self._check(old)
         with self.stopped():
             if old.peer_url != self.peer_url:
-                self._check_not_a_copy(old.url)
+                copies.refuse_copy(old.config)  # a copy of a running machine shows only now
             self._write(old, seeds)
             self.start(self._finish)
 
@@ -93,17 +89,6 @@ class Renumbering(Host):
         checks.check_clock()
         with checks.holding_ports(config, checks.listen_urls(old.config) if self.is_running() else ()):
             pass
-
-    def _check_not_a_copy(self, url: Url) -> None:
-        """S1: the node here has stopped, so a node with its key is the original. Both must never vote."""
-        with (
-            suppress(OSError),
-            socket.create_connection((url.host, url.port), _OLD_ADDRESS_S) as plain,
-            self.context().wrap_socket(plain, server_hostname=url.host) as sock,
-        ):
-            if key_of(sock.getpeercert(binary_form=True) or b"") == key_in(self.root().cert.encode()):
-                text = f"{self.config.name} still runs at {url.host}, and this host is a copy of it"
-                raise CommandError(text, hint="stop that node for good, and then repeat this command")
 
     def _write(self, old: Host, seeds: Sequence[Url]) -> None:
         """The settings come last, because a repetition finds the old address in them."""

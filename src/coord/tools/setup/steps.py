@@ -14,7 +14,7 @@ from attrs import define, evolve, field
 
 from coord.atomic_file import write_atomically
 from coord.client.profile import render_profile
-from coord.config import ServeConfig, read_file
+from coord.config import ServeConfig, load, read_file
 from coord.config.addresses import parse_url
 from coord.errors import ConnectionCause, ConnectionFailed, DeadlineExceeded, Unavailable
 from coord.members_file import MemberUrls, read_members, render_members
@@ -23,7 +23,7 @@ from coord.protocol.invites import Token, ca_pin
 from coord.store.data_directory import IDENTITY_NAME
 from coord.tools.certs.cluster_ca import new_ca, new_host_key
 from coord.tools.errors import CommandError
-from coord.tools.profile_file import update_profile
+from coord.tools.profile_file import update_profile, with_values
 from coord.tools.setup import checks, exchange, membership
 from coord.tools.setup.foreground import run_beside
 from coord.tools.setup.host import Host, give, make_directory
@@ -227,6 +227,7 @@ class Setup(Host):
             checks.check_clock(min((member.ahead_s for member in members), key=abs))
             for member in members:
                 checks.check_reachable(member.peer_url)
+            self._inherit_timers(members[0])
             self.say("Showing the token to the cluster")
             # The claim is on the disk first, because the answer may be lost.
             self._reach(Stage.BEGUN)
@@ -243,6 +244,16 @@ class Setup(Host):
                 write_atomically(host.member_keys, member_keys, 0o644, self.owner())
         self._write_files()
         self._reach(Stage.WRITTEN)
+
+    def _inherit_timers(self, member: exchange.Contact) -> None:
+        """Take a member's timers, unless this host has its own. With the defaults, it would not fit a slow network."""
+        if not member.timers_ms or self.layout.settings.exists() or exchange.TIMERS & self.config.sources.keys():
+            return
+        # The first answer came before the CA was known, so anybody may have sent it.
+        timers_ms = self.retry(lambda: exchange.contact(member.url, member.context())).timers_ms
+        self.settings = with_values(self.settings, {name: f"{ms}ms" for name, ms in timers_ms.items()})
+        self.config = load({"config-file": str(self.layout.settings)}, {}, lambda _: self.settings)
+        self.say(f"Taking {' and '.join(timers_ms)} from {member.url.host}")
 
     def _add(self, token: Token) -> None:
         self.say(f"Adding {self.config.name} to the cluster" + ", in place of the dead member" * bool(token.replaces))

@@ -15,7 +15,7 @@ from coord.errors import ConnectionCause
 from coord.reasons import Reason, code_of
 from coord.runtime.current import current_loop
 from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, LinkFailed, PingTimeouts, TlsFailed
-from coord.transport.tcp import HeadTooLargeError, connect, host_and_port, is_refused, read_head, write_all
+from coord.transport.tcp import HeadTooLargeError, Resolver, connect, host_and_port, is_refused, read_head, write_all
 from coord.transport.websocket.link import WebSocketLink
 
 if TYPE_CHECKING:
@@ -79,6 +79,7 @@ async def open_link(
     may_block: bool = True,
     address: tuple[str, int] | None = None,
     connect_timeout: float = inf,
+    resolver: Resolver | None = None,
 ) -> Link:
     """Return a link to a server, within `timeout` seconds. `may_block` is for `resolver.look_up`.
 
@@ -91,7 +92,7 @@ async def open_link(
     try:
         with current_loop().within(timeout):
             with current_loop().within(min(connect_timeout, timeout)):
-                sock = await connect(*(address or (host, port)), may_block=may_block)
+                sock = await connect(*(address or (host, port)), may_block=may_block, resolver=resolver)
             if sock is None:
                 raise LinkFailed(
                     f"{where}: no answer within {min(connect_timeout, timeout):g} s", ConnectionCause.TIMED_OUT
