@@ -64,6 +64,7 @@ RUNNING_NODES = {
     "cli.commands.etcd",
     "cli.commands.setup",
     "tools.setup.checks",
+    "tools.setup.copies",
     "tools.setup.exchange",
     "tools.setup.layout",
     "tools.setup.membership",
