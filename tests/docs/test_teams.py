@@ -158,7 +158,7 @@ def test_grpc_and_the_json_gateway_meet_both(host, run):
 def test_a_lower_version_prints_the_commands_that_set_both_again(run, monkeypatch):
     run("user limit other --watches=3")
     monkeypatch.setattr("coord.cli.commands.user_limit.LISTED_MAX", 2)  # the list of all limits seems to be cut
-    said = run("upgrade lower")
+    said = run("upgrade lower --to 0.4")
     commands = re.findall("run: (coord .*)", said)
     assert commands == [
         "coord quota set --bytes 10 -- go/",

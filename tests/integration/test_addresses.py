@@ -97,7 +97,7 @@ def test_without_registered_keys_a_host_moves_with_a_quorum_and_else_says_why_no
     script = """
     on n1 init --address 127.0.0.1
     for n in 2 3; do on n$n join $(token $((n - 1))) --address 127.0.0.$n; says n$n "as one of"; done
-    coord upgrade lower > /dev/null
+    coord upgrade lower --to 0.4 > /dev/null
     on n3 renumber --address 127.0.1.3; says n3 "has its new address"
     kill -9 $(cat n3.pid)
     coord renumber --address 127.0.1.2 --dir n2 --wait 10s 2>&1 | grep ^Error

@@ -410,15 +410,19 @@ class WriteApplier:
             raise errors.compacted(cluster.compact_revision)
         if revision > self.writer.revision:
             raise errors.future_revision()
+        yield from self.compact(context.applied, revision)
+        if _is_physical(arguments):
+            context.applied.physical.append(context.position)
+        return NULL
+
+    def compact(self, applied: ApplyResult, revision: int) -> Steps[None]:
+        """Give up the history before a revision."""
+        cluster = self.cluster
         if LEASE_HOLDERS.is_on(cluster.version):
             changed = yield from self.locks.save_times(cluster.compact_revision, revision, self.writer.budget)
             yield from self.put_leases(sorted(changed))
         cluster.compact_revision = revision
-        applied = context.applied
         applied.compacted = revision
-        if _is_physical(arguments):
-            applied.physical.append(context.position)
-        return NULL
 
     def _grant(self, context: EntryContext, arguments: list[Any]) -> bytes:
         resolved = context.resolved

@@ -15,7 +15,16 @@ from attrs import evolve, frozen
 from coord.codec import array_head, bytes_head, decode, encode, uint
 from coord.errors import DecodeError
 from coord.protocol.features import GIVEN_PEER_URLS, REGISTERED_KEYS
-from coord.protocol.ops import ENTRY_FORMAT, NOOP_CHECK, NOOP_COUNT, NOOP_ISSUED, NOOP_KEY, NOOP_VERSION, EntryKind
+from coord.protocol.ops import (
+    ENTRY_FORMAT,
+    NOOP_CHECK,
+    NOOP_COUNT,
+    NOOP_FLOOR,
+    NOOP_ISSUED,
+    NOOP_KEY,
+    NOOP_VERSION,
+    EntryKind,
+)
 
 _PREFIX: Final = {kind: b"\x84" + encode(ENTRY_FORMAT) + encode(int(kind)) for kind in EntryKind}
 _FRAME_PREFIX: Final = b"\x85"
@@ -190,6 +199,11 @@ def encode_version(cluster_version: int, auth_revision: int = 0) -> bytes:
     """Return the entry that sets the cluster version. With `auth_revision`, authentication starts over from that."""
     more = [auth_revision] if auth_revision else []
     return encode_entry(EntryKind.NOOP, [NOOP_VERSION, cluster_version, *more], b"")
+
+
+def encode_floor(revision: int) -> bytes:
+    """Return the entry that raises the revision to this one, unless it is there already (S55)."""
+    return encode_entry(EntryKind.NOOP, [NOOP_FLOOR, revision], b"")
 
 
 def encode_issued_tokens(issued: Sequence[Any]) -> bytes:

@@ -13,9 +13,9 @@ from typing import Final
 from attrs import frozen
 
 OLDEST: Final = 1
-NEWEST: Final = 4
+NEWEST: Final = 5
 
-RELEASES: Final[Mapping[int, str]] = {1: "0.1", 2: "0.2", 3: "0.3", 4: "0.5"}
+RELEASES: Final[Mapping[int, str]] = {1: "0.1", 2: "0.2", 3: "0.3", 4: "0.5", 5: "0.6"}
 """For each cluster version, the first release that knows it. A release without new formats, such as 0.4, has no row."""
 
 
@@ -303,6 +303,7 @@ USER_LIMITS: Final = Feature(
     ),
 )
 SESSION_OWNERS: Final = Feature("owners-of-sessions", 4)
+REVISION_FLOORS: Final = Feature("revision-floors", 5, ("coord.cddl floor-header",))
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -356,6 +357,7 @@ FEATURES: Final = (
     REGISTERED_KEYS,
     MEMBER_KEYS,
     CA_ROTATION,
+    REVISION_FLOORS,
 )
 
 

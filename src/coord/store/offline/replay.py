@@ -150,7 +150,13 @@ class _Replay:
                         self._check_backup(start)
                     return True
                 self.time_ms = time_ms or self.time_ms
+                before = machine.revision
                 self._apply(index, term, data, entry)
+                if before < moment.revision < machine.revision:
+                    raise NodeError(
+                        f"the cluster has skipped revision {moment.revision}, when it went on in place of another "
+                        f"one: use --at {before}, or a later revision from {machine.revision} on"
+                    )
                 if self._is_at_revision():
                     return True
             self._check(chunk)
