@@ -27,6 +27,7 @@ from attrs import define, field
 
 from coord.codec import decode
 from coord.errors import AnswerGone
+from coord.mvcc import quotas
 from coord.mvcc.backend import Table
 from coord.protocol.features import USERS
 from coord.protocol.release import known_by
@@ -34,6 +35,7 @@ from coord.testing.checks.ledger import Ledger
 from coord.testing.cluster import Cluster
 from coord.testing.sim.backend import SimState
 from simulators.model.replay import Replay
+from simulators.nodes.quotas import SMALL_QUOTAS
 
 COMMITS: Final = {"0.2": "018c179", "0.3": "5754793", "0.4": "ae44e430", "0.5": "dae00819"}
 COMPARED: Final = "stores compared with a real older release"
@@ -84,7 +86,8 @@ class OldRelease:
     def _compare(self, release: str, source: Path, ledger: Ledger, played: Replay) -> Iterator[str]:
         knows = known_by(release)
         indexes = takewhile(lambda index: played.versions[index] <= knows, sorted(ledger.entries))
-        request = [(index, *ledger.entries[index]) for index in indexes], {index for _, index in self.stored}
+        constants = {name: getattr(quotas, name) for name in SMALL_QUOTAS}
+        request = [(index, *ledger.entries[index]) for index in indexes], {index for _, index in self.stored}, constants
         environment = {**os.environ, "PYTHONPATH": f"{source / 'src'}{os.pathsep}{source}"}
         command = [sys.executable, "-P", str(_PROGRAM)]
         process = subprocess.run(

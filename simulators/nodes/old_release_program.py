@@ -16,7 +16,10 @@ from simulators.stores.memory_backend import MemoryBackend
 
 def main() -> None:
     """See the module's docstring."""
-    entries, wanted = pickle.load(sys.stdin.buffer)
+    entries, wanted, constants = pickle.load(sys.stdin.buffer)
+    # The run has made these small, and they decide what apply stores.
+    if (quotas := sys.modules.get("coord.mvcc.quotas")) is not None:
+        vars(quotas).update(constants)
     backend = MemoryBackend()
     machine = StateMachine(backend)
     answers, rows = {}, {}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from contextlib import AbstractContextManager, suppress
-from typing import Final
+from typing import Any, Final
 from unittest.mock import patch
 
 import trio
@@ -24,16 +24,17 @@ from simulators.nodes.operator import Operator
 RECOUNTS: Final = "quotas recounted", "quotas recounted before their count was finished", "allowances recounted"
 _PREFIXES: Final = (b"a/", b"i/", b"l/", b"l/1/", b"m", b"n/", b"q/", b"q/", b"q/1", b"w/", b"w/1")
 """Each kind of client writes below one of them, and some are nested."""
+SMALL_QUOTAS: Final = {
+    "COUNT_KEYS": (1, 2, 5),
+    "QUOTA_ALLOWANCE_BYTES_MIN": (40, 200),
+    "QUOTA_ALLOWANCE_KEYS_MIN": (1, 3),
+}
 
 
 def small_quotas(randomness: random.Random) -> AbstractContextManager[object]:
     """Make the steps of a count and the allowances so small that a run meets their ends."""
-    return patch.multiple(
-        "coord.mvcc.quotas",
-        COUNT_KEYS=randomness.choice((1, 2, 5)),
-        QUOTA_ALLOWANCE_BYTES_MIN=randomness.choice((40, 200)),
-        QUOTA_ALLOWANCE_KEYS_MIN=randomness.choice((1, 3)),
-    )
+    drawn: dict[str, Any] = {name: randomness.choice(values) for name, values in SMALL_QUOTAS.items()}
+    return patch.multiple("coord.mvcc.quotas", **drawn)
 
 
 async def change_quotas(caller: Caller, cluster: Cluster) -> None:
