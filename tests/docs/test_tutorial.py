@@ -24,7 +24,7 @@ from tests.lifecycle.processes import ENVIRON, kill_family
 
 PAGE = (ROOT / "docs/tutorial.md").read_text(encoding="utf-8")
 STEP = re.compile(r"\*\*(terminal [AB]|Enter|Ctrl-[CZ])\*\*|^```(py|sh|text)\n(.*?)^```", re.MULTILINE | re.DOTALL)
-STEPS = [(bold or language, code) for bold, language, code in STEP.findall(PAGE.partition("## Put and get")[2])]
+STEPS = [(bold or language, code) for bold, language, code in STEP.findall(PAGE.partition("## Take turns")[2])]
 WAIT_S = 60
 PROMPT = "ready>"
 OF_THE_SHELL = re.compile(r"^\[\d+\].*|^python bank\.py.*", re.MULTILINE)
