@@ -77,7 +77,7 @@ class Database(ExitStack):
         if self.mode in JOURNALS:
             return code
         code = re.sub(r"sqlite3\.connect.*", "psycopg.connect(autocommit=True)", code)
-        return code.replace("import sqlite3", "import psycopg").replace("?", "%s")
+        return code.replace("sqlite3", "psycopg").replace("?", "%s")
 
     def load(self, code):
         """Return the definitions of a program."""

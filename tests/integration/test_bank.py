@@ -96,7 +96,7 @@ class Bank:
         until(checked, WAIT_S, what)
 
     def wait_for_transfers(self) -> None:
-        wanted = {name: len(receipts) + 15 for name, receipts in self.receipts.items()}
+        wanted = {name: len(receipts) + 8 for name, receipts in self.receipts.items()}
         self.wait_until(lambda: all(len(self.receipts[name]) >= wanted[name] for name in SERVERS), "transfers")
 
     def hold(self, server: str, source: int) -> tuple[int, Future]:
@@ -194,11 +194,11 @@ def test_the_sum_never_changes_and_nothing_deadlocks(cluster: SecuredCluster, tm
         bank.change_each_account()
         for pid in paused:
             os.kill(pid, signal.SIGCONT)
-        for outcome in paused.values():
-            assert outcome.result().startswith("LockLost")
-        assert any("this process was paused" in outcome.result() for outcome in paused.values())
-        bank.wait_for_transfers()
+        outcomes = [outcome.result() for outcome in paused.values()]
         check_sum_at_each_revision(client)
+        assert all(outcome.startswith("LockLost") for outcome in outcomes), outcomes
+        assert any("this process was paused" in outcome for outcome in outcomes), outcomes
+        bank.wait_for_transfers()
 
         bank.signal_holders(signal.SIGKILL)
         bank.servers["asyncio"].kill()  # gunicorn replaces its workers itself

@@ -9,7 +9,7 @@ from coord.client.fence import guard_of
 from coord.client.recipes.runner.steps import AwaitChange, CallCluster, Reply
 from coord.client.responses import Header
 from coord.codec import decode, encode
-from coord.errors import ApiError, Unimplemented
+from coord.errors import ApiError, ResourceExhausted, Unimplemented
 from coord.mvcc.slicing import run
 from coord.protocol.entries import Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Method, Op
@@ -27,10 +27,15 @@ class MachineNode(FakeNode):
         self.renewals: list[list[int]] = []
         """The leases that each keep-alive renewed."""
         self.ttl_s_min = 1
+        self.leases_max: int | None = None
+        self.grants = 0
 
     def guarded(self, guard: Any, op: int, arguments: list[Any] | bytes) -> Any:
         resolved = {}
         if op == Op.LEASE_GRANT:
+            self.grants += 1
+            if self.leases_max is not None and len(self.leases_left) >= self.leases_max:
+                raise ResourceExhausted("coord: too many requests: user 'shop' is at its limit of leases")
             resolved = {0: (1, arguments[1], max(arguments[0], self.ttl_s_min))}
         frame = Frame(0, 0, "", resolved, encode_body([[0, op, guard, arguments]]))
         entry = encode_writes(WritesHeader(7, 1, 128), [frame])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from coord import errors
+from coord.client.core.client_core import ClientCore
 from coord.client.log import LOG
 
 WAIT_LOG: Final = LOG.getChild("waits")
@@ -20,6 +21,13 @@ def is_outage(error: BaseException) -> bool:
     if isinstance(error, errors.ConnectionFailed):
         return error.may_pass
     return isinstance(error, errors.Unavailable | errors.DeadlineExceeded)
+
+
+def why_unanswered(core: ClientCore) -> str:
+    """Say why a call has no answer. A wait can end before the call fails, and must not look like contention then."""
+    if core.active is None:
+        return core.rotation.why_not_ready or f"no endpoint can be reached: {core.rotation.explain()}"
+    return "the cluster has not answered"
 
 
 def report_wait(name: str, error: BaseException, before: BaseException | None) -> None:

@@ -335,7 +335,9 @@ def test_a_wait_ends_in_time_though_no_node_answers() -> None:
         async with opened[0].session(ttl=60) as session:
             network.stop(ONE)
             began = trio.current_time()
-            with pytest.raises(LockTimeout, match=r"lock 'a' was not acquired within 2 s$"):
+            with pytest.raises(
+                LockTimeout, match=r"lock 'a' was not acquired within 2 s: the cluster has not answered$"
+            ):
                 async with session.lock("a", wait=2):
                     raise AssertionError
             # The client takes one more second to remove the key that may exist.

@@ -189,3 +189,21 @@ def test_an_optional_lock_may_be_tested(client):
     with lock or nullcontext() as one, (client.lock("b") if client else None) or nullcontext() as other:
         assert one.fence < other.fence
     assert lock
+
+
+def test_at_the_limit_of_leases_a_reader_gets_the_session_of_another(listener, client):
+    listener.node.leases_max = 1
+    with ThreadPoolExecutor(1) as pool:
+        with client.read_lock("a") as first:
+            second = pool.submit(client.read_lock("a", wait=5).acquire)
+            wait_until(lambda: listener.node.grants > 1)
+        assert second.result().key == first.key
+        second.result().release()
+    assert not client._sessions.blocks
+
+
+@pytest.mark.slow
+def test_a_timeout_names_a_silent_cluster(listener, client):
+    client.lock("a").acquire().release()
+    with listener.lock, pytest.raises(LockTimeout, match=r"has not answered|no endpoint can be reached"):
+        client.lock("a", wait=0.05).acquire()

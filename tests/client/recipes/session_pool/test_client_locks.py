@@ -7,7 +7,7 @@ import trio
 
 from coord.client.recipes.session_pool.state import IDLE_CHECK_S
 from coord.errors import LockLost, LockTimeout
-from tests.client.recipes.async_rig import run_scenario
+from tests.client.recipes.async_rig import ONE, run_scenario
 
 KINDS = {
     "lock": lambda client, **options: client.lock("a", **options),
@@ -210,3 +210,60 @@ async def test_several_names_have_no_single_token(node, client, other):
     assert not node.keys_below(b"")
     with pytest.raises(ValueError, match="at most 64 names"):
         client.lock(*map(str, range(65)))
+
+
+@pytest.mark.parametrize("kind", ["read", "semaphore"])
+@with_two_clients
+async def test_at_the_limit_of_leases_sharers_take_turns_for_the_open_sessions(node, client, other, kind):
+    node.leases_max = 2
+    began = trio.current_time()
+    async with trio.open_nursery() as nursery:
+        for _ in range(10):
+            nursery.start_soon(hold, KINDS[kind](client), 0.7)
+    assert trio.current_time() - began == pytest.approx(5 * 0.7, abs=0.1)
+    assert not client._sessions.blocks
+
+
+@with_two_clients
+async def test_refused_readers_ask_seldom_and_go_on_when_the_limit_is_raised(node, client, other):
+    node.leases_max = 1
+    async with client.read_lock("a"), trio.open_nursery() as nursery:
+        for _ in range(30):
+            nursery.start_soon(hold, client.read_lock("a", wait=30), 0)
+        await trio.sleep(10)
+        assert node.grants < 100
+        node.leases_max = None
+
+
+@with_two_clients
+async def test_a_refused_reader_takes_an_open_session_that_its_name_does_not_use(node, client, other):
+    await client._sessions.session(20, 1, trio.current_time() + 1)
+    session = await client._sessions.session(10, 2, trio.current_time() + 1)
+    node.leases_max = 2
+    async with client.read_lock("a", wait=0.1) as lock:
+        assert lock.key == b"a/read/%x" % session.lease
+
+
+def test_an_outage_is_named_by_a_timeout_and_outlasted_without_one():
+    async def scenario(node, network, opened):
+        (client,) = opened
+        await hold(client.lock("a"), 0)
+        network.cut(ONE)
+        # The first waits for the cluster, the second for the first one's key, and the third for a new session.
+        for wait in (1, 1, 20):
+            with pytest.raises(LockTimeout, match=r"no endpoint.*refused"):
+                await hold(client.lock("a", wait=wait), 0)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(hold, client.lock("b"), 0)
+            await trio.sleep(60)
+            network.down.clear()
+
+    run_scenario(scenario)
+
+
+@with_two_clients
+async def test_a_lock_says_how_it_is_entered(node, client, other):
+    with pytest.raises(TypeError, match=r"async with client\.lock"), client.lock("a"):
+        pass
+    with pytest.raises(TypeError, match=r"async with client\.lock"):
+        await client.lock("a")

@@ -135,7 +135,7 @@ class LeaseHolder(LeaseState):
                     await woken.wait()
                 self.check()
                 if not woken.is_set():
-                    raise LockTimeout(claim_timeout_text(self._claims, claimant))
+                    raise LockTimeout(claim_timeout_text(self._claims, claimant, self.driver.core))
         except BaseException:
             self._claims.leave(claimant)
             raise

@@ -14,7 +14,9 @@ from typing import Final, Protocol
 from attrs import define, field
 
 from coord.client import requests
+from coord.client.core.client_core import ClientCore
 from coord.client.fence import Fence
+from coord.client.recipes.outages import why_unanswered
 from coord.client.recipes.runner.steps import CallCluster, Steps, call
 from coord.errors import PermissionDenied
 
@@ -173,11 +175,12 @@ class Claims:
                 claim.wake()
 
 
-def claim_timeout_text(claims: Claims, claimant: Claimant) -> str:
+def claim_timeout_text(claims: Claims, claimant: Claimant, core: ClientCore) -> str:
     """Return the message for a claim that had no turn in time."""
-    if claims.has_pending_delete(claimant.key):
-        return f"{claimant.name} was not acquired: the key of an earlier try is not removed yet"
-    return f"{claimant.name} was not acquired: {HELD_HERE}"
+    cause = "the key of an earlier try is not removed yet" if claims.has_pending_delete(claimant.key) else HELD_HERE
+    if core.active is None:
+        cause += f"; {why_unanswered(core)}"
+    return f"{claimant.name} was not acquired: {cause}"
 
 
 def reentry_error(name: str) -> ValueError:

@@ -197,7 +197,7 @@ class BlockingClaims:
                 with self.lock:
                     has_turn = self._claims.has_turn(claim)
                     if not has_turn and time.monotonic() >= deadline:
-                        raise LockTimeout(claim_timeout_text(self._claims, claimant))
+                        raise LockTimeout(claim_timeout_text(self._claims, claimant, self._session.driver.core))
         except BaseException:
             with self.lock:
                 self._claims.leave(claimant)

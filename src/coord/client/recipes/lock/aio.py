@@ -20,6 +20,7 @@ from coord.client.recipes.lock.release import send_release
 from coord.client.recipes.lock.several import confirm, enter_if_free
 from coord.client.recipes.lock.state import Block, Held, HeldLock, Reusable, timeout_text
 from coord.client.recipes.lock.steps import Contender
+from coord.client.recipes.outages import why_unanswered
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import RETRY_S
 from coord.errors import ClientClosed, CoordError, LockTimeout, OwnershipLost
@@ -292,7 +293,7 @@ async def _explain_timeout(session: LeaseHolder, contender: Contender, wait: flo
     if is_answering:
         with session.driver.loop.within(session.driver.cleanup_timeout_s), suppress(CoordError):
             owner = await run(session.driver, contender.describe_owner())
-    return timeout_text(contender, wait, owner)
+    return timeout_text(contender, wait, owner if is_answering else why_unanswered(session.driver.core))
 
 
 _innermost: ContextVar[BlockScope | None] = ContextVar("innermost", default=None)

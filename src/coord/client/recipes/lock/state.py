@@ -14,7 +14,6 @@ from coord.client.fence import KeyFence, fence_text
 from coord.client.forks import Unpicklable
 from coord.client.recipes.lock import truth
 from coord.client.recipes.lock.steps import Contender
-from coord.client.txn import Key
 from coord.errors import OwnershipLost
 
 
@@ -110,7 +109,7 @@ class HeldLock(Held):
     """A lock of one name, or of several."""
 
     @property
-    def fences(self) -> dict[Key, int]:
+    def fences(self) -> dict[Any, int]:
         """The fencing token of each name. A lock of several names has these in place of `fence` and `key`."""
         return {one.given_name or one.prefix[:-1]: one.create_revision for one in self._contenders}
 
@@ -196,8 +195,8 @@ class Reusable(Unpicklable, Generic[Owned]):
         )
 
 
-def timeout_text(contender: Contender, wait: float | None, owner: str) -> str:
+def timeout_text(contender: Contender, wait: float | None, cause: str) -> str:
     """Return the message of `LockTimeout`. It names the outage or the owner, if that is known."""
     text = f"{contender.name} was not acquired within {wait:g} s"
-    cause = contender.outage or owner
+    cause = str(contender.outage or cause)
     return f"{text}: {cause}" if cause else text

@@ -21,6 +21,7 @@ from coord.client.recipes.lock.release import send_release
 from coord.client.recipes.lock.several import confirm, enter_if_free
 from coord.client.recipes.lock.state import Block, Held, HeldLock, Reusable, timeout_text
 from coord.client.recipes.lock.steps import Contender
+from coord.client.recipes.outages import why_unanswered
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import RETRY_S, StepsTimeout
 from coord.client.recipes.runner.sync import Runner
@@ -323,7 +324,7 @@ def _timeout_error(
             owner = Runner(session.driver).run(
                 contender.describe_owner(), time.monotonic() + session.driver.cleanup_timeout_s
             )
-    error = LockTimeout(timeout_text(contender, wait, owner))
+    error = LockTimeout(timeout_text(contender, wait, owner if is_answering else why_unanswered(session.driver.core)))
     # A single try was refused, even if the owner has left since.
     error._is_conflict = bool(owner) or (wait == 0 and contender.outage is None)
     return error

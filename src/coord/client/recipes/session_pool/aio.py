@@ -6,14 +6,15 @@ import math
 from collections.abc import Callable, Sequence
 
 from coord.client.driver import Driver
+from coord.client.misuse import EnteredAsync
 from coord.client.recipes.lease.aio import LeaseHolder, let_generators_close
 from coord.client.recipes.lease.claims import HELD_HERE, TAKES_TURNS
 from coord.client.recipes.lock.aio import BaseLockContext, KeyWatchers, Lock
 from coord.client.recipes.lock.state import Block
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.outages import PAUSE_S, is_outage
-from coord.client.recipes.session_pool.state import IDLE_CHECK_S, Attempts, Blocks, Pooled, SessionKey
-from coord.errors import ClientClosed, CoordError
+from coord.client.recipes.session_pool.state import IDLE_CHECK_S, Attempts, Blocks, Pooled, SessionKey, open_numbers
+from coord.errors import ClientClosed, CoordError, ResourceExhausted
 from coord.runtime.loop import Event, Nursery
 
 
@@ -83,8 +84,10 @@ async def _close(pooled: Pooled[LeaseHolder, Event]) -> None:
         await pooled.session.close()
 
 
-class PooledLockContext(BaseLockContext[Lock]):
+class PooledLockContext(BaseLockContext[Lock], EnteredAsync):
     """Holds a lock under a session of the pool. Only a block that has not begun moves to another session."""
+
+    usage = "async with client.lock(…) as lock:"
 
     def __init__(
         self,
@@ -107,17 +110,20 @@ class PooledLockContext(BaseLockContext[Lock]):
             await let_generators_close(driver.loop)
             self._pool.blocks.add(block, self._templates)
         attempts = Attempts(self._templates[0].name, self._wait)
-        number = 0 if self._templates[0].is_exclusive else await self._session_number(block, deadline)
-        if number is None:
-            raise attempts.timeout(HELD_HERE)
+        is_exclusive = self._templates[0].is_exclusive
         while True:
+            number = 0 if is_exclusive else await self._session_number(block, deadline)
+            if number is None:
+                raise attempts.timeout(HELD_HERE)
             try:
                 session = await self._pool.session(self._ttl_s, number, math.inf if self._tries_once else deadline)
                 if session is not None:
                     return await self._acquire_in(session, TAKES_TURNS, deadline)
             except CoordError as error:
                 attempts.failed(error, was_connected=bool(driver.core.cluster_id), is_late=driver.now() >= deadline)
-                if is_outage(error):
+                if isinstance(error, ResourceExhausted) and not is_exclusive:
+                    await self._await_open_session(block, deadline)
+                elif is_outage(error):
                     await driver.loop.sleep_until(min(driver.now() + PAUSE_S, deadline))
             else:
                 raise attempts.timeout(attempts.why_no_session(driver.core))
@@ -128,6 +134,14 @@ class PooledLockContext(BaseLockContext[Lock]):
             while (number := self._pool.blocks.session_number(block, self._templates[0], woken.set)) is None:
                 await woken.wait()
         return number
+
+    async def _await_open_session(self, block: Block[Lock], deadline: float) -> None:
+        driver = self._driver
+        woken = driver.loop.event()
+        opened = open_numbers(self._pool._sessions, driver.core.credentials.user, self._ttl_s)
+        pause_s = self._pool.blocks.pause_after_refusal_s(block, self._templates[0], opened, woken.set)
+        with driver.loop.scope(deadline=min(driver.now() + pause_s, deadline)):
+            await woken.wait()
 
     def _finish(self, block: Block[Lock]) -> None:
         self._pool.blocks.remove(block, self._templates)

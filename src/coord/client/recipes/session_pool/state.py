@@ -7,7 +7,7 @@ turns there. Blocks that share a name each get a number of their own.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import count
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -20,7 +20,7 @@ from coord.client.recipes.lease.claims import reentry_error
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.lock.state import Block
 from coord.client.recipes.lock.steps import Contender
-from coord.client.recipes.outages import is_outage, report_wait
+from coord.client.recipes.outages import PAUSE_S, is_outage, report_wait
 from coord.errors import CoordError, LockLost, LockTimeout, SessionLost
 from coord.protocol.locks import LockKind
 from coord.types import LeaseId
@@ -54,10 +54,17 @@ class Pooled(Generic[Session, Event]):
     error: Exception | None = None
 
 
+def open_numbers(sessions: Mapping[SessionKey, Pooled[Any, Any]], user: str, ttl_s: int) -> set[int]:
+    """Return the numbers of the sessions that need no grant."""
+    return {key.number for key, pooled in sessions.items() if key[:2] == (user, ttl_s) and not pooled.session.is_lost}
+
+
 @define(eq=False)
 class _Sharers:
     numbers: dict[Block[Any], int] = field(factory=dict)
     waiting: OrderedDict[Block[Any], Callable[[], object]] = field(factory=OrderedDict)
+    refused: OrderedDict[Block[Any], Callable[[], object]] = field(factory=OrderedDict)
+    """The blocks that have a number, but no session, because the cluster has refused its lease."""
 
 
 @define(eq=False)
@@ -86,6 +93,7 @@ class Blocks:
         A semaphore gets no more sessions than it has permits. So a crowd of tasks waits here, and costs no leases.
         """
         sharers = self._sharers.setdefault(template.prefix, _Sharers())
+        sharers.refused.pop(block, None)
         if block not in sharers.numbers:
             capacity = SESSIONS_MAX if template.kind == LockKind.READ else min(template.permits, SESSIONS_MAX)
             if len(sharers.numbers) < capacity:
@@ -95,6 +103,21 @@ class Blocks:
             else:
                 sharers.waiting[block] = wake
         return sharers.numbers.get(block)
+
+    def pause_after_refusal_s(
+        self, block: Block[Any], template: Contender, opened: set[int], wake: Callable[[], object]
+    ) -> float:
+        """Move a block to an open session, now or at `wake`. Return how long it waits at most before it asks again.
+
+        The client's own sessions may be what has used up the leases of its user. They must not stay idle then.
+        """
+        sharers = self._sharers[template.prefix]
+        if unused := opened.difference(sharers.numbers.values()):
+            sharers.numbers[block] = min(unused)
+            return 0.0
+        sharers.refused[block] = wake
+        # A crowd must not flood the cluster with grants.
+        return min(PAUSE_S * len(sharers.refused), IDLE_CHECK_S)
 
     def remove(self, block: Block[Any], templates: Sequence[Contender]) -> None:
         """Remove a block, and pass its session on. It can be repeated after Ctrl-C has interrupted it."""
@@ -106,7 +129,14 @@ class Blocks:
         if (sharers := self._sharers.get(prefix)) is None:
             return
         sharers.waiting.pop(block, None)
+        sharers.refused.pop(block, None)
         number = sharers.numbers.pop(block, None)
+        if number is not None and sharers.refused:
+            successor, wake = sharers.refused.popitem(last=False)
+            unopened = sharers.numbers[successor]
+            sharers.numbers[successor] = number
+            number = unopened
+            wake()
         if number is not None and sharers.waiting:
             successor, wake = sharers.waiting.popitem(last=False)
             sharers.numbers[successor] = number

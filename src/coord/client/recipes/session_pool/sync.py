@@ -16,10 +16,10 @@ from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.lock.sync import AcquirableLock, BlockingLock
 from coord.client.recipes.outages import PAUSE_S, is_outage
 from coord.client.recipes.runner.sync import POLL_S
-from coord.client.recipes.session_pool.state import IDLE_CHECK_S, Attempts, Blocks, Pooled, SessionKey
+from coord.client.recipes.session_pool.state import IDLE_CHECK_S, Attempts, Blocks, Pooled, SessionKey, open_numbers
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
-from coord.errors import ClientClosed, CoordError
+from coord.errors import ClientClosed, CoordError, ResourceExhausted
 
 
 class BlockingSessionPool:
@@ -118,10 +118,11 @@ class BlockingPooledLockContext(AcquirableLock[BlockingLock]):
         with self._pool.lock:
             self._pool.blocks.add(block, self._templates)
         attempts = Attempts(self._templates[0].name, self._wait)
-        number = 0 if self._templates[0].is_exclusive else self._session_number(block, deadline)
-        if number is None:
-            raise attempts.timeout(HELD_HERE)
+        is_exclusive = self._templates[0].is_exclusive
         while True:
+            number = 0 if is_exclusive else self._session_number(block, deadline)
+            if number is None:
+                raise attempts.timeout(HELD_HERE)
             try:
                 session = self._pool.session(self._ttl_s, number, math.inf if self._tries_once else deadline)
                 if session is not None:
@@ -130,7 +131,9 @@ class BlockingPooledLockContext(AcquirableLock[BlockingLock]):
                 attempts.failed(error, was_connected=bool(driver.core.cluster_id), is_late=driver.now() >= deadline)
                 if block.held is not None:
                     block.held.leave("it was given up")
-                if is_outage(error):
+                if isinstance(error, ResourceExhausted) and not is_exclusive:
+                    self._await_open_session(block, deadline)
+                elif is_outage(error):
                     time.sleep(max(min(PAUSE_S, deadline - driver.now()), 0))
             else:
                 raise attempts.timeout(attempts.why_no_session(driver.core))
@@ -142,6 +145,16 @@ class BlockingPooledLockContext(AcquirableLock[BlockingLock]):
                 number = self._pool.blocks.session_number(block, self._templates[0], woken.set)
             if number is not None or not self._pool.wait(woken, deadline):
                 return number
+
+    def _await_open_session(self, block: Block[BlockingLock], deadline: float) -> None:
+        pool = self._pool
+        woken = threading.Event()
+        with pool.lock:
+            opened = open_numbers(pool._sessions, pool.driver.core.credentials.user, self._ttl_s)
+            pause_s = pool.blocks.pause_after_refusal_s(block, self._templates[0], opened, woken.set)
+        until = min(time.monotonic() + pause_s, deadline)
+        while not woken.is_set() and pool.wait(woken, until):
+            pass
 
     def _finish(self, block: Block[BlockingLock]) -> None:
         with self._pool.lock:
