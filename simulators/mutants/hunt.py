@@ -32,6 +32,7 @@ LISTS: Final = (
     "simulators.mutants.rollback",
     "simulators.mutants.lost_disks",
     "simulators.mutants.successors",
+    "simulators.mutants.starts",
     "simulators.mutants.keys",
     "simulators.mutants.features",
     "simulators.mutants.reads",

@@ -47,6 +47,7 @@ from simulators.nodes.quotas import small_quotas
 from simulators.nodes.releases import release_faults
 from simulators.nodes.restores import ARCHIVE, Disaster
 from simulators.nodes.slices import small_slices, small_thresholds, timed_slices
+from simulators.nodes.starts import run_starts
 from simulators.nodes.successors import run_successors
 from simulators.nodes.verify import Lifetime, check_lifetime, check_monotonic, split
 from simulators.nodes.workload import Workload
@@ -294,6 +295,7 @@ def main(arguments: list[str] | None = None) -> int:
         "losses": run_losses,
         "degraded": run_degraded,
         "successors": run_successors,
+        "starts": run_starts,
         "keys": run_keys,
     }
     expected = () if any(f"--{mode}" in given for mode in modes) else must_happen()

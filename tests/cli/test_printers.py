@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from attrs import evolve
 
 from coord.cli.output.fields import FieldsPrinter
 from coord.cli.output.json import JsonPrinter, document
@@ -257,3 +258,13 @@ def test_durations_are_formatted_as_in_go(seconds: float, text: str) -> None:
 )
 def test_sizes_are_human_readable(size: int, text: str) -> None:
     assert human_bytes(size) == text
+
+
+def test_the_status_names_the_state_and_keeps_its_columns() -> None:
+    def asked(state: str, *errors: str) -> list[EndpointStatus]:
+        return [EndpointStatus("e", evolve(status(*errors), state=state))]
+
+    assert b" no leader, state is joining |" in TablePrinter().status(asked("joining", "no leader"))
+    for quiet in (asked("learner"), asked("serving", "a warning"), asked("", "no leader")):
+        assert b"state" not in TablePrinter().status(quiet)
+    assert json.loads(JsonLinesPrinter().status(asked("learner")))["state"] == "learner"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 from coord.node.context import Context
+from coord.node.members.states import LifeCycle
 from coord.node.options import Options
 from coord.node.reads.shares import Shares
 from coord.node.schedule import Schedule
@@ -16,6 +17,7 @@ def fake_context(*, clock=None, log=None, wake=None, member_id=1, heartbeat_s=0.
         options=Options("n1", member_id, (), (), heartbeat_s=heartbeat_s),
         env=SimpleNamespace(clock=clock, log=log, are_buffers_tight=bool),
         loop=SimpleNamespace(wake=wake, wake_for_requests=wake, passes=0),
+        life_cycle=LifeCycle(log),
         schedule=Schedule(clock, heartbeat_s),
         **dict.fromkeys(("machine", "store", "raft", "outbox", "new_number")) | given,
     )

@@ -27,6 +27,7 @@ class FakeNode:
         self.cluster_version = 1
         self.choices = list
         self.is_auth_on = False
+        self.state = "serving"
         self.max_request_bytes = 1536 * 1024
         self.max_txn_ops = 128
         self.raft_term = 3

@@ -36,7 +36,7 @@ def get(pages: Pages, target: str, method: str = "GET") -> HttpResponse:
         (
             "/readyz?verbose&exclude=non_learner",
             "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n"
-            "[+]non_learner excluded: ok\n[+]auth is off\nok\n",
+            "[+]non_learner excluded: ok\n[+]auth is off\n[+]state is serving\nok\n",
         ),
         ("/readyz/linearizable_read", "ok\n"),
         ("/readyz/linearizable_read?verbose", "[+]linearizable_read ok\nok\n"),

@@ -91,6 +91,8 @@ class StatusResponse:
     """Age in seconds of the last backup that this member made by schedule; -1 if there is none."""
     plain_links: int = -1
     """How many clients and members are connected to this member without TLS; -1 if it does not report that."""
+    state: str = ""
+    """The member's state, such as `serving` or `joining`; empty if it does not report that."""
 
 
 @frozen

@@ -424,7 +424,7 @@ def lease_leases() -> Request[r.LeaseLeasesResponse]:
 
 def status() -> Request[r.StatusResponse]:
     """Return the state of the node that answers."""
-    return Request(False, Method.STATUS, [], lambda header, wire: r.StatusResponse(header, *wire[:16]))
+    return Request(False, Method.STATUS, [], lambda header, wire: r.StatusResponse(header, *wire[:17]))
 
 
 def cluster_version(version: int) -> Request[r.ClusterVersionResponse]:

@@ -11,6 +11,7 @@ from attrs import Factory, define, field, frozen
 from coord.mvcc.machine import StateMachine
 from coord.node.clients.outbox import Outbox
 from coord.node.loop import Loop
+from coord.node.members.states import LifeCycle
 from coord.node.options import Environment, Options
 from coord.node.ports import Log, Sink
 from coord.node.schedule import Schedule
@@ -32,6 +33,7 @@ class Context:
     outbox: Outbox
     new_number: Callable[[], int]
     """Makes the id of a ReadIndex round or a call. It is never used again, not even after a restart."""
+    life_cycle: LifeCycle
     on_disconnect: list[Callable[[Sink], None]] = field(factory=list)
     """Each is called when a client has gone. A part that keeps something for clients adds its `forget` here."""
 
@@ -60,3 +62,4 @@ class Part:
     wake: Callable[[], None] = field(init=False, default=_copied("loop.wake"))
     schedule: Schedule = field(init=False, default=_copied("schedule"))
     outbox: Outbox = field(init=False, default=_copied("outbox"))
+    life_cycle: LifeCycle = field(init=False, default=_copied("life_cycle"))

@@ -315,7 +315,7 @@ class Dispatcher(Part):
         watch = _parse_watch(request.sink, *arguments)
 
         def serve() -> bytes:
-            if self.reader.readiness.is_suspended:
+            if self.life_cycle.sends_clients_away():
                 # S43: the next tick would end it, and its client would call it live until then.
                 raise self.reader.readiness.refusal()
             start = self.watches.create(watch)

@@ -67,7 +67,7 @@ def configuration(node: Node) -> Configuration:
     """Return who votes, as applied. Before there is a cluster, the flags say so."""
     found = configuration_of(node.machine, node.options.initial_configuration, node.member_id)
     blank = found.blank | node.rejoin.blank()
-    return evolve(found, blank=blank - {node.member_id} if node.publication.is_known else blank)
+    return evolve(found, blank=blank | {node.member_id} if node.life_cycle.is_blank() else blank - {node.member_id})
 
 
 def update_configuration(node: Node) -> None:

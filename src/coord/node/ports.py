@@ -212,6 +212,10 @@ class NodePort(Protocol):
         """Return the fields of etcd's StatusResponse, for metrics and health checks."""
 
     @property
+    def state(self) -> str:
+        """The name of the member's state."""
+
+    @property
     def alarm_names(self) -> set[str]:
         """The alarms that are on, of any member."""
 

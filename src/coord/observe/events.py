@@ -47,6 +47,9 @@ _info("node.downtime.measured",
       "`stopping` or `failed`. It ended up to a second later, or five if the host lost power. If the host has booted "
       "since, `uptime_ms` says when.",
       boot=INT, ms=FLOAT, state=TEXT, cluster_id=ID, uptime_ms=FLOAT)
+_info("node.state.changed",
+      "The member has another state, such as `joining` or `serving`. A running member checks that once a second.",
+      state=TEXT, before=TEXT)
 _info("node.service.ready",
       "The node has replayed its log and opened its ports, and now serves clients. `auth` says whether "
       "authentication is enabled.",

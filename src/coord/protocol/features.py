@@ -106,6 +106,7 @@ BACKUPS_FOR_ETCD: Final = Feature("backups-for-etcd", 1, ("coord.cddl snapshot",
 BACKUP_TURNS: Final = Feature("backups-in-turns", 2, ("peer.cddl backup-claim", "peer.cddl message"))
 BACKUP_AGE: Final = Feature("age-of-the-backup", 1, ("coord.cddl status-result",))
 PLAIN_LINKS: Final = Feature("count-of-plain-links", 1, ("coord.cddl status-result",))
+MEMBER_STATE: Final = Feature("state-of-a-member", 1, ("coord.cddl status-result",))
 IMPORTS: Final = Feature(
     "whole-imports",
     2,
@@ -357,6 +358,7 @@ FEATURES: Final = (
     REGISTERED_KEYS,
     MEMBER_KEYS,
     CA_ROTATION,
+    MEMBER_STATE,
     REVISION_FLOORS,
 )
 

@@ -12,6 +12,7 @@ from attrs import define, field
 
 from coord.config import Url
 from coord.limits import METRICS_CONNECTIONS_MAX
+from coord.node.members.states import State
 from coord.observe.log import Log
 from coord.protocol.ops import SUBPROTOCOL
 from coord.server.listen_sockets import ListenSockets
@@ -23,7 +24,7 @@ _HINT: Final = f"this port serves only /{' /'.join(_PAGES)}: clients are served 
 
 
 def answer_while_starting(
-    request: HttpRequest, why: str = "its log says what it waits for", state: str = "starting"
+    request: HttpRequest, why: str = "its log says what it waits for", state: State = State.STARTING
 ) -> HttpResponse:
     """A supervisor must not restart a node because it waits for the other members."""
     if request.path.startswith("/livez"):

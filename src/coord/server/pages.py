@@ -105,6 +105,7 @@ class Pages:
         lines = [self._line(check, error, excluded) for check, error in checks.items()]
         if root == "readyz" and not name:
             lines.append(f"[+]auth is {'on' if self.node.is_auth_on else 'off'}\n")
+            lines.append(f"[+]state is {self.node.state}\n")
         has_passed = all(error is None or check in excluded for check, error in checks.items())
         self._count(has_passed=has_passed)
         if not has_passed:

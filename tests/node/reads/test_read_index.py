@@ -40,7 +40,7 @@ class Rig:
         )
         self.reader = Reader(
             context,
-            readiness=Mock(is_suspended=False, refusal=lambda: no_leader("n1 waits for n2")),
+            readiness=Mock(refusal=lambda: no_leader("n1 waits for n2")),
             responder=Responder(context, Mock()),
             look_ahead=int,
             slow=Mock(),

@@ -128,6 +128,7 @@ class JsonLinesPrinter:
                 "raft_applied_index": each.status.raft_applied_index,
                 "backup_age_s": each.status.backup_age_s,
                 "plain_links": each.status.plain_links,
+                "state": each.status.state,
                 "errors": each.status.errors,
             }
             for each in statuses

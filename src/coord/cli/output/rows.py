@@ -67,10 +67,18 @@ def status_rows(statuses: Sequence[EndpointStatus]) -> list[Row]:
             str(each.status.raft_term),
             str(each.status.raft_index),
             str(each.status.raft_applied_index),
-            ", ".join(each.status.errors),
+            ", ".join(_errors_and_state(each)),
         )
         for each in statuses
     ]
+
+
+def _errors_and_state(endpoint: EndpointStatus) -> list[str]:
+    """Scripts count etcdctl's columns, and take any text in the last one for a fault. The state only joins errors."""
+    status = endpoint.status
+    if status.errors and status.state not in ("", "serving"):
+        return [*status.errors, f"state is {status.state}"]
+    return status.errors
 
 
 def hash_rows(hashes: Sequence[EndpointHash]) -> list[Row]:

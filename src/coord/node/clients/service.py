@@ -41,12 +41,16 @@ class Service:
         return self.node.succession.choices()
 
     @property
+    def state(self) -> str:
+        return self.node.life_cycle.state.value
+
+    @property
     def is_auth_on(self) -> bool:
         return self.machine.auth.is_enabled
 
     @property
     def has_leader(self) -> bool:
-        return bool(self.node.raft.leader_id) and not self.node.readiness.is_suspended
+        return bool(self.node.raft.leader_id) and not self.node.life_cycle.sends_clients_away()
 
     @property
     def can_renew(self) -> bool:
@@ -82,7 +86,7 @@ class Service:
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
         auth = self.machine.auth
         self._seen[user := sink.login.name] = None
-        if self.node.replay.is_active:
+        if self.node.life_cycle.holds_requests():
             self.node.replay.hold(sink, request_id, method, timeout_ms, arguments)
         elif (
             user not in auth.limits

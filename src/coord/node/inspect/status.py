@@ -29,6 +29,7 @@ def status(node: Node) -> dict[str, Any]:
         "risesInSeconds": node.upgrade.rises_in_s(),
         "backupAgeSeconds": node.backup_schedule.age_s,
         "plainLinks": node.env.count_plain_links(),
+        "state": node.life_cycle.state.value,
     }
 
 

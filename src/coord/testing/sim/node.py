@@ -7,37 +7,30 @@ port directly.
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import trio
-from attrs import Factory, define, field
+from attrs import Factory, define, evolve, field
 
 from coord.codec import decode
 from coord.errors import ApiError
 from coord.limits import GIB
 from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.mvcc.machine import StateMachine
-from coord.node.compose import build_node
-from coord.node.identity.clone_check import check_not_a_clone
-from coord.node.identity.keyring import Keyring
-from coord.node.identity.stopped_member import StoppedMember
-from coord.node.members.auto_rejoin import EmptyMember
 from coord.node.members.bootstrap import (
     Flags,
-    forget_old_cluster,
-    found_or_join,
-    founders,
     options_of,
     try_decide_alone,
 )
+from coord.node.members.start import Start, Waiting
 from coord.node.node import Node
 from coord.node.options import Environment
-from coord.node.peers.probe import dial_known
 from coord.node.ports import Network
-from coord.observe.log import LogContext, RecordingLog
+from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
 from coord.observe.stalls import UNKNOWN
 from coord.protocol.id_run import IdRun, each_reply
@@ -145,6 +138,7 @@ class SimHost:
     """Its file with the keys of the members, which outlasts the disk."""
     _empty_at: float = 0.0
     """When a node last began without a log on this disk."""
+    _start: Start = field(init=False)
     _metrics: Metrics = field(init=False)
     _workers: tuple[SimWorker, ...] = ()
 
@@ -171,6 +165,17 @@ class SimHost:
             log=_WAL,
             knows=self.release.knows,
         )
+        self._start = Start(
+            self.directory,
+            flags,
+            self._network(),
+            options_of(flags, self.directory.identity, (), **self.settings.options).peer_timeouts,
+            _virtual_s,
+            fork(self.randomness),
+            self.log,
+            self.member_keys,
+            self.release,
+        )
 
     def recover(self, workers: Workers) -> Node:
         """Start a process on the disk, as `coord serve` does for a single member. Raises `NodeError`."""
@@ -196,20 +201,15 @@ class SimHost:
         machine = StateMachine(self.store)
         for _ in machine.load():
             pass
-        changed: dict[str, Any] = {"snapshot_count": settings.snapshot_count, "release": self.release}
-        changed["member_keys"] = self.member_keys
-        forget_old_cluster(self.directory, machine, recovery)
-        members = founders(_IDENTITY, settings.flags, identity, machine, recovery)
-        options = options_of(settings.flags, identity, members, **{**changed, **settings.options})
         metrics = self._metrics = Metrics()
         if settings.network is not None and settings.network.ping_timeouts is not None:
-            settings.network.ping_timeouts = options.peer_timeouts.pings
+            settings.network.ping_timeouts = self._start.timeouts.pings
         env = Environment(
             trio.current_time,
             self._new_id,
             self.log,
             *workers,
-            network=self._network(),
+            network=self._start.network,
             directory=self.directory,
             disk=self.disk,
             snapshots=_SNAPSHOTS,
@@ -230,8 +230,9 @@ class SimHost:
             cpu_usage=lambda: 1.0,
             wall_clock=_virtual_s,
         )
-        node = build_node(options, env, self.store, machine, self.wal, recovery)
-        if options.key:
+        options = {"snapshot_count": settings.snapshot_count, **settings.options}
+        node = self._start.build(env, self.store, machine, self.wal, recovery, **options)
+        if node.options.key:
             node.schedule.second.add(lambda: self._save_keys(node.keyring.newest))
         settings.on_node(settings.name, node)
         return node
@@ -280,54 +281,42 @@ class SimHost:
         workers = self.workers()
         self.log.begin(_virtual_ns, _virtual_s)
         self.open_directory()
-        await self._arrive()
+        # Older releases lack the setting.
+        flags = evolve(settings.flags, auto_rejoin=settings.auto_rejoin and self.release is OWN)
+        await evolve(self._start, flags=flags).wait_for_cluster(self._listen)
         node = self.recover_node(workers)
         if not node.raft.log.last_index:
             self._empty_at = trio.current_time()
-        self.log.context = lambda: LogContext(node.name, node.cluster_id, node.raft_term, node.raft.role.name.lower())
         async with trio.open_nursery() as nursery:
             for worker in workers:
                 nursery.start_soon(worker.run)
             self.listener = ClientListener(node.service, self.log, self._metrics, connected=node.logins.connected)
             name, at = settings.location, settings.network
-            nursery.start_soon(node.succession.run)
             if at is not None:
                 nursery.start_soon(
                     self._accept, node.peers.accept, at.listen(name, settings.moved_to or peer_url(name))
                 )
                 # Clients wait in the backlog meanwhile.
                 clients = at.listen(name, client_url(name))
-                # A node that has decided nothing yet cannot be a clone.
-                is_single_voter = node.election.is_single_voter and node.raft.log.last_index > 0
-                await check_not_a_clone(node.peers, node.peers.handler.local_view(), is_single_voter=is_single_voter)
-            nursery.start_soon(node.run, name="node")
-            if settings.beside is not None:
-                nursery.start_soon(settings.beside, node)
-            await node.ready.wait()
-            await node.succession.wait_until_asked()
+            await self._start.run(node, nursery, partial(self._start_beside, nursery, node))
             if at is not None:
                 nursery.start_soon(self._accept, self.listener.serve_link, clients)
             task_status.started(node)
 
-    async def _arrive(self) -> None:
-        settings, directory, network = self.settings, self.directory, self._network()
-        flags, at, url = settings.flags, settings.network, settings.moved_to or peer_url(settings.location)
-        timeouts = options_of(flags, directory.identity, (), **settings.options).peer_timeouts
-        keys = self.member_keys
-        waiting: StoppedMember | EmptyMember
-        if at is not None and directory.lineage.stopped:
-            waiting = StoppedMember(directory, flags, network.dial, self.log, trio.current_time, timeouts, keys)
-        # Older releases lack the setting.
-        elif at is None or not flags.auto_rejoin or self.release is not OWN or try_decide_alone(directory, flags):
-            surroundings = network, self.log, fork(self.randomness), trio.current_time, timeouts
-            await found_or_join(directory, flags, *surroundings, release=self.release, keys=keys)
+    def _start_beside(self, nursery: trio.Nursery, node: Node) -> None:
+        if self.settings.beside is not None:
+            nursery.start_soon(self.settings.beside, node)
+
+    @asynccontextmanager
+    async def _listen(self, waiting: Waiting) -> AsyncIterator[None]:
+        settings = self.settings
+        if (at := settings.network) is None:
+            yield
             return
-        else:
-            dial = partial(dial_known, network.dial, Keyring.without_state(keys))
-            waiting = EmptyMember(directory, flags, dial, self.log, timeouts, self.release)
+        url = settings.moved_to or peer_url(settings.location)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._accept, waiting.accept, at.listen(settings.location, url))
-            await waiting.run()
+            yield
             at.close(url)
             nursery.cancel_scope.cancel()
 
