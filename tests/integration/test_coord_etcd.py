@@ -71,6 +71,8 @@ def test_the_commands_of_the_message_move_the_data(tmp_path: Path) -> None:
     message = subprocess.run(command, env=environ, capture_output=True, text=True, check=False).stderr
     script = "\n".join(line for line in message.splitlines() if line.startswith("  "))
     subprocess.run(["sh", "-ec", script], env=environ, check=True, capture_output=True)
+    assert sorted(one.name for one in data.iterdir()) == ["config", "member"]
+    assert (data / "member/wal/coord.wal").exists()
 
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd, (tmp_path / "log").open("wb") as log:
         systemd.bind(f"\0coord-test-{peers}")

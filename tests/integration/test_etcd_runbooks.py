@@ -6,7 +6,6 @@ import json
 import shutil
 import socket
 import ssl
-import subprocess
 import sys
 import urllib.request
 from collections.abc import Sequence
@@ -35,6 +34,7 @@ from coord.observe.output import MemoryOutput
 from coord.server.etcd_runbooks import prepare, why_refused
 from coord.store.data_directory import open_data_directory
 from coord.store.layout import CONTENT
+from coord.store.member_folder import data_path
 from coord.store.offline.reader import open_member
 from coord.transport.listener import listen_unix
 from coord.transport.tls.revocation import read_trust, revoked_serials
@@ -69,7 +69,7 @@ def config_of(path: Path, *flags: str) -> ServeConfig:
 def prepared(path: Path, *flags: str, disk: RealDisk | None = None) -> Path:
     config = config_of(path, *flags)
     assert not why_refused(config)
-    prepare(disk or RealDisk(), path, config, Log(MemoryOutput()), lambda: None)
+    prepare(disk or RealDisk(), data_path(path, is_etcd=True), config, Log(MemoryOutput()), lambda: None)
     return path
 
 
@@ -116,21 +116,6 @@ def test_one_backup_gives_equal_stores_and_another_gives_other_members(tmp_path:
     assert not members_in(other).keys() & members_in(tmp_path / "1").keys()
 
 
-@pytest.mark.slow
-def test_a_second_restore_is_refused_until_the_operator_chooses(tmp_path: Path) -> None:
-    path, backup = tmp_path / "the data", restored(tmp_path / "backup", URLS[:1])
-    shutil.copytree(backup, path)
-    first = members_in(prepared(path, "--name=own"))
-    assert list(first.values()) == ["own"]
-    assert members_in(prepared(path)) == first
-    shutil.rmtree(path / "member")
-    shutil.copytree(backup / "member", path / "member")
-    take_backup, _ = (line for line in why_refused(config_of(path)) if line.startswith("  "))
-    subprocess.run(["sh", "-ec", take_backup], check=True)
-    assert members_in(prepared(path, "--name=own")) != first
-    subprocess.run(["diff", "-r", backup / "member", path / "member"], check=True)
-
-
 @pytest.mark.nightly
 @pytest.mark.slow
 def test_an_interrupted_conversion_is_done_again(tmp_path: Path) -> None:
@@ -140,7 +125,7 @@ def test_an_interrupted_conversion_is_done_again(tmp_path: Path) -> None:
 
     class CopyingDisk(RealDisk):
         def rename(self, source: Path, target: Path) -> None:
-            if target == path / "identity":
+            if target == path / "member/coord/identity":
                 shutil.copytree(path, tmp_path / "crashed")
             super().rename(source, target)
 
@@ -205,12 +190,14 @@ def test_three_restored_members_serve_and_one_is_forced_to_go_on_alone_once(tmp_
 @pytest.mark.slow
 def test_a_copy_whose_store_is_ahead_of_its_log_is_recovered(tmp_path: Path) -> None:
     with Server(tmp_path, program=ETCD) as node:
-        shutil.copytree(node.data / "wal", tmp_path / "wal", ignore=lambda _, names: set(names) - {min(names)})
+        shutil.copytree(
+            node.data / "member/coord/wal", tmp_path / "wal", ignore=lambda _, names: set(names) - {min(names)}
+        )
         with coord.connect_sync(node.endpoint, timeout=START_TIMEOUT_S) as client:
             client.put("k", b"v")
         node.terminate()
-        shutil.rmtree(node.data / "wal")
-        (tmp_path / "wal").rename(node.data / "wal")
+        shutil.rmtree(node.data / "member/coord/wal")
+        (tmp_path / "wal").rename(node.data / "member/coord/wal")
         node.start("--force-new-cluster")
         with coord.connect_sync(node.endpoint, timeout=START_TIMEOUT_S) as client:
             assert [pair.value for pair in client.range("k")] == [b"v"]
@@ -277,6 +264,8 @@ def test_a_node_takes_an_old_crl_foreign_files_unix_sockets_and_a_large_limit(
     assert not Path("tls").exists()
     assert "--max-request-bytes is 33554432" in node.log_path.read_text()
     assert "tls.certificate.ending" not in node.log_path.read_text()
-    (node.data / "identity").unlink()
+    (node.data / "member/coord/identity").unlink()
     with pytest.raises(DamageError, match="not a whole data directory"):
-        open_data_directory(RealDisk(), node.data, member=1, token="", random64=lambda: 1, ignores_others=True)
+        open_data_directory(
+            RealDisk(), data_path(node.data), member=1, token="", random64=lambda: 1, ignores_others=True
+        )

@@ -112,6 +112,15 @@ def test_versions_on_different_pages_are_compared_and_reverted(
     assert client.get(key).value == values[0]
 
 
+def test_a_link_names_a_revision_as_large_as_those_after_a_restore(page: Page, client: coord.BlockingClient) -> None:
+    client.put("far", b"v")
+    sent: list[bytes] = []
+    page.on("websocket", lambda socket: socket.on("framesent", lambda frame: sent.append(frame)))
+    page.reload()
+    show(page, f"#/keys?key=far&until={2**53 - 1}")
+    assert any((2**53 - 1).to_bytes(8) in frame for frame in sent)
+
+
 @pytest.fixture
 def root(nodes: ProcessCluster, client: coord.BlockingClient) -> Iterator[coord.BlockingClient]:
     """A client of `root` while authentication is on. The user `guest` has no role."""

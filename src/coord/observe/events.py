@@ -122,6 +122,9 @@ _warn("node.directory.full",
       error=TEXT)
 _info("node.service.available",
       "Under `coord etcd`: the node serves linearizable reads. The line has the words that etcd logs then.", msg=TEXT)
+_info("node.directory.flat",
+      "Under `coord etcd`: this directory keeps its data outside `member/`. To remove `member/` wipes nothing here.",
+      data_dir=TEXT)
 _info("node.conversion.started", "`coord etcd` converts what `etcdutl snapshot restore` has made.", file=TEXT)
 _info("node.conversion.finished",
       "The restored data are converted. They are served when most of these members run with the same `backup`.",

@@ -11,21 +11,22 @@ import os
 import secrets
 import time
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 from coord.config import ServeConfig
 from coord.config.addresses import parse_peer_urls
-from coord.config.etcd.data_directory import has_etcd_data, how_to_choose, how_to_move
+from coord.config.etcd.data_directory import MEMBER_DATA, has_etcd_data, how_to_choose, how_to_move
 from coord.disk import Disk, remove_if_there
 from coord.errors import DamageError, DataDirError
 from coord.etcd.files.bolt_reader import open_bolt
 from coord.etcd.files.from_etcd import EtcdSnapshot, EtcdView
-from coord.etcd.files.restored_log import RestoredLog, read_restored_log
+from coord.etcd.files.restored_log import RestoredLog, read_restored_log, segments_in
 from coord.node.members.membership import initial_members
 from coord.observe.log import Log
 from coord.store.data_directory import ETCD_DATABASE, IDENTITY_NAME, OWN_NAMES
+from coord.store.member_folder import data_path, guard_log, make_member_folder
 from coord.store.offline.policy import ETCD_RUNBOOK
 from coord.store.offline.reader import open_member
 from coord.store.offline.recover import force_new_cluster
@@ -34,7 +35,7 @@ from coord.store.offline.restore import NewCluster, restore
 _CONVERTED: Final = "coord-converted"
 """Says which database of etcd was converted."""
 _CONVERTED_LINK: Final = "coord-converted.db"
-"""A hard link to it. A second restore can have the same bytes and times, and would reuse a free inode."""
+"""A hard link to it, which release 0.5 made."""
 _FORCED: Final = "coord-forced"
 """Exists while `--force-new-cluster` stays after it was obeyed."""
 _REPORT_INTERVAL_S: Final = 10.0
@@ -42,37 +43,46 @@ _REPORT_INTERVAL_S: Final = 10.0
 
 def why_refused(config: ServeConfig) -> list[str]:
     """Return the lines that say why etcd's files keep this node from starting, and what to do; or none."""
-    path = Path(config.data_dir).absolute()
+    data_dir = Path(config.data_dir).absolute()
+    path = data_path(data_dir)
     try:
-        if not has_etcd_data(path):
-            return []
-        if (path / IDENTITY_NAME).exists():
-            own = sorted(name for name in OWN_NAMES if (path / name).exists())
-            return [] if _is_converted(path) else how_to_choose(path, own)
-        return [] if config.is_etcd and _restored_log(config, path) else how_to_move(config)
+        has_other = has_etcd_data(data_dir)
+        if not os.path.lexists(path / IDENTITY_NAME):
+            may_start = not has_other or (config.is_etcd and read_restored_log(_etcd_log(config)))
+            return [] if may_start else how_to_move(config)
+        database = data_dir / ETCD_DATABASE
+        if path != data_dir:
+            # A restored `member` was copied over this one, and did not replace it.
+            if database.exists() and not _is_converted(database, path):
+                return how_to_choose(data_dir, [path], database.parent)
+        elif os.path.lexists(path / MEMBER_DATA / IDENTITY_NAME) or (has_other and not _is_converted(database, path)):
+            own = [path / name for name in sorted({*OWN_NAMES, _CONVERTED, _CONVERTED_LINK})]
+            return how_to_choose(data_dir, filter(Path.exists, own), path / "member")
     except OSError as error:
-        return [
-            f"{error.filename}: {error.strerror}: give all files in {path} to this user, whose id is {os.geteuid()}"
-        ]
+        remedy = f"give all files in {data_dir} to this user, whose id is {os.geteuid()}"
+        return [f"{error.filename}: {error.strerror}: {remedy}"]
+    return []
 
 
 def prepare(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress: Callable[[], None]) -> None:
-    """Convert or recover the data directory, if that is due. Raises `NodeError`.
+    """Make, convert or recover the data, if that is due. `path` is its `data_path`. Raises `NodeError`.
 
     After a crash at any step, the next start finishes the job.
     """
-    if not disk.exists(path):
-        disk.make_directory(path)
-        disk.sync_directory(path.parent)
+    data_dir = Path(config.data_dir).absolute()
+    if path == data_dir:
+        log("node.directory.flat", data_dir=str(data_dir))
+    else:
+        make_member_folder(disk, data_dir)
     has_member = disk.exists(path / IDENTITY_NAME)
     try:
-        if not has_etcd_data(path):
+        if not has_etcd_data(data_dir):
             _remove(disk, path / _CONVERTED)
             _remove(disk, path / _CONVERTED_LINK)
         elif not has_member:
             _convert(disk, path, config, log, on_progress)
     except OSError as error:
-        raise DataDirError(f"etcd's data in {path} cannot be converted: {error}") from error
+        raise DataDirError(f"etcd's data in {data_dir} cannot be converted: {error}") from error
     if not config.force_new_cluster:
         _remove(disk, path / _FORCED)
     elif has_member and disk.exists(path / _FORCED):
@@ -84,16 +94,19 @@ def prepare(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress: 
         _write(disk, path / _FORCED, b"")
 
 
-def _restored_log(config: ServeConfig, path: Path) -> RestoredLog | None:
-    has_own_place = config.etcd_wal_dir and any(Path(config.etcd_wal_dir).glob("*.wal"))
-    return read_restored_log(Path(config.etcd_wal_dir) if has_own_place else path / "member" / "wal")
+def _etcd_log(config: ServeConfig) -> Path:
+    if config.etcd_wal_dir and segments_in(Path(config.etcd_wal_dir)):
+        return Path(config.etcd_wal_dir)
+    return Path(config.data_dir, "member", "wal")
 
 
 def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress: Callable[[], None]) -> None:
-    database, restored = path / ETCD_DATABASE, _restored_log(config, path)
+    data_dir = Path(config.data_dir).absolute()
+    database = data_dir / ETCD_DATABASE
+    restored = read_restored_log(_etcd_log(config))
     with database.open("rb") as file:
         if restored is None or (bolt := open_bolt(file, str(database))) is None:
-            raise DamageError(f"{path / 'member'} is damaged: remove it, and restore the backup again")
+            raise DamageError(f"{data_dir / 'member'} is damaged: remove it, and restore the backup again")
         log("node.conversion.started", file=str(database))
         on_progress()
         snapshot, reported_at = EtcdSnapshot(EtcdView(bolt, 0)), time.monotonic()
@@ -108,10 +121,8 @@ def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress:
         digest = snapshot.view.sha256()
         cluster = _cluster_of(config, restored, digest)
         # Before the identity: a crash must not leave both kinds of data without these.
-        _remove(disk, path / _CONVERTED_LINK)
-        with suppress(OSError):  # some file systems have no links
-            (path / _CONVERTED_LINK).hardlink_to(database)
-        _write(disk, path / _CONVERTED, _stamp(path))
+        guard_log(disk, _etcd_log(config))
+        _write(disk, path / _CONVERTED, _stamp(database, path))
         contents = restore(disk, read, str(database), path, cluster, _random64, ignores_others=True)
     log(
         "node.conversion.finished",
@@ -151,16 +162,16 @@ def _force(disk: Disk, path: Path, log: Log) -> None:
             log("node.fencing.uncertain", revision=revision)
 
 
-def _stamp(path: Path) -> bytes:
+def _stamp(database: Path, path: Path) -> bytes:
     """Return what tells etcd's database from that of another restore. It survives `chown -R`, `cp -a` and `tar`."""
-    database, link = path / ETCD_DATABASE, path / _CONVERTED_LINK
+    link = path / _CONVERTED_LINK
     found = database.stat()
     return f"{found.st_size} {int(found.st_mtime)} {link.exists() and link.samefile(database)}\n".encode()
 
 
-def _is_converted(path: Path) -> bool:
+def _is_converted(database: Path, path: Path) -> bool:
     try:
-        return (path / _CONVERTED).read_bytes() == _stamp(path)
+        return (path / _CONVERTED).read_bytes() == _stamp(database, path)
     except FileNotFoundError:
         return False
 

@@ -87,7 +87,8 @@ def _check(line: Parsed, settings: Settings) -> None:
 def _reset_root(line: Parsed, settings: Settings) -> None:
     _refuse_words(line, "reset-root")
     directory = Path(line.text("data-dir"))
-    if not (directory / "identity").exists():
+    identity = next(filter(Path.exists, (directory / "identity", directory / "member/coord/identity")), None)
+    if identity is None:
         raise CommandError(f"{directory} is no data directory", hint="name that of the node: --data-dir=DIR")
     hashed = hash_password(new_password(line, "root"), os.urandom(SALT_BYTES))
     reset_file, draft = directory / RESET_FILE, directory / f"{RESET_FILE}.part"
@@ -95,7 +96,7 @@ def _reset_root(line: Parsed, settings: Settings) -> None:
         draft.unlink(missing_ok=True)
         with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
             # After sudo, the node could not read a file of root's.
-            os.fchown(file.fileno(), (directory / "identity").stat().st_uid, -1)
+            os.fchown(file.fileno(), identity.stat().st_uid, -1)
             file.write(hashed)
         draft.replace(reset_file)
     except OSError as error:

@@ -77,6 +77,7 @@ etcd = _GoCommand(
     with its data in ./default.etcd. Flags that mean nothing here are accepted, and one line of the log lists them.
     Those that cannot be ignored safely are refused. A directory that 'etcdutl snapshot restore' has just made is
     converted. For one that etcd has used, a message gives the commands that move its data. etcd's files never change.
+    A new directory keeps its data below member/, so that removing this folder wipes the member.
 
     Settings that only coord has can be added as flags, or as variables such as COORD_BACKUP_DIR: see
     'coord serve --help'.

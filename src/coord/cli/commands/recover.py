@@ -29,6 +29,7 @@ from coord.server.bootstrap import peer_timeouts_of
 from coord.server.peer_addresses import PeerAddresses
 from coord.server.peer_listener import SocketNetwork
 from coord.server.tls.settings import read_peer_tls
+from coord.store.member_folder import data_path
 from coord.store.offline.policy import RECOVER_HOST, WAIT_FOR_HOLDERS
 from coord.store.offline.reader import OfflineMember, open_member
 from coord.store.offline.recover import check_recoverable, force_new_cluster, resume_cluster
@@ -151,7 +152,7 @@ def _check_quorum_is_lost(survivor: OfflineMember, config: ServeConfig, *, count
 
 
 def _data_dir(line: Parsed) -> Path:
-    return Path(_config(line).data_dir).resolve()
+    return data_path(Path(_config(line).data_dir).resolve())
 
 
 def _config(line: Parsed) -> ServeConfig:

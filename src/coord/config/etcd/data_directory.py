@@ -7,29 +7,34 @@ import shlex
 from collections.abc import Iterable
 from itertools import count
 from pathlib import Path
+from typing import Final
 
 from coord.config.serve import ServeConfig
+
+MEMBER_DATA: Final = Path("member", "coord")
+"""Where `coord etcd` keeps the data of a new directory: see `store/member_folder.py`."""
+GUARD_NAME: Final = "coord.wal"
+"""The one file among etcd's log segments that is coord's."""
 
 
 def has_etcd_data(path: Path) -> bool:
     """Return whether a data directory has a database or a log of etcd. Raises `OSError` if `member` is unreadable."""
     # This does not raise if the whole directory belongs to another user. The node then says so.
-    return (
-        os.path.lexists(member := path / "member")
-        and member.is_dir()
-        and any(one.name in ("snap", "wal") for one in member.iterdir())
-    )
+    if not os.path.lexists(member := path / "member") or not member.is_dir():
+        return False
+    names = {one.name for one in member.iterdir()}
+    return "snap" in names or ("wal" in names and any(one.name != GUARD_NAME for one in (member / "wal").iterdir()))
 
 
-def how_to_choose(path: Path, own: Iterable[str]) -> list[str]:
-    """Return the lines for a directory with both kinds of data. `own` are the names of coord's files there."""
+def how_to_choose(path: Path, own: Iterable[Path], other: Path) -> list[str]:
+    """Return the lines for a directory with two sets of data. The node has served `own`, and `other` is new to it."""
     kept = str(_free_place(path, "replaced"))
     return [
-        f"{path} holds data of coord, and in member/ other data of etcd. It is unclear which is meant.",
+        f"{path} holds data of coord, and in {other.relative_to(path)}/ other data. It is unclear which is meant.",
         "If you have restored a backup there, move coord's data away, on each member, and start again:",
-        f"  {shlex.join(('mkdir', kept))} && {shlex.join(('mv', *(str(path / name) for name in own), kept))}",
-        "To go on with coord's data instead, as after a copy of this directory, move etcd's away:",
-        f"  {shlex.join(('mv', str(path / 'member'), str(_free_place(path, 'member'))))}",
+        f"  {shlex.join(('mkdir', kept))} && {shlex.join(('mv', *map(str, own), kept))}",
+        "To go on with coord's data instead, as after a copy of this directory, move the other away:",
+        f"  {shlex.join(('mv', str(other), str(_free_place(path, 'member'))))}",
     ]
 
 
@@ -49,7 +54,8 @@ def how_to_move(config: ServeConfig) -> list[str]:
     advertised = ",".join(url.given or str(url) for url in config.initial_advertise_peer_urls)
     cluster = ",".join(f"{name}={url.given or url}" for name, urls in config.initial_cluster for url in urls)
     restore = [
-        *("coord", "snapshot", "restore", str(kept / "snap" / "db"), "--skip-hash-check", f"--data-dir={path}"),
+        *("coord", "snapshot", "restore", str(kept / "snap" / "db"), "--skip-hash-check"),
+        f"--data-dir={path / MEMBER_DATA if config.is_etcd else path}",
         f"--name={config.name}",
         f"--initial-advertise-peer-urls={advertised}",
         f"--initial-cluster={cluster}",

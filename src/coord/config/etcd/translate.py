@@ -12,6 +12,7 @@ from typing import Final
 from attrs import evolve
 
 from coord.config.addresses import Url, parse_client_url, parse_client_urls, parse_cluster, parse_url, parse_urls
+from coord.config.etcd.data_directory import MEMBER_DATA
 from coord.config.etcd.flags import REFUSED, SAME, SWITCHES, WITHOUT_EFFECT, boolean
 from coord.config.etcd.sources import OWN_OPTIONS, Given, gather
 from coord.config.load import Setting, config_of, unrecognized_variables
@@ -55,7 +56,8 @@ def load_etcd(
     is_forced = settings.pop("force-new-cluster", _default("")).text == "true"
     settings.setdefault("data-dir", _default(f"{settings['name'].text}.etcd"))
     # This does not raise if the directory belongs to another user. The node then says so.
-    is_restart = any(os.path.lexists(Path(settings["data-dir"].text, name)) for name in ("identity", "member/snap"))
+    signs = ("identity", MEMBER_DATA / "identity", "member/snap")
+    is_restart = any(os.path.lexists(Path(settings["data-dir"].text, name)) for name in signs)
     unused = [name for name in given.settings if name in WITHOUT_EFFECT or name in ("feature-gates", "auth-token")]
     # `config_of` reports a URL that is none, with its place.
     with suppress(ValueError):

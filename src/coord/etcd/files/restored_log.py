@@ -12,6 +12,7 @@ from typing import Final
 
 from attrs import frozen
 
+from coord.config.etcd.data_directory import GUARD_NAME
 from coord.errors import DecodeError
 from coord.etcd.encoding.protobuf import read
 from coord.limits import MIB
@@ -32,9 +33,16 @@ class RestoredLog:
     """The name and the peer URLs of each member."""
 
 
+def segments_in(directory: Path) -> list[str]:
+    """Return the names of etcd's segments. Raises `OSError`."""
+    if not directory.is_dir():
+        return []
+    return [one.name for one in directory.iterdir() if one.suffix == ".wal" and one.name != GUARD_NAME]
+
+
 def read_restored_log(directory: Path) -> RestoredLog | None:
     """Return what a log says, or None if no restore made it or etcd has used it since. Raises `OSError`."""
-    if not directory.is_dir() or [one.name for one in directory.iterdir() if one.suffix == ".wal"] != [FIRST_SEGMENT]:
+    if segments_in(directory) != [FIRST_SEGMENT]:
         return None
     with (directory / FIRST_SEGMENT).open("rb") as file:
         start = file.read(MIB)

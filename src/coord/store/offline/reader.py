@@ -27,6 +27,7 @@ from coord.store.engine import Pair
 from coord.store.layout import DATABASES, OWN, RECORDS, REMEDY, seal_value, stored_records
 from coord.store.lmdb.engine import DATA_FILE, STAGED_FILE, LmdbEngine, switch_files
 from coord.store.lmdb.env import map_bytes_allowed, translated
+from coord.store.member_folder import data_path
 from coord.store.peer_history import PeerHistory
 from coord.store.port import REVISION_MAX
 from coord.store.reserve import Reserve
@@ -159,7 +160,7 @@ def open_member(disk: Disk, path: Path) -> Iterator[OfflineMember]:
     `DamageError` if it is damaged.
     """
     try:
-        with _opened(disk, path) as survivor:
+        with _opened(disk, data_path(path)) as survivor:
             yield survivor
     except DamageError as error:
         text = str(error)

@@ -21,10 +21,12 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message, show_progress
 from coord.config import ServeConfig, load, read_file
+from coord.config.etcd.data_directory import MEMBER_DATA
 from coord.disk import RealDisk
 from coord.errors import NodeError
 from coord.moments import TIME_EXAMPLES, parse_time_ms, understood
 from coord.sizes import size_bytes
+from coord.store.member_folder import make_member_folder
 from coord.store.offline.policy import BUMPED_REVISION_MAX, WAIT_FOR_HOLDERS, Policy, restore_policy
 from coord.store.offline.replay import RestorePoint, replay, time_text
 from coord.store.offline.restore import NewCluster, check_free
@@ -190,6 +192,8 @@ def _restore(line: Parsed, settings: Settings) -> None:
         options = {**given, "initial-cluster-state": "new"}
         config = load(options, os.environ, read_file)
         founders = founders_of(config, restore_policy(config, bump))
+        if (place := Path(config.data_dir).absolute()).match(str(MEMBER_DATA)):
+            make_member_folder(RealDisk(), place.parents[1])
     path, others = Path(config.data_dir), founders.others
     contents, words = restore_file(line, file_of(line), path, founders)
     revision = contents.restored_revision
