@@ -207,3 +207,29 @@ def test_a_timeout_names_a_silent_cluster(listener, client):
     client.lock("a").acquire().release()
     with listener.lock, pytest.raises(LockTimeout, match=r"has not answered|no endpoint can be reached"):
         client.lock("a", wait=0.05).acquire()
+
+
+def test_wait_covers_the_grant_of_the_session(listener, client):
+    client.put("k", b"")
+    with listener.lock, pytest.raises(LockTimeout, match="has not granted a session"):
+        client.lock("a", wait=0.05).acquire()
+
+
+@pytest.mark.parametrize("kind", ["lock", "read_lock"])
+def test_a_refused_grant_is_repeated_only_after_a_pause(listener, client, kind):
+    listener.node.leases_max = 0
+    with pytest.raises(LockTimeout):
+        getattr(client, kind)("a", wait=0.2).acquire()
+    assert listener.node.grants <= 2
+
+
+def test_a_wait_for_a_permit_in_this_client_ends(client):
+    with client.semaphore("a", 1), ThreadPoolExecutor(1) as pool, pytest.raises(LockTimeout, match="another task"):
+        pool.submit(client.semaphore("a", 1, wait=0.05).acquire).result()
+
+
+def test_the_first_session_stays_while_it_is_unused(client, monkeypatch):
+    monkeypatch.setattr(sync, "IDLE_CHECK_S", 0.02)
+    with client.lock("a") as lock:
+        pass
+    assert not lock._session.lost.wait(0.2)

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from coord.client.recipes.session_pool.state import IDLE_CHECK_S
-from coord.errors import LockLost, LockTimeout
+from coord.errors import ClientClosed, LockLost, LockTimeout
 from tests.client.recipes.async_rig import ONE, run_scenario
 
 KINDS = {
@@ -242,6 +242,7 @@ async def test_a_refused_reader_takes_an_open_session_that_its_name_does_not_use
     node.leases_max = 2
     async with client.read_lock("a", wait=0.1) as lock:
         assert lock.key == b"a/read/%x" % session.lease
+    assert node.grants == 3
 
 
 def test_an_outage_is_named_by_a_timeout_and_outlasted_without_one():
@@ -267,3 +268,33 @@ async def test_a_lock_says_how_it_is_entered(node, client, other):
         pass
     with pytest.raises(TypeError, match=r"async with client\.lock"):
         await client.lock("a")
+
+
+@with_two_clients
+async def test_a_wait_ends_at_the_limit_of_leases(node, client, other):
+    node.leases_max = 0
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(hold, client.semaphore("a", 1), 0)
+        await trio.sleep(0.1)
+        with pytest.raises(LockTimeout, match="another task"):
+            await hold(client.semaphore("a", 1, wait=1), 0)
+        for wait in (0, 1.2):
+            with pytest.raises(LockTimeout, match="limit of leases"):
+                await hold(client.lock("b", wait=wait), 0)
+        node.leases_max = None
+
+
+@with_two_clients
+async def test_a_lock_of_the_most_names_fences_a_write(node, client, other):
+    async with client.lock(*map(str, range(64))) as lock:
+        await client.put("k", b"", fence=lock)
+    assert node.keys_below(b"") == [b"k"]
+    with pytest.raises(TypeError, match="each of names"):
+        client.lock("a", 5)
+
+
+@with_two_clients
+async def test_a_closing_client_opens_no_session(node, client, other):
+    await client._sessions.close()
+    with pytest.raises(ClientClosed):
+        await hold(client.lock("a"), 0)
