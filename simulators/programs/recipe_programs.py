@@ -125,7 +125,7 @@ class ProgramRun:
                     self.observer.report_violation(f"{self.run} has no session of its own, and got {error!r}")
                 except CoordError:
                     pass  # a write in the block has failed
-            await trio.sleep(self.randomness.choice((0.1, 0.6, 2.0)))
+            await trio.sleep(self.randomness.choice((0.1, 2.0, 4.0)))
 
     async def _serve_request(self, client: Client, wait: float | None) -> None:
         kind = self.randomness.choice([kind for kind in self.kinds if kind != LEAD] + ["transfer"])
