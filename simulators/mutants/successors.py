@@ -48,15 +48,25 @@ MUTANTS: Final = (
     Mutant(
         "let a drill ask production",
         "S49",
-        (
-            Patch(
-                _ACTOR,
-                "dict.fromkeys(members) | self._callers",
-                "dict.fromkeys([*members, *(url for one in self._own().replacements for url in one.old_urls)])",
-            ),
-        ),
+        (Patch(_ACTOR, "self._predecessors() if one.choice for", "self._predecessors() for"),),
         SEEDS_MAX,
         setting="drill",
+    ),
+    Mutant(
+        "let a used successor yield",
+        "S49",
+        (Patch("coord.node.identity.own_cluster", "if self._is_use(*read_entry(index, data)):", "if False:"),),
+        SEEDS_MAX,
+        first_seed=5,
+        setting="first_write_at_the_meeting",
+    ),
+    Mutant(
+        "resume without a floor",
+        "S55",
+        (Patch(_ACTOR, "floor_of(self.cluster_id(), replacements) if replacements else 0", "0"),),
+        SEEDS_MAX,
+        finds="the tokens have fallen",
+        setting="old_members_return",
     ),
     Mutant(
         "take a late hello for a copy",

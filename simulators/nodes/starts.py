@@ -19,7 +19,7 @@ from attrs import evolve
 from coord.errors import DataDirError
 from coord.testing.deterministic import Trace, run_traced
 from coord.testing.sim.node import SimClient, SimHost
-from simulators.nodes.successors import Report, Site
+from simulators.nodes.site import Report, Site
 
 PROBE_S: Final = 5 * 0.25
 """A simulated dial has no handshakes, so the hello takes the time of all five round trips."""

@@ -2,250 +2,32 @@
 
     python -m simulators.nodes.sim --seeds 0:100 --successors
 
-A seed draws a story, and its sizes, links and times. A writer on each machine notes which cluster acknowledges. So the
-checks judge by what clients get, and not by what members say of themselves.
+A seed draws a story, and its sizes, links and times.
 """
 
 from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from io import BytesIO
 from itertools import permutations, product
 from typing import Final
 
 import trio
-from attrs import define, evolve, field
+from attrs import evolve
 
 from coord.codec import decode
-from coord.disk import RealDisk
-from coord.errors import ApiError, CoordError
-from coord.node.identity.succession import ClusterStopped
-from coord.node.node import Node
-from coord.protocol.ops import PEER_SUBPROTOCOL, Method, PeerFrame
+from coord.errors import CoordError
+from coord.protocol.ops import PEER_SUBPROTOCOL, PeerFrame
 from coord.protocol.peer.hello import RefusalCode
-from coord.store.offline.reader import open_member
-from coord.store.offline.recover import force_new_cluster, resume_cluster
-from coord.store.offline.restore import NewCluster, restore
-from coord.testing.cluster import PING_TIMEOUTS, TracingLog
-from coord.testing.deterministic import Freezer, Trace, fork, run_traced
-from coord.testing.programs import Programs
-from coord.testing.sim.network import SimNetwork
-from coord.testing.sim.node import SimClient, SimHost, SimSettings, peer_url
+from coord.testing.deterministic import Trace, run_traced
+from coord.testing.sim.node import SimClient, peer_url
 from coord.transport.memory import MemoryLink
-from simulators.nodes.data_dirs import export_data_dir, import_data_dir, temp_directory
+from simulators.nodes.site import BREAK_S, SETTLE_S, Report, Site
+from simulators.nodes.successor_series import series, series_with_keys
 
-SETTLE_S: Final = 4.0
-"""Clusters that reach each other have chosen within this time, and the chosen one has a leader."""
-BREAK_S: Final = 6.0
-"""A quorum that is lost for so long has had a break."""
-_WRITE_S: Final = 0.3
-_DURATION_S_MAX: Final = 300.0
-
-
-@define
-class Report:
-    """The result of a run."""
-
-    seed: int
-    story: str
-    found: list[str] = field(factory=list)
-    happened: Counter[str] = field(factory=Counter)
-    lines: int = 0
-
-    def __str__(self) -> str:
-        return f"seed {self.seed}: {'FAILED' if self.found else 'ok'}, {self.story}"
-
-
-@define(eq=False)
-class Machine:
-    """A host whose node starts over when its cluster stops, as `coord serve` does."""
-
-    host: SimHost
-    node: Node | None = None
-    scope: trio.CancelScope = field(factory=trio.CancelScope)
-    ended: trio.Event | None = None
-
-
-@define(eq=False)
-class Site:
-    """All machines of a story, whichever cluster they belong to."""
-
-    report: Report
-    randomness: random.Random
-    nursery: trio.Nursery
-    trace: Callable[..., None]
-    network: SimNetwork = field(init=False)
-    programs: Programs = field(init=False)
-    machines: dict[str, Machine] = field(factory=dict)
-    acknowledged: list[tuple[float, int]] = field(factory=list)
-    """When each acknowledged write began, and its cluster."""
-
-    def __attrs_post_init__(self) -> None:
-        self.network = SimNetwork(fork(self.randomness), PING_TIMEOUTS)
-        self.programs = Programs(self.network, Freezer(), fork(self.randomness))
-
-    def make(self, *names: str) -> None:
-        """Set up empty machines with the flags of one cluster."""
-        for name in names:
-            log = TracingLog(name, self.trace, self.report.happened)
-            self.machines[name] = Machine(SimHost(self._random64(), SimSettings(name, names, self.network), log))
-
-    async def found(self, size: int) -> list[str]:
-        """Start a cluster, and return the names of its members in any order."""
-        names = [f"n{number + 1}" for number in range(size)]
-        self.make(*names)
-        self.start(*names)
-        await self.serving(*names)
-        # Else a member would not know its cluster after a power cut.
-        await trio.sleep(2.0)
-        return self.randomness.sample(names, size)
-
-    def start(self, *names: str) -> None:
-        """Start the processes of machines."""
-        for name in names:
-            self.trace("start", member=name)
-            machine = self.machines[name]
-            machine.scope, machine.ended = trio.CancelScope(), trio.Event()
-            self.nursery.start_soon(self._run, name, machine, machine.ended)
-
-    async def kill(self, *names: str) -> None:
-        """Cut the power of machines."""
-        for name in names:
-            self.trace("kill", member=name)
-            self.network.kill(name)
-            self.machines[name].scope.cancel()
-        for machine in map(self.machines.__getitem__, names):
-            if machine.ended is not None:
-                await machine.ended.wait()
-            machine.host.lose_power()
-
-    async def serving(self, *names: str) -> int:
-        """Wait until these members serve, and return their cluster."""
-        with trio.fail_after(30):
-            while not all(map(self._serves, names)):  # noqa: ASYNC110  # virtual time
-                await trio.sleep(0.05)
-        return self.node(names[0]).cluster_id
-
-    def node(self, name: str) -> Node:
-        """Return the node of a machine that serves."""
-        node = self.machines[name].node
-        assert node is not None, f"{name} does not serve"
-        return node
-
-    def cut(self, some: Collection[str], others: Collection[str]) -> None:
-        """Let nothing pass between two groups."""
-        self.trace("cut", some=some, others=others)
-        for one, other in product(some, others):
-            self.network.cut(one, other)
-            self.network.cut(other, one)
-
-    def heal(self, some: Collection[str], others: Collection[str]) -> None:
-        """Undo `cut`."""
-        self.trace("heal", some=some, others=others)
-        for one, other in product(some, others):
-            self.network.heal(one, other)
-            self.network.heal(other, one)
-
-    async def back_up(self, name: str) -> bytes:
-        """Return a backup from a member."""
-        client = SimClient(self.node(name))
-        backup_id, size, data = await client.request(Method.SNAPSHOT, [])
-        while not size or len(data) < size:
-            await trio.sleep(0.01)
-            _, size, chunk = await client.request(Method.SNAPSHOT, [backup_id, len(data)])
-            data += chunk
-        await client.request(Method.SNAPSHOT, [backup_id, size])
-        return bytes(data)
-
-    def recover(self, name: str) -> None:
-        """Do what `coord recover --force` does."""
-        self.trace("recover", member=name)
-        host = self.machines[name].host
-        with temp_directory() as work:
-            export_data_dir(host, work)
-            with open_member(RealDisk(), work) as survivor:
-                force_new_cluster(RealDisk(), survivor, self._random64, wall_clock=trio.current_time)
-            import_data_dir(work, host)
-
-    def restore(self, name: str, backup: bytes, *, is_alone: bool = False) -> None:
-        """Do what `coord snapshot restore` does. With `is_alone`, the new cluster has no other members."""
-        self.trace("restore", member=name, is_alone=is_alone)
-        host = self.machines[name].host
-        if is_alone:
-            host.settings = evolve(host.settings, names=(name,))
-        flags = host.settings.flags
-        (own,) = (evolve(one, client_urls=flags.client_urls) for one in flags.members if one.id == flags.member_id)
-        members = NewCluster(flags.token, own, [one for one in flags.members if one.id != own.id])
-        with temp_directory() as work:
-            restore(RealDisk(), BytesIO(backup).read, "", work, members, self._random64, wall_clock=trio.current_time)
-            import_data_dir(work, host)
-
-    def replace(self, name: str, backup: bytes) -> None:
-        """Make a successor on a machine, in one of the ways."""
-        if self.randomness.random() < 0.5:
-            self.recover(name)
-        else:
-            self.restore(name, backup, is_alone=self.randomness.random() < 0.3)
-
-    async def rejoin(self, name: str) -> None:
-        """Start a machine with an empty disk, and wait until it is a voter."""
-        await self.kill(name)
-        host = self.machines[name].host
-        host.wipe()
-        host.settings = evolve(host.settings, is_existing=True)
-        self.start(name)
-        await self.serving(name)
-        await trio.sleep(2.0)
-
-    def resume(self, name: str) -> None:
-        """Do what `coord recover --resume` does."""
-        self.trace("resume", member=name)
-        host = self.machines[name].host
-        resume_cluster(host.disk, host.directory.path)
-
-    async def expect(self, serving: Collection[int], why: str, *, since: float | None = None) -> None:
-        """Check that these clusters acknowledge writes when all has settled, and no other does. Nor did one `since`."""
-        await trio.sleep(SETTLE_S)
-        settled = trio.current_time()
-        await trio.sleep(1.5)
-        first = settled if since is None else since
-        if others := {cluster for at, cluster in self.acknowledged if at >= first}.difference(serving):
-            self.report.found.append(f"{why}: cluster {min(others):x} has served, and must not")
-        if silent := set(serving) - {cluster for at, cluster in self.acknowledged if at >= settled}:
-            self.report.found.append(f"{why}: cluster {min(silent):x} does not serve")
-
-    async def _run(self, name: str, machine: Machine, ended: trio.Event) -> None:
-        with machine.scope:
-            while True:
-                try:
-                    async with trio.open_nursery() as nursery:
-                        machine.node = await nursery.start(machine.host.run)
-                        await self._write(self.node(name))
-                except* ClusterStopped:
-                    self.network.kill(name)
-                    machine.host.restart()
-                finally:
-                    machine.node = None
-        ended.set()
-
-    async def _write(self, node: Node) -> None:
-        client = SimClient(node)
-        while True:
-            began = trio.current_time()
-            with suppress(ApiError), trio.move_on_after(1.0):
-                await client.put(f"{node.cluster_id:x}".encode(), b"")
-                self.acknowledged.append((began, node.cluster_id))
-            await trio.sleep(_WRITE_S)
-
-    def _serves(self, name: str) -> bool:
-        node = self.machines[name].node
-        return node is not None and not any(node.service.health().values())
-
-    def _random64(self) -> int:
-        return self.randomness.randrange(1, 2**64)
+_DURATION_S_MAX: Final = 400.0
 
 
 async def old_members_return(site: Site) -> None:
@@ -294,6 +76,7 @@ async def recovery_by_mistake(site: Site) -> None:
     is_cut_off = draw.random() < 0.7
     site.cut([first], others if is_cut_off else ())
     site.replace(first, backup)
+    site.quiet.add(first)
     since = trio.current_time()
     site.start(first)
     is_alone = len(site.machines[first].host.settings.names) == 1
@@ -320,13 +103,14 @@ async def recovery_by_mistake(site: Site) -> None:
 
 
 async def break_behind_a_cut(site: Site) -> None:
-    """The old quorum has a break near the recovery, or none, and both clusters serve before they meet."""
+    """The old quorum has a break near the recovery, or none, and the successor is unused when they meet."""
     draw = site.randomness
     first, *others = await site.found(3)
     old = await site.serving(first)
     site.cut([first], others)
     await site.kill(first)
     site.recover(first)
+    site.quiet.add(first)
     site.start(first)
     new = await site.serving(first)
     # The two verdicts race if the break is about as long as its limit, or begins as the clusters meet.
@@ -347,6 +131,34 @@ async def break_behind_a_cut(site: Site) -> None:
     await site.expect([old if is_open and has_stopped else new], "the old quorum was lost for a while")
 
 
+async def first_write_at_the_meeting(site: Site) -> None:
+    """A successor gets its first write while it learns of an old quorum without a break."""
+    first, *others = await site.found(3)
+    old = await site.serving(first)
+    site.cut([first], others)
+    await site.kill(first)
+    await site.serving(*others)
+    site.recover(first)
+    site.quiet.add(first)
+    site.start(first)
+    new = await site.serving(first)
+    client = SimClient(site.node(first))
+    answered = trio.Event()
+
+    def note_answer(link: MemoryLink, message: bytes) -> None:
+        if link.peer == first and decode(message)[0] == PeerFrame.REFUSAL and len(decode(message)) > 5:
+            answered.set()
+
+    await trio.sleep(2.0)
+    site.network.on_send = note_answer
+    site.network.heal()
+    await answered.wait()
+    await trio.sleep(site.randomness.uniform(0.0, 0.002))
+    with trio.move_on_after(1.0):
+        await client.put(b"first", b"")
+    await site.expect([new if client.acknowledged else old], "the first write came at the meeting")
+
+
 async def drill(site: Site) -> None:
     """A backup, or a copy of a directory, is brought up at other addresses. Production may have had a break."""
     draw = site.randomness
@@ -362,15 +174,18 @@ async def drill(site: Site) -> None:
         site.cut(["d1"], names)
     else:
         site.restore("d1", backup)
+    if not is_copy and draw.random() < 0.5:
+        site.quiet.add("d1")
     site.start("d1")
     trial = await site.serving("d1")
-    if not is_copy:
+    if not is_copy and not site.quiet:
         await site.rejoin("d2")
-    if has_break := draw.random() < 0.7:
+    await trio.sleep(1.0)
+    if draw.random() < 0.7:
         await site.kill(*names)
         site.start(*names)
     site.network.heal()
-    await site.expect([production, trial] if has_break or not is_copy else [production], "a drill runs")
+    await site.expect([production, trial], "a drill runs")
     if any(site.machines[name].host.directory.lineage.replacements for name in names):
         site.report.found.append("production has taken note of a drill")
 
@@ -426,7 +241,9 @@ async def _choice_lasts(site: Site, chosen: tuple[int, Sequence[str]], stopped: 
         for _ in range(site.randomness.randint(1, 2)):
             with suppress(CoordError):
                 await client.get("any")
-            site.resume(site.randomness.choice(stopped[1]))
+            await site.kill(*chosen[1])
+            await site.resume(site.randomness.choice(stopped[1]))
+            site.start(*chosen[1])
             chosen, stopped = stopped, chosen
             await trio.sleep(SETTLE_S)
             await site.expect([chosen[0]], "the choice was reversed")
@@ -446,6 +263,9 @@ STORIES: Final[Sequence[Callable[[Site], Awaitable[None]]]] = (
     break_behind_a_cut,
     drill,
     late_hellos,
+    first_write_at_the_meeting,
+    series,
+    series_with_keys,
 )
 
 
@@ -461,6 +281,9 @@ def run_successors(seed: int, show: Callable[[str], None] | None = None, story: 
 
     report.lines = run_traced(seed, main, _DURATION_S_MAX, show).lines
     report.happened = Counter(
-        {name: report.happened[name] for name in ("node.cluster.stopped", "node.cluster.resumed")}
+        {
+            name: report.happened[name]
+            for name in ("node.cluster.stopped", "node.cluster.resumed", "locks", "overruled resumes")
+        }
     )
     return report

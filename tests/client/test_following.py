@@ -10,7 +10,9 @@ from attrs import evolve
 import coord
 from coord.client import profile_tracker
 from coord.client.profile import Profile, render_profile
+from coord.codec import encode
 from coord.errors import ConnectionFailed, InvalidArgument, Unauthenticated
+from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import OldPassword
 from coord.testing.cluster import State
 from tests.client.test_auth_changes import play, set_password
@@ -285,3 +287,28 @@ def test_the_file_may_get_the_password_before_the_cluster_does(scene):
             await client.get("app/a", timeout=2)
 
     scene(scenario, "n1")
+
+
+@pytest.mark.parametrize(
+    ("given", "is_member", "follows"), [("n1", False, False), ("n1", True, True), ("n3", False, True)]
+)
+def test_a_successor_is_followed_only_at_a_given_endpoint_or_a_present_member(scene, caplog, given, is_member, follows):
+    async def scenario(cluster, root, app):
+        async with app.connect() as client:
+            revision = await client.put("app/key", b"")
+            await trio.sleep(3)
+            if not is_member:
+                await remove(cluster, "n3")
+            await trio.sleep(3)
+            root._driver.close()
+            successor = restored_id(cluster.node("n1").cluster_id, 1)
+            for name in cluster.names:
+                await cluster.kill(name)
+            port = cluster.network.listen("n3", "http://n3:7379")
+            with trio.move_on_after(5):
+                while True:
+                    (await port.accept()).send(encode([0, 1, successor, 9, "drill", "0.6.0", 10**6, 128, 1024]))
+            assert (client._driver.core.cluster_id == successor) == follows
+            assert (f"Its acknowledged writes, up to revision {revision}, may be missing" in caplog.text) == follows
+
+    scene(scenario, given)

@@ -26,6 +26,7 @@ def test_old_members_stop_until_an_operator_chooses_them(cluster: ProcessCluster
     n1, n2, n3 = cluster.nodes.values()
     cluster.put("kept", b"x")
     cluster.check_agreement()
+    n2.wait_for_event("node.directory.needs")
     n1.stop()
     recover = "recover", "--yes", f"--data-dir={n1.data}"
     assert "the cluster still has a quorum: it runs on n2 and n3" in command(*recover).stderr
@@ -36,7 +37,7 @@ def test_old_members_stop_until_an_operator_chooses_them(cluster: ProcessCluster
 
     with coord.connect_sync(cluster.endpoints, timeout=60) as client:
         new = client.status().header.cluster_id
-        client.put("of the new cluster", b"x")
+        token = client.put("of the new cluster", b"x")
         for node in (n2, n3):
             node.spawn()
         for node in (n2, n3):
@@ -58,11 +59,16 @@ def test_old_members_stop_until_an_operator_chooses_them(cluster: ProcessCluster
         assert f"was replaced by cluster {new:x}" in health.stderr
 
         with client.watch("kept") as watch:
-            assert command("recover", "--resume", f"--data-dir={n2.data}").returncode == 0
+            resume = "recover", "--resume", f"--data-dir={n2.data}"
+            assert f"cluster {new:x} still runs at {n1.peer_url}" in command(*resume).stderr
+            n1.stop()
+            assert command(*resume).returncode == 0
+            n2.wait_for_event("node.service.ready")
+            n1.spawn()
             n1.wait_for_event("node.cluster.stopped")
             with pytest.raises(Compacted):
                 next(iter(watch))
         assert client.get("kept", serializable=True).value == b"x"
         assert client.get("of the new cluster") is None
-        client.put("of the old cluster", b"x")
+        assert client.put("of the old cluster", b"x") > token
     assert "cluster_stopped" in command("explain", "-w", "json", *map(str, (n1.log_path, n2.log_path))).stdout

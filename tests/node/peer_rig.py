@@ -216,7 +216,7 @@ class Rig:
     def on_evidence(self, member: int, evidence: RollbackEvidence | None) -> None:
         self.informed_by[member] = evidence
 
-    def cluster_status(self) -> None:
+    def cluster_status(self, hello: Hello) -> None:
         return None
 
     def on_hello(self, hello, key) -> None:

@@ -6,7 +6,9 @@ import pytest
 
 from simulators.nodes.successors import STORIES, run_successors
 
-SEEDS = [*range(len(STORIES)), *(pytest.param(seed, marks=pytest.mark.sim) for seed in range(3000, 3050))]
+QUICK = [seed for seed, story in enumerate(STORIES) if story.__name__ != "series"]
+"""A series takes long, and the one with keys has the same steps."""
+SEEDS = [*QUICK, *(pytest.param(seed, marks=pytest.mark.sim) for seed in range(3000, 3050))]
 
 
 @pytest.mark.slow

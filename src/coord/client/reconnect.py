@@ -20,6 +20,7 @@ from coord.client.core.retry import (
 )
 from coord.client.driver import Driver
 from coord.client.endpoints import STAGGER_S, Endpoint, backoff_s
+from coord.client.log import LOG
 from coord.client.name import client_name
 from coord.client.profile_file import ProfileFile
 from coord.errors import (
@@ -58,6 +59,10 @@ _NEXT_DIAL_S: Final = 1.0
 _NEXT_DIAL_DIVISOR: Final = 6
 """The next dial waits at most for the time that a session has left, divided by this."""
 _OTHER_SCHEME_TIMEOUT_S: Final = 1.0
+_REPLACED: Final = (
+    "cluster %x at %s has replaced cluster %x, and this client goes on with it. %s, up to revision %d, may be missing "
+    "there"
+)
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 
 
@@ -384,7 +389,7 @@ class Reconnector:
         hello = protocol.decode_message(messages[0])
         if not isinstance(hello, protocol.ServerHello):
             raise ProtocolViolation("the first message is not a hello")
-        if core.follow(hello, is_chosen=tracker is not None and tracker.is_chosen(connection.endpoint)):
+        if self._follow(hello, connection.endpoint):
             # S17, S38: the node has refused this connection, as that of another cluster. On the next one, writes with
             # the old client's id are refused too, and the client registers again.
             self.driver.abort_links()  # S49: not one more write goes to the former cluster
@@ -412,6 +417,23 @@ class Reconnector:
         else:
             connection.is_leaving = connection.is_standby = True
             link.close()
+        return True
+
+    def _follow(self, hello: protocol.ServerHello, endpoint: Endpoint) -> bool:
+        """Go on with the cluster of a hello if it replaces this client's, and return whether it does (S49)."""
+        core = self.driver.core
+        tracker = self._tracker
+        known = core.cluster_id
+        if tracker is not None and known not in (0, hello.cluster_id):
+            tracker.reload()
+            if not tracker.file.endpoints.may_have_successor(endpoint.given):
+                return False
+        revision = core.revision
+        has_written = core.sequencer.has_id
+        if not core.follow(hello, is_chosen=tracker is not None and tracker.is_chosen(endpoint)):
+            return False
+        loss = "Its acknowledged writes" if has_written else "What it has read"
+        LOG.warning(_REPLACED, hello.cluster_id, endpoint, known, loss, revision)
         return True
 
     async def _log_in_in_turn(

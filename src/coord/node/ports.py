@@ -319,7 +319,7 @@ class PeerHandler(Protocol):
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         """Note that this node refused a member, though that is the process at the member's registered address."""
 
-    def cluster_status(self) -> ClusterStatus | None:
+    def cluster_status(self, hello: Hello) -> ClusterStatus | None:
         """Return what the answer to a probe says of this node's cluster (S49)."""
 
     def on_hello(self, hello: Hello, key: bytes) -> None:

@@ -74,8 +74,8 @@ _error("node.addresses.taken",
        reason=TEXT)
 _warn("cluster.successor.met",
       "Another cluster runs at this peer URL. The new one was recovered or restored to replace the old one, so one of "
-      "them stops. If this repeats, the one that must stop runs coord 0.4 or earlier, or does not reach the other: "
-      "stop it yourself.",
+      "them stops. If this repeats, the one that must stop runs coord 0.4 or earlier, does not reach the other, or "
+      "does not know its key: stop it yourself.",
       old=ID, new=ID, url=TEXT)
 _error("node.cluster.stopped",
        "This member serves nobody, because another cluster has taken the place of its own. It keeps its data.",

@@ -304,6 +304,9 @@ USER_LIMITS: Final = Feature(
     ),
 )
 SESSION_OWNERS: Final = Feature("owners-of-sessions", 4)
+USED_SUCCESSORS: Final = Feature(
+    "used-successors", 1, ("file lineage at 1", "peer.cddl replacement", "peer.cddl standing")
+)
 REVISION_FLOORS: Final = Feature("revision-floors", 5, ("coord.cddl floor-header",))
 
 FEATURES: Final = (
@@ -359,6 +362,7 @@ FEATURES: Final = (
     MEMBER_KEYS,
     CA_ROTATION,
     MEMBER_STATE,
+    USED_SUCCESSORS,
     REVISION_FLOORS,
 )
 

@@ -18,10 +18,9 @@ from crc32c import crc32c
 
 from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
-from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskError, DiskFullError
+from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskFullError
 from coord.observe.stalls import disk_wait
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
-from coord.protocol.peer.cluster_status import Replacement
 from coord.store.lineage import LINEAGE_FORMAT, Lineage
 from coord.store.peer_history import HISTORY_FORMAT, PeerHistory
 from coord.wal.recovery import clear, is_unused
@@ -38,8 +37,9 @@ _PEERS: Final = "peers"
 _HISTORY: Final = "past"
 _REPLAYING: Final = "replaying"
 LINEAGE_NAME: Final = "lineage"
-CHOICE_NAME: Final = "choice"
-"""The lineage that an operator has asked for. The node merges it into its own, so that each file has one writer."""
+RESUME_NAME: Final = "resume"
+RESUME_ANSWER_NAME: Final = "resume.answer"
+_RESUME_OF_0_5: Final = "choice"
 _PART: Final = ".part"
 LOCK_NAME: Final = "lock"
 LOST_AND_FOUND: Final = "lost+found"
@@ -59,7 +59,7 @@ NO_DATA: Final = frozenset((EVENTS_NAME, EVENTS_NAME + _PART, ADDRESSES_NAME, f"
 """The saved log events and IP addresses are no data. A directory that has only these counts as empty."""
 OWN_NAMES: Final = frozenset(
     (IDENTITY_NAME, LOCK_NAME, LOG_NAME, STORE_NAME, RESTORED_PART, _PEERS, _HISTORY, _REPLAYING, _SNAPSHOTS)
-) | {LINEAGE_NAME, CHOICE_NAME}
+) | {LINEAGE_NAME, RESUME_NAME, RESUME_ANSWER_NAME, _RESUME_OF_0_5}
 """A member's data."""
 ETCD_DATABASE: Final = Path("member", "snap", "db")
 """Where etcd keeps its data in a data directory."""
@@ -118,7 +118,7 @@ class DataDirectory:
     is_new: bool
     """True if the directory was new or empty at this start."""
     _lock: Lock
-    _disk: Disk
+    disk: Disk
     _peers: dict[int, tuple[int, int, int]] = field(factory=dict)
     history: PeerHistory = field(factory=PeerHistory)
     lineage: Lineage = field(factory=Lineage)
@@ -168,10 +168,10 @@ class DataDirectory:
         with self._saving:
             if (peers := self._peers) != self._saved_peers:
                 rows = [[known, *peers[known]] for known in sorted(peers)]
-                _replace(self._disk, self.path / _PEERS, encode([PEERS_FORMAT, rows]))
+                _replace(self.disk, self.path / _PEERS, encode([PEERS_FORMAT, rows]))
                 self._saved_peers = peers
             if (history := self.history) != self._saved_history:
-                _replace(self._disk, self.path / _HISTORY, encode([HISTORY_FORMAT, *history.to_items()]))
+                _replace(self.disk, self.path / _HISTORY, encode([HISTORY_FORMAT, *history.to_items()]))
                 self._saved_history = history
 
     @disk_wait()
@@ -195,15 +195,8 @@ class DataDirectory:
 
     def remember_lineage(self, lineage: Lineage) -> None:
         """Save which clusters this one has replaced, or has stopped for (S49). Raises `DiskFullError`."""
-        write_lineage(self._disk, self.path / LINEAGE_NAME, lineage)
+        write_lineage(self.disk, self.path / LINEAGE_NAME, lineage)
         self.lineage = lineage
-
-    def read_choice(self) -> tuple[Replacement, ...]:
-        """Return what `coord recover --resume` has left here."""
-        try:
-            return read_lineage(self._disk, self.path / CHOICE_NAME).replacements
-        except DiskError:
-            return ()  # the file is root's for a moment
 
     def set_new_incarnation(self, incarnation: int) -> None:
         """Save that this disk was rolled back. The member joins again, with a new incarnation and its old data (S1).
@@ -217,24 +210,24 @@ class DataDirectory:
 
     def is_replaying(self) -> bool:
         """Return True between `begin_replay` and `end_replay`, also after a restart (S44)."""
-        return self._disk.exists(self.path / _REPLAYING)
+        return self.disk.exists(self.path / _REPLAYING)
 
     def begin_replay(self) -> None:
         """Save that this member's data is not for clients. Raises `DiskFullError`."""
         if not self.is_replaying():
-            self._disk.create(self.path / _REPLAYING).close()
-        self._disk.sync_directory(self.path)
+            self.disk.create(self.path / _REPLAYING).close()
+        self.disk.sync_directory(self.path)
 
     def end_replay(self) -> None:
         """Save that this member has been current."""
-        remove_if_there(self._disk, self.path / _REPLAYING)
-        self._disk.sync_directory(self.path)
+        remove_if_there(self.disk, self.path / _REPLAYING)
+        self.disk.sync_directory(self.path)
 
     def forget_others(self) -> None:
         """Forget the other members and all rollbacks, because this is the first member of a new cluster."""
         for name in (_PEERS, _HISTORY):
-            remove_if_there(self._disk, self.path / name)
-        self._disk.sync_directory(self.path)
+            remove_if_there(self.disk, self.path / name)
+        self.disk.sync_directory(self.path)
         self._saved_peers = self._peers = {}
         self._saved_history = self.history = PeerHistory()
 
@@ -246,7 +239,7 @@ class DataDirectory:
     def _change(self, **changes: Any) -> None:
         with self._saving:  # `need` runs on a thread
             identity = evolve(self.identity, **changes)
-            _write_identity(self._disk, self.path, identity)
+            _write_identity(self.disk, self.path, identity)
             self.identity = identity
 
     @property
@@ -336,12 +329,17 @@ def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
 
 def read_lineage(disk: Disk, file: Path) -> Lineage:
     """Return the lineage in a file, which may be missing. Raises as `open_data_directory`."""
-    return Lineage.from_items(_read_known(disk, file, LINEAGE_FORMAT)[1:]) if disk.exists(file) else Lineage()
+    return Lineage.from_items(items) if (items := read_items(disk, file, LINEAGE_FORMAT)) else Lineage()
 
 
 def write_lineage(disk: Disk, file: Path, lineage: Lineage) -> None:
     """Save a lineage. Raises `DiskError`."""
-    _write(disk, file, [LINEAGE_FORMAT, *lineage.to_items()])
+    write_items(disk, file, [LINEAGE_FORMAT, *lineage.to_items()])
+
+
+def read_items(disk: Disk, file: Path, newest: int) -> list[Any]:
+    """Return the items of a file after its format, or none if it is missing. Raises as `open_data_directory`."""
+    return _read_known(disk, file, newest)[1:] if disk.exists(file) else []
 
 
 def names_in(disk: Disk, path: Path, *, ignores_others: bool) -> list[str]:
@@ -438,11 +436,11 @@ def _write_identity(disk: Disk, path: Path, identity: Identity) -> None:
     if NAMED_RELEASE.is_on(identity.needs):
         head = [IDENTITY_FORMAT, identity.needs, RELEASES[identity.needs]]
     items = [identity.member, identity.token_sha256, identity.incarnation, identity.boot, identity.nonce]
-    _write(disk, path / IDENTITY_NAME, [*head, *items, int(identity.join_mode), identity.is_id_assigned])
+    write_items(disk, path / IDENTITY_NAME, [*head, *items, int(identity.join_mode), identity.is_id_assigned])
 
 
 @disk_wait()
-def _write(disk: Disk, path: Path, items: list[Any]) -> None:
+def write_items(disk: Disk, path: Path, items: list[Any]) -> None:
     """Replace a whole file. After a crash, either the old or the new one is there."""
     _replace(disk, path, encode(items))
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import Any, Final
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
 
 from attrs import evolve, frozen
 
@@ -13,24 +13,39 @@ from coord.protocol.peer.cluster_status import REPLACEMENTS_MAX, Replacement
 LINEAGE_FORMAT: Final = 1
 
 
+class Quorum(NamedTuple):
+    """A cluster can serve if `needed` of these other voters run beside this member. Each is given by its peer URLs."""
+
+    needed: int
+    voters: tuple[tuple[str, ...], ...]
+
+
 @frozen
 class Lineage:
     """`stopped` is the id of the member's cluster while that must not serve, and else 0.
 
-    A stopped member does not read its store. So `member_urls` then has the peer URLs of the other members.
+    A stopped member does not read its store. So it keeps here the peer URLs of the other members, its quorums, and its
+    revision. It also keeps what it has heard of the clusters that it has stopped for: their peer URLs and revision.
     """
 
     replacements: tuple[Replacement, ...] = ()
     stopped: int = 0
     member_urls: tuple[str, ...] = ()
+    quorums: tuple[Quorum, ...] = ()
+    revision: int = 0
+    other_urls: tuple[str, ...] = ()
+    other_revision: int = 0
+    first_index: int = 0
+    """Where the log of the cluster began, if a recovery or a restore of release 0.6 or later made this directory."""
 
-    def continued(self, old: int, new: int, made_ms: int, old_urls: Iterable[str]) -> Lineage:
-        """Return the lineage of the cluster `new` that is made from `old`. It also replaces all that `old` did.
+    def continued(self, made: Replacement, first_index: int) -> Lineage:
+        """Return the lineage of the cluster that is made from this one. It also replaces all that this one did.
 
-        `new` is 0 if each member was restored by itself. Then the first leader chooses the id, by `new_id`.
+        `made.new` is 0 if each member was restored by itself. Then the first leader chooses the id, by `new_id`.
         """
-        earlier = [evolve(one, new=new, choice=0) for one in self.replacements if one.new == old != one.stopped]
-        return Lineage((*earlier, Replacement(old, new, made_ms, 0, tuple(old_urls)))[-REPLACEMENTS_MAX:])
+        replaced = (one for one in self.replacements if one.new == made.old != one.stopped)
+        earlier = [evolve(one, new=made.new, choice=0, floor=0) for one in replaced]
+        return Lineage((*earlier, made)[-REPLACEMENTS_MAX:], first_index=first_index)
 
     def new_id(self, random: int) -> int:
         """Return the id for a cluster that has none yet. `random` is a random id."""
@@ -41,17 +56,20 @@ class Lineage:
         for one in self.replacements:
             yield evolve(one, new=cluster_id) if not one.new and is_related(one.old, cluster_id) else one
 
-    def reversed(self) -> Lineage:
-        """Return the lineage in which the stopped cluster is chosen over all others."""
-        lost = [one for one in self.replacements if one.stopped == self.stopped]
-        return Lineage(tuple(evolve(one, choice=one.choice + 1) for one in lost))
-
     def to_items(self) -> list[Any]:
         """Return the items of the file."""
-        return [[one.to_wire() for one in self.replacements], self.stopped, list(self.member_urls)]
+        quorums = [[one.needed, [list(urls) for urls in one.voters]] for one in self.quorums]
+        later = quorums, self.revision, list(self.other_urls), self.other_revision, self.first_index
+        return [[one.to_wire() for one in self.replacements], self.stopped, list(self.member_urls), *later]
 
     @classmethod
     def from_items(cls, items: list[Any]) -> Lineage:
-        """Read the result of `to_items`. Later releases may add items."""
-        replacements, stopped, member_urls, *_ = items
-        return cls(tuple(map(Replacement.from_wire, replacements)), stopped, tuple(member_urls))
+        """Read the result of `to_items`. Release 0.5 wrote three items, and later ones may add more."""
+        rows, stopped, member_urls, *later = items
+        of_0_5 = tuple(map(Replacement.from_wire, rows)), stopped, tuple(member_urls)
+        if not later:
+            # It did not note who votes, so each URL counts as a voter.
+            return cls(*of_0_5, (Quorum((len(member_urls) + 1) // 2, tuple((url,) for url in member_urls)),))
+        rows, revision, other_urls, other_revision, first_index, *_ = later
+        quorums = tuple(Quorum(needed, tuple(map(tuple, voters))) for needed, voters in rows)
+        return cls(*of_0_5, quorums, revision, tuple(other_urls), other_revision, first_index)

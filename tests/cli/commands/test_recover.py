@@ -25,6 +25,7 @@ from coord.store.data_directory import LOG_NAME, open_data_directory
 from coord.store.lineage import Lineage
 from coord.store.offline.reader import open_member
 from coord.store.peer_history import PeerHistory
+from coord.store.resume_request import ResumeRequest, read_request, requesting, write_answer
 from coord.transport.link import LinkFailed
 from coord.wal.segment import segment_name
 from tests.store.offline.directories import OTHERS, OWN, TOKEN, make_directory, random64
@@ -214,19 +215,36 @@ def test_a_successor_that_serves_is_a_living_quorum(
     assert ("another cluster serves in place of this one: it runs on n2\n" in capfd.readouterr().err) == is_refused
 
 
-def test_resume_reverses_the_choice_beside_a_running_node(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_resume_asks_the_running_node_and_leaves_no_request(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def resume(as_node: Callable[[], None], *flags: str) -> tuple[int, str]:
+        monkeypatch.setattr("coord.store.offline.resume.chown_to_owner", lambda _: as_node())
+        status = main(["recover", "--resume", f"--data-dir={tmp_path}", *flags])
+        assert not list(tmp_path.glob("resume*"))
+        return status, "".join(capfd.readouterr())
+
+    def refuse() -> None:
+        request = read_request(directory)
+        write_answer(directory, request, f"force is {request.is_forced}")
+
+    monkeypatch.setattr("coord.store.offline.resume.ANSWER_TIMEOUT_S", 0.1)
     directory = open_data_directory(RealDisk(), tmp_path, member=OWN.id, token=TOKEN, random64=random64)
-    line = ["recover", "--resume", f"--data-dir={tmp_path}"]
-    assert main(line) == 1
-    assert "has not stopped for another one" in capfd.readouterr().err
-    directory.remember_lineage(Lineage((Replacement(0xA, 0xB, 1, 1), Replacement(0xA, 0xC, 2, 2)), 0xA))
-    assert main([*line, "--show"]) != 0
-    assert main(line) == 0
-    said = capfd.readouterr().out
-    assert "Cluster a serves again" in said
-    assert "Cluster b stops" in said
-    assert directory.read_choice() == (Replacement(0xA, 0xB, 1, 2),)
+    assert "has not stopped for another one" in resume(refuse)[1]
+    directory.remember_lineage(stopped := Lineage((Replacement(0xA, 0xB, 1, 1),), 0xA))
+    assert "exclude each other" in resume(refuse, "--show")[1]
+    assert resume(refuse) == (1, "Error: nothing was changed, because force is False\n")
+    assert "force is True" in resume(refuse, "--force")[1]
+    assert "does not answer" in resume(lambda: write_answer(directory, ResumeRequest(0, 1, False), "an old one"))[1]
+    status, said = resume(lambda: directory.remember_lineage(Lineage()))
+    assert (status, "Cluster a serves again" in said) == (0, True)
+    directory.remember_lineage(stopped)
     directory.close()
+    assert "does not run" in resume(refuse)[1]
+    with requesting(RealDisk(), tmp_path, 1):
+        directory = open_data_directory(RealDisk(), tmp_path, member=OWN.id, token=TOKEN, random64=random64)
+        directory.close()
+        assert read_request(directory) is None, "it was for an earlier start"
 
 
 def test_the_files_belong_to_the_owner_of_the_directory(made: Path) -> None:

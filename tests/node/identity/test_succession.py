@@ -10,7 +10,7 @@ from coord.codec import decode, encode
 from coord.errors import DecodeError, DiskFullError
 from coord.node.identity.hello_check import check_hello
 from coord.node.identity.succession import ClusterStopped
-from coord.node.identity.succession_rule import joined, learned, merged
+from coord.node.identity.succession_rule import doubted, floor_of, joined, learned, merged, resumed, with_floor
 from coord.node.peers.probe import status_probe
 from coord.protocol.cluster_ids import is_related, is_successor, replaces, restored_id
 from coord.protocol.entries import Member
@@ -20,7 +20,7 @@ from coord.protocol.peer.cluster_status import REPLACEMENTS_MAX, ClusterStatus, 
 from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode, Welcome, decode_answer, decode_hello, encode_answer
 from coord.protocol.peer.rollback_evidence import RollbackEvidence
 from coord.protocol.release import Release
-from coord.store.lineage import Lineage
+from coord.store.lineage import Lineage, Quorum
 from coord.testing.cluster import open_cluster
 from coord.testing.deterministic import run_seeded
 from coord.testing.sim.node import peer_url
@@ -38,7 +38,7 @@ def old(served=None, *known) -> ClusterStatus:
 
 
 def new(choice=0) -> ClusterStatus:
-    return ClusterStatus(NEW, 150, (evolve(MADE, choice=choice),))
+    return ClusterStatus(NEW, 150, (evolve(MADE, choice=choice),), is_used=False)
 
 
 def stops(own: ClusterStatus, other: ClusterStatus, is_at_member: bool = True) -> bool:
@@ -90,13 +90,13 @@ def test_a_foreign_or_a_stopped_cluster_stops_nobody() -> None:
 
 
 def test_a_successors_successor_counts_from_the_first_recovery() -> None:
-    lineage = Lineage((evolve(MADE, choice=1),)).continued(NEW, NEWER, 300, ["url"])
+    lineage = Lineage((evolve(MADE, choice=1),)).continued(Replacement(NEW, NEWER, 300, 0, ("url",)), 0)
     assert lineage == Lineage((Replacement(OLD, NEWER, 100), Replacement(NEW, NEWER, 300, 0, ("url",))))
-    assert stops(old((200, 400)), ClusterStatus(NEWER, 350, lineage.replacements))
-    restored = ClusterStatus(NEWER, 350, lineage.replacements[1:])
+    assert stops(old((200, 400)), ClusterStatus(NEWER, 350, lineage.replacements, is_used=False))
+    restored = ClusterStatus(NEWER, 350, lineage.replacements[1:], is_used=False)
     assert stops(old((301, 400)), restored)
     assert not stops(old((300, 400)), restored)
-    assert Lineage((evolve(MADE, choice=2),)).continued(NEW, NEWER, 300, []).replacements[0].old == NEW
+    assert Lineage((evolve(MADE, choice=2),)).continued(Replacement(NEW, NEWER, 300), 0).replacements[0].old == NEW
 
 
 def test_of_two_restores_of_one_backup_the_later_is_new_once_it_serves() -> None:
@@ -107,7 +107,7 @@ def test_of_two_restores_of_one_backup_the_later_is_new_once_it_serves() -> None
 
 
 def test_a_cluster_is_at_least_as_old_as_its_process() -> None:
-    for successor in (ClusterStatus(NEW, 50), evolve(new(), started_ms=50)):
+    for successor in (ClusterStatus(NEW, 50, is_used=False), evolve(new(), started_ms=50)):
         assert stops(old((51, 200)), successor)
         assert stops(successor, old((50, 200)))
 
@@ -130,7 +130,7 @@ def test_times_of_service_are_joined_across_no_break() -> None:
 
 
 def test_members_that_each_restored_the_backup_found_its_successor() -> None:
-    lineage = Lineage().continued(OLD, 0, 100, [])
+    lineage = Lineage().continued(Replacement(OLD, 0, 100), 0)
     assert is_successor(OLD, found := lineage.new_id(5))
     assert list(lineage.of(found)) == [Replacement(OLD, found, 100)]
     assert merged(0, lineage.of(0)) == merged(5, lineage.of(5)) == ()
@@ -179,14 +179,11 @@ def test_a_member_stops_for_a_successor_of_an_earlier_release(is_disk_full: bool
             await cluster.advance(3)
             await cluster.kill("n3")
             await cluster.advance(4)
-            with trio.move_on_after(3):
-                await answer_as_earlier_release(cluster, "n3", up_s=0)
-            assert cluster.happened["cluster.successor.met"], "its quorum is older than that process"
             has_served.append(True)
             if is_disk_full:
                 cluster.members["n1"].disk.fill(0)
             with trio.move_on_after(5):
-                await answer_as_earlier_release(cluster, "n3", up_s=60)
+                await answer_as_earlier_release(cluster, "n3", up_s=0)
 
     has_served = []
     with pytest.raises(DiskFullError if is_disk_full else ClusterStopped):
@@ -251,11 +248,11 @@ def test_without_records_on_both_sides_the_higher_id_is_new() -> None:
 
 def test_a_record_decides_which_cluster_is_new_whatever_the_ids_say() -> None:
     known = Replacement(NEW, SIBLING, 300)
-    assert not stops(ClusterStatus(NEW, 0, (), (200, 400)), ClusterStatus(SIBLING, 350, (known,)))
+    assert not stops(ClusterStatus(NEW, 0, (), (200, 400)), ClusterStatus(SIBLING, 350, (known,), is_used=False))
 
 
 def test_a_clock_that_was_set_back_makes_no_restored_cluster_younger_than_its_process() -> None:
-    assert stops(old((200, 400)), ClusterStatus(NEWER, 150, (Replacement(NEW, NEWER, 900),)))
+    assert stops(old((200, 400)), ClusterStatus(NEWER, 150, (Replacement(NEW, NEWER, 900),), is_used=False))
 
 
 def test_a_later_choice_brings_the_urls_that_a_member_lacked() -> None:
@@ -268,3 +265,76 @@ def test_only_different_ids_of_one_family_are_related() -> None:
     assert not any(is_related(*pair) for pair in ((OLD, OLD), (OLD, NEW + 1), (0, 1 << 32)))
     assert not is_successor(OLD, NEW + 1)
     assert list(Lineage((MADE,)).of(NEWER)) == [MADE]
+
+
+USED = evolve(new(), is_used=True)
+NOW_S = 2 * 10**9
+
+
+@pytest.mark.parametrize("served", [None, (0, 200), (101, 200)])
+def test_a_used_successor_goes_on_whatever_the_old_quorum_has_done(served) -> None:
+    assert learned(old(served), USED, is_at_member=True) == (evolve(MADE, choice=3),)
+    assert learned(USED, old(served), is_at_member=False) == (evolve(MADE, choice=3),), "0.5 stops only for that"
+    assert not stops(old(served), USED, is_at_member=False)
+
+
+def test_a_resume_of_0_5_holds_against_a_used_successor() -> None:
+    assert stops(USED, old(None, evolve(MADE, choice=2)))
+    assert not stops(old(None, evolve(MADE, choice=2)), USED)
+
+
+def test_a_stopped_cluster_makes_no_choice_for_itself_and_its_earlier_ones_stop_nobody() -> None:
+    lost = Replacement(NEW, NEWER, 120, 1)
+    assert learned(evolve(USED, replacements=(MADE, lost)), old(), is_at_member=True) == (MADE, lost)
+    assert not stops(old(), evolve(USED, replacements=(evolve(MADE, choice=3), lost)))
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, 4), (2, 5), (3, 4), (4, 5)])
+def test_a_resume_is_above_each_choice_that_members_make(before: int, after: int) -> None:
+    lost = evolve(MADE, choice=before)
+    won = Replacement(lost.stopped, NEWER, 120, 2)
+    replacements = resumed(ClusterStatus(lost.stopped, 0, (lost, won)), 77)
+    assert replacements == (evolve(MADE, choice=after, floor=77), won)
+    assert (floor_of(lost.stopped, replacements), floor_of(lost.chosen, replacements)) == (77, 0)
+    assert merged(OLD, [evolve(MADE, choice=after), replacements[0]]) == replacements[:1]
+
+
+def test_the_chosen_cluster_gets_a_floor_unless_it_is_far_ahead() -> None:
+    def floor(own: ClusterStatus, revision: int, other: ClusterStatus, other_revision: int) -> int:
+        return with_floor(evolve(own, revision=revision), evolve(other, revision=other_revision), NOW_S)[0].floor
+
+    assert floor(new(3), 10**9, old(), 10**9 - 5) == floor(new(1), 5, old(), 10**15) == NOW_S * 10**6
+    assert floor(new(3), 5, old(), 3 * 10**15) > 3 * 10**15
+    assert floor(new(3), 10**9, old(), 5) == floor(new(3), 5, old(), 0) == floor(new(), 5, old(), 9) == 0
+    assert floor(old(None, evolve(MADE, choice=2)), 5, new(2), 10**15) == 0
+    assert floor(old(None, evolve(MADE, choice=4, floor=9)), 5, new(4), 10**15) == 9
+
+
+@pytest.mark.parametrize(
+    ("served", "is_alone", "claim", "choice"),
+    [(None, False, 4, 4), ((501, 600), False, 4, 4), ((500, 600), True, 4, 4), ((500, 600), False, 4, 5),
+     (None, True, 2**64 - 2, 3)],
+)  # fmt: skip
+def test_a_dropped_key_stops_no_grown_successor_that_serves(served, is_alone: bool, claim: int, choice: int) -> None:
+    own = evolve(USED, served=served)
+    other = doubted(own, old((0, 600), evolve(MADE, choice=claim, floor=2**60)), is_alone=is_alone, since_ms=500)
+    assert learned(own, other, is_at_member=False) == (evolve(MADE, choice=choice),)
+
+
+def test_an_unknown_key_is_not_believed_to_be_a_used_successor() -> None:
+    for own in (old(), old(None, evolve(MADE, choice=1))):
+        other = doubted(own, evolve(new(7), is_used=True), is_alone=False, since_ms=500)
+        assert learned(own, other, is_at_member=True)[0].choice == 1
+    for served, has_stopped in ((None, True), ((0, 600), False)):
+        own = old(served, evolve(MADE, choice=4))
+        assert stops(own, doubted(own, new(5), is_alone=True, since_ms=500)) == has_stopped
+
+
+def test_a_lineage_and_a_status_of_0_5_are_read() -> None:
+    row = [OLD, NEW, 100, 0, []]
+    assert Lineage.from_items([[row], OLD, ["a", "b"]]) == Lineage(
+        (MADE,), OLD, ("a", "b"), (Quorum(1, (("a",), ("b",))),)
+    )
+    assert decode_answer(encode([2, 1, "stopped", "why", None, [NEW, 150, [row], []]])).status == USED
+    whole = Lineage((evolve(MADE, floor=1, source=(2, 3)),), OLD, ("a",), (Quorum(1, (("a",),)),), 4, ("b",), 5, 6)
+    assert Lineage.from_items(decode(encode(whole.to_items()))) == whole

@@ -11,7 +11,7 @@ import trio.lowlevel
 from coord.testing.deterministic import run_traced
 from coord.testing.sim.node import SimHost
 from simulators.nodes import starts
-from simulators.nodes.successors import Report, Site
+from simulators.nodes.site import Report, Site
 from tests.node.cluster_rig import ClusterRig, play_on_cluster
 
 WAITS = {

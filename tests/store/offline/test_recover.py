@@ -146,6 +146,8 @@ def test_the_new_cluster_records_what_it_replaces_and_no_longer_counts_as_stoppe
     write_lineage(RealDisk(), path / LINEAGE_NAME, Lineage((Replacement(old, old + 1, 1, 1),), old))
     with open_member(RealDisk(), path) as survivor:
         force_new_cluster(RealDisk(), survivor, random64, wall_clock=lambda: 5.0)
+        source = survivor.machine.revision - survivor.uncertain, survivor.machine.revision
     urls = tuple(member.peer_urls[0] for member in (OWN, *OTHERS))
     with started(path) as found:
-        assert found.directory.lineage == Lineage((Replacement(old, found.machine.cluster_id, 5000, 0, urls),))
+        made = Replacement(old, found.machine.cluster_id, 5000, 0, urls, source=source)
+        assert found.directory.lineage == Lineage((made,), first_index=found.machine.applied_index)

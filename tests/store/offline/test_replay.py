@@ -13,7 +13,7 @@ from coord.disk import RealDisk
 from coord.errors import NodeError
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.state_hash import digest_steps, hash_users
-from coord.protocol.entries import Frame, WritesHeader, encode_entry, encode_version, encode_writes
+from coord.protocol.entries import Frame, WritesHeader, encode_entry, encode_floor, encode_version, encode_writes
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import EntryKind, Op, Resolved
 from coord.raft.types import Entry
@@ -319,3 +319,17 @@ def test_files_of_another_cluster_do_not_count(history: History, made: tuple[Pat
     ArchiveWriter(RealDisk(), files).write(Origin(CLUSTER + 1, 7), chunk)
     message = refusal(made[0], files, RestorePoint(revision=20), tmp_path / "1")
     assert message.startswith("the archive in DIR has no files of the cluster that the backup is from")
+
+
+def test_a_revision_that_a_resume_has_skipped_is_refused(tmp_path: Path) -> None:
+    history = History()
+    history.apply(encode_version(NEWEST))
+    history.put(b"a")
+    file = backup(history.entries, tmp_path)
+    history.hash = lambda revision: (0, 0)
+    history.apply(encode_floor(10))
+    history.put(b"b")
+    files = archive(history, tmp_path / "archive", (1, len(history.entries)))
+    assert moved(file, files, RestorePoint(revision=11), tmp_path / "after").revision == 11
+    with pytest.raises(NodeError, match=r"skipped revision 5.* use --at 2, or a later revision from 10 on"):
+        moved(file, files, RestorePoint(revision=5), tmp_path / "within")

@@ -32,9 +32,9 @@ from coord.server.tls.settings import read_peer_tls
 from coord.store.member_folder import data_path
 from coord.store.offline.policy import RECOVER_HOST, WAIT_FOR_HOLDERS
 from coord.store.offline.reader import OfflineMember, open_member
-from coord.store.offline.recover import check_recoverable, force_new_cluster, resume_cluster
+from coord.store.offline.recover import check_recoverable, force_new_cluster
 from coord.store.offline.replay import time_text
-from coord.store.offline.restore import chown_to_owner
+from coord.store.offline.resume import resume_cluster
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 _COLUMNS = ("directory", "member", "last term", "last entry", "revision", "keys", "last write")
@@ -51,7 +51,7 @@ def _recover(line: Parsed, settings: Settings) -> None:
     if line.words:
         raise bad_arguments("recover changes one directory", "name it with --data-dir; --show takes several")
     if line.on("resume"):
-        _resume(_data_dir(line), settings)
+        _resume(_data_dir(line), settings, is_forced=line.on("force"))
         return
     if _is_on_host(line):
         _recover_host(line)
@@ -115,17 +115,14 @@ def _recovered(survivor: OfflineMember, revision: int) -> str:
     return f"Recovered {survivor.keys} keys in {survivor.path}. The revision is now {revision}."
 
 
-def _resume(path: Path, settings: Settings) -> None:
+def _resume(path: Path, settings: Settings, *, is_forced: bool) -> None:
     printer = settings.printer("report")
     with file_errors():
-        choices = resume_cluster(RealDisk(), path)
-        chown_to_owner(path)
-    chosen, stopped = choices[0].chosen, [f"{one.stopped:x}" for one in choices]
+        chosen = resume_cluster(path, _random64(), is_forced=is_forced)
     words = [
-        f"Cluster {chosen:x} serves again when the node of {path} runs. Its other members follow by themselves.",
-        f"Cluster {_joined(stopped)} stops when the two reach each other, and keeps its data. Wait out the longest TTL "
+        f"Cluster {chosen:x} serves again. Its other members follow by themselves.",
+        "The other cluster keeps its data, and stops when it starts within reach of this one. Wait out the longest TTL "
         "of your sessions before clients may lock again.",
-        f"If most voters of cluster {chosen:x} are lost, neither serves: then run this on a host of the other one.",
     ]
     show(printer.report(Report("recover", (), (), {"data_dir": str(path), "chosen": f"{chosen:x}"}, words)))
 
@@ -290,9 +287,12 @@ recover = Command(
     As after a restore, the revision jumps far ahead, and users log in again. The command refuses while it can reach
     a quorum of the old cluster, or of its successor.
 
-    Old members that return with their data stop serving when they reach the new cluster. If their quorum has served
-    without a break, the new cluster stops instead. --resume, on one stopped member, reverses that choice. Clusters that
-    cannot reach each other both serve: that remains your risk.
+    Old members that return with their data stop serving when they reach the new cluster. The new cluster stops instead
+    only if it is still unused, and their quorum has served without a break. Clusters that cannot reach each other both
+    serve: that remains your risk.
+
+    --resume, on one stopped member, lets its cluster serve again, with higher fencing tokens. It changes nothing unless
+    a majority of that cluster runs, and you have stopped the nodes of the other one.
 
     Take the best directory that is left. With --show, nothing is changed, and you see how new each one is.
     """,
@@ -306,8 +306,8 @@ recover = Command(
         Flag("data-dir", "The data directory of a member that does not run.", "", text_value, "DIR"),
         Flag("config-file", "The file with the settings of the node.", "", text_value, "FILE"),
         Flag("show", "Only show how new directories are."),
-        Flag("resume", "Let this member's stopped cluster serve again, and stop the other one. Its node may run."),
-        Flag("force", "Recover even if the old cluster still has a quorum."),
+        Flag("resume", "Let this member's stopped cluster serve again, in place of the other one. Its node must run."),
+        Flag("force", "Recover even if the old cluster still has a quorum. Resume even if tokens cannot rise."),
         Flag("yes", "Do not ask."),
         *HOST_FLAGS,
     ),

@@ -49,7 +49,7 @@ from coord.limits import (
     SPREAD_MEMBERS_MAX,
 )
 from coord.protocol import client_protocol as protocol
-from coord.protocol.cluster_ids import is_related, is_successor, replaces
+from coord.protocol.cluster_ids import is_related, replaces
 from coord.protocol.locks import LockState
 from coord.protocol.ops import UNNUMBERED, Method, Op, ServerMessage
 
@@ -620,8 +620,7 @@ class ClientCore:
             choices.setdefault(self.cluster_id, 1)
         if not replaces(hello.cluster_id, choices, self.cluster_id, self.choices):
             return False
-        if not is_successor(self.cluster_id, hello.cluster_id):
-            self.revision = 0  # S29: reads would wait for a revision that this cluster never had
+        self.revision = 0  # S29: reads would wait for a revision that this cluster may never have had
         self.cluster_id, self.choices = hello.cluster_id, choices
         self.sequencer.forget_id()
         self.on_restored()

@@ -94,6 +94,11 @@ class Sequencer:
         call.sequence, call.number, call.connection = None, 0, None
         self.submit(call)
 
+    @property
+    def has_id(self) -> bool:
+        """True if the client has written to its present cluster."""
+        return self.sequence.client_id not in (0, _NO_CLIENT)
+
     def forget_id(self) -> None:
         """S17: have the cluster refuse all writes under the present id. In a new cluster it may be another client's."""
         if self.sequence.client_id:

@@ -34,6 +34,7 @@ class KnownEndpoints:
     member_ids: frozenset[int] = frozenset()
     _learned: dict[str, Endpoint] = field(factory=dict)
     """Those of the latest list come first. Former members stay, because a list may come from a node that lags."""
+    _present: frozenset[str] = frozenset()
     _voters: frozenset[str] = frozenset()
     _reached: frozenset[str] = frozenset()
 
@@ -44,12 +45,17 @@ class KnownEndpoints:
         self._learned = dict(islice((listed | self._learned | listed).items(), _LEARNED_MAX))
         if is_current or not self.member_ids:
             self.member_ids, self._voters = frozenset(member.id for member in members), voters
+            self._present = frozenset(listed)
             self._reached &= voters
 
     def note_try(self, endpoint: Endpoint, *, has_answered: bool) -> None:
         """Note whether an endpoint has answered as a node of this cluster."""
         name = {str(endpoint)}
         self._reached = self._reached | name if has_answered else self._reached - name
+
+    def may_have_successor(self, endpoint: Endpoint) -> bool:
+        """Return whether an endpoint is given, or a present member's. A former member's host may run a drill (S49)."""
+        return str(endpoint) in self._present or str(endpoint) in _by_name(self.given)
 
     def is_voter(self, endpoint: Endpoint) -> bool:
         """Return whether an endpoint belongs to a voting member."""

@@ -77,6 +77,8 @@ class Service:
         auth = self.machine.auth
         if (auth.is_enabled and not self.logins.admits(sink, ids)) or not self.node.audit.allows_writes(sink, ids):
             return
+        if (floor := self.node.revision_floor).is_due and not floor.admits(sink, ids):
+            return
         self._seen[user := sink.login.name] = None
         if user in auth.limits and auth.is_enabled:
             self.limiter.writes(sink, client, low, ids, body, decoded)

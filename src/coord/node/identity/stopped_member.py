@@ -21,11 +21,13 @@ from coord.node.members.bootstrap import RETRY_S, Flags, hello_of
 from coord.node.peers.probe import Dial
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log
+from coord.protocol.features import REVISION_FLOORS
 from coord.protocol.peer.cluster_status import Replacement
 from coord.protocol.peer.hello import Refusal, RefusalCode, decode_hello, encode_answer
 from coord.protocol.peer.member_keys import MemberKeys
 from coord.protocol.release import OWN
 from coord.store.data_directory import DataDirectory
+from coord.store.resume_request import ResumeRequest, read_request, write_answer
 from coord.transport.link import Link, LinkClosed
 
 _REMIND_S: Final = 60.0
@@ -33,8 +35,13 @@ _REMIND_S: Final = 60.0
 _CAUSES: Final = {
     1: "its cluster {stopped:x} was replaced by cluster {chosen:x}, which was recovered or restored",
     2: "its cluster {stopped:x} was made to replace cluster {chosen:x}, which served without a break or was chosen",
+    3: "its cluster {stopped:x} was replaced by cluster {chosen:x}, which was recovered or restored, and has been used",
 }
-_CHOSEN: Final = "an operator has chosen cluster {chosen:x} over its cluster {stopped:x}"
+_CHOSEN: Final = "cluster {chosen:x} goes on in place of its cluster {stopped:x}, after 'coord recover --resume'"
+_OLD_VERSION: Final = (
+    "this cluster has not finished its upgrade to coord 0.6, so its fencing tokens cannot rise above the other's: "
+    "'coord recover' makes a cluster of this member with higher ones, and --force accepts lower ones"
+)
 
 
 @define(eq=False, repr=False)
@@ -50,6 +57,7 @@ class StoppedMember:
     keys: MemberKeys | None = None
     cause: Replacement = field(init=False)
     _succession: Succession = field(init=False)
+    _answered: ResumeRequest | None = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
         lineage = self.directory.lineage
@@ -74,7 +82,9 @@ class StoppedMember:
         """Why this member serves nobody."""
         cause = self.cause
         text = _CAUSES.get(cause.choice, _CHOSEN).format(stopped=cause.stopped, chosen=cause.chosen)
-        return f"{self.flags.name} has stopped serving: {text}"
+        return (
+            f"{self.flags.name} has stopped serving: {text}. {_own_revisions(cause, self.directory.lineage.revision)}"
+        )
 
     @property
     def remedy(self) -> str:
@@ -85,7 +95,7 @@ class StoppedMember:
         return (
             f"Its data are kept. To rejoin, stop this node, {first}move the content of its --data-dir away, and start "
             "it; on a host from 'coord init' or 'coord join', move the data away, and use a token of 'coord invite'. "
-            f"To stop the other cluster instead, run 'coord recover --resume --data-dir "
+            f"To go on with this cluster instead, stop the other one, and run 'coord recover --resume --data-dir "
             f"{shlex.quote(str(self.directory.path))}'"
         )
 
@@ -100,8 +110,23 @@ class StoppedMember:
             on_wait(f"{self.why}. {self.remedy}")
             await trio.sleep(RETRY_S)
             await self._succession.ask()
-            self._succession.adopt(self.directory.read_choice())
+            await self._resume_on_request()
         self.log("node.cluster.resumed", stopped=self.cause.chosen, chosen=self.cause.stopped)
+
+    async def _resume_on_request(self) -> None:
+        request = read_request(self.directory)
+        if request is None or request == self._answered:
+            return
+        refusal = _OLD_VERSION
+        if request.is_forced or REVISION_FLOORS.is_on(self.directory.identity.needs):
+            refusal = await self._succession.why_not_resume()
+        if read_request(self.directory) != request:
+            return  # the command was interrupted
+        self._answered = request
+        if refusal:
+            write_answer(self.directory, request, refusal)
+        else:
+            self._succession.resume()
 
     async def accept(self, link: Link) -> None:
         """Refuse the hello on a link that another node has dialed."""
@@ -114,3 +139,18 @@ class StoppedMember:
                     await link.recv_short(PEER_HELLO_BYTES_MAX)
                 except (LinkClosed, DecodeError):
                     return
+
+
+def _own_revisions(cause: Replacement, last: int) -> str:
+    """Return which revisions only the stopped cluster has. `last` is this member's, or 0 if release 0.5 stopped it."""
+    committed, copied = cause.source
+    applied = f", and this member has applied those up to {last}" if last else ""
+    if cause.stopped == cause.new:
+        return f"Only this cluster has the revisions that it has made itself{applied}"
+    if not copied:
+        return f"Only this cluster has the revisions since the two parted{applied}"
+    text = f"The other cluster began from revision {copied}, and this member has applied no later one"
+    if last > copied:
+        text = f"Only this cluster has revisions {copied + 1} to {last}, and any later ones on its other members"
+    # The recovered member kept entries that it did not know to be committed. Another leader may have replaced them.
+    return text if committed == copied else f"{text}. The two may also differ from revision {committed + 1} on"

@@ -1,23 +1,30 @@
 """Stops a member whose cluster was replaced, or was made by mistake to replace another one (S49).
 
 A member believes only the answers to its own dials, so that a drill elsewhere can stop nothing. It asks at its start,
-when its quorum returns, and whenever it refuses another cluster or is refused by one. `succession_rule.py` decides.
+when its quorum returns, and whenever it refuses another cluster or is refused by one. A successor also asks from
+time to time. `succession_rule.py` decides.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from math import inf
 from typing import Final
 
 import trio
 from attrs import define, evolve, field, frozen
 
 from coord.errors import DiskFullError, NodeError
+from coord.limits import PEER_LINKS_MAX
+from coord.mvcc.revision_floor import clock_floor, first_revision
 from coord.node.identity.keyring import Keyring
-from coord.node.identity.succession_rule import between, doubted, joined, learned, merged
+from coord.node.identity.own_cluster import OwnCluster
+from coord.node.identity.succession_rule import between, doubted, floor_of, joined, learned, merged, resumed, with_floor
 from coord.node.peers.probe import Dial, ask_each, probe, status_probe
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log
+from coord.protocol.features import REVISION_FLOORS
 from coord.protocol.peer.cluster_status import ClusterStatus, Interval, Replacement
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode, Welcome
 from coord.store.data_directory import DataDirectory
@@ -25,6 +32,10 @@ from coord.store.lineage import Lineage
 
 _PAUSE_S: Final = 0.5
 """Between two rounds of questions. Each refused dial asks for another."""
+_POLL_S: Final = 10.0
+"""Between two rounds of a successor. Its predecessor may be resumed, and does not know its newer members."""
+_AHEAD_OF_CLOCK_MAX: Final = 10**12
+"""An unknown key must not use up the revisions."""
 
 
 class ClusterStopped(NodeError):
@@ -54,19 +65,42 @@ class Succession:
     unconfirmed_s: Callable[[], float]
     """Returns how long ago a quorum has last confirmed a read of this member."""
     keyring: Keyring
+    cluster: OwnCluster | None = None
+    """None in a stopped member."""
     may_serve: bool = False
     _started_ms: int = field(init=False)
     _served: Interval | None = None
     _callers: dict[str, None] = field(factory=dict)
     """The addresses of a predecessor from which it has called since the last round."""
+    _other_revision: int = 0
+    """The highest that a cluster has shown for which this one has stopped."""
     _is_due: trio.Event = field(factory=trio.Event)
 
     def __attrs_post_init__(self) -> None:
         self._started_ms = self._now_ms()
 
     def cluster_status(self) -> ClusterStatus:
-        """Return what this member says in its answers."""
+        """Return what this member knows of its cluster. The times count from now."""
         return self._own().shifted(-self._now_ms())
+
+    def answer(self, hello: Hello) -> ClusterStatus:
+        """Return the status for the answer to a probe."""
+        status = self.cluster_status()
+        if self.cluster is None:
+            return status
+        if hello.cluster_id == status.cluster_id:
+            if self.cluster.is_leading():
+                self.ask_soon()  # S55: that member may know of a floor, which only a leader can propose
+        elif status.served is not None and not REVISION_FLOORS.is_on(hello.release.knows):
+            # A successor of release 0.5 would yield to a long service, even if it has been used.
+            status = evolve(status, served=(status.served[1], status.served[1]))
+        # Else the old cluster could stop for a write that a power cut undoes, and this one could then yield too.
+        return evolve(status, is_used=self.cluster.is_used(is_durable=True))
+
+    def floor(self) -> int:
+        """Return the revision that this cluster must reach before it takes a write (S55)."""
+        replacements = self.directory.lineage.replacements
+        return floor_of(self.cluster_id(), replacements) if replacements else 0
 
     def choices(self) -> list[tuple[int, int]]:
         """Return the clusters over which this one was chosen, each with the number of that choice."""
@@ -80,8 +114,8 @@ class Succession:
     def on_other_cluster(self, urls: Collection[str]) -> None:
         """Note that a member of another cluster with these peer URLs has called.
 
-        This cluster may have dropped the members of its predecessor. It asks them only if they call: a drill that asked
-        production would stop itself.
+        This cluster may have dropped the members of its predecessor. It asks them only once they have called: a drill
+        that asked production would stop itself.
         """
         former = {url for one in self._own().replacements for url in one.old_urls}
         self._callers |= dict.fromkeys(url for url in urls if url in former)
@@ -99,9 +133,12 @@ class Succession:
     async def run(self) -> None:
         """Ask whenever that is due, until cancelled."""
         while True:
-            await self._is_due.wait()
+            with trio.move_on_after(_POLL_S if self._predecessors() else inf):
+                await self._is_due.wait()
             self._is_due = trio.Event()
-            await self.ask()
+            # Until then it would report an old revision. `wait_until_asked` follows the replay.
+            if self.cluster is None or self.cluster.has_replayed():
+                await self.ask()
             await trio.sleep(_PAUSE_S)
 
     async def wait_until_asked(self) -> None:
@@ -117,7 +154,10 @@ class Succession:
         if not self.cluster_id():
             return
         members = self.member_urls()
-        urls, self._callers = dict.fromkeys(members) | self._callers, {}
+        met = (url for one in self._predecessors() if one.choice for url in one.old_urls)
+        own_urls = self.hello().peer_urls
+        urls = dict.fromkeys([*members, *self._callers, *(url for url in met if url not in own_urls)])
+        self._callers = {}
         answers: list[_Answer] = []
         missing = set(urls)
 
@@ -136,10 +176,35 @@ class Succession:
         await ask_each(urls, ask_at, until=bool)
         self._decide(answers, members)
 
-    def adopt(self, replacements: Iterable[Replacement]) -> None:
-        """Take the choices of an operator."""
+    async def why_not_resume(self) -> str:
+        """Return why this stopped cluster could not serve, or would not be the only one. Else return an empty text."""
+        lineage = self.directory.lineage
+        members = self.member_urls()
+        former = (url for one in self._predecessors() for url in one.old_urls)
+        asked = await ask_each([*members, *lineage.other_urls, *former], self._answer_at)
+        answers = [answer for answer in asked.values() if answer is not None]
+        self._decide(list(answers), members)
         own = self._own()
-        self._save(own, merged(own.cluster_id, (*own.replacements, *replacements)))
+        # This comes first, so that nobody stops the other cluster in vain.
+        running = {one.url for one in answers if one.has_known_key and one.status.cluster_id == own.cluster_id}
+        for needed, voters in lineage.quorums:
+            absent = [urls[0] for urls in voters if running.isdisjoint(urls)]
+            if (lacking := needed - len(voters) + len(absent)) > 0:
+                return (
+                    f"cluster {own.cluster_id:x} would have no quorum: start {lacking} more of its voters with their "
+                    f"data, at {', '.join(absent)}. If they are lost, 'coord recover' makes a cluster of this member"
+                )
+        chosen = {one.chosen for one in own.replacements} - {0, own.cluster_id}
+        if others := [one for one in answers if one.status.cluster_id in chosen and not one.status.stopped_by]:
+            urls = ", ".join(sorted(one.url for one in others))
+            return f"cluster {others[0].status.cluster_id:x} still runs at {urls}: stop all its nodes first"
+        return ""
+
+    def resume(self) -> None:
+        """Choose this stopped cluster over all that it has stopped for. A full disk leaves it stopped."""
+        own = self._own()
+        highest = max(own.revision, self._other_revision, self.directory.lineage.other_revision)
+        self._save(own, resumed(own, first_revision(highest, self.wall_clock())))
 
     async def _answer_at(self, url: str) -> _Answer | None:
         asked_ms = self._now_ms()
@@ -159,41 +224,75 @@ class Succession:
             # A delay must not lengthen the time of service, or it would grow with each exchange.
             begin, end = status.served
             self._served = joined(self._served, (begin + self._now_ms(), end + asked_ms), self._break_ms)
+        if not is_known:
+            status = evolve(status, revision=min(status.revision, clock_floor(self.wall_clock()) + _AHEAD_OF_CLOCK_MAX))
         # Each side thus takes the other for a little older. In a tie both would stop, and the higher choice holds.
         return _Answer(url, status.shifted(asked_ms), is_known)
 
     def _decide(self, answers: list[_Answer], members: Collection[str]) -> None:
         for answer in answers:
-            own, other, url = self._own(), answer.status, answer.url
-            if other.cluster_id != own.cluster_id and not other.stopped_by and (found := between(own, other)):
-                self.log("cluster.successor.met", old=found.old, new=found.new, url=url)
-            is_alone, since_ms = len(self.keyring.newest.keys or ()) <= 1, self._now_ms() - self._break_ms
+            own = self._own()
+            other = answer.status
+            is_at_member = answer.url in members
+            found = between(own, other)
+            if found and not other.stopped_by and (is_at_member or found.new == own.cluster_id):
+                self.log("cluster.successor.met", old=found.old, new=found.new, url=answer.url)
+            is_alone = len(self.keyring.newest.keys or ()) <= 1
+            since_ms = self._now_ms() - self._break_ms
             believed = other if answer.has_known_key else doubted(own, other, is_alone=is_alone, since_ms=since_ms)
             if believed is not None:
-                self._save(own, learned(own, believed, is_at_member=url in members))
+                after = evolve(own, replacements=learned(own, believed, is_at_member=is_at_member))
+                self._save(own, with_floor(after, believed, self.wall_clock()), answer)
         answers.clear()
 
-    def _save(self, own: ClusterStatus, replacements: tuple[Replacement, ...]) -> None:
-        if replacements == own.replacements:
-            return
+    def _save(self, own: ClusterStatus, replacements: tuple[Replacement, ...], answer: _Answer | None = None) -> None:
+        before = self.directory.lineage
         why = evolve(own, replacements=replacements).stopped_by
-        lineage = Lineage(replacements, own.cluster_id, tuple(self.member_urls())) if why else Lineage(replacements)
-        try:
-            self.directory.remember_lineage(lineage)
-        except DiskFullError:
-            # S16: the next answer brings this again. But a member that must stop ends, if it cannot record that.
-            if why is not None and own.stopped_by is None:
-                raise
+        lineage = Lineage(replacements, first_index=before.first_index)
+        if why is not None:
+            lineage = self._stopped_lineage(own, replacements, answer)
+        if replacements == own.replacements and lineage.other_urls == before.other_urls:
             return
-        if why is not None and own.stopped_by is None:
+        if why is not None and self.cluster is not None:
+            # The exception takes some turns of the loop to end the node. An unused successor could acknowledge its
+            # first write in them, after it has yielded.
+            self.cluster.halt()
+            self.directory.remember_lineage(lineage)  # if the disk is full, that error ends the node
             raise ClusterStopped(f"cluster {why.chosen:x} serves in place of this member's cluster {why.stopped:x}")
+        with suppress(DiskFullError):  # S16: the next answer brings this again
+            self.directory.remember_lineage(lineage)
+        if self.cluster is not None:
+            self.cluster.on_choice()
+
+    def _stopped_lineage(
+        self, own: ClusterStatus, replacements: tuple[Replacement, ...], answer: _Answer | None
+    ) -> Lineage:
+        """Return the lineage with all that a resume will need."""
+        lineage = evolve(self.directory.lineage, replacements=replacements, stopped=own.cluster_id)
+        if self.cluster is not None:
+            quorums = self.cluster.quorums()
+            lineage = evolve(lineage, member_urls=own.member_urls, quorums=quorums, revision=own.revision)
+        chosen = {one.chosen for one in replacements if one.stopped == own.cluster_id}
+        if answer is None or answer.status.cluster_id not in chosen:
+            return lineage
+        self._other_revision = max(self._other_revision, lineage.other_revision, answer.status.revision)
+        urls = dict.fromkeys((*lineage.other_urls, answer.url, *answer.status.member_urls))
+        return evolve(lineage, other_urls=tuple(urls)[:PEER_LINKS_MAX], other_revision=self._other_revision)
 
     def _own(self) -> ClusterStatus:
         self.note_quorum()
         cluster_id, served = self.cluster_id(), self._served
         lasts = served is not None and self._now_ms() - served[1] <= self._break_ms
         replacements = merged(cluster_id, self.directory.lineage.of(cluster_id))
-        return ClusterStatus(cluster_id, self._started_ms, replacements, served if lasts else None)
+        status = ClusterStatus(cluster_id, self._started_ms, replacements, served if lasts else None)
+        if (cluster := self.cluster) is None:
+            return evolve(status, revision=self.directory.lineage.revision)
+        urls = tuple(self.member_urls())
+        return evolve(status, is_used=cluster.is_used(), revision=cluster.machine.revision, member_urls=urls)
+
+    def _predecessors(self) -> list[Replacement]:
+        own = self.cluster_id()
+        return [one for one in self.directory.lineage.of(own) if one.new == own]
 
     @property
     def _break_ms(self) -> int:

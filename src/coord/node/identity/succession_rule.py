@@ -3,10 +3,11 @@
 Members see different things at different times. So none decides for good: each adds what it can prove to the `choice`
 of a `Replacement`, and the highest choice holds wherever it comes.
 
-1. An old member stops its cluster, unless its quorum has served since before the new one was made.
-2. A new member stops its own cluster if an old one shows such a quorum. No old member makes this choice, because it
-   could die with it, and bring it back when the new cluster has served for a week.
-3. Each further choice is an operator's.
+1. An old member stops its cluster for an unused new one, unless its quorum has served since before that was made.
+2. The only member of an unused new cluster stops it if an old one shows such a quorum. No old member makes this
+   choice, because it cannot know whether the new cluster has been used since it answered.
+3. A member of either cluster stops the old one, if the new one has been used.
+4. Each higher choice comes of an operator's `recover --resume`.
 
 docs/internals/successors.md has the reasons.
 """
@@ -18,11 +19,17 @@ from typing import Final
 
 from attrs import evolve
 
+from coord.mvcc.revision_floor import first_revision
 from coord.protocol.cluster_ids import is_related
 from coord.protocol.peer.cluster_status import REPLACEMENTS_MAX, ClusterStatus, Interval, Replacement
 
 _OLD_STOPS: Final = 1
 _NEW_STOPS: Final = 2
+_NEW_IS_USED: Final = 3
+_REVISION_MARGIN: Final = 10**6
+"""The member that has answered may lag, and its cluster goes on until it hears of the choice."""
+_DOUBTED_CHOICE_MAX: Final = 1_000
+"""An unknown key must not use up the numbers."""
 
 
 def joined(served: Interval | None, other: Interval | None, break_ms: int) -> Interval | None:
@@ -42,7 +49,11 @@ def learned(own: ClusterStatus, other: ClusterStatus, *, is_at_member: bool) -> 
     if other.cluster_id == own.cluster_id:
         news = other.replacements if is_at_member else ()
     elif (found := between(own, other)) is not None and (is_at_member or found.new == own.cluster_id):
-        news = (_decided(found, own, other),)
+        # A stopped cluster stops no other, or three could stop each other in a circle.
+        if other.stopped_by is None:
+            news = (_decided(found, own, other),)
+        elif found.stopped != own.cluster_id:
+            news = (found,)
     known = merged(own.cluster_id, (*own.replacements, *news))
     # An old member keeps nothing that would stop it only later, at a break, when the new cluster may be long gone.
     return tuple(
@@ -52,20 +63,66 @@ def learned(own: ClusterStatus, other: ClusterStatus, *, is_at_member: bool) -> 
     )
 
 
+def with_floor(own: ClusterStatus, other: ClusterStatus, now_s: float) -> tuple[Replacement, ...]:
+    """Return the replacements of `own`. A choice over `other` gets a floor, unless `own` is far ahead (S55)."""
+    revision = max(own.revision, floor_of(own.cluster_id, own.replacements))
+    if own.stopped_by or not other.revision or other.revision + _REVISION_MARGIN <= revision:
+        return own.replacements
+    floor = first_revision(max(revision, other.revision), now_s)
+    # A successor that has yielded gave out no token.
+    return tuple(
+        evolve(one, floor=floor)
+        if one.stopped == other.cluster_id and one.choice != _NEW_STOPS and not one.floor
+        else one
+        for one in own.replacements
+    )
+
+
+def floor_of(cluster_id: int, replacements: Iterable[Replacement]) -> int:
+    """Return the revision that a cluster must reach before it takes a write."""
+    return max((one.floor for one in replacements if one.chosen == cluster_id), default=0)
+
+
+def resumed(own: ClusterStatus, floor: int) -> tuple[Replacement, ...]:
+    """Return the replacements after an operator has chosen a stopped cluster over all that it has stopped for."""
+
+    def reverse(one: Replacement) -> Replacement:
+        # A member that has missed this may still make choice 3.
+        choice = one.choice + (1 if one.choice >= _NEW_IS_USED else 3)
+        return evolve(one, choice=choice, floor=floor)
+
+    return tuple(reverse(one) if one.stopped == own.cluster_id else one for one in own.replacements)
+
+
 def doubted(own: ClusterStatus, other: ClusterStatus, *, is_alone: bool, since_ms: int) -> ClusterStatus | None:
     """Return what counts of an answer from an unknown key, or None (S52).
 
-    A cluster that was restored on other hosts shares no key with its predecessor, and a removed host can claim to be
-    either. So a predecessor is believed only by a cluster of one member. A successor counts as made at `since_ms`
-    at the earliest, so it cannot stop a quorum that has served since before.
+    A successor has dropped the old keys, one from other hosts has none that its predecessor knows, and a removed host
+    can claim to be either. So such a key cannot stop a quorum that has served since `since_ms`, except that of a
+    successor with one member. It sets no floor.
     """
-    if any(one.old == other.cluster_id and one.new == own.cluster_id for one in own.replacements):
-        return other if is_alone else None
     found = between(own, other)
-    if found is None or found.old != own.cluster_id or other.stopped_by is not None:
+    if found is None:
         return None
-    made = Replacement(own.cluster_id, other.cluster_id, max(found.made_ms, since_ms))
-    return ClusterStatus(other.cluster_id, max(other.started_ms, since_ms), (made,))
+    known = next(iter(merged(other.cluster_id, own.replacements)), None)
+    if known is None and found.new == own.cluster_id and _origins(own):
+        # This cluster was restored from a backup that is older than the other cluster.
+        known = Replacement(found.old, found.new, _made_ms(own))
+    if known is not None and (known.new == own.cluster_id or known.choice > _OLD_STOPS):
+        is_new = known.new == own.cluster_id
+        choice = found.choice if found.new == known.new and found.choice <= _DOUBTED_CHOICE_MAX else known.choice
+        claim = evolve(known, choice=choice, floor=0)
+        has_served = own.served is not None and own.served[0] <= since_ms
+        if claim.stopped == own.cluster_id and has_served and not (is_new and is_alone):
+            # The old cluster was resumed while it could not reach this one. To ignore that would leave both serving.
+            # It knows the key of the recovered host, so it stops again for a higher choice.
+            claim = evolve(claim, choice=choice + 1) if is_new else known
+        with_others = (one for one in other.replacements if own.cluster_id not in (one.old, one.new))
+        return evolve(other, replacements=(claim, *with_others))
+    if found.old != own.cluster_id or other.stopped_by is not None:
+        return None
+    made = Replacement(own.cluster_id, other.cluster_id, max(found.made_ms, since_ms), source=found.source)
+    return ClusterStatus(other.cluster_id, max(other.started_ms, since_ms), (made,), is_used=False)
 
 
 def between(one: ClusterStatus, other: ClusterStatus) -> Replacement | None:
@@ -95,18 +152,26 @@ def merged(cluster_id: int, replacements: Iterable[Replacement]) -> tuple[Replac
             known = best.setdefault(other := one.old if one.new == cluster_id else one.new, one)
             # Members may disagree on which of two clusters is the new one. They must still come to one choice.
             if (one.choice, one.new) > (known.choice, known.new):
-                best[other] = evolve(one, made_ms=known.made_ms, old_urls=known.old_urls or one.old_urls)
+                old_urls = known.old_urls or one.old_urls
+                best[other] = evolve(
+                    one, made_ms=known.made_ms, old_urls=old_urls, source=max(known.source, one.source)
+                )
+            elif (one.choice, one.new) == (known.choice, known.new):
+                best[other] = evolve(known, floor=max(known.floor, one.floor), source=max(known.source, one.source))
     return tuple(sorted(best.values(), key=lambda one: one.made_ms)[-REPLACEMENTS_MAX:])
 
 
 def _decided(found: Replacement, own: ClusterStatus, other: ClusterStatus) -> Replacement:
-    # A stopped cluster stops no other, or three could stop each other in a circle.
-    if other.stopped_by is not None:
+    if found.choice > _OLD_STOPS:
         return found
     if found.old == own.cluster_id:
-        return evolve(found, choice=max(found.choice, _OLD_STOPS))
+        return evolve(found, choice=_NEW_IS_USED if other.is_used else _OLD_STOPS)
+    if own.stopped_by is not None:
+        return found
+    if own.is_used:
+        return evolve(found, choice=_NEW_IS_USED)
     if other.served is not None and other.served[0] <= found.made_ms <= other.served[1]:
-        return evolve(found, choice=max(found.choice, _NEW_STOPS))
+        return evolve(found, choice=_NEW_STOPS, floor=0)
     return found
 
 

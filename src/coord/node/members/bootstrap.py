@@ -229,7 +229,7 @@ class _ProbeHandler:
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
         """Not called."""
 
-    def cluster_status(self) -> None:
+    def cluster_status(self, hello: Hello) -> None:
         """Not called."""
 
     def on_hello(self, hello: Hello, key: bytes) -> None:

@@ -129,8 +129,8 @@ class NodePeerHandler:
         if refusal.code in ROLLBACK_CODES:
             self.on_evidence(hello.member, hello.evidence)
 
-    def cluster_status(self) -> ClusterStatus:
-        return self.node.succession.cluster_status()
+    def cluster_status(self, hello: Hello) -> ClusterStatus:
+        return self.node.succession.answer(hello)
 
     def on_hello(self, hello: Hello, key: bytes) -> None:
         self.node.moves.on_hello(hello, key)

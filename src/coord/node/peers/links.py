@@ -465,7 +465,7 @@ class Peers:
         local = self.handler.local_view()
         answer = self.keyring.check_hello(hello, link.key, check_hello(hello, local), local)
         if asks_for_status(hello):
-            answer = evolve(answer, status=self.handler.cluster_status())
+            answer = evolve(answer, status=self.handler.cluster_status(hello))
         if isinstance(answer, Refusal):
             self._refuse(link, hello, answer)
             if answer.code is RefusalCode.UNKNOWN_KEY:
@@ -508,7 +508,7 @@ class Peers:
         if not self.keyring.allows(hello.member, link.key):
             answer = Refusal(RefusalCode.NOT_READY, _KEY_ENDED)
         if asks_for_status(hello):
-            answer = evolve(answer, status=self.handler.cluster_status())
+            answer = evolve(answer, status=self.handler.cluster_status(hello))
         if isinstance(answer, Refusal):
             self._refuse(link, hello, answer)
             if responder is not None and responder.boot_id == boot_id_of(hello):

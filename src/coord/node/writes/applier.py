@@ -103,6 +103,10 @@ class Applier(Part):
         if waiters.placed or waiters.sent:
             waiters.slow.commits.append((entries[-1][0], self.clock()))
 
+    def halt(self) -> None:
+        """Apply and answer nothing more, because the node ends at once (S49)."""
+        self.is_held = True
+
     def drop(self) -> None:
         """Forget the queued entries, because a snapshot holds all of them."""
         self.queue.clear()

@@ -11,7 +11,7 @@ from typing import Any, Final
 from attrs import evolve, frozen
 
 from coord.errors import DecodeError
-from coord.protocol.fields import INT, LIST, UINT, Field, read_fields
+from coord.protocol.fields import BOOL, INT, LIST, UINT, Field, read_fields
 
 REPLACEMENTS_MAX: Final = 32
 """A member forgets the oldest beyond these."""
@@ -25,6 +25,8 @@ _REPLACEMENT: Final = (
     Field("choice", UINT),
     Field("URLs", LIST),
 )
+_STATUS_SINCE_0_6: Final = (Field("used", BOOL), Field("revision", UINT), Field("URLs", LIST))
+_REPLACEMENT_SINCE_0_6: Final = (Field("floor", UINT), Field("committed", UINT), Field("copied", UINT))
 
 Interval = tuple[int, int]
 
@@ -42,6 +44,10 @@ class Replacement:
     made_ms: int
     choice: int = 0
     old_urls: tuple[str, ...] = ()
+    floor: int = 0
+    """The revision that the chosen cluster must reach before it takes a write (S55)."""
+    source: Interval = (0, 0)
+    """The last revision of the old cluster that the new one has for sure, and the last that it may have, or 0."""
 
     @property
     def stopped(self) -> int:
@@ -55,15 +61,15 @@ class Replacement:
 
     def to_wire(self) -> list[Any]:
         """Return peer.cddl's `replacement`."""
-        return [self.old, self.new, self.made_ms, self.choice, list(self.old_urls)]
+        return [self.old, self.new, self.made_ms, self.choice, list(self.old_urls), self.floor, *self.source]
 
     @classmethod
     def from_wire(cls, item: Any) -> Replacement:
         """Read the result of `to_wire`. Raises `DecodeError`."""
         old, new, made_ms, choice, urls = read_fields("a replacement", item, _REPLACEMENT)
-        if len(urls) > _URLS_MAX or any(type(url) is not str for url in urls):
-            raise DecodeError(f"the URLs of a replacement must be at most {_URLS_MAX} texts")
-        return cls(old, new, made_ms, choice, tuple(urls))
+        later = item[len(_REPLACEMENT) :] or [0, 0, 0]
+        floor, committed, copied = read_fields("a replacement", later, _REPLACEMENT_SINCE_0_6)
+        return cls(old, new, made_ms, choice, _read_urls("a replacement", urls), floor, (committed, copied))
 
 
 @frozen
@@ -74,6 +80,11 @@ class ClusterStatus:
     started_ms: int
     replacements: tuple[Replacement, ...] = ()
     served: Interval | None = None
+    is_used: bool = True
+    """False for a successor that has acknowledged no write, and taken no member. Releases before 0.6 do not say."""
+    revision: int = 0
+    member_urls: tuple[str, ...] = ()
+    """The peer URLs of the sender's fellow members."""
 
     @property
     def stopped_by(self) -> Replacement | None:
@@ -84,11 +95,13 @@ class ClusterStatus:
         """Return the same by another clock."""
         replacements = tuple(evolve(one, made_ms=one.made_ms + by_ms) for one in self.replacements)
         served = self.served and (self.served[0] + by_ms, self.served[1] + by_ms)
-        return ClusterStatus(self.cluster_id, self.started_ms + by_ms, replacements, served)
+        return evolve(self, started_ms=self.started_ms + by_ms, replacements=replacements, served=served)
 
     def to_wire(self) -> list[Any]:
         """Return peer.cddl's `standing`."""
-        return [self.cluster_id, self.started_ms, [one.to_wire() for one in self.replacements], list(self.served or ())]
+        rows = [one.to_wire() for one in self.replacements]
+        later = self.is_used, self.revision, list(self.member_urls)
+        return [self.cluster_id, self.started_ms, rows, list(self.served or ()), *later]
 
 
 def read_cluster_status(what: str, items: list[Any], position: int) -> ClusterStatus | None:
@@ -101,4 +114,12 @@ def read_cluster_status(what: str, items: list[Any], position: int) -> ClusterSt
     if len(rows) > REPLACEMENTS_MAX:
         raise DecodeError(f"{name} has more than {REPLACEMENTS_MAX} replacements")
     interval = tuple(read_fields(name, served, _SERVED)) if served else None
-    return ClusterStatus(cluster_id, started_ms, tuple(map(Replacement.from_wire, rows)), interval)
+    is_used, revision, urls = read_fields(name, items[position][len(_STATUS) :] or [True, 0, []], _STATUS_SINCE_0_6)
+    replacements = tuple(map(Replacement.from_wire, rows))
+    return ClusterStatus(cluster_id, started_ms, replacements, interval, is_used, revision, _read_urls(name, urls))
+
+
+def _read_urls(what: str, urls: list[Any]) -> tuple[str, ...]:
+    if len(urls) > _URLS_MAX or any(type(url) is not str for url in urls):
+        raise DecodeError(f"the URLs of {what} must be at most {_URLS_MAX} texts")
+    return tuple(urls)

@@ -96,6 +96,8 @@ class OfflineMember:
     engine: ReadOnlyEngine
     store: Store
     machine: StateMachine
+    committed_revision: int
+    """The revision after the last entry that is known to be committed."""
 
     @property
     def applied(self) -> tuple[int, int]:
@@ -183,12 +185,15 @@ def _opened(disk: Disk, path: Path) -> Iterator[OfflineMember]:
                 pass
             if not 0 < log.last_index < store.applied_index:
                 log.check_store(store.applied_index)
+            committed_revision = machine.revision
             for entry in log.entries[store.applied_index - log.start_index :]:
                 machine.apply(*entry, is_awaited=False)
+                if entry[0] <= log.hard_state.commit:
+                    committed_revision = machine.revision
             machine.flush_rows()
             if not machine.cluster_id and not machine.members:
                 raise DataDirError(f"{path} holds nothing yet: its member never came into a cluster")
-            yield OfflineMember(path, identity, history, log, engine, store, machine)
+            yield OfflineMember(path, identity, history, log, engine, store, machine, committed_revision)
         finally:
             engine.close()
     finally:

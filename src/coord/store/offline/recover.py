@@ -9,20 +9,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from pathlib import Path
 
 from attrs import evolve
 
 from coord.disk import Disk
 from coord.errors import DataDirError
 from coord.protocol.entries import Membership
-from coord.protocol.peer.cluster_status import Replacement
 from coord.raft.types import HardState
 from coord.store.data_directory import (
-    CHOICE_NAME,
     LINEAGE_NAME,
     LOG_NAME,
-    read_data_directory,
     read_lineage,
     write_lineage,
 )
@@ -83,25 +79,9 @@ def force_new_cluster(
         wal.close()
     survivor.engine.install()
     # Not earlier: a stopped member must stay stopped if this fails.
-    write_lineage(disk, survivor.path / LINEAGE_NAME, writer.lineage(lineage))
+    write_lineage(disk, survivor.path / LINEAGE_NAME, writer.lineage(lineage, survivor.committed_revision))
     chown_to_owner(survivor.path)
     return writer.revision, writer.notes
-
-
-def resume_cluster(disk: Disk, path: Path) -> tuple[Replacement, ...]:
-    """Choose the stopped cluster of a data directory over those that it has stopped for (S49). Return the choices.
-
-    Its node may run meanwhile, and must be able to read the new file. Raises `DataDirError` if the cluster has not
-    stopped, and `DiskError`.
-    """
-    read_data_directory(disk, path)
-    lineage = read_lineage(disk, path / LINEAGE_NAME)
-    if not lineage.stopped:
-        raise DataDirError(
-            f"the cluster of {path} has not stopped for another one: run this where node.cluster.stopped is logged"
-        )
-    write_lineage(disk, path / CHOICE_NAME, choice := lineage.reversed())
-    return choice.replacements
 
 
 def _membership(survivor: OfflineMember, keeps_others: bool) -> Membership:

@@ -25,6 +25,7 @@ from coord.mvcc.restore import JUMP, read_meta, restored_lease, restored_meta
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.entries import Member, Membership
 from coord.protocol.features import REGISTERED_KEYS
+from coord.protocol.peer.cluster_status import Replacement
 from coord.raft.types import HardState
 from coord.store.data_directory import (
     IDENTITY_NAME,
@@ -92,6 +93,7 @@ class NewClusterWriter:
     now_s: float
     _imports: UnfinishedImports = field(factory=UnfinishedImports, init=False)
     _old_revision: int = field(default=0, init=False)
+    _first_index: int = field(default=0, init=False)
     _old_id: int = field(default=0, init=False)
     _version: int = field(default=0, init=False)
     _required_keys: bool = field(default=False, init=False)
@@ -136,14 +138,20 @@ class NewClusterWriter:
         requires_keys = self._required_keys if self.policy.requires_keys is None else self.policy.requires_keys
         membership = evolve(membership, requires_keys=requires_keys).at_version(self._version)
         self._put_rows(Table.MEMBERS, membership_rows(membership))
-        self.stage.finish(index + JUMP, term)
-        return index + JUMP
+        self._first_index = index + JUMP
+        self.stage.finish(self._first_index, term)
+        return self._first_index
 
-    def lineage(self, old: Lineage) -> Lineage:
-        """Return which clusters the new one replaces (S49). `old` is the lineage of the one that it is made from."""
+    def lineage(self, old: Lineage, committed_revision: int = 0) -> Lineage:
+        """Return which clusters the new one replaces (S49). `old` is the lineage of the one that it is made from.
+
+        `committed_revision` is for data whose last entries may not have been committed.
+        """
         if not self._old_id:
             return Lineage()
-        return old.continued(self._old_id, self._new_id, round(self.now_s * 1000), self._old_urls)
+        source = committed_revision or self._old_revision, self._old_revision
+        made = Replacement(self._old_id, self._new_id, round(self.now_s * 1000), 0, tuple(self._old_urls), 0, source)
+        return old.continued(made, self._first_index)
 
     @property
     def revision(self) -> int:

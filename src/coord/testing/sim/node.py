@@ -109,6 +109,8 @@ class SimSettings:
     """Its peer URL after `coord renumber`."""
     beside: Callable[[Node], Awaitable[None]] | None = None
     """A further task of its process, which starts with the node."""
+    epoch_s: float = 0.0
+    """The Unix time at which the virtual time began."""
 
     @property
     def flags(self) -> Flags:
@@ -153,6 +155,10 @@ class SimHost:
         seed = self.randomness.getrandbits(64)
         self.medium = SimBackend(self.disk, _DIRECTORY / "store", seed, stops_within_compactions=True)
 
+    def wall_clock(self) -> float:
+        """Return the Unix time."""
+        return self.settings.epoch_s + _virtual_s()
+
     def open_directory(self) -> None:
         """Start a boot. Raises `NodeError`."""
         flags = self.settings.flags
@@ -170,7 +176,7 @@ class SimHost:
             flags,
             self._network(),
             options_of(flags, self.directory.identity, (), **self.settings.options).peer_timeouts,
-            _virtual_s,
+            self.wall_clock,
             fork(self.randomness),
             self.log,
             self.member_keys,
@@ -228,7 +234,7 @@ class SimHost:
             explain_stall=lambda stall_s: UNKNOWN,
             due_pause_s=float,
             cpu_usage=lambda: 1.0,
-            wall_clock=_virtual_s,
+            wall_clock=self.wall_clock,
         )
         options = {"snapshot_count": settings.snapshot_count, **settings.options}
         node = self._start.build(env, self.store, machine, self.wal, recovery, **options)

@@ -1,0 +1,45 @@
+"""The steps of `coord recover --resume`. The stopped node decides (`node/identity/stopped_member.py`)."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Final
+
+from coord.disk import RealDisk
+from coord.errors import DataDirError
+from coord.store.data_directory import LINEAGE_NAME, LOCK_NAME, read_lineage
+from coord.store.offline.restore import chown_to_owner
+from coord.store.resume_request import requesting, stopped_cluster
+
+ANSWER_TIMEOUT_S: Final = 60.0
+_POLL_S: Final = 0.05
+
+
+def resume_cluster(path: Path, nonce: int, *, is_forced: bool) -> int:
+    """Have the node of a data directory resume its cluster, and return that. Raises `NodeError`."""
+    disk = RealDisk()
+    cluster_id = stopped_cluster(disk, path)
+    if not _is_in_use(path):
+        hint = "start it and the other members of its cluster, and run this again. They serve nobody until then"
+        raise DataDirError(f"nothing was changed, because the node of {path} does not run: {hint}")
+    deadline = time.monotonic() + ANSWER_TIMEOUT_S
+    with requesting(disk, path, nonce, is_forced=is_forced) as answer:
+        chown_to_owner(path)
+        # The node may also follow a resume on another member meanwhile, and then never reads the request.
+        while read_lineage(disk, path / LINEAGE_NAME).stopped:
+            if refusal := answer():
+                raise DataDirError(f"nothing was changed, because {refusal}")
+            if time.monotonic() >= deadline:
+                hint = "check that it runs coord 0.6 or later, and that its disk is not full"
+                raise DataDirError(f"nothing was changed, because the node of {path} does not answer: {hint}")
+            time.sleep(_POLL_S)
+    return cluster_id
+
+
+def _is_in_use(path: Path) -> bool:
+    try:
+        RealDisk().lock(path / LOCK_NAME, "coord recover").release()
+    except DataDirError:
+        return True
+    return False
