@@ -8,8 +8,8 @@
 - `put`, `get`, `sget` (serializable), `range` (10 000 keys), `put-many` and `txn` (100 puts in one call or transaction,
   each counted), and `mixed` (transactions of a get or a put in turn): `clients` callers share `conns` connections. Each
   sends its next request after the answer to the last.
-- `lock` and `handoff` use one connection. So does `watch`, where an operation is an event for one of `clients`
-  watchers.
+- `lock`, `transfer` and `handoff` use one connection. So does `watch`, where an operation is an event for one of
+  `clients` watchers.
 - `failover` puts while another process kills the leader. It prints `ready` when it has begun, and reports the longest
   time between two acknowledged writes.
 - `neighbour` and `neighbour-lists` are the second team of `neighbour.py`. They print `ready` too.
@@ -22,9 +22,10 @@ import json
 import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from itertools import count
+from typing import Any
 
 import trio
 
@@ -36,6 +37,8 @@ from cycles import Cycles, arguments, key
 from secured import for_clients
 
 LOCK_TTL_S = 30
+ACCOUNTS = {"bench/account/1": "bench/balance/1", "bench/account/2": "bench/balance/2"}
+"""The locks of a transfer, each with the key that it protects."""
 CALL_TIMEOUT_S = 30.0
 """A slow disk should give a slow result, not an error."""
 WATCH_PREFIX = "bench/watch/"
@@ -162,16 +165,57 @@ async def lock_in_background(options: argparse.Namespace) -> Cycles:
 
 async def lock_alone(client: coord.Client, seconds: float, *, release_in_background: bool = False) -> Cycles:
     """Lock and unlock repeatedly, without competition."""
-    async with client.session(ttl=LOCK_TTL_S) as session:
-        async with session.lock("bench/lock"):
-            pass
-        cycles = Cycles()
-        while cycles.elapsed_s < seconds:
-            began = time.perf_counter()
-            async with session.lock("bench/lock", release_in_background=release_in_background):
+    async with locks_of(client) as locks:
+
+        async def lock_once() -> None:
+            async with locks.lock("bench/lock", release_in_background=release_in_background):
                 pass
-            cycles.done(time.perf_counter() - began)
+
+        return await one_by_one(lock_once, seconds)
+
+
+def locks_of(client: coord.Client) -> AbstractAsyncContextManager[coord.Client | coord.Session]:
+    """Return what takes locks. Up to release 0.5, which `side_by_side.py --earlier` may run, only a session does."""
+    return nullcontext(client) if hasattr(client, "lock") else client.session(ttl=LOCK_TTL_S)
+
+
+async def one_by_one(call: Callable[[], Awaitable[None]], seconds: float) -> Cycles:
+    """Repeat a call. The first does not count, because it opens the session."""
+    await call()
+    cycles = Cycles()
+    while cycles.elapsed_s < seconds:
+        began = time.perf_counter()
+        await call()
+        cycles.done(time.perf_counter() - began)
     return cycles
+
+
+async def transfer(options: argparse.Namespace) -> Cycles:
+    async with connected(options, 1) as [client], locks_of(client) as locks:
+        await client.put_many(dict.fromkeys(ACCOUNTS.values(), b"0"))
+        return await one_by_one(partial(transfer_once, client, locks), options.seconds)
+
+
+async def transfer_once(client: coord.Client, locks: coord.Client | coord.Session) -> None:
+    """Lock two accounts, read both balances in one request, and write both if the locks are still held."""
+    source, target = ACCOUNTS
+    if isinstance(locks, coord.Client):
+        async with locks.lock(source, target) as both:
+            await client.txn(then=await new_balances(client), fence=both)
+    else:
+        async with locks.lock(source) as first, locks.lock(target) as second:
+            is_held = coord.create_revision(second.key) == second.fence
+            await client.txn(when=[is_held], then=await new_balances(client), fence=first)
+
+
+async def new_balances(client: coord.Client) -> list[Any]:
+    read = await client.txn(then=[op.get(balance) for balance in ACCOUNTS.values()])
+    puts = []
+    for response, change in zip(read.responses, (-1, 1), strict=True):
+        assert isinstance(response, coord.RangeResponse)
+        [balance] = response.kvs
+        puts.append(op.put(balance.key, b"%d" % (int(balance.value) + change)))
+    return puts
 
 
 async def handoff(options: argparse.Namespace) -> Cycles:
@@ -313,6 +357,7 @@ MODES: dict[str, Callable[[argparse.Namespace], Awaitable[Cycles]]] = {
     "mixed": mixed,
     "lock": lock,
     "lock-background": lock_in_background,
+    "transfer": transfer,
     "handoff": handoff,
     "watch": watch,
     "failover": failover,

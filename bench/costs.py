@@ -19,7 +19,7 @@ import socket
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from functools import partial
 from itertools import count
@@ -47,6 +47,7 @@ from coord.server.event_saver import EventSaver
 from coord.server.tls.self_signed import SelfSignedCertificate, make_none
 from coord.transport.http2 import PREFACE
 from coord.transport.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PING, SETTINGS, WINDOW_UPDATE, frame
+from coordload import ACCOUNTS, transfer_once
 from launcher import free_port
 
 VALUE: Final = bytes(256)
@@ -142,10 +143,12 @@ class Loads:
             "get-1-1": lambda: partial(self.callers, get, 1, 200),
             "put-1-100": lambda: partial(self.callers, put, 100, 20),
             "get-1-100": lambda: partial(self.callers, get, 100, 20),
-            "lock": lambda: partial(self.lock, 1, 100),
-            "lock-background": lambda: partial(self.lock, 1, 100, release_in_background=True),
-            "handoff": lambda: partial(self.lock, len(self.sessions), 5),
+            "lock": lambda: partial(self.lock, [self.client], 100),
+            "lock-background": lambda: partial(self.lock, [self.client], 100, release_in_background=True),
+            "handoff": lambda: partial(self.lock, self.sessions, 5),
+            "transfer": lambda: partial(self.callers, lambda _: transfer_once(self.client, self.client), 1, 50),
             "grpc-put-1-1": partial(self.grpc, "Put", 1, 1, 200),
+            "grpc-put-follower": partial(self.grpc, "Put", 1, 1, 200, first=1),
             "grpc-get-1-1": partial(self.grpc, "Range", 1, 1, 200),
             "grpc-put-100-100": partial(self.grpc, "Put", 100, 1, 10),
             "grpc-get-100-100": partial(self.grpc, "Range", 100, 1, 10),
@@ -169,24 +172,24 @@ class Loads:
                 nursery.start_soon(caller, first)
         return callers * each
 
-    async def lock(self, contenders: int, each: int, **options: Any) -> int:
-        async def contend(session: coord.Session) -> None:
+    async def lock(self, contenders: Sequence[coord.Client | coord.Session], each: int, **options: Any) -> int:
+        async def contend(contender: coord.Client | coord.Session) -> None:
             for _ in range(each):
-                async with session.lock("lock", **options):
+                async with contender.lock("lock", **options):
                     self.clock.jump(2 * OPERATION_S)
 
         async with trio.open_nursery() as nursery:
-            for session in self.sessions[:contenders]:
-                nursery.start_soon(contend, session)
-        return contenders * each
+            for contender in contenders:
+                nursery.start_soon(contend, contender)
+        return len(contenders) * each
 
-    def grpc(self, method: str, conns: int, together: int, rounds: int) -> Load:
-        for number in range(len(self.connections), conns):
+    def grpc(self, method: str, conns: int, together: int, rounds: int, first: int = 0) -> Load:
+        for number in range(len(self.connections), first + conns):
             stream = self.stack.enter_context(socket.create_connection(("127.0.0.1", self.ports[number % 3])))
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             stream.sendall(PREFACE + WIDE_WINDOWS + frame(SETTINGS, 1, 0, b""))
             self.connections.append(GrpcConnection(stream))
-        connections = self.connections[:conns]
+        connections = self.connections[first : first + conns]
         prepared = [[connection.calls(method, together) for connection in connections] for _ in range(rounds)]
 
         async def load() -> int:
@@ -238,6 +241,7 @@ async def connected(clock: MockClock, nodes: dict[int, Node]) -> AsyncIterator[L
     async with AsyncExitStack() as stack:
         client = await stack.enter_async_context(coord.connect(f"127.0.0.1:{ports[0]}"))
         await client.put_many(dict.fromkeys(KEYS, VALUE))
+        await client.put_many(dict.fromkeys(ACCOUNTS.values(), b"0"))
         sessions = [await stack.enter_async_context(client.session(ttl=3_600)) for _ in range(20)]
         await trio.sleep(0.5)
         yield Loads(clock, client, sessions, ports, stack)

@@ -13,7 +13,6 @@ import json
 import shlex
 import subprocess
 import sys
-import tempfile
 from typing import Any, Final
 
 import coord
@@ -22,7 +21,7 @@ from interpreter import describe
 
 RESULTS: Final = sides.BENCH / "results.json"
 COMMANDS: Final = {
-    "side_by_side": "side_by_side.py --seconds 1 --pairs 5 --no-context",
+    "side_by_side": "side_by_side.py --seconds 0.7 --pairs 5 --long-pairs 2 --earlier dae00819 --no-context",
     "neighbour": "neighbour.py",
     "neighbour_all": "neighbour.py --rows all --sides coord --pairs 25",
     "commands": "commands.py ae44e430",
@@ -50,9 +49,9 @@ def run(command: str) -> dict[str, Any]:
         print(done.stdout)  # it says which limit was missed
         done.check_returncode()
         return result | {"output": done.stdout.splitlines()}
-    with tempfile.NamedTemporaryFile("r") as file:
-        subprocess.run([*line, f"--json={file.name}"], check=True)
-        return {**result, **json.load(file)}
+    samples = sides.BUILT / "side_by_side.json"  # it keeps the finished rows if a later one fails
+    subprocess.run([*line, f"--json={samples}"], check=True)
+    return {**result, **json.loads(samples.read_text())}
 
 
 def main() -> None:

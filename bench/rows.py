@@ -7,7 +7,7 @@ from pathlib import Path
 
 from attrs import evolve, frozen
 
-_UNITS_OF_COSTS = {"idle": "ms/s", "idle-clients": "ms/s", "fill": "MiB"}
+_UNITS_OF_COSTS = {"idle": "ms/s", "hash-check": "ms/s", "idle-clients": "ms/s", "fill": "MiB"}
 
 
 @frozen
@@ -54,10 +54,11 @@ class Row:
 
 
 ROWS = (
-    # Both come first: other rows leave more in the store of the faster side. coord may take 1.2 times as much as etcd.
+    # These come first: other rows leave more in the store of the faster side. coord may take 1.2 times as much as etcd.
     Row("memory", "fill", 10, 1000, 0.83, 1.0),
+    Row("idle-hash-check", "hash-check", 0, 0, None, None),
     Row("idle", "idle", 0, 0, 0.83, 1.0),
-    Row("put-1-1", "put", 1, 1, 0.95, 1.3),
+    Row("put-1-1", "put", 1, 1, 1.05, 1.8),
     Row("put-slow-disk", "put", 1, 1, 0.95, 1.2, sync_delay_ms=2.0),
     Row("put-100-100", "put", 100, 100, 1.7, 2.5),
     Row("put-100-1000", "put", 100, 1000, 2.2, 2.5),
@@ -66,10 +67,11 @@ ROWS = (
     Row("get-100-100", "get", 100, 100, 2.5, 4.0),
     Row("get-100-1000", "get", 100, 1000, 3.5, 4.0),
     Row("get-10-1000", "get", 10, 1000, 4.0, 6.0),
-    Row("lock", "lock", 1, 1, 1.0, 1.3),
-    Row("lock-secure", "lock", 1, 1, 1.0, 1.3, is_secure=True),
-    Row("lock-slow-disk", "lock", 1, 1, 0.95, 1.2, sync_delay_ms=2.0),
+    Row("lock", "lock", 1, 1, 1.0, 1.7),
+    Row("lock-secure", "lock", 1, 1, 1.0, 1.7, is_secure=True),
+    Row("lock-slow-disk", "lock", 1, 1, 1.0, 1.7, sync_delay_ms=2.0),
     Row("lock-background", "lock-background", 1, 1, 1.4, 2.0),
+    Row("transfer", "transfer", 1, 1, 1.3, 2.0),
     Row("handoff", "handoff", 1, 20, 2.0, 3.0),
     Row("watch", "watch", 1, 100, 1.0, 1.5),
     Row("hung-leader", "failover", 10, 100, 2.0, 4.0, hangs=True),
@@ -80,6 +82,7 @@ ROWS = (
     Row("grpc-get-1-1", "get", 1, 1, 0.9, 1.2, is_grpc=True),
     Row("grpc-get-100-100", "get", 100, 100, 1.2, 1.6, is_grpc=True),
     Row("grpc-get-10-1000", "get", 10, 1000, 1.5, 2.2, is_grpc=True),
+    Row("grpc-lock-any", "lock-any", 3, 1, 0.8, 1.3, is_grpc=True),
     Row("grpc-watch", "watch", 1, 100, 1.2, 1.6, is_grpc=True),
     Row("k8s-list", "k8s-list", 1, 1, 1.1, 1.5, is_grpc=True, has_own_keys=True),
     Row("keys-only", "keys-only", 1, 1, 1.1, 1.5, is_grpc=True, has_own_keys=True),
@@ -88,7 +91,7 @@ ROWS = (
     Row("keys-only-writer", "keys-only-writer", 1, 1, None, None, is_grpc=True, has_own_keys=True),
     Row("k8s-pages", "k8s-pages", 1, 1, 1.5, 4.0, is_grpc=True),
     Row("idle-clients", "idle-clients", 5000, 5000, 0.9, 1.5, is_grpc=True),
-    # This row is the last, because it leaves a large store behind.
+    # This row comes late, because it leaves a large store behind.
     Row("k8s-create", "k8s-create", 3, 30, 1.0, 1.5, is_grpc=True),
 )
 

@@ -4,6 +4,8 @@
     python bench/side_by_side.py --rows put-1-1,lock --pairs 19    some rows, longer
     python bench/side_by_side.py --rows failover --pairs 30        the leader killed 30 times on either side
     python bench/side_by_side.py --seconds 1 --pairs 2 --keys 1000 a quick trial
+    python bench/side_by_side.py --earlier HEAD~5                  with that commit of coord as a third side
+    python bench/side_by_side.py --round-trip-ms 2                 with a delay between the members
 
 Both run all the time on the same file system, with the same quota and otherwise default settings. Each has three nodes,
 syncs on a majority before it acknowledges a write, and serves linearizable reads. The load alternates between them, so
@@ -29,8 +31,9 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +41,10 @@ from attrs import asdict, define, evolve, field
 
 import secured
 import sides
+from commands import source_of
 from context import CONTEXTS, Context
+from coord.node.storage.hash_check import GAP_S
+from launcher import until
 from rows import BEYOND, ROWS, Row
 from sides import ClusterSide, Usage
 
@@ -49,6 +55,7 @@ PUTS_PER_S = 1_000
 FILLING = Row("fill", "fill", 10, 1000, None, None)
 FAILOVER_S = 6.0
 SETTLE_S = 1.0
+HASH_CHECK_S_MAX = 600.0
 RENEWAL_S = 10.0
 """Each idle client renews its session once in this time."""
 CROWD_PAIRS_MAX = 3
@@ -128,6 +135,17 @@ def idle(side: ClusterSide, _: Row, options: argparse.Namespace) -> Sample:
     return Sample(1000 * usage.cpu_s() / options.seconds, 0, 0.0, 0.0, 0, None, 0.0, usage.peak_mib())
 
 
+def idle_in_hash_check(every: Sequence[ClusterSide], started_at: float, seconds_min: float) -> list[Sample]:
+    """Measure the same for all sides at once, during the hash check that follows coord's start."""
+    time.sleep(max(0.0, started_at + GAP_S - time.monotonic()))
+    usages = [Usage(side.pids) for side in every]
+    began = time.monotonic()
+    time.sleep(seconds_min)
+    until(lambda: not any(side.awaits_hash_check() for side in every), HASH_CHECK_S_MAX, "a hash check", each_s=0.2)
+    took_s = time.monotonic() - began
+    return [Sample(1000 * usage.cpu_s() / took_s, 0, 0.0, 0.0, 0, None, 0.0, usage.peak_mib()) for usage in usages]
+
+
 def idle_clients(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sample:
     """Measure the same while many clients only keep their sessions and watches."""
     with subprocess.Popen(command_of(side, row, options, RENEWAL_S), stdout=subprocess.PIPE, text=True) as process:
@@ -188,12 +206,21 @@ class Result:
     row: Row
     ours: list[Sample]
     theirs: list[Sample]
+    earlier: list[Sample] = field(factory=list)
+    """Those of an earlier commit of coord, if one is compared."""
     context: dict[str, list[dict[str, Any]]] = field(factory=dict)
     """The results of other systems with the same load, by name."""
 
     @property
     def ratios(self) -> list[float]:
-        return [self.row.ratio(our.value, their.value) for our, their in zip(self.ours, self.theirs, strict=True)]
+        return self.ratios_to(self.theirs)
+
+    def ratios_to(self, others: Sequence[Sample]) -> list[float]:
+        return [self.row.ratio(our.value, other.value) for our, other in zip(self.ours, others, strict=True)]
+
+    @property
+    def by_side(self) -> dict[str, list[Sample]]:
+        return {"etcd": self.theirs, "coord": self.ours} | ({"earlier": self.earlier} if self.earlier else {})
 
     @property
     def verdict(self) -> str:
@@ -217,8 +244,8 @@ class Result:
             "goal": self.row.goal,
             "limit_ms": self.row.limit_ms,
             "verdict": self.verdict,
-            "etcd": side_summary(self.theirs),
-            "coord": side_summary(self.ours),
+            **({"ratio_to_earlier": spread(self.ratios_to(self.earlier))} if self.earlier else {}),
+            **{name: side_summary(samples) for name, samples in self.by_side.items()},
             **self.context,
         }
 
@@ -245,14 +272,21 @@ def percentile(values: Iterable[float], part: float) -> float:
     return ordered[max(0, math.ceil(part * len(ordered)) - 1)]
 
 
-def measure(row: Row, coord: ClusterSide, etcd: ClusterSide, options: argparse.Namespace) -> Result:
-    result = Result(row, [], [])
+def result_of(row: Row, every: Sequence[ClusterSide], samples: Sequence[list[Sample]]) -> Result:
+    by_name = {side.name: some for side, some in zip(every, samples, strict=True)}
+    return Result(row, by_name["coord"], by_name["etcd"], by_name.get("earlier", []))
+
+
+def measure(row: Row, every: Sequence[ClusterSide], options: argparse.Namespace) -> Result:
+    found: list[list[Sample]] = [[] for _ in every]
     run = fail_over if row.is_gap else {"idle": idle, "idle-clients": idle_clients}.get(row.mode, load)
     pairs = min(options.pairs, CROWD_PAIRS_MAX) if run is idle_clients else options.pairs
-    for side in (etcd, coord) if row.has_own_keys else ():
+    if options.long_pairs and run in (idle_clients, fail_over):
+        pairs = options.long_pairs
+    for side in every if row.has_own_keys else ():
         load(side, row, options)
     for pair in range(pairs):
-        for side, samples in ((etcd, result.theirs), (coord, result.ours)):
+        for side, samples in zip(every, found, strict=True):
             syncs = side.syncs()
             sample = run(side, row, options)
             sample.sync_ms = side.sync_ms_since(syncs)
@@ -263,7 +297,39 @@ def measure(row: Row, coord: ClusterSide, etcd: ClusterSide, options: argparse.N
                 file=sys.stderr,
                 flush=True,
             )
-    return result
+    return result_of(row, every, found)
+
+
+def sides_in(directory: Path, options: argparse.Namespace) -> list[ClusterSide]:
+    """Return etcd, coord, and perhaps an earlier commit of coord."""
+    every = [sides.etcd_side(directory), sides.coord_side(directory, options.python)]
+    if options.earlier:
+        every.append(sides.earlier_side(directory, options.python, options.earlier, options.earlier_source))
+    for side in every if options.round_trip_ms else ():
+        side.delay_links(options.round_trip_ms)
+    return every
+
+
+def measure_on_shared_clusters(
+    rows: Sequence[Row], every: Sequence[ClusterSide], options: argparse.Namespace
+) -> Generator[Result]:
+    """Fill the clusters, wait for coord's first hash check, and measure the rows."""
+    if not rows:
+        return
+    etcd, *others = every
+    with running(etcd):
+        # etcd is filled before coord starts, or that would last into the hash check.
+        filled = [fill(etcd, options)]
+        with running(*others):
+            started_at = time.monotonic()
+            filled += [fill(side, options) for side in others]
+            once = {"fill": filled, "hash-check": idle_in_hash_check(every, started_at, options.seconds)}
+            # Another hash check follows each restart, and would slow the rows after it.
+            for row in sorted(rows, key=lambda row: row.is_gap):
+                if row.mode in once:
+                    yield result_of(row, every, [[sample] for sample in once[row.mode]])
+                else:
+                    yield measure(row, every, options)
 
 
 def measure_on_own_clusters(row: Row, directory: Path, options: argparse.Namespace) -> Result:
@@ -271,20 +337,20 @@ def measure_on_own_clusters(row: Row, directory: Path, options: argparse.Namespa
     with ExitStack() as stack:
         if row.is_secure:
             stack.enter_context(secured.with_tls(directory / "certificates"))
-        coord, etcd = sides.coord_side(directory, options.python), sides.etcd_side(directory)
-        for side in (coord, etcd) if row.sync_delay_ms else ():
+        every = sides_in(directory, options)
+        for side in every if row.sync_delay_ms else ():
             side.delay_syncs(row.sync_delay_ms)
-        stack.enter_context(running(etcd, coord))
+        stack.enter_context(running(*every))
         if row.is_secure:
-            stack.enter_context(secured.with_users(etcd.leader().endpoint, coord.leader().endpoint))
-        return measure(row, coord, etcd, options)
+            stack.enter_context(secured.with_users(*(side.leader().endpoint for side in every)))
+        return measure(row, every, options)
 
 
 # -- output
 
 SPEED_HEAD = f"{'row':17} {'etcd':>26} {'coord':>26}      {'ratio':>19} {'must':>7} {'goal':>7}"
 COST_HEAD = (
-    f"{'row':17} {'side':6} {'p50 ms':>8} {'p99 ms':>8} {'nodes, CPU s':>13} {'client, CPU s':>14} {'memory MiB':>11}"
+    f"{'row':17} {'side':7} {'p50 ms':>8} {'p99 ms':>8} {'nodes, CPU s':>13} {'client, CPU s':>14} {'memory MiB':>11}"
     f" {'sync ms':>8}"
 )
 
@@ -308,14 +374,14 @@ def shown(spread: dict[str, float], digits: int = 0) -> str:
 
 
 def cost_lines(result: Result) -> Iterator[str]:
-    for name, samples in (("etcd", result.theirs), ("coord", result.ours)):
+    for name, samples in result.by_side.items():
         table = side_summary(samples)
         p50_ms, p99_ms, client_s = (table[key]["median"] for key in ("p50_ms", "p99_ms", "client_cpu_s"))
         server_s = f"{table['server_cpu_s']['median']:.3f}" if "server_cpu_s" in table else ""
         memory = "" if table["peak_mib"] is None else f"{table['peak_mib']:.0f}"
         sync_ms = f"{table['sync_ms']['median']:.2f}" if "sync_ms" in table else ""
         yield (
-            f"{result.row.name:17} {name:6} {p50_ms:>8.2f} {p99_ms:>8.2f} {server_s:>13} {client_s:>14.3f} {memory:>11}"
+            f"{result.row.name:17} {name:7} {p50_ms:>8.2f} {p99_ms:>8.2f} {server_s:>13} {client_s:>14.3f} {memory:>11}"
             f" {sync_ms:>8}"
         )
 
@@ -328,9 +394,15 @@ def print_all(results: Sequence[Result]) -> None:
     for result in results:
         print(speed_line(result))
     for result in results:
-        for name, samples in (("etcd", result.theirs), ("coord", result.ours)) if result.row.is_gap else ():
+        for name, samples in result.by_side.items() if result.row.is_gap else ():
             gaps_ms = [sample.value for sample in samples]
             print(f"{result.row.name}, {name}: p95 {percentile(gaps_ms, 0.95):.0f} ms of {len(gaps_ms)} losses")
+    if compared := [result for result in results if result.earlier]:
+        print(f"\n{'row':17} {'the earlier commit':>26}      {'ratio to it':>19}")
+    for result in compared:
+        values = shown(spread([sample.value for sample in result.earlier]))
+        ratios = shown(spread(result.ratios_to(result.earlier)), 2)
+        print(f"{result.row.name:17} {values:>26} {result.row.unit:4} {ratios:>19}")
     print("\nMedians; CPU seconds are for 1 000 operations, memory is the sum of the three nodes' peaks.")
     print(COST_HEAD)
     for result in results:
@@ -376,6 +448,9 @@ def parse_arguments() -> argparse.Namespace:
     default = ",".join(row.name for row in ROWS)
     parser.add_argument("--rows", default=default, help=f"comma-separated, of {', '.join(names)}; default: {default}")
     parser.add_argument("--pairs", type=int, default=9)
+    parser.add_argument("--long-pairs", type=int, default=0, help="pairs of idle-clients, hung-leader and failover")
+    parser.add_argument("--earlier", metavar="COMMIT", help="also load this commit of coord, by its own client")
+    parser.add_argument("--round-trip-ms", type=float, default=0.0, help="a delay between the members of each side")
     parser.add_argument("--python", default=sys.executable, help="runs coord's nodes and its client")
     parser.add_argument("--seconds", type=float, default=1.5, help="of each load; those with a kill take 6 at least")
     parser.add_argument("--keys", type=int, default=100_000, help="size of the key space, which is filled first")
@@ -390,6 +465,13 @@ def parse_arguments() -> argparse.Namespace:
         parser.error(f"no such row: {', '.join(sorted(unknown))}")
     if min(options.pairs, options.seconds, options.keys, options.value_bytes) <= 0:
         parser.error("--pairs, --seconds, --keys and --value-bytes are above 0")
+    if min(options.long_pairs, options.round_trip_ms) < 0:
+        parser.error("--long-pairs and --round-trip-ms are not below 0")
+    if options.earlier:
+        try:
+            sides.output("git", "rev-parse", "--verify", f"{options.earlier}^{{commit}}")
+        except subprocess.CalledProcessError:
+            parser.error(f"--earlier takes a commit of this repository, not {options.earlier}")
     options.rows = [row for row in (*ROWS, *BEYOND) if row.name in chosen]
     return options
 
@@ -412,20 +494,21 @@ def main() -> int:
         if problem := sides.no_disk(directory):
             print(problem, file=sys.stderr)
             return 2
-        about = sides.machine(directory)
-        coord, etcd = sides.coord_side(directory, options.python), sides.etcd_side(directory)
-        with running(etcd, coord):
-            about |= {side.name: side.version for side in (coord, etcd)}
-            filled = [fill(coord, options)], [fill(etcd, options)]
-            print("\n".join(f"{name}: {value}" for name, value in about.items()), flush=True)
-            results = [
-                Result(row, *filled) if row.mode == "fill" else measure(row, coord, etcd, options)
-                for row in options.rows
-                if not row.has_own_clusters
-            ]
-        results += [
+        if options.earlier:
+            options.earlier_source = source_of(options.earlier, directory / "source")
+        about = sides.machine(directory) | {"round_trip_ms": options.round_trip_ms}
+        every = sides_in(directory, options)
+        about |= {side.name: side.version for side in every}
+        print("\n".join(f"{name}: {value}" for name, value in about.items()), flush=True)
+        own = (
             measure_on_own_clusters(row, directory / row.name, options) for row in options.rows if row.has_own_clusters
-        ]
+        )
+        shared = measure_on_shared_clusters([row for row in options.rows if not row.has_own_clusters], every, options)
+        results = []
+        with closing(shared):
+            for result in chain(own, shared):
+                results.append(result)
+                keep(results, about, options)
         about["load_average_after"] = sides.machine(directory)["load_average"]
         print_all(results)
         keep(results, about, options)

@@ -8,13 +8,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-from attrs import define, field
+from attrs import Factory, define, field
 
 import coord
 import secured
-from cluster import STOP_TIMEOUT_S, leader_of, metrics
+from cluster import HOST, STOP_TIMEOUT_S, leader_of, metrics
 from interpreter import describe
-from launcher import Server
+from launcher import Server, free_port
 from load import cpu_s
 
 BENCH = Path(__file__).parent
@@ -38,12 +38,17 @@ class ClusterSide:
     grpc_load: list[str]
     """The same with etcd's client."""
     members: list[Server]
+    system: str = field(default=Factory(lambda side: side.name, takes_self=True))
+    """The first word of its metrics."""
+    _relay_commands: list[list[str]] = field(factory=list)
+    _relays: list[subprocess.Popen[bytes]] = field(factory=list)
 
     @property
     def pids(self) -> list[int]:
         return [member.pid for member in self.members]
 
     def start(self) -> None:
+        self._relays = [subprocess.Popen(command) for command in self._relay_commands]
         for member in self.members:
             member.spawn()
         for member in self.members:
@@ -52,6 +57,9 @@ class ClusterSide:
     def stop(self) -> None:
         for member in self.members:
             member.stop(STOP_TIMEOUT_S)
+        for relay in self._relays:
+            relay.kill()
+            relay.wait()
 
     def endpoints(self) -> str:
         """Return the endpoints, the leader's first. A single connection then goes to the leader."""
@@ -60,7 +68,7 @@ class ClusterSide:
         return ",".join([leader.endpoint, *others])
 
     def leader(self) -> Server:
-        return leader_of(self.members, self.name)
+        return leader_of(self.members, self.system)
 
     def restart(self, member: Server) -> None:
         member.start()
@@ -70,9 +78,24 @@ class ClusterSide:
         for member in self.members:
             member.wrapper = (sys.executable, str(BENCH / "slow_disk.py"), str(delay_ms))
 
+    def delay_links(self, round_trip_ms: float) -> None:
+        """Put a relay before the peer port of each member. Call this before the first start."""
+        direct = _initial_cluster(self.members)
+        for member in self.members:
+            member.advertised_port = free_port()
+            ends = f"--endpoints={HOST}:{member.advertised_port},{HOST}:{member.peer_port}"
+            self._relay_commands.append([*self.grpc_load, "--mode=relay", ends, f"--seconds={round_trip_ms / 2000}"])
+        for member in self.members:
+            member.flags = tuple(_initial_cluster(self.members) if flag == direct else flag for flag in member.flags)
+
+    def awaits_hash_check(self) -> bool:
+        """Return True if its members save their events, and have not compared their states yet."""
+        saved = [path.read_bytes() for member in self.members if (path := member.data / "events").exists()]
+        return bool(saved) and not any(b"state.check.passed" in events for events in saved)
+
     def syncs(self) -> dict[int, tuple[float, float]]:
         """Return how often each process has synced its log and how many seconds that took, by its own metrics."""
-        name = f"{self.name}_disk_wal_fsync_duration_seconds"
+        name = f"{self.system}_disk_wal_fsync_duration_seconds"
         pages = {member.pid: metrics(member.endpoint) for member in self.members}
         return {pid: (page[f"{name}_count"], page[f"{name}_sum"]) for pid, page in pages.items()}
 
@@ -93,6 +116,14 @@ def coord_side(directory: Path, python: str = sys.executable) -> ClusterSide:
     return ClusterSide("coord", version, load, etcdload, members_in(directory / "coord", command, "/readyz"))
 
 
+def earlier_side(directory: Path, python: str, revision: str, source: Path) -> ClusterSide:
+    """Return coord with the nodes and the client of another commit, whose source is in `source`."""
+    run = ["env", f"PYTHONPATH={source}", python]
+    members = members_in(directory / "earlier", [*run, "-m", "coord", "serve"], "/readyz")
+    load = [*run, str(BENCH / "coordload.py")]
+    return ClusterSide("earlier", revision, load, [str(BUILT / "etcdload")], members, "coord")
+
+
 def etcd_side(directory: Path) -> ClusterSide:
     build_etcd()
     program, load = str(BUILT / "etcd"), [str(BUILT / "etcdload")]
@@ -104,12 +135,15 @@ def etcd_side(directory: Path) -> ClusterSide:
 def members_in(directory: Path, command: list[str], ready_path: str) -> list[Server]:
     names = [f"n{number + 1}" for number in range(NODES)]
     members = [Server(directory / name, name, program=tuple(command), scheme=secured.scheme()) for name in names]
-    initial = ",".join(f"{member.name}={member.peer_url}" for member in members)
-    flags = (f"--initial-cluster={initial}", f"--quota-backend-bytes={QUOTA_BYTES}", "--log-level=error")
+    flags = (_initial_cluster(members), f"--quota-backend-bytes={QUOTA_BYTES}", "--log-level=error")
     for member in members:
         member.flags = (*flags, *secured.node_flags())
         member.ready_path, member.ca_file = ready_path, os.environ.get(secured.CA, "")
     return members
+
+
+def _initial_cluster(members: list[Server]) -> str:
+    return "--initial-cluster=" + ",".join(f"{member.name}={member.peer_url}" for member in members)
 
 
 def missing() -> str:

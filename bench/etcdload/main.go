@@ -21,10 +21,10 @@ import (
 
 var (
 	endpoints  = flag.String("endpoints", "127.0.0.1:2379", "host:port,...; connections are spread over them")
-	mode       = flag.String("mode", "put", "fill, put, get, sget, range, put-many, txn, mixed, lock, handoff, watch, failover, k8s-create, k8s-list, k8s-list-writer, k8s-pages, idle-clients, keys-only, keys-only-writer, neighbour, neighbour-lists or neighbour-fill")
+	mode       = flag.String("mode", "put", "fill, put, get, sget, range, put-many, txn, mixed, lock, lock-any, transfer, handoff, watch, failover, k8s-create, k8s-list, k8s-list-writer, k8s-pages, idle-clients, keys-only, keys-only-writer, neighbour, neighbour-lists, neighbour-fill or relay")
 	conns      = flag.Int("conns", 1, "connections")
 	clients    = flag.Int("clients", 1, "callers, contenders or watchers, which share the connections")
-	seconds    = flag.Float64("seconds", 5, "how long to run")
+	seconds    = flag.Float64("seconds", 5, "how long to run, or the delay of a relay")
 	warmUp     = flag.Float64("warm-up", 0, "seconds before those, which do not count")
 	total      = flag.Int("total", 5000, "puts of watch")
 	keys       = flag.Int("keys", 100000, "size of the key space")
@@ -146,6 +146,7 @@ func main() {
 	modes := map[string]func(time.Duration) report{
 		"fill": fill, "put": puts, "get": gets, "sget": localGets, "range": ranges, "put-many": manyPuts, "txn": txns,
 		"mixed": mixed, "lock": lock, "handoff": handoff, "watch": watch, "failover": failover,
+		"lock-any": lockAny, "transfer": transfer, "relay": relay,
 		"k8s-create": creates, "k8s-pages": pagedLists, "idle-clients": idleClients,
 		"k8s-list": lists(nil), "keys-only": lists(nil, clientv3.WithKeysOnly()),
 		"k8s-list-writer": lists(changeListed), "keys-only-writer": lists(changeListed, clientv3.WithKeysOnly()),

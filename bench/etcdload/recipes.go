@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -36,14 +37,59 @@ func lockOnce(mutex *concurrency.Mutex) error {
 
 // lock locks and unlocks, again and again, with nobody else there.
 func lock(length time.Duration) report {
-	mutex := concurrency.NewMutex(session(connect(1)[0]), "bench/lock")
-	check(lockOnce(mutex))
+	return lockBy(connect(1)[0], length)
+}
+
+// lockAny does that with a client that knows all members, and so sends two of three requests to a follower.
+func lockAny(length time.Duration) report {
+	return lockBy(open(strings.Split(*endpoints, ",")...), length)
+}
+
+func lockBy(client *clientv3.Client, length time.Duration) report {
+	mutex := concurrency.NewMutex(session(client), "bench/lock")
+	return oneByOne(length, func() error { return lockOnce(mutex) })
+}
+
+// oneByOne repeats a call. The first does not count.
+func oneByOne(length time.Duration, call func() error) report {
+	check(call())
 	ends := time.Now().Add(length)
 	return summary(each(1, func(_ int, own *load) {
 		for began := time.Now(); began.Before(ends); began = time.Now() {
-			own.done(began, lockOnce(mutex))
+			own.done(began, call())
 		}
 	}))
+}
+
+// transfer locks two accounts, reads both balances in one request, and writes both if the locks are still held.
+// It takes the locks in turn, since any other way could deadlock. It releases them side by side.
+func transfer(length time.Duration) report {
+	client, ctx := connect(1)[0], context.Background()
+	shared := session(client)
+	first, second := concurrency.NewMutex(shared, "bench/account/1"), concurrency.NewMutex(shared, "bench/account/2")
+	balances := []string{"bench/balance/1", "bench/balance/2"}
+	_, err := client.Txn(ctx).Then(clientv3.OpPut(balances[0], "0"), clientv3.OpPut(balances[1], "0")).Commit()
+	check(err)
+	return oneByOne(length, func() error {
+		check(first.Lock(ctx))
+		check(second.Lock(ctx))
+		read, err := client.Txn(ctx).Then(clientv3.OpGet(balances[0]), clientv3.OpGet(balances[1])).Commit()
+		check(err)
+		var puts []clientv3.Op
+		for i, change := range []int{-1, 1} {
+			balance, err := strconv.Atoi(string(read.Responses[i].GetResponseRange().Kvs[0].Value))
+			check(err)
+			puts = append(puts, clientv3.OpPut(balances[i], strconv.Itoa(balance+change)))
+		}
+		written, err := client.Txn(ctx).If(first.IsOwner(), second.IsOwner()).Then(puts...).Commit()
+		check(err)
+		if !written.Succeeded {
+			check(errors.New("a lock was lost"))
+		}
+		released := make(chan error)
+		go func() { released <- second.Unlock(ctx) }()
+		return errors.Join(first.Unlock(ctx), <-released)
+	})
 }
 
 // handoff has contenders of one connection, with a session each, take a lock in turn.

@@ -13,7 +13,8 @@ _RESULTS: Final = Path(__file__).parents[2] / "bench" / "results.json"
 _BLOCK: Final = re.compile(r"(<!-- figures: (\w+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
 _ROWS: Final = {
     "memory": "peak of the three nodes while 100 000 keys are put",
-    "idle": "CPU time without clients, right after those puts",
+    "idle": "CPU time without clients, after those puts",
+    "idle-hash-check": "the same while coord's members compare their states",
     "put-1-1": "puts: 1 connection, 1 caller",
     "put-100-100": "puts: 100 connections, 100 callers",
     "put-100-1000": "puts: 100 connections, 1 000 callers",
@@ -27,6 +28,7 @@ _ROWS: Final = {
     "lock-slow-disk": "as `lock`, and each sync takes 2 ms longer",
     "lock-secure": "as `lock`, with TLS and a user",
     "lock-background": "as `lock`, with `release_in_background`",
+    "transfer": "two locks, two reads and one fenced transaction",
     "handoff": "20 contenders on one connection take a lock in turn",
     "watch": "events: 100 watchers on one connection see the puts of 10 callers",
     "hung-leader": "the leader hangs: the longest time without an acknowledged write",
@@ -37,6 +39,7 @@ _ROWS: Final = {
     "grpc-get-1-1": "as `get-1-1`",
     "grpc-get-100-100": "as `get-100-100`",
     "grpc-get-10-1000": "as `get-10-1000`",
+    "grpc-lock-any": "as `lock`, by a `Mutex` whose client knows all three members",
     "grpc-watch": "as `watch`",
     "k8s-list": "lists of 10 000 objects of 2 to 10 kB",
     "k8s-list-writer": "the same while a writer changes those objects",

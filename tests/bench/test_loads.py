@@ -23,6 +23,7 @@ MODES = [
     "mixed",
     "lock",
     "lock-background",
+    "transfer",
     "handoff",
     "watch",
     "failover",
@@ -145,6 +146,38 @@ def test_the_tables_have_a_line_for_each_row_and_side(
     assert "2.00 (2.00–2.00)" in printed
     assert "300 ms" in printed
     json.dumps([row.summary() for row in rows])
+
+
+def test_an_earlier_commit_gets_its_own_ratio(side_by_side: ModuleType, capsys: pytest.CaptureFixture[str]) -> None:
+    every = [argparse.Namespace(name=name) for name in ("etcd", "coord", "earlier")]
+    row = next(row for row in side_by_side.ROWS if row.name == "lock")
+    found = side_by_side.result_of(row, every, [samples(side_by_side, value) for value in (100.0, 300.0, 200.0)])
+    assert [found.summary()[name]["median"] for name in ("ratio", "ratio_to_earlier")] == [3.0, 1.5]
+    side_by_side.print_all([found])
+    assert "1.50 (1.50–1.50)" in capsys.readouterr().out
+
+
+def test_no_row_runs_beside_a_hash_check_by_chance(side_by_side: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
+    order: list[str] = []
+    monkeypatch.setattr(side_by_side, "fill", lambda *_: None)
+    monkeypatch.setattr(side_by_side, "idle_in_hash_check", lambda *_: order.append("check"))
+    monkeypatch.setattr(side_by_side, "measure", lambda row, *_: order.append(row.name))
+    rows = [row for row in side_by_side.ROWS if row.name in ("idle", "failover", "k8s-create")]
+    every = [argparse.Namespace(start=bool, stop=bool)] * 2
+    list(side_by_side.measure_on_shared_clusters(rows, every, argparse.Namespace(seconds=1)))
+    assert order == ["check", "idle", "k8s-create", "failover"]
+
+
+def test_with_a_delay_members_know_only_the_relays(module: Callable[[str], ModuleType], tmp_path: Path) -> None:
+    side = module("sides").coord_side(tmp_path)
+    side.delay_links(4)
+    [initial] = {flag for member in side.members for flag in member.flags if flag.startswith("--initial-cluster")}
+    for member, relay in zip(side.members, side._relay_commands, strict=True):
+        assert f":{member.advertised_port}" in initial
+        assert relay[-2:] == [
+            f"--endpoints=127.0.0.1:{member.advertised_port},127.0.0.1:{member.peer_port}",
+            "--seconds=0.002",
+        ]
 
 
 def test_a_missing_prerequisite_is_named(
