@@ -72,7 +72,7 @@ class InlineWorker:
 
     busy_for_s = took_s = 0.0
 
-    def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
+    def submit(self, job: Job, done: Done) -> None:
         job()
         poller = current_poller()
         if poller is None or not poller.call_soon(partial(done, None)):
@@ -280,6 +280,8 @@ def main() -> None:
     clock, nodes = MockClock(autojump_threshold=0.002), dict[int, Node]()
 
     async def run(processes: list[server.Process]) -> None:
+        if (poller := current_poller()) is not None:
+            poller.accept_calls()
         async with trio.open_nursery() as nursery:
             for process in processes:
                 nursery.start_soon(process.run)

@@ -14,7 +14,7 @@ class HeldWorker:
     jobs: list[tuple[Job, Done]] = field(factory=list)
     busy_for_s = took_s = 0.0
 
-    def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
+    def submit(self, job: Job, done: Done) -> None:
         self.jobs.append((job, done))
 
     def close(self) -> bool:

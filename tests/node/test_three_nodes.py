@@ -467,7 +467,7 @@ class _StuckWorker:
     jobs: list[tuple[Job, Done]]
     busy_for_s = took_s = 0.0
 
-    def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
+    def submit(self, job: Job, done: Done) -> None:
         self.jobs.append((job, done))
 
     def close(self) -> bool:

@@ -518,8 +518,6 @@ def lingering(
     body: Callable[[Echo], Awaitable[None]],
     stint_s: float = 60.0,
     linger_s: float = 30.0,
-    *,
-    is_held_back: bool = False,
 ) -> float:
     """Run `body` beside an echo, in a poller that lingers for long. Return how many seconds it took."""
     monkeypatch.setattr(poller_module, "LINGER_S", linger_s)
@@ -528,7 +526,7 @@ def lingering(
     async def main() -> None:
         poller = current_poller()
         assert poller is not None
-        poller.let_linger(unless=lambda: is_held_back)
+        poller.let_linger()
         echo = Echo()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(echo.attended)
@@ -699,13 +697,44 @@ def test_a_link_yields_the_cpu_after_a_send_while_busy_polling(monkeypatch: pyte
 @pytest.mark.usefixtures("only_with_poller")
 def test_poller_goes_back_to_trio_while_a_task_is_about_to_run_there(monkeypatch: pytest.MonkeyPatch) -> None:
     """Trio's statistics leave out the tasks that will still run in the current pass."""
-    waits = Waits()
+    lingers: list[float] = []
+    monkeypatch.setattr(Poller, "_wait", lambda _, wait_s, began: lingers.append(wait_s))
 
     async def body(echo: Echo) -> None:
-        await waits.count_during(echo, 500)
+        echo.far.send(bytes(100))
+        while echo.served < 50:
+            await trio.lowlevel.checkpoint()
+        assert not lingers
 
-    lingering(monkeypatch, body, is_held_back=True)
-    assert waits.count >= 500
+    lingering(monkeypatch, body)
+
+
+@pytest.mark.usefixtures("only_with_poller")
+def test_poller_does_not_linger_while_a_task_waits_to_send(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body(echo: Echo) -> None:
+        assert poller_module._time_without_trio_s() > 0
+        echo.near.send(bytes(10_000_000), socket.MSG_DONTWAIT)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(trio.lowlevel.wait_writable, echo.near)
+            await wait_all_tasks_blocked()
+            assert poller_module._time_without_trio_s() == 0
+            nursery.cancel_scope.cancel()
+
+    lingering(monkeypatch, body)
+
+
+@pytest.mark.usefixtures("only_with_poller")
+def test_each_call_of_a_thread_is_one_event_and_ends_no_busy_polling(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body(_: Echo) -> None:
+        poller = current_poller()
+        poller.busy_poll.is_active = True
+        for done in (trio.Event(), trio.Event()):
+            poller.call_soon(done.set)
+            await done.wait()
+            assert not poller._poll.poll(0)
+        assert poller.busy_poll.is_active
+
+    lingering(monkeypatch, body)
 
 
 @pytest.mark.usefixtures("only_with_poller")
@@ -788,7 +817,7 @@ def test_a_poller_that_ends_runs_the_calls_that_it_took_and_takes_no_more() -> N
     async def main() -> None:
         poller = Poller()
         assert not poller.call_soon(lambda: calls.append("early"))
-        poller.let_linger(unless=bool)
+        poller.let_linger()
         descriptor = poller._calls_fd
         assert not os.get_inheritable(descriptor)
         assert poller.call_soon(lambda: calls.append("taken"))
@@ -803,25 +832,25 @@ def test_a_poller_that_ends_runs_the_calls_that_it_took_and_takes_no_more() -> N
 
 
 @pytest.mark.usefixtures("only_with_poller")
-def test_the_time_of_a_short_job_does_not_end_lingering(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Events come 3 ms apart. The poller waits for a job until it must return to Trio, and once more after the job."""
+def test_lingering_needs_close_events_and_has_an_end(monkeypatch: pytest.MonkeyPatch) -> None:
     polls = FakeEpoll(0, 0.0)
 
     async def main() -> None:
         poller = Poller()
         poller._poll.close()
         monkeypatch.setattr(poller, "_poll", polls)
-        monkeypatch.setattr(poller, "_must_not_linger", bool)
+        monkeypatch.setattr(poller, "_runnable", poller_module._Runnable())
         monkeypatch.setattr(poller_module, "monotonic", lambda: polls.now_s)
-        for now_s, short_jobs in ((1.0, 0), (1.003, 1), (1.006, 0), (1.009, 0), (1.012, 1)):
-            polls.now_s, poller.short_jobs = now_s, short_jobs
-            poller._linger(ends=1.01)
+        for now_s in (1.0, 1.006, 1.009, 1.012, 1.016, 1.02):
+            polls.now_s = now_s
+            poller._linger()
         # Trio's own queue of calls does not end the poller's wait.
         trio.lowlevel.current_trio_token().run_sync_soon(bool)
-        poller._linger(ends=2.0)
+        poller._lingers_until = None
+        poller._linger()
 
     trio.run(main)
-    assert polls.sleeps == pytest.approx([0.007, poller_module.LINGER_S])
+    assert polls.sleeps == pytest.approx([0.005, 0.005, 0.003])
 
 
 @pytest.mark.usefixtures("only_with_poller")

@@ -51,11 +51,6 @@ class Loop:
         self.stalls = 0
         """How many turns blocked the loop for `STALL_S` or more."""
 
-    @property
-    def is_awake(self) -> bool:
-        """True if the turns run anyway in this pass of Trio's or the next."""
-        return self._task is None
-
     def wake(self) -> None:
         """Run all turns soon, because an inbox was filled."""
         self._runs_all = self._next_runs_all = True

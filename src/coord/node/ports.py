@@ -253,11 +253,8 @@ class Worker(Protocol):
     def took_s(self) -> float:
         """During a call of `done`: how long its job has run."""
 
-    def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
-        """Run `job` on the worker, then `done` on the loop with the job's exception or None.
-
-        A request waits for a short job, so the poller stays ready for its end.
-        """
+    def submit(self, job: Job, done: Done) -> None:
+        """Run `job` on the worker, then `done` on the loop with the job's exception or None."""
 
     def close(self) -> bool:
         """Finish what was submitted, and end. Return False if a job hangs on a disk that does not answer."""

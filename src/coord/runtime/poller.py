@@ -7,7 +7,6 @@ by plain function calls. In a node, the completions of worker threads arrive in 
 
 from __future__ import annotations
 
-import math
 import os
 import select
 import threading
@@ -27,8 +26,9 @@ SOCKETS_PER_PASS: Final = 128
 TASKS_AT_ONCE: Final = 64
 """If this many tasks were woken, they run before more is read. Their messages are then sent earlier, and the other side
 can work meanwhile."""
-LINGER_S: Final = 0.002
-"""How long the poller waits by itself for the next message, if the last one did not take longer."""
+LINGER_S: Final = 0.005
+"""How long the poller waits by itself for the next message, if the last one did not take longer. It covers a sync of a
+network disk, and a caller's round trip on a slow processor."""
 RUN_S_MAX: Final = 0.01
 """The longest time without returning to Trio."""
 
@@ -42,6 +42,19 @@ class _Reader:
     error: BaseException | None = None
 
 
+class _Runnable(trio.abc.Instrument):
+    """The tasks that wait for their step. Trio's statistics cost more, and leave out those of the current pass."""
+
+    def __init__(self) -> None:
+        self.tasks: set[trio.lowlevel.Task] = set()
+
+    def task_scheduled(self, task: trio.lowlevel.Task) -> None:
+        self.tasks.add(task)
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        self.tasks.discard(task)
+
+
 class Poller:
     """Handles the events of all sockets that have a reader."""
 
@@ -53,11 +66,11 @@ class Poller:
         "_is_reading",
         "_last_event_at",
         "_left",
-        "_must_not_linger",
+        "_lingers_until",
         "_poll",
         "_readers",
+        "_runnable",
         "busy_poll",
-        "short_jobs",
         "thread_jobs",
     )
 
@@ -66,7 +79,9 @@ class Poller:
         self._readers: dict[int, _Reader] = {}
         self._is_reading = False
         self._after_reading: list[Callable[[], None]] = []
-        self._must_not_linger: Callable[[], bool] = lambda: True
+        self._runnable: _Runnable | None = None
+        """None unless the poller may linger."""
+        self._lingers_until: float | None = None
         self._last_event_at = 0.0
         self._calls: deque[Callable[[], None]] = deque()
         self._calls_fd = -1
@@ -74,8 +89,6 @@ class Poller:
         """Without it, a thread could write to the number of `_calls_fd` when another file has got it."""
         self.thread_jobs = 0
         """How many jobs run on threads for this thread."""
-        self.short_jobs = 0
-        """How many of them a request waits for."""
         self.busy_poll = BusyPoll()
 
         self._left: list[tuple[int, int]] = []
@@ -135,11 +148,13 @@ class Poller:
                 await trio.lowlevel.wait_readable(poll.fileno())
                 # First handle what was left. The poll would begin with the same sockets each time.
                 found = self._left or poll.poll(0, SOCKETS_PER_PASS)
-                ends = monotonic() + RUN_S_MAX
+                self._lingers_until = None
                 while found:
-                    self.busy_poll.found(found)
+                    # The end of a sync is no third side of an exchange.
+                    if found != [(self._calls_fd, select.EPOLLIN)]:
+                        self.busy_poll.found(found)
                     self._left = self._read(found)
-                    found = self._linger(ends)
+                    found = self._linger()
         finally:
             poll.close()
             with self._calls_lock:
@@ -152,7 +167,7 @@ class Poller:
         """Handle the events, and then the calls that wait for that. Return what is left for the next pass."""
         readers = self._readers
         # A node lingers, and has no tasks that wait for messages.
-        wakes_tasks = self._calls_fd < 0
+        wakes_tasks = self._runnable is None
         left: list[tuple[int, int]] = []
         self._is_reading = True
         for count, (fd, _) in enumerate(found, 1):
@@ -160,7 +175,6 @@ class Poller:
             # read.
             reader = readers.get(fd)
             if fd == self._calls_fd:
-                os.eventfd_read(fd)
                 self._run_calls()
             elif reader is not None:
                 try:
@@ -181,19 +195,24 @@ class Poller:
 
     # ---- waiting without Trio
 
-    def let_linger(self, unless: Callable[[], bool]) -> None:
+    def let_linger(self) -> None:
         """Let the poller wait in its own poll for the next message, while there is nothing else to do.
 
         This is for programs such as a node, where other things that Trio waits for may be `RUN_S_MAX` late. Other
-        threads should use `call_soon`. `unless` returns True if a task must run now, because Trio's statistics leave
-        out tasks of the current pass.
+        threads should use `call_soon`.
         """
-        self._must_not_linger = unless
+        self._runnable = _Runnable()
+        trio.lowlevel.add_instrument(self._runnable)
+        self.accept_calls()
+
+    def accept_calls(self) -> None:
+        """Let `call_soon` work."""
         self._calls_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._poll.register(self._calls_fd, select.EPOLLIN)
+        # Edge-triggered, so the counter need not be read. That would hand the GIL back to the thread that has called.
+        self._poll.register(self._calls_fd, select.EPOLLIN | select.EPOLLET)
 
     def call_soon(self, call: Callable[[], None]) -> bool:
-        """Run `call` like the handler of a socket. Any thread may call this. Return False unless the poller lingers.
+        """Run `call` like the handler of a socket. Any thread may call this. Return False before `accept_calls`.
 
         With Trio's `run_sync_soon`, the call and the work that it brings would each take a pass of the scheduler.
         """
@@ -209,21 +228,22 @@ class Poller:
         for _ in range(len(self._calls)):
             self._calls.popleft()()
 
-    def _linger(self, ends: float) -> list[tuple[int, int]]:
+    def _linger(self) -> list[tuple[int, int]]:
         """Wait a moment for readable sockets. Return nothing if there is something else to do.
 
         If requests follow each other closely, returning to Trio and back is a large part of the time for a message.
-        The time of a short job is no gap between requests, or each message beside a slow disk would pass Trio.
         """
-        now, before = monotonic(), self._last_event_at
-        self._last_event_at = math.inf if self.short_jobs else now
-        if now >= ends or (now - before > LINGER_S and not self.short_jobs) or self._must_not_linger():
+        if self._runnable is None:
             return []
-        statistics = trio.lowlevel.current_statistics()
-        wait_s = min(ends - now if self.short_jobs else LINGER_S, statistics.seconds_to_next_deadline)
-        if wait_s <= 0 or statistics.tasks_runnable or statistics.run_sync_soon_queue_size:
+        now = monotonic()
+        gap_s = now - self._last_event_at
+        self._last_event_at = now
+        if gap_s > LINGER_S or self._runnable.tasks:
             return []
-        return self._wait(wait_s, now)
+        if self._lingers_until is None:
+            self._lingers_until = now + _time_without_trio_s()
+        wait_s = min(LINGER_S, self._lingers_until - now)
+        return self._wait(wait_s, now) if wait_s > 0 else []
 
     def _wait(self, wait_s: float, began: float) -> list[tuple[int, int]]:
         poll, busy_poll = self._poll.poll, self.busy_poll
@@ -245,6 +265,15 @@ class Poller:
         found = poll(wait_s, SOCKETS_PER_PASS)
         busy_poll.waited(monotonic() - began)
         return found
+
+
+def _time_without_trio_s() -> float:
+    """Return how long Trio can wait. No task runs meanwhile, so it is asked only once."""
+    statistics = trio.lowlevel.current_statistics()
+    # Only Trio sees that a socket takes more of a large answer.
+    if statistics.run_sync_soon_queue_size or getattr(statistics.io_statistics, "tasks_waiting_write", 0):
+        return 0.0
+    return min(RUN_S_MAX, statistics.seconds_to_next_deadline)
 
 
 def _are_many_tasks_runnable() -> bool:

@@ -62,7 +62,7 @@ async def write(node: Node, count: int, size_bytes: int = 300) -> None:
 class HeldWorker:
     """Does nothing, like a thread that hangs on a dead disk."""
 
-    def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None: ...
+    def submit(self, job: Job, done: Done) -> None: ...
 
     def close(self) -> bool:
         return False

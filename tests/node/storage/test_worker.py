@@ -62,19 +62,16 @@ def test_the_poller_counts_each_job_until_its_completion() -> None:
     async def main() -> None:
         worker, poller = ThreadWorker("test"), current_poller()
         assert poller is not None
-        completions: list[tuple[int, int]] = []
+        completions: list[int] = []
         finished = trio.Event()
         go_on = threading.Event()
 
-        def counts() -> tuple[int, int]:
-            return poller.thread_jobs, poller.short_jobs
-
-        worker.submit(go_on.wait, lambda _: completions.append(counts()))
-        worker.submit(lambda: None, lambda _: (completions.append(counts()), finished.set()), is_short=True)
-        assert counts() == (2, 1)
+        worker.submit(go_on.wait, lambda _: completions.append(poller.thread_jobs))
+        worker.submit(lambda: None, lambda _: (completions.append(poller.thread_jobs), finished.set()))
+        assert poller.thread_jobs == 2
         go_on.set()
         await finished.wait()
-        assert completions == [(1, 1), (0, 0)]
+        assert completions == [1, 0]
         assert worker.close()
 
     trio.run(main)
@@ -88,7 +85,7 @@ def test_no_job_runs_on_the_loop_however_fast_the_others_were() -> None:
         worker = ThreadWorker("test")
         send, receive = trio.open_memory_channel[BaseException | None](1)
         for _ in range(200):
-            worker.submit(lambda: threads.add(threading.current_thread().name), send.send_nowait, is_short=True)
+            worker.submit(lambda: threads.add(threading.current_thread().name), send.send_nowait)
             assert await receive.receive() is None
         assert worker.close()
 

@@ -31,7 +31,7 @@ class TimedWorker:
         """See `Worker`."""
         return self.worker.took_s
 
-    def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
+    def submit(self, job: Job, done: Done) -> None:
         """See `Worker`."""
 
         def end(error: BaseException | None) -> None:
@@ -39,7 +39,7 @@ class TimedWorker:
             done(error)
 
         self._has_job = True
-        self.worker.submit(job, end, is_short=is_short)
+        self.worker.submit(job, end)
 
     def close(self) -> bool:
         """See `Worker`."""

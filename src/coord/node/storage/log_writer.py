@@ -201,9 +201,9 @@ class LogWriter(Part):
                 write.marked()
             self.wake_for_requests()
 
-        if is_short := job.bytes <= _SHORT_BYTES and not job.segments:
+        if job.bytes <= _SHORT_BYTES and not job.segments:
             self._short_pass = self.loop.passes
-        self.worker.submit(job.run, done, is_short=is_short)
+        self.worker.submit(job.run, done)
 
     def _written(self, job: WriteJob, count: int, index: int, took_s: float) -> None:
         self.syncs += 1

@@ -58,7 +58,7 @@ class ThreadWorker:
     def __init__(self, name: str) -> None:
         self._poller = current_poller()
         self._token = trio.lowlevel.current_trio_token()
-        self._jobs: SimpleQueue[tuple[Job, Done, bool] | None] = SimpleQueue()
+        self._jobs: SimpleQueue[tuple[Job, Done] | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._began: float | None = None
         self.took_s = 0.0
@@ -70,12 +70,11 @@ class ThreadWorker:
         began = self._began
         return 0.0 if began is None else perf_counter() - began
 
-    def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
+    def submit(self, job: Job, done: Done) -> None:
         """See `Worker`."""
         if self._poller is not None:
             self._poller.thread_jobs += 1
-            self._poller.short_jobs += is_short
-        self._jobs.put((job, done, is_short))
+        self._jobs.put((job, done))
 
     def close(self) -> bool:
         """See `Worker`."""
@@ -85,7 +84,7 @@ class ThreadWorker:
 
     def _run(self) -> None:
         while (item := self._jobs.get()) is not None:
-            job, done, is_short = item
+            job, done = item
             began = self._began = perf_counter()
             error: BaseException | None = None
             try:
@@ -93,16 +92,15 @@ class ThreadWorker:
             except BaseException as caught:
                 error = caught
             self._began = None
-            finish = partial(self._finish, done, is_short, error, perf_counter() - began)
+            finish = partial(self._finish, done, error, perf_counter() - began)
             if self._poller is None or not self._poller.call_soon(finish):
                 try:
                     self._token.run_sync_soon(finish)
                 except trio.RunFinishedError:
                     return
 
-    def _finish(self, done: Done, is_short: bool, error: BaseException | None, took_s: float) -> None:
+    def _finish(self, done: Done, error: BaseException | None, took_s: float) -> None:
         self.took_s = took_s
         if self._poller is not None:
             self._poller.thread_jobs -= 1
-            self._poller.short_jobs -= is_short
         done(error)

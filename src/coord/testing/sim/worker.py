@@ -50,7 +50,7 @@ class SimWorker:
             self._resumed.set()
             self._resumed = None
 
-    def submit(self, job: Job, done: Done, *, is_short: bool = False) -> None:
+    def submit(self, job: Job, done: Done) -> None:
         self._jobs.append((job, done))
         self._arrived.set()
 
