@@ -13,6 +13,8 @@ import trio.testing
 
 from coord.errors import CoordError, PermissionDenied
 from coord.node.request import Request
+from coord.node.slow_requests import SlowRequests
+from coord.protocol.entries import NOTHING, Frame
 from coord.protocol.ops import Method, Op
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.sim.node import SimClient
@@ -181,3 +183,34 @@ def test_root_reads_the_events_without_a_quorum_and_they_hold_no_secret() -> Non
         assert token not in text
 
     play(3, scenario)
+
+
+@pytest.mark.parametrize(
+    ("proposed_at", "index", "sync_s", "apply_s"),
+    [(500.25, 503, 1.25, 494), (500.75, 502, 0.5, 495), (999.25, 1001, 1.25, 0), (999.25, 1000, 0.25, 0), (5, 0, 0, 0)],
+)
+def test_a_late_write_finds_its_syncs_without_a_scan(
+    proposed_at: float, index: int, sync_s: float, apply_s: float
+) -> None:
+    """The sync of entry n + 1 begins at second n, and takes half a second. Its commit comes 5 s after that start."""
+    compared: list[int] = []
+
+    class Index(int):
+        def __ge__(self, other: int) -> bool:
+            compared.append(other)
+            return int(self) >= other
+
+        def __lt__(self, other: int) -> bool:
+            return not self >= other
+
+    slow = SlowRequests(print, lambda: 1001.0, lambda: (1000.0, 1000))
+    for second in range(1000):
+        slow.synced(second - 0.25, 0.125, 5_000)  # of entries that the next write replaces
+        slow.synced(second, 0.5, Index(second))
+    slow.commits.extend((Index(second + 1), second + 5) for second in range(990))
+    compared.clear()
+    frame = Frame(0, 0, "", NOTHING, b"", [1, b"key", b"value"])
+    slow.write_answered(None, frame, "", requests=1, times=(proposed_at, proposed_at), index=index)
+    [answered] = slow.sending
+    assert (answered.spent_s["sync"], answered.spent_s["apply"]) == (sync_s, apply_s)
+    assert len(compared) < 50

@@ -6,6 +6,7 @@ here. It is logged once its answer has left, or its client has not read for long
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -50,6 +51,15 @@ class _Answered:
     answered_at: float
 
 
+@frozen
+class _Sync:
+    began_at: float
+    ended_at: float
+    after_index: int
+    earlier_s: float
+    """How long all noted writes before it took."""
+
+
 @define
 class SlowRequests:
     """Owns the late requests whose answers are being sent, and the times of recent syncs and commits."""
@@ -61,10 +71,18 @@ class SlowRequests:
     sending: list[_Answered] = field(factory=list)
     commits: deque[tuple[int, float]] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
     """Up to which index entries were committed, and when."""
-    syncs: deque[tuple[float, float, int]] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
-    """For writes of the log above `NOTED_S`: start, end, and the index before their entries."""
+    _syncs: deque[_Sync] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
+    """In the order of time and of the log. So an overloaded node, whose requests are all late, scans nothing."""
+    _total_s: float = 0.0
     _second: int = 0
     _count: int = 0
+
+    def synced(self, began_at: float, took_s: float, after_index: int) -> None:
+        """Note a write of the log that took `NOTED_S` or more. Its entries follow `after_index`."""
+        while self._syncs and self._syncs[-1].after_index > after_index:
+            self._total_s = self._syncs.pop().earlier_s  # a new leader has replaced its entries
+        self._syncs.append(_Sync(began_at, began_at + took_s, after_index, self._total_s))
+        self._total_s += took_s
 
     def write_answered(
         self,
@@ -82,17 +100,9 @@ class SlowRequests:
         if not self._admits(now):
             return
         received_at, proposed_at = times[0], times[1] or now
-        commits = (at for last, at in self.commits if last >= index > 0 and at >= proposed_at)
-        committed_at = next(commits, now)
-        syncs = list(self.syncs)
-        if (syncing := self.syncing()) is not None:
-            syncs.append((syncing[0], now, syncing[1]))
+        committed_at = self._committed_at(index, proposed_at) or now
         # Other members sync meanwhile. `quorum` is the wait for them that is left after this member's own sync.
-        sync_s = sum(
-            max(0.0, min(ended, committed_at) - max(began, proposed_at))
-            for began, ended, before in syncs
-            if before < index
-        )
+        sync_s = self._synced_s(index, committed_at) - self._synced_s(index, proposed_at)
         spent_s = {
             "queue": proposed_at - received_at,
             "sync": sync_s,
@@ -135,6 +145,21 @@ class SlowRequests:
                 stages = {f"{stage}_ms": round(spent_s.get(stage, 0.0) * 1000, 1) for stage in _STAGES}
                 self.log("client.request.slow", **one.fields, ms=round(total_s * 1000, 1), **stages)
         return False
+
+    def _committed_at(self, index: int, proposed_at: float) -> float | None:
+        place = bisect_left(self.commits, True, key=lambda commit: commit[0] >= index > 0 and commit[1] >= proposed_at)
+        return self.commits[place][1] if place < len(self.commits) else None
+
+    def _synced_s(self, index: int, until: float) -> float:
+        """Return how long the noted writes of the log up to `index` had taken in all, at the time `until`."""
+        syncing = self.syncing()
+        if syncing is not None and syncing[0] < until and syncing[1] < index:
+            return self._total_s + until - syncing[0]
+        place = bisect_left(self._syncs, True, key=lambda sync: sync.ended_at > until or sync.after_index >= index)
+        if place == len(self._syncs):
+            return self._total_s
+        sync = self._syncs[place]
+        return sync.earlier_s + (max(0.0, until - sync.began_at) if sync.after_index < index else 0.0)
 
     def _admits(self, now: float) -> bool:
         """Bound the work. Under overload every request is late, and to time them all would add to the load."""

@@ -192,7 +192,7 @@ class LogWriter(Part):
             self._writing = None
             took_s, count = self.worker.took_s, len(write.entries)
             if took_s >= NOTED_S:
-                self.slow.syncs.append((started, started + took_s, index - count))
+                self.slow.synced(started, took_s, index - count)
             self._written(job, count, index, took_s)
             self.persisted(term, index, write.state)
             if write.messages:
