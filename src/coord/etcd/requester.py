@@ -113,7 +113,7 @@ class Requester(ClientSink, SlicedSink):
             return
         first, last = writes[0][0], writes[-1][0]
         ids: Ids = [(request_id, 0) for request_id, _ in writes]
-        if last - first + 1 == len(ids):
+        if first < last and last - first + 1 == len(ids):
             ids = IdRun(range(first, last + 1), 0)
         self.submit_writes(0, 0, ids, body, decode_trusted(body))
 

@@ -50,7 +50,7 @@ def each_reply(replies: list[Any]) -> list[Any]:
     Raises `ProtocolViolation` for a run that is longer than a connection allows, because it could take any amount of
     memory.
     """
-    if not any(len(reply) >= _ITEMS for reply in replies):
+    if not replies or max(map(len, replies)) < _ITEMS:
         return replies
     each: list[Any] = []
     for reply in replies:

@@ -153,20 +153,18 @@ def _encode_append(message: Append, parts: list[bytes]) -> None:
             runs += (term, 0)
             last_term = term
         runs[-1] += 1
-    head = (PeerKind.APPEND, message.term, message.previous_index, message.previous_term, message.commit)
-    parts.append(b"\x87")
-    parts += map(uint, head)
-    parts.append(encode(runs))
-    _splice([data for _, _, data in message.entries], parts)
+    head = [int(PeerKind.APPEND), message.term, message.previous_index, message.previous_term, message.commit, runs]
+    _splice(head, [data for _, _, data in message.entries], parts)
 
 
 def _encode_propose(message: Propose, parts: list[bytes]) -> None:
-    parts += (b"\x83", uint(PeerKind.PROPOSE), encode([number for number, _ in message.entries]))
-    _splice([data for _, data in message.entries], parts)
+    head = [int(PeerKind.PROPOSE), [number for number, _ in message.entries]]
+    _splice(head, [data for _, data in message.entries], parts)
 
 
-def _splice(entries: list[bytes], parts: list[bytes]) -> None:
-    parts.append(array_head(len(entries)))
+def _splice(head: list[Any], entries: list[bytes], parts: list[bytes]) -> None:
+    """Add a message whose last item is `entries`. The library would copy them, so it encodes a null in their place."""
+    parts.append(encode([*head, None])[:-1] + array_head(len(entries)))
     for data in entries:
         parts += (bytes_head(len(data)), data)
 
@@ -274,10 +272,11 @@ def _decode_state_report(item: list[Any], sender: int, to: int) -> HashReport:
 
 def _check_all(what: str, items: list[Any], kind: type[Any]) -> None:
     """Check that all items are byte strings, or unsigned integers of 64 bits."""
-    if kinds := set(map(type, items)) - {kind}:
-        raise DecodeError(f"{what} must be of type {kind.__name__}, not {kinds.pop().__name__}")
-    if kind is int and items and not (min(items) >= 0 and max(items) < _UINT64):
-        raise DecodeError(f"{what} must be 0 … 2^64-1")
+    for item in items:
+        if type(item) is not kind:
+            raise DecodeError(f"{what} must be of type {kind.__name__}, not {type(item).__name__}")
+        if kind is int and not 0 <= item < _UINT64:
+            raise DecodeError(f"{what} must be 0 … 2^64-1")
 
 
 _ENCODERS: Final[dict[type[Any], Callable[[Any, list[bytes]], None]]] = {
