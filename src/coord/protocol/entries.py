@@ -10,7 +10,7 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from attrs import evolve, frozen
+from attrs import define, evolve, frozen
 
 from coord.codec import array_head, bytes_head, decode, encode, uint
 from coord.errors import DecodeError
@@ -115,7 +115,7 @@ class Membership:
         return Membership(tuple(map(Member.from_wire, wire[0])), frozenset(wire[1]), frozenset(wire[2]), *wire[3:4])
 
 
-@frozen
+@define
 class WritesHeader:
     """The header of an entry of writes, from the member that took them.
 

@@ -41,7 +41,7 @@ class ClientHello:
     cluster: int
 
 
-@frozen
+@define
 class Requests:
     """Requests in order, as `(id, method, timeout_ms, arguments)`, and the errors of malformed ones."""
 
@@ -49,7 +49,7 @@ class Requests:
     refused: list[tuple[int, ApiError]]
 
 
-@frozen
+@define
 class Writes:
     """A frame of writes. The n-th of `ids`, as `(id, timeout_ms)`, belongs to the n-th write of `body`.
 

@@ -33,7 +33,7 @@ class _Roll:
         files.roll(self.number, self.header)
 
 
-@frozen
+@define
 class _Write:
     batch: int
     offset: int

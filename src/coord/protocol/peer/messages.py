@@ -2,6 +2,8 @@
 
 The first group is Raft's (thesis §3, §4, §6, §9.6). The second carries clients' requests to the leader (S14). Every
 message names its sender and receiver, so that a link can refuse a message from another sender (S2).
+
+Nobody changes a message. Yet those of each request are not frozen, because attrs would set each field by a call.
 """
 
 from __future__ import annotations
@@ -9,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from attrs import frozen
+from attrs import define, frozen
 
 VOTE_GRANTED: Final = ""
 """The `VoteReply.refusal` of a granted vote. Otherwise, it is the reason for the refusal, for the candidate's log."""
@@ -43,7 +45,7 @@ class VoteReply:
     refusal: str = VOTE_GRANTED
 
 
-@frozen
+@define(unsafe_hash=True)
 class Append:
     """Entries after (`previous_index`, `previous_term`), with the leader's commit index (thesis §3.5).
 
@@ -59,7 +61,7 @@ class Append:
     entries: Sequence[tuple[int, int, bytes]]
 
 
-@frozen
+@define(unsafe_hash=True)
 class AppendReply:
     """The follower's log is durable and equal to the leader's up to `index`, unless `is_rejected`.
 
@@ -76,7 +78,7 @@ class AppendReply:
     hint_term: int = 0
 
 
-@frozen
+@define(unsafe_hash=True)
 class Heartbeat:
     """The leader is alive. `commit` is never above what the follower is known to hold.
 
@@ -90,7 +92,7 @@ class Heartbeat:
     round: int
 
 
-@frozen
+@define(unsafe_hash=True)
 class HeartbeatReply:
     """The follower heard round `round` of `term`, and follows.
 
@@ -104,7 +106,7 @@ class HeartbeatReply:
     is_watched: bool
 
 
-@frozen
+@define(unsafe_hash=True)
 class ReadIndexRequest:
     """A follower asks for a read index (thesis §6.4). `round` is unique over all its boots (S8)."""
 
@@ -114,7 +116,7 @@ class ReadIndexRequest:
     round: int
 
 
-@frozen
+@define(unsafe_hash=True)
 class ReadIndexReply:
     """Round `round` is confirmed at `index`.
 
@@ -165,7 +167,7 @@ RaftMessage = (
 )
 
 
-@frozen
+@define(unsafe_hash=True)
 class Propose:
     """Entries of the sender's clients, for the leader to append (S14).
 
@@ -177,7 +179,7 @@ class Propose:
     entries: Sequence[tuple[int, bytes]]
 
 
-@frozen
+@define(unsafe_hash=True)
 class Proposed:
     """The results of forwarded entries: `(number, term, index)`. Term and index are 0 if nothing was proposed.
 
