@@ -106,12 +106,12 @@ MUTANTS: Final = (
         (_CORE, "elif not state.has_committed_in_term:\n            reason", "elif False:\n            reason"),
     ),
     _mutant(
-        "count only the new side of a joint one", "I7", (_TYPES, "        if self.outgoing:\n", "        if False:\n")
+        "count only the new side of a joint one", "I7", (_TYPES, "(self.voters, self.outgoing) if", "(self.voters,) if")
     ),
     _mutant(
         "count a learner",
         "I7",
-        (_TYPES, "        yield self.voters\n", "        yield self.voters | self.learners\n"),
+        (_TYPES, "else (self.voters,)", "else (self.voters | self.learners,)"),
     ),
     _mutant(
         "count a blank member",

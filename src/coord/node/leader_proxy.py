@@ -147,6 +147,8 @@ class LeaderProxy(Part):
 
     def expire(self) -> None:
         """Answer calls past their deadline."""
+        if self.is_empty:
+            return
         now = self.clock()
         for pending in self._waiting:
             pending.rejected_by = 0

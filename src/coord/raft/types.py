@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from attrs import frozen
 
 Entry = tuple[int, int, bytes]
@@ -62,8 +60,6 @@ class Configuration:
         has_voters = 2 * len(self.voters & counted) > len(self.voters)
         return has_voters and (not self.outgoing or 2 * len(self.outgoing & counted) > len(self.outgoing))
 
-    def sides(self) -> Iterator[frozenset[int]]:
-        """Yield the voters and, while joint, the old voters. Each group needs its own majority."""
-        yield self.voters
-        if self.outgoing:
-            yield self.outgoing
+    def sides(self) -> tuple[frozenset[int], ...]:
+        """Return the voters and, while joint, the old voters. Each group needs its own majority."""
+        return (self.voters, self.outgoing) if self.outgoing else (self.voters,)
