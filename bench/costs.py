@@ -56,6 +56,15 @@ OPERATION_S: Final = 0.0005
 """The virtual time of a lone operation, so that ticks and flushes have their usual share."""
 WIDE_WINDOWS: Final = frame(SETTINGS, 0, 0, b"\0\4\x7f\xff\xff\xff") + frame(WINDOW_UPDATE, 0, 0, b"\x7f\0\0\0")
 BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+READ_OWNER: Final = [[b"mutex/", b"mutex0", 1, 0, 1, 2]]
+TRY_MUTEX: Final = [[[0, 1, b"mutex/1", None, 0]], [[None, [b"mutex/1"]], READ_OWNER], [[[b"mutex/1"]], READ_OWNER]]
+"""The transaction of Go's `Mutex`, but for its lease."""
+REQUESTS: Final[dict[str, Callable[[bytes], list[Any]]]] = {
+    "Put": lambda key: [key, VALUE],
+    "Range": lambda key: [key],
+    "Txn": lambda _: TRY_MUTEX,
+    "DeleteRange": lambda _: [b"mutex/1"],
+}
 COUNTED: Final = {
     "messages": ("'send' of '_socket", "'sendmsg' of '_socket"),
     "log writes": ("write_without_sync",),
@@ -106,7 +115,7 @@ class GrpcConnection:
         frames = []
         for _ in range(number):
             key = KEYS[(stream := next(self.ids)) % len(KEYS)]
-            message = write(f"{method}Request", [key, VALUE] if method == "Put" else [key])
+            message = write(f"{method}Request", REQUESTS[method](key))
             frames.append(frame(HEADERS, END_HEADERS, stream, self.encoder.encode(fields.items())))
             frames.append(frame(DATA, END_STREAM, stream, b"\0" + len(message).to_bytes(4) + message))
         return b"".join(frames)
@@ -149,6 +158,7 @@ class Loads:
             "transfer": lambda: partial(self.callers, lambda _: transfer_once(self.client, self.client), 1, 50),
             "grpc-put-1-1": partial(self.grpc, "Put", 1, 1, 200),
             "grpc-put-follower": partial(self.grpc, "Put", 1, 1, 200, first=1),
+            "grpc-lock-any": self.mutex,
             "grpc-get-1-1": partial(self.grpc, "Range", 1, 1, 200),
             "grpc-put-100-100": partial(self.grpc, "Put", 100, 1, 10),
             "grpc-get-100-100": partial(self.grpc, "Range", 100, 1, 10),
@@ -182,6 +192,16 @@ class Loads:
             for contender in contenders:
                 nursery.start_soon(contend, contender)
         return len(contenders) * each
+
+    def mutex(self) -> Load:
+        """Lock and unlock, and send each request to the next member."""
+        methods = ("Txn", "DeleteRange") * 60
+        requests = [self.grpc(method, 1, 1, 1, first=number % 3) for number, method in enumerate(methods)]
+
+        async def load() -> int:
+            return sum([await request() for request in requests]) // 2
+
+        return load
 
     def grpc(self, method: str, conns: int, together: int, rounds: int, first: int = 0) -> Load:
         for number in range(len(self.connections), first + conns):

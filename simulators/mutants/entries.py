@@ -37,8 +37,8 @@ MUTANTS: Final = (
         "measure no range whose result is not kept",
         "a_transaction_reads_too_much",
         "coord.mvcc.txn",
-        "if result.free_bytes < 0 and (request.count_only or not request.range_end):",
-        "if result.free_bytes < 0:",
+        "if not may_be_too_large and (result",
+        "if (result",
     ),
 )
 

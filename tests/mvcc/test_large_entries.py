@@ -256,6 +256,23 @@ def test_a_member_that_does_not_answer_reads_no_previous_values(heavy: Rig, monk
     assert not heavy.keys()
 
 
+@pytest.mark.parametrize(
+    ("is_awaited", "number", "limit", "is_read"),
+    [(False, 0, 1, False), (True, 0, 1, True), (False, 1, 1, True), (False, 0, 2, True)],
+)
+def test_the_owner_of_a_mutex_is_read_only_for_an_answer_or_a_record(
+    monkeypatch: pytest.MonkeyPatch, is_awaited: bool, number: int, limit: int, is_read: bool
+) -> None:
+    rig = Rig()
+    client = rig.register() if number else 0
+    if not is_read:
+        monkeypatch.delattr(ranges.RangeReader, "slices")
+    write = [number, TXN, None, [[], [[PUT, [b"m/1", b""]], [RANGE, [b"m/", b"m0", limit]]], []]]
+    run(applying(rig, entry_of(frame(write, client=client, low=number)), is_awaited=is_awaited))
+    assert rig.get(b"m/1")
+    assert opened(rig.last.answers[0]).ok == is_read
+
+
 def test_a_small_result_is_made_after_the_result_buffer_is_full(heavy: Rig) -> None:
     *large, small = heavy.entry(*GREEDY["many transactions"], [0, DELETE, None, [b"z", b"", True]])
     assert [answer.ok for answer in large] == [True] * 3 + [False] * 27

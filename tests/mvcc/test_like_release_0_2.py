@@ -58,7 +58,7 @@ def applied_by(member: StateMachine, index: int, data: bytes, *, is_awaited: boo
     return member.apply(index, 1, data, is_awaited=is_awaited)
 
 
-def check_alike(today: Outcomes, before: Outcomes, *, all_fit: bool) -> int:
+def check_alike(today: Outcomes, before: Outcomes, *, all_fit: bool, is_awaited: bool = True) -> int:
     """Check that all is equal, but for large results that did not fit. Return how many of these there were."""
     gone = 0
     for index, (ours, theirs) in enumerate(zip(today, before, strict=True), 1):
@@ -67,7 +67,8 @@ def check_alike(today: Outcomes, before: Outcomes, *, all_fit: bool) -> int:
             if our != their:
                 assert not all_fit, (index, our, their)
                 assert their[1], (index, our, their)
-                assert len(their[2]) > ANSWER_BYTES_KEPT, (index, our, their)
+                # An answer that nobody awaits counts only if it is recorded, and the records are equal.
+                assert len(their[2]) > ANSWER_BYTES_KEPT or not is_awaited, (index, our, their)
                 assert (our[0], decode(our[2][1:])[1]) == (their[0], GONE_TEXT), index
                 gone += 1
     return gone
@@ -107,7 +108,10 @@ def test_random_logs_have_the_same_outcomes_as_in_release_0_2(
             monkeypatch.setattr(module, name, 3)
         monkeypatch.setattr(auth_rows, "_FEW_ITEMS", 0)
     apply = partial(applied_by, is_awaited=buffer_bytes > 0)
-    gone = sum(check_alike(outcomes(log, apply), results, all_fit=all_fit) for log, results in drawn)
+    gone = sum(
+        check_alike(outcomes(log, apply), results, all_fit=all_fit, is_awaited=buffer_bytes > 0)
+        for log, results in drawn
+    )
     assert all_fit or gone > 20
 
 

@@ -393,7 +393,9 @@ class WriteApplier:
         transaction = Transaction(
             self.writer, self.ranges, self.cluster.compacted, self.writer.revision, self.applied_by_op
         )
-        steps = transaction.apply(arguments, context.result_bytes_max)
+        # S18: every member records the answer to a numbered write. etcd's clients number none.
+        is_result_wanted = context.applied.is_awaited or context.number != 0
+        steps = transaction.apply(arguments, context.result_bytes_max, is_result_wanted=is_result_wanted)
         return self._within_allowance(steps) if self.cluster.no_space else steps
 
     def _within_allowance(self, steps: Steps[bytes | TooLarge]) -> Steps[bytes | TooLarge]:
