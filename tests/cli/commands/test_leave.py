@@ -46,6 +46,7 @@ class World:
     layout: Layout
     members: list[Member] = field(factory=lambda: [member(1), member(2), member(3)])
     down: set[int] = field(factory=set)
+    problem: str = ""
     runs_here: bool = False
     runs_elsewhere: bool = False
     failure: Exception | None = None
@@ -59,7 +60,9 @@ class World:
 
     def overview(self) -> SimpleNamespace:
         down = self.down if self.is_running or self.runs_elsewhere else {1, *self.down}
-        rows = [SimpleNamespace(id=one.id, is_reachable=one.id not in down, problem="") for one in self.members]
+        rows = [
+            SimpleNamespace(id=one.id, is_reachable=one.id not in down, problem=self.problem) for one in self.members
+        ]
         return SimpleNamespace(members=rows)
 
     def member_remove(self, member_id: int) -> None:
@@ -232,6 +235,24 @@ def test_a_copy_that_does_not_reach_its_original_is_known_by_the_cluster(
     assert main(["leave", *flags]) == 0
     assert (world.ids, world.files()) == ([1, 2, 3], KEPT)
     assert "a copy of n1, which runs elsewhere and stays a member" in capsys.readouterr().err
+
+
+def test_a_learner_that_has_lost_its_address_is_no_copy(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    world.members[0] = evolve(member(1), is_learner=True)
+    world.set_up(stage=Stage.MEMBER)
+    monkeypatch.setattr(checks, "_is_local", lambda _: False)
+    assert main(["leave"]) == 0
+    assert world.ids == [2, 3]
+
+
+def test_a_member_that_is_known_not_to_be_ready_is_no_copy(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    world.set_up()
+    world.runs_here = True
+    world.problem = "is not ready"
+    monkeypatch.setattr(Host, "is_running", lambda _: 1 in world.ids)
+    monkeypatch.setattr(exchange, "request", lambda *_: pytest.fail("it need not be ready"))
+    assert main(["leave"]) == 0
+    assert world.ids == [2, 3]
 
 
 def test_a_member_whose_lock_file_is_gone_is_no_copy(world: World) -> None:
