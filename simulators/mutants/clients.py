@@ -209,7 +209,7 @@ MUTANTS: Final = (
     _mutant(
         "let a delete overtake a cancelled put",
         "S26",
-        ("coord.client.core.exactly_once", "return call.code == _DELETE and ", "return False and "),
+        ("coord.client.core.exactly_once", "and _only_deletes(call)", "and False"),
         setting="a_cancelled_put_arrives_late",
         seeds_max=5,
     ),
@@ -232,8 +232,8 @@ MUTANTS: Final = (
         "S26",
         (
             "coord.client.recipes.lease.aio",
-            "            is_removed = is_removed or await self._remove(claimant, when_sent)\n",
-            "            self.nursery.start_soon(self._remove, claimant, None)\n            is_removed = True\n",
+            "await run(self.driver, remove_keys(claimants), self.driver.cleanup_timeout_s, when_sent)",
+            "self.nursery.start_soon(self._retry_delete, claimants[0])",
         ),
         setting="a_wait_that_times_out_leaves_no_key",
         seeds_max=5,
@@ -243,8 +243,8 @@ MUTANTS: Final = (
         "S26",
         (
             "coord.client.recipes.lease.aio",
-            "            is_removed = is_removed or await self._remove(claimant, when_sent)\n",
-            "            is_removed = True\n",
+            "await run(self.driver, remove_keys(claimants), self.driver.cleanup_timeout_s, when_sent)",
+            "pass",
         ),
         setting="owners",
     ),
