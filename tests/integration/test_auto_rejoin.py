@@ -33,6 +33,7 @@ def test_a_node_says_what_it_waits_for_and_rejoins_after_a_lost_directory(tmp_pa
         assert first.http("/livez")[0] == 200
         status, text = first.http("/readyz")
         assert status == 503
+        assert text.startswith("this node is empty: ")
         assert "n2, n3 did not" in text
         cluster.start()
         for node in cluster.nodes.values():

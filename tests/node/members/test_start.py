@@ -7,7 +7,9 @@ import random
 import pytest
 import trio
 import trio.lowlevel
+from attrs import evolve
 
+from coord.protocol.release import OWN
 from coord.testing.deterministic import run_traced
 from coord.testing.sim.node import SimHost
 from simulators.nodes import starts
@@ -83,6 +85,47 @@ def test_one_of_several_voters_does_not_wait_for_its_own_address() -> None:
         assert cluster.nodes["n1"].cluster_id
 
     play_on_cluster(scenario)
+
+
+def test_a_single_voter_runs_raft_only_after_its_probe() -> None:
+    running = []
+
+    async def beside(node) -> None:
+        running.append(node.life_cycle.state)
+
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.kill("n1")
+        await cluster.start("n1")
+
+    play_on_cluster(scenario, names=("n1",), beside=beside)
+    assert running == ["probing", "probing"]
+
+
+def test_only_auto_rejoin_waits_for_every_founder() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        assert cluster.nodes["n1"].service.state == "replaying"
+
+    play_on_cluster(scenario, start=("n1",), limit_s=5)
+
+
+def test_the_node_gets_the_release_of_its_start() -> None:
+    host = SimHost(1, release=evolve(OWN, name="9.9"))
+    assert host.recover(host.workers()).options.release.name == "9.9"
+
+
+def test_a_recovered_member_forgets_the_directories_of_the_others() -> None:
+    async def main(trace) -> None:
+        async with trio.open_nursery() as nursery:
+            site = Site(Report(1, ""), random.Random(1), nursery, trace)
+            await site.kill(*await site.found(2))
+            site.recover("n1")
+            host = site.machines["n1"].host
+            host.open_directory()
+            assert host.directory.peers
+            host.recover_node(host.workers())
+            assert not host.directory.peers
+
+    run_traced(1, main, 60, None)
 
 
 @pytest.mark.sim
