@@ -57,7 +57,7 @@ MUTANTS: Final = (
         "S49",
         (Patch("coord.node.identity.own_cluster", "if self._is_use(*read_entry(index, data)):", "if False:"),),
         SEEDS_MAX,
-        first_seed=5,
+        first_seed=14,
         setting="first_write_at_the_meeting",
     ),
     Mutant(
