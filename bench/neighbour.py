@@ -125,7 +125,9 @@ def measure(row: str, chosen: list[ClusterSide], pairs: int, seconds: float) -> 
         errors, p99_ms = sum(beside["errors"] for _, beside in found), median(beside["p99_ms"] for _, beside in found)
         spread = f"{kept[0]:.0%} to {kept[-1]:.0%}"
         print(f"{row:12}{side.name:6}{rates}{median(kept):10.0%}{spread:>14}{p99_ms:10.1f}{errors:8}", flush=True)
-        is_met &= side.name != "coord" or (median(kept) >= KEPT_MIN and not errors)
+        # A node slows only a team that has limits.
+        kept_min = KEPT_MIN if row.endswith("all") else 0
+        is_met &= side.name != "coord" or (median(kept) >= kept_min and not errors)
     return is_met
 
 
@@ -136,7 +138,7 @@ def main() -> int:
     parser.add_argument("--pairs", type=int, default=7)
     parser.add_argument("--seconds", type=float, default=3.0, help="of each sample")
     parser.add_argument("--dir", type=Path, default=sides.BUILT, help="for the nodes' data")
-    parser.add_argument("--check", action="store_true", help=f"fail if coord keeps less than {KEPT_MIN:.0%}%")
+    parser.add_argument("--check", action="store_true", help=f"fail if coord keeps less than {KEPT_MIN:.0%}% in *all")
     options = parser.parse_args()
     if unknown := set(options.rows.split(",")) - set(ROWS):
         parser.error(f"no such row: {', '.join(sorted(unknown))}; there are {', '.join(ROWS)}")

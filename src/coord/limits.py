@@ -397,7 +397,7 @@ USER_WAITING_MAX: Final = 512
 USER_WAITING_BYTES_MAX: Final = 8 * MIB
 """What may wait of one user at one member. More is refused at once."""
 LONG_READS_SHARE: Final = 1 / 40
-"""Of the loop's time, for the long reads of one user while others have work in every tick."""
+"""Of the loop's time, for the long reads of a user with a limit while others have work in every tick."""
 LONG_READS_BURST_S: Final = 0.4
 """So much time of the loop may be used at once. A list now and then is not slowed, but a loop of them is."""
 

@@ -1,4 +1,4 @@
-"""Long reads take turns by user, and get a bounded share of the loop while other users have work."""
+"""Long reads take turns by user, and those of a user with a limit get a bounded share of the loop."""
 
 from __future__ import annotations
 
@@ -19,10 +19,16 @@ from tests.node.fake_context import shares_of
 from .test_read_index import Rig
 
 TICK_S = 0.02
+HIGH_LIMIT = 5000
 
 
 def loop_time(
-    loops: dict[str, int], busy: str | None, seconds: float = 20, slice_s: float = 0.005, each: int = 1, limit: int = 0
+    loops: dict[str, int],
+    busy: str | None,
+    seconds: float = 20,
+    slice_s: float = 0.005,
+    each: int = 1,
+    limit: int = HIGH_LIMIT,
 ) -> Counter[str]:
     """Let users list in so many loops each, beside one that has a request in `each` tick. Return their shares."""
     rig, spent_s = Rig(), Counter[str]()
@@ -57,6 +63,22 @@ def loop_time(
 
 def test_loops_of_lists_get_their_share_while_another_user_has_work() -> None:
     assert loop_time({"shop": 8}, "pay")["shop"] == pytest.approx(LONG_READS_SHARE + LONG_READS_BURST_S / 20, abs=0.005)
+
+
+@pytest.mark.parametrize("loops", [1, 8])
+def test_the_node_never_idles_while_a_user_without_a_limit_waits(loops: int) -> None:
+    assert loop_time({"shop": loops}, "pay", 5, limit=0)["shop"] > 0.99
+
+
+def test_a_rest_ends_when_the_limit_is_removed() -> None:
+    shares = shares_of(lambda: 0.0, HIGH_LIMIT)
+    shares.seen["pay"] = None
+    shares.tick()
+    shares.charge("shop", 1.0)
+    assert shares.resting
+    shares.requests_per_s = lambda _: 0
+    shares.tick()
+    assert not shares.resting
 
 
 def test_a_user_with_little_work_costs_them_little() -> None:
@@ -115,7 +137,7 @@ def test_one_loop_gets_as_much_as_eight_of_another_user() -> None:
 
 def test_time_alone_leaves_no_debt_and_the_bytes_of_a_reply_count() -> None:
     now = 0.0
-    shares = shares_of(lambda: now)
+    shares = shares_of(lambda: now, HIGH_LIMIT)
     for _ in range(1000):
         shares.charge("shop", 0.01)
     for _ in range(10):
@@ -134,7 +156,7 @@ def test_time_alone_leaves_no_debt_and_the_bytes_of_a_reply_count() -> None:
 
 
 def test_a_rest_lasts_between_the_slow_requests_of_another_user_and_ends_after_them() -> None:
-    shares = shares_of(lambda: 0.0)
+    shares = shares_of(lambda: 0.0, HIGH_LIMIT)
     shares.seen["pay"] = None
     shares.tick()
     shares.charge("shop", 1.0)

@@ -1,9 +1,10 @@
-"""Bounds the share of the loop that the long reads of one user get while other users have work. Pure.
+"""Bounds the share of the loop that the long reads of a user with a limit of requests get. Pure.
 
 To take turns is not enough. A lock needs several passes of the loop, and would wait for a slice of a range in each. So
-a user rests after a long read. The busier the others are, the longer it rests.
+such a user rests after a long read. The busier the others are, the longer it rests. The node may be idle meanwhile,
+which only an operator's limit justifies: a user without one never rests.
 
-A user with a limit of requests also rests while the others are idle, or a few lists a second would fill the loop. That
+A user with a limit also rests while the others are idle, or a few lists a second would fill the loop. That
 rest is short, and comes only between reads that overlap. So a large range, whole or in pages, ends within its timeout.
 """
 
@@ -40,7 +41,7 @@ class _Allowance:
 
 @define(eq=False)
 class Shares:
-    """Without authentication all clients are one user, so nobody rests."""
+    """Decides which users rest."""
 
     clock: Callable[[], float]
     seen: dict[str, None] = field(factory=dict)
@@ -59,6 +60,8 @@ class Shares:
         """Count a slice of a read."""
         if not user or (took_s := took_s + sent_bytes * _SEND_S_PER_BYTE) < SHORT_READ_S:
             return
+        if not (share := self.requests_per_s(user) * SHORT_READ_S):
+            return
         now = self.clock()
         paid_at = max(self._paid_at.get(user, now), now) + took_s / LONG_READS_SHARE
         # The share falls steeply. Else others who are slowed would look idle, and so stay slow.
@@ -67,10 +70,9 @@ class Shares:
         self._paid_at[user] = min(paid_at, _burst_ends_at(now) + rest_s)
         if self._must_rest(user, now):
             self.resting.add(user)
-        if share := self.requests_per_s(user) * SHORT_READ_S:
-            allowance = self._limited.setdefault(user, _Allowance(0.0, now))
-            allowance.burst_s = LONG_READS_BURST_S / share
-            allowance.paid_at = max(allowance.paid_at, now) + took_s / share
+        allowance = self._limited.setdefault(user, _Allowance(0.0, now))
+        allowance.burst_s = LONG_READS_BURST_S / share
+        allowance.paid_at = max(allowance.paid_at, now) + took_s / share
 
     def finish(self, user: str, readers: Iterable[str]) -> None:
         """Note the end of a read, and let its user rest if it is above its limit. `readers` have the open reads."""
@@ -90,7 +92,9 @@ class Shares:
         self.seen.clear()
         if self._paid_at or self._limited:
             now = self.clock()
-            self._paid_at = {user: paid_at for user, paid_at in self._paid_at.items() if paid_at > now}
+            self._paid_at = {
+                user: paid_at for user, paid_at in self._paid_at.items() if paid_at > now and self.requests_per_s(user)
+            }
             self._limited = {
                 user: one for user, one in self._limited.items() if one.paid_at > now and self.requests_per_s(user)
             }
