@@ -22,8 +22,8 @@ MUTANTS: Final = (
     _mutant(
         "read half an entry",
         "a_member_dies_within_an_entry",
-        "coord.node.reads.reader",
-        "        if self.machine.is_applying:\n            return self._is_round_due()\n",
+        "coord.mvcc.machine",
+        "self.index.position_at(key, self.revision) if self.is_applying else ",
         "",
     ),
     _mutant(

@@ -63,9 +63,8 @@ async def a_member_dies_within_an_entry(cluster: Cluster) -> None:
     await cluster.advance(1.0)
     with patch("coord.mvcc.slicing.SLICE_WORK", 10):
         await _stop_within_an_entry(node)
-    with suppress(ApiError):
-        _, found = await cluster.connection(name).request(Method.RANGE, [b"k00", b"", 0, 0, 0, 0, True], 1.0)
-        assert found[0], "a reader saw a part of a delete"
+    _, found = await cluster.connection(name).request(Method.RANGE, [b"k00", b"", 0, 0, 0, 0, True], 1.0)
+    assert found[0], "a reader saw a part of a delete"
     await cluster.advance(2.0)
     await cluster.kill(name, power=False)
     await cluster.start(name)

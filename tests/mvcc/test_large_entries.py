@@ -21,6 +21,7 @@ from coord.mvcc.machine import read_entry
 from coord.protocol.entries import encode_entry, encode_import_step, encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import EntryKind, Op
+from coord.protocol.ranges import RangeRequest
 
 from .auth.test_store import change, must
 from .drawn_logs import entry_of
@@ -317,3 +318,46 @@ def test_a_compaction_ends_a_transaction_that_reads_below_it(many_keys: Rig) -> 
     many_keys.compact_physically()
     with pytest.raises(Compacted):
         run(steps)
+
+
+READS = (
+    RangeRequest(b"k002", b"k005"),
+    RangeRequest(b"k002", b"k005", keys_only=True),
+    RangeRequest(*ALL, count_only=True),
+    RangeRequest(b"k", b"k006", 5, sort_order=1, sort_target=2),
+)
+BESIDE_READS = {name: LARGE[name][0] for name in ("a revoke", "a delete that is undone", "many writes")} | {
+    "a compaction of what reads see": entry_of(
+        frame([0, PUT, None, [b"k00000", b"new"]], [0, COMPACT, None, [KEYS + 2]], [0, DELETE, None, ALL])
+    )
+}
+
+
+@pytest.mark.parametrize("name", BESIDE_READS)
+def test_reads_between_the_slices_see_the_state_before_the_entry(many_keys: Rig, name: str) -> None:
+    machine = many_keys.machine
+    txn, _ = machine.read_txn([[[3, 0, b"k00000", b"v"]], [[RANGE, [b"k00001"]]], []], 128)
+
+    def read() -> list[Any]:
+        return [machine.get(b"k00000"), run(txn()), *(run(machine.range(request)) for request in READS)]
+
+    before = read()
+    seen = [read() for number, _ in enumerate(applying(many_keys, BESIDE_READS[name])) if number % 20 == 1]
+    assert seen
+    assert all(one == before for one in seen)
+
+
+def test_a_search_finds_the_keys_of_a_delete_that_is_undone_meanwhile(many_keys: Rig) -> None:
+    machine = many_keys.machine
+    newest = RangeRequest(*ALL, 5, sort_order=2, sort_target=2)
+    before = run(machine.range(newest))
+    undone = one(TXN, [], [[DELETE, [b"k01", b"l"]], [PUT, [b"k01000", b"", 0, False, True]]], [])
+    entry = applying(many_keys, undone)
+    while machine.index.current(b"k02975"):
+        next(entry)
+    search = machine.range(newest)
+    next(search)
+    run(entry)
+    # This one erases the traces of the delete in the index.
+    assert run(machine.range(newest)) == before
+    assert run(search) == before

@@ -275,12 +275,17 @@ class RangeReader:
             return None
         search = Search(*request.interval, request.limit, revision, request.sort_order == SortOrder.DESCEND)
         found = yield from self._paused(index.keys.search(search, index.create_revision), revision, list[bytes]())
-        return None if found is None else self._with_deleted(sorted(found), search)
+        return None if found is None else self._with_deleted(request, sorted(found), search)
 
-    def _with_deleted(self, found: list[bytes], search: Search) -> Iterator[list[bytes]]:
+    def _with_deleted(self, request: RangeRequest, found: list[bytes], search: Search) -> Iterator[list[bytes]]:
         """Yield slices with `found`, and with the keys that the search missed because they were deleted since."""
         start = search.start
+        restores = self._index.restores
         while not self._index.has_same_keys(search.revision):
+            if self._index.restores != restores:
+                # A half-applied delete hid keys from the search. Now it is undone, so they are not among the deleted.
+                yield from self._keys(evolve(request, key=start), search.revision)
+                return
             _, near, stop = self._index.near_changes(start, search.end, search.revision, RANGE_SLICE_KEYS)
             if stop is None or stop == search.end:
                 found = sorted({*found, *near})

@@ -201,6 +201,30 @@ def test_other_tasks_run_after_four_slices_or_two_milliseconds(count, slice_s, p
     play(scenario)
 
 
+def test_a_list_goes_on_while_an_entry_is_half_applied(slices, monkeypatch):
+    monkeypatch.setattr("coord.transport.http2.output.SEND_BUFFER_HIGH_BYTES", 10_000)
+    monkeypatch.setattr("coord.mvcc.slicing.SLICE_WORK", 20)
+
+    async def scenario(host, node):
+        client = await open_list(node)
+        client.socket.take([client.machine.data_to_send()])
+        await trio.sleep(1)
+        async with trio.open_nursery() as nursery:
+            node.applier.is_held = True
+            nursery.start_soon(SimClient(node).write, Op.DELETE_RANGE, [b"k", b"l"])
+            await trio.sleep(0.5)
+            node.applier.is_held = False
+            node.applier.turn()
+            node.applier.is_held = True
+            await client.run(0.5)
+            assert node.machine.is_applying
+            assert len(slices) == 50
+            node.applier.is_held = False
+            node.loop.wake()
+
+    play(scenario)
+
+
 def test_a_client_that_does_not_read_gets_one_slice_above_its_buffer(slices, monkeypatch):
     monkeypatch.setattr("coord.transport.http2.output.SEND_BUFFER_HIGH_BYTES", 10_000)
 

@@ -95,9 +95,32 @@ def test_heartbeats_continue_and_readers_see_all_or_nothing(pauses: Pauses) -> N
                 nursery.start_soon(count, name)
             await trio.sleep(8)
             assert {(node.raft.term, node.revision) for node in cluster.nodes.values()} == {(term, revision)}
+            assert counts == [KEYS] * 3, "serializable reads do not wait"
             pauses.go_on()
-        assert counts == [0, 0, 0]
+        await count(client.node.name)
+        assert counts[-1] == 0
         await cluster.agree()
+
+    play_on_cluster(scenario)
+
+
+def test_a_read_without_a_revision_waits_for_the_whole_entry(pauses: Pauses) -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        client = await filled(cluster)
+        name = cluster.followers()[0]
+
+        async def list_keys() -> None:
+            assert (await cluster.client(name).request(Method.KEY_LIST, [b"", b"", 0, b"", True]))[0] == []
+
+        pauses.stop(cluster.nodes[name])
+        await client.write(Op.DELETE_RANGE, PREFIX)
+        await pauses.reached()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(list_keys)
+            await trio.sleep(0.5)
+            usage = await cluster.client(name).request(Method.DISK_USAGE, [b"", 0, 0, True])
+            assert usage[0][2] == KEYS
+            pauses.go_on()
 
     play_on_cluster(scenario)
 

@@ -28,6 +28,8 @@ from coord.protocol.ops import Method
 
 SMALL_RESULT_BYTES: Final = REPLY_BYTES_MAX // REQUESTS_OPEN_PER_CONNECTION
 """Such a result is sent even to a slow client: those of all its open requests are no larger than one reply."""
+READS_AT_REVISION: Final = frozenset(map(int, (Method.RANGE, Method.TXN, Method.DISK_USAGE)))
+"""S39: these see nothing of a half-applied entry, so they do not wait for it. Leases and the like have no history."""
 _SHORT_READ_SLICES: Final = 8
 """A read with no more slices has a small reply. Time does not show that: on a busy machine any read uses up a turn."""
 _SCANNED_PER_TURN: Final = 256
@@ -47,15 +49,18 @@ class LongReads:
     postponed: deque[Request] = field(factory=deque)
     running: dict[str, deque[tuple[Request, Steps[bytes | None]]]] = field(factory=dict)
     """By user, in the order of their turns. No queue is empty."""
+    held: list[tuple[Request, Steps[bytes | None]]] = field(factory=list)
+    """The reads whose next step waits for the end of a half-applied entry."""
     _long: dict[Sink | None, Request] = field(factory=dict)
     """The reads that go on for longer than a turn, by `_slot_of`."""
 
     def __len__(self) -> int:
-        return (sum(map(len, self.running.values())) if self.running else 0) + len(self.postponed)
+        begun = sum(map(len, (self.held, *self.running.values()))) if self.running or self.held else 0
+        return begun + len(self.postponed)
 
     def __iter__(self) -> Iterator[Request]:
         yield from self.postponed
-        yield from (read for reads in self.running.values() for read, _ in reads)
+        yield from (read for reads in (self.held, *self.running.values()) for read, _ in reads)
 
     @property
     def can_run(self) -> bool:
@@ -86,6 +91,9 @@ class LongReads:
         now = clock()
         while (taken := self._take_next()) is not None:
             read, steps = taken
+            if self.machine.is_applying and read.method not in READS_AT_REVISION:
+                self.held.append(taken)
+                continue
             has_slot = bool(self._long) and self._leave_slot(read)
             if self._waits_for_buffers(read) if has_slot else _is_slow(read.sink):
                 self._postpone(read, steps)
@@ -98,9 +106,16 @@ class LongReads:
             if now >= deadline:
                 return
 
+    def release_held(self) -> None:
+        """Queue the held reads again."""
+        for read, steps in self.held:
+            self._queue(read, steps)
+        self.held.clear()
+
     def keep(self, stays: Callable[[Request], bool]) -> None:
         """Drop all reads but the chosen ones."""
         self.postponed = deque(filter(stays, self.postponed))
+        self.release_held()
         running, self.running = self.running, {}
         for reads in running.values():
             for read, steps in reads:
@@ -113,6 +128,7 @@ class LongReads:
     def postpone_all(self) -> None:
         """Let all reads begin again, because the state is replaced."""
         self._long.clear()
+        self.release_held()
         running, self.running = self.running, {}
         for reads in running.values():
             for read, steps in reads:

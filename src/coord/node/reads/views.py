@@ -44,15 +44,6 @@ class View:
     user: str = ""
     """Whose share of the loop the slices use."""
 
-    @property
-    def is_readable(self) -> bool:
-        """False while an entry is half applied. No step of a range may run then."""
-        return not self.views.machine.is_applying
-
-    def when_readable(self, resume: Callable[[], None]) -> None:
-        """Call `resume` when the entry is applied."""
-        self.views.waiting.append(resume)
-
     def slices(self, request: RangeRequest, revision: int) -> RangeSlices:
         """Read one of the ranges, with the same result each time. Call `check` before each step."""
         machine = self.views.machine
@@ -103,7 +94,6 @@ class Views:
     clock: Callable[[], float]
     shares: Shares
     open_views: set[View] = field(factory=set)
-    waiting: list[Callable[[], None]] = field(factory=list)
     _held_revision: int = 0
     _held_until: float = 0.0
 
@@ -117,12 +107,6 @@ class Views:
         view = View(self, revision, ranges, plan, size_bytes, min((at for _, at in ranges), default=revision))
         self.open_views.add(view)
         return view
-
-    def resume(self) -> None:
-        """Resume the views that waited for an entry to be applied."""
-        waiting, self.waiting = self.waiting, []
-        for resume in waiting:
-            resume()
 
     def need(self, revision: int) -> bool:
         """Return True if the removal of what was compacted at `revision` must wait.
@@ -140,7 +124,6 @@ class Views:
     def fail_all(self) -> None:
         """End all views, because a snapshot replaces the state."""
         self._fail(list(self.open_views), Unavailable("coord: this member is installing a snapshot: ask again"))
-        self.resume()
 
     def _fail(self, views: Sequence[View], error: ApiError) -> None:
         for view in views:
