@@ -50,6 +50,8 @@ Dial = Callable[[Endpoint, float], Awaitable[Link]]
 
 STANDBY_RETRY_S: Final = 2.0
 """Nobody waits for a standby, so a member that is down is dialed seldom."""
+NEAR_RETRY_S: Final = 20.0
+"""Between two searches for a near member. A client that is far from all members searches in vain each time."""
 REDIAL_PAUSE_S: Final = 0.5
 """Between two connections that replace open ones. Without a leader, each new one would be replaced at once."""
 DIALS_MAX: Final = 8
@@ -142,10 +144,12 @@ class Reconnector:
     """Where a login with the password is under way."""
     _has_standby_task: bool = False
     _has_readers_task: bool = False
+    _has_near_task: bool = False
 
     def start(self) -> None:
         """Start all tasks of the client."""
         self.driver.dial_readers = self._start_readers
+        self.driver.dial_near = self._start_near
         if self.profile is not None:
             from coord.client.profile_tracker import ProfileTracker  # only here: other clients start faster
 
@@ -182,11 +186,34 @@ class Reconnector:
         for endpoint in rotation.random.sample(rotation.targets, len(rotation.targets)):
             reached = {one.member_id for one in driver.core.connections}
             if driver.wants_reader and rotation.member_at(endpoint) not in reached:
-                target = await self._target_of(endpoint, HANDSHAKE_TIMEOUT_S, is_standby=True)
-                if target is not None:
-                    await self._open(target, HANDSHAKE_TIMEOUT_S, is_standby=True)
+                await self._open_further(endpoint)
         await driver.loop.sleep(STANDBY_RETRY_S * rotation.random.uniform(0.5, 1.5))
         self._has_readers_task = False
+
+    def _start_near(self) -> None:
+        if not self._has_near_task and self._has_standby_task and self.driver.near_reads.wants_connection:
+            self._has_near_task = True
+            self.nursery.start_soon(self._dial_near)
+
+    async def _dial_near(self) -> None:
+        """Try all members that have no connection, and pause. The driver keeps only one that is much nearer."""
+        driver = self.driver
+        rotation = driver.core.rotation
+        # By then a command has ended, or a probe has shown that only the hello was slow.
+        await driver.loop.sleep(STAGGER_S)
+        if driver.near_reads.wants_connection:
+            reached = {one.member_id for one in driver.core.connections if not one.has_failed}
+            async with driver.loop.nursery() as nursery:
+                for endpoint in rotation.targets:
+                    if rotation.member_at(endpoint) not in reached:
+                        nursery.start_soon(self._open_further, endpoint)
+            await driver.loop.sleep(NEAR_RETRY_S * rotation.random.uniform(0.75, 1.25))
+        self._has_near_task = False
+
+    async def _open_further(self, endpoint: Endpoint) -> None:
+        target = await self._target_of(endpoint, HANDSHAKE_TIMEOUT_S, is_standby=True)
+        if target is not None:
+            await self._open(target, HANDSHAKE_TIMEOUT_S, is_standby=True)
 
     async def _keep_active(self) -> None:
         driver = self.driver
@@ -380,12 +407,14 @@ class Reconnector:
         """Exchange hellos; return whether the connection is used. Raises `LinkClosed`, `ProtocolViolation`."""
         core, tracker = self.driver.core, self._tracker
         version = MEMBERS_VERSION if core.rotation.follows_members else NOTICES_VERSION
+        sent_at = self.driver.now()
         link.send(protocol.hello(client_name(self.name), core.cluster_id, version))
         messages: list[bytes] = []
         with self.driver.loop.within(timeout):
             messages = await link.recv_many()
         if not messages:
             raise EndpointUnusable(f"no hello within {timeout:g} s", ConnectionCause.TIMED_OUT)
+        connection.round_trips_s = (self.driver.now() - sent_at,)
         hello = protocol.decode_message(messages[0])
         if not isinstance(hello, protocol.ServerHello):
             raise ProtocolViolation("the first message is not a hello")

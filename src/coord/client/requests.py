@@ -188,7 +188,7 @@ _RANGE_DEFAULTS: tuple[tuple[str, Any], ...] = (
     ("max_create_revision", 0),
 )
 
-_RANGE_ITEMS = 2 + len(_RANGE_DEFAULTS) + 1
+RANGE_ITEMS = 2 + len(_RANGE_DEFAULTS) + 1
 """A serializable range has all items. The last one is the revision that the client has seen."""
 
 
@@ -287,7 +287,7 @@ def txn(
 
 def _not_before(seen: int, operation: Operation) -> Operation:
     # S29: the operation was made without a client. The revision that the client has seen is added here.
-    if len(operation.arguments) != _RANGE_ITEMS:
+    if len(operation.arguments) != RANGE_ITEMS:
         return operation
     return Operation(operation.code, [*operation.arguments[:-1], max(seen, operation.arguments[-1])])
 

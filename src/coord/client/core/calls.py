@@ -15,8 +15,9 @@ from coord.client.endpoints import REFUSALS_BEFORE_MOVING, Endpoint
 from coord.client.fence import Guard
 from coord.client.responses import Batch, Header
 from coord.errors import ApiError
+from coord.limits import REQUESTS_OPEN_PER_CONNECTION
 from coord.protocol import client_protocol as protocol
-from coord.protocol.ops import UNNUMBERED, Op
+from coord.protocol.ops import UNNUMBERED, Method, Op
 from coord.protocol.requests import CLUSTER_CHANGES
 
 NEVER: Final = math.inf
@@ -68,7 +69,7 @@ class Call:
     late_attempt: tuple[Connection, int] | None = None
     """The connection and the id of an earlier attempt whose answer would still serve (S45)."""
     is_spread: bool = False
-    """Its first attempt went to a follower, because the leader was busy."""
+    """Its first attempt went to a follower, because the leader was busy or far away."""
     has_namespace: bool = False
     """The client's namespace is before the keys in `arguments` and `guard`."""
 
@@ -169,6 +170,13 @@ class Connection:
     is_receiving: Callable[[], bool] = lambda: False
     """Returns whether a message has arrived in part."""
     heard_at: float = 0.0
+    partial_at: float = -NEVER
+    """When more of a message last arrived, but not its end."""
+    round_trips_s: tuple[float, ...] = (0.0,)
+    """The last few, of the hello and of probes."""
+    probed_revision: int = 0
+    is_behind: bool = False
+    """At the last probe, its node lacked a revision that another had at the probe before."""
     probe_deadline: float = NEVER
     """If no message has arrived by then, its watches and lock waits go elsewhere."""
     awaited_term: int = 0
@@ -181,7 +189,18 @@ class Connection:
     read_s: float = 0.0
     """The moving average of the timed reads."""
     rests_until: float = 0.0
-    """It gets no spread reads before this time."""
+    """It gets no reads in place of the active connection before this time."""
+
+    @property
+    def capacity(self) -> int:
+        """How many more calls it may get."""
+        # Requests for progress must use the connection of their watch, and may exceed its limit of open calls.
+        return max(REQUESTS_OPEN_PER_CONNECTION - len(self.pending) - len(self.late), 0)
+
+    def queue_probe(self, number: int) -> None:
+        """Queue a request that does nothing."""
+        # Every release answers at once, and to every user, that it has no such watch.
+        self.control_requests.append((number, int(Method.WATCH_CANCEL), 0, (number,)))
 
     @property
     def is_idle(self) -> bool:

@@ -20,6 +20,7 @@ from coord.client.core.credentials import Credentials
 from coord.client.core.exactly_once import Sequencer
 from coord.client.core.frames import requests_frame, single_call_frame, writes_frame
 from coord.client.core.namespace import Namespace
+from coord.client.core.progress import prolong_arriving
 from coord.client.core.retry import (
     Verdict,
     classify,
@@ -45,7 +46,6 @@ from coord.limits import (
     PING_IDLE_S,
     PING_TIMEOUT_S,
     REQUEST_TIMEOUT_MS_DEFAULT,
-    REQUESTS_OPEN_PER_CONNECTION,
     SPREAD_MEMBERS_MAX,
 )
 from coord.protocol import client_protocol as protocol
@@ -55,7 +55,6 @@ from coord.protocol.ops import UNNUMBERED, Method, Op, ServerMessage
 
 _WATCH_CREATE: Final = int(Method.WATCH_CREATE)
 _WATCH_PROGRESS: Final = int(Method.WATCH_PROGRESS)
-_WATCH_CANCEL: Final = int(Method.WATCH_CANCEL)
 _KEEP_ALIVE: Final = int(Method.LEASE_KEEP_ALIVE)
 _CANCEL: Final = int(Method.CANCEL)
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
@@ -218,7 +217,7 @@ class ClientCore:
         if self.spreading is None or not (reads := list(filter(may_spread, self.outbox))):
             return None
         connection = self.spreading.choose(self.connections, reads, now)
-        if connection is self.active or not (reads := reads[: _capacity(connection)]):
+        if connection is self.active or not (reads := reads[: connection.capacity]):
             return None
         for call in reads:
             call.connection, call.sends = connection, 1
@@ -249,7 +248,7 @@ class ClientCore:
         frames = [protocol.requests_frame(requests)] if requests else []
         if connection is not self.active or connection.is_leaving:
             return frames
-        capacity = _capacity(connection)
+        capacity = connection.capacity
         calls, self.outbox = self.outbox, []
         if len(calls) > capacity:
             calls, self.outbox = calls[:capacity], calls[capacity:]
@@ -361,6 +360,7 @@ class ClientCore:
         for connection in self.connections:
             self._check_term(connection, now)
             self._check_life(connection, now)
+            prolong_arriving(connection, now)
         for call in list(self._open_calls()):
             if call.subscription is not None and call.attempt_deadline == NEVER:
                 # A watch that resumes has no deadline, and may have gone to a node that answers nothing.
@@ -487,9 +487,7 @@ class ClientCore:
 
     def _probe(self, connection: Connection, deadline: float) -> None:
         if connection.probe_deadline == NEVER:
-            # Every release answers at once, and to every user, that it has no such watch.
-            number = self.next_id()
-            connection.control_requests.append((number, _WATCH_CANCEL, 0, (number,)))
+            connection.queue_probe(self.next_id())
             connection.probe_deadline = deadline
             self.next_due = min(self.next_due, deadline)
 
@@ -659,6 +657,9 @@ class ClientCore:
                     highest = max(highest, self._handle_other_reply(connection, frame, reply))
                     continue
                 if len(reply) > 3 and reply[3] is not None:
+                    if call.is_write:
+                        # S29: an error shows a state too, and after `AnswerGone` the write is even applied.
+                        highest = max(highest, reply[1])
                     self._handle_error(connection, call, reply, now)
                     continue
                 if call.late_attempt is not None and (overtaken := self._drop_late_attempt(call)).is_silent:
@@ -774,11 +775,6 @@ class ClientCore:
             self._finish(call, expired_in_doubt())
         else:
             self.sequencer.resubmit_expired(call)
-
-
-def _capacity(connection: Connection) -> int:
-    # Requests for progress must use the connection of their watch, and may exceed its limit of open calls.
-    return max(REQUESTS_OPEN_PER_CONNECTION - len(connection.pending) - len(connection.late), 0)
 
 
 def _is_queued(call: Call, reply: Any) -> bool:
