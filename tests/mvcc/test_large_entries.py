@@ -351,7 +351,7 @@ def test_a_search_finds_the_keys_of_a_delete_that_is_undone_meanwhile(many_keys:
     machine = many_keys.machine
     newest = RangeRequest(*ALL, 5, sort_order=2, sort_target=2)
     before = run(machine.range(newest))
-    undone = one(TXN, [], [[DELETE, [b"k01", b"l"]], [PUT, [b"k01000", b"", 0, False, True]]], [])
+    undone = one(TXN, [], [[DELETE, [b"k01", b"\0"]], [PUT, [b"k01000", b"", 0, False, True]]], [])
     entry = applying(many_keys, undone)
     while machine.index.current(b"k02975"):
         next(entry)
