@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Hashable, Iterator, Sequence, Set
 from itertools import accumulate, combinations, product
 from math import inf
 from operator import attrgetter, itemgetter
@@ -21,6 +21,10 @@ _NEAR_S: Final = 1.0
 _HELD_S_MAX: Final = 10.0
 """A cut or a short pause holds a message up for so long at most."""
 _REPEATS_MAX: Final = 12
+_DELAY_S_MAX: Final = 0.5
+"""A message between distant members can take so long."""
+_CAUSES: Final = ("raft.election.won", "raft.election.started", "peer.link.accepted")
+"""The other events of their moments come one message later."""
 
 
 def _moments(event: Event, other: str) -> Iterator[Hashable]:
@@ -142,23 +146,34 @@ def find_offsets(events: Sequence[Event], coverage: Coverage) -> dict[str, float
         for moment in _moments(event, partners.other(event)):
             seen[moment][event.node].append(event)
     differences: dict[tuple[str, str], list[tuple[float, Hashable, bool]]] = defaultdict(list)
+    ahead: set[tuple[str, str]] = set()
     for moment, times in seen.items():
         for one, other in combinations(sorted(times), 2):
             for our, their in product(times[one][-_REPEATS_MAX:], times[other][-_REPEATS_MAX:]):
                 if partners.may_be(our, their):
                     difference = their.logged_s - our.logged_s
                     differences[one, other].append((difference, moment, partners.are_sure(our, their)))
-    return _offsets(differences)
+                    earlier, later = (our, their) if difference > 0 else (their, our)
+                    if later.name in _CAUSES and earlier.name not in _CAUSES and 0 < abs(difference) < _NEAR_S:
+                        ahead.add((later.node, earlier.node))
+    return _offsets(differences, ahead)
 
 
-def _offsets(differences: dict[tuple[str, str], list[tuple[float, Hashable, bool]]]) -> dict[str, float]:
-    """Join the clocks by the pairs that most moments support. Moments count twice if they say that clocks agree."""
+def _offsets(
+    differences: dict[tuple[str, str], list[tuple[float, Hashable, bool]]], ahead: Set[tuple[str, str]] = frozenset()
+) -> dict[str, float]:
+    """Join the clocks by the pairs that most moments support. Moments count twice if they say that clocks agree.
+
+    A small difference may be the delay of a link. It counts only for a pair in `ahead`, whose first node has logged a
+    cause later than the second has logged its effect.
+    """
     groups = {node: {node: 0.0} for pair in differences for node in pair}
     edges = [(*_likeliest(found), pair) for pair, found in differences.items()]
     edges.sort(key=lambda edge: (edge[1] * (1 + edge[0]), edge), reverse=True)
     for _, support, difference, (one, other) in edges:
         if support and (group := groups[one]) is not (joining := groups[other]):
-            shift = group[one] + difference - joining[other]
+            is_proven = abs(difference) > _DELAY_S_MAX or ((other, one) if difference > 0 else (one, other)) in ahead
+            shift = group[one] + (difference if is_proven else 0.0) - joining[other]
             for node, offset in joining.items():
                 group[node], groups[node] = offset + shift, group
     offsets = {node: group[node] - median_low(group.values()) for node, group in groups.items()}

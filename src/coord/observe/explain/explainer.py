@@ -40,6 +40,7 @@ from coord.observe.explain.rules import (
     user_limits,
 )
 from coord.observe.explain.shared_disks import with_disks_joined
+from coord.observe.explain.sites import round_trip_notes, with_sites_joined
 from coord.observe.explain.wording import incident_of
 from coord.printable import printable
 
@@ -183,11 +184,16 @@ class Explainer:
             label = f"Cluster {name or 'unknown'}: " if len(named) > 1 else ""
             if name or not named:
                 self.unseen += [label + text for text in logs.unseen()]
+            faults: list[Incident] = []
             for finding in with_repeats_joined(logs, with_disks_joined(logs, self._wanted(logs, label))):
                 incident = incident_of(logs, finding, self.present.get(name))
-                found = self.changes if finding.is_change else self.warnings if finding.is_minor else incidents
-                found.append(evolve(incident, summary=label + incident.summary))
+                if finding.is_change or finding.is_minor:
+                    found = self.changes if finding.is_change else self.warnings
+                    found.append(evolve(incident, summary=label + incident.summary))
+                else:
+                    faults.append(incident)
                 yield
+            incidents += [evolve(one, summary=label + one.summary) for one in with_sites_joined(logs, faults)]
         for found in (incidents, self.changes, self.warnings):
             found.sort(key=lambda one: one.began_s)
         return incidents
@@ -222,6 +228,7 @@ class Explainer:
             for node, offset_s in sorted(logs.offsets.items())
             if abs(offset_s) >= 1
         ]
+        self.notes += [label + text for text in round_trip_notes(logs, self._until_s)]
         if planned := leaders.planned_ends(logs):
             at = show_second(planned[0].began_s)
             self.notes.append(f"{label}The logs end with an orderly stop of the cluster, at {at}.")

@@ -17,7 +17,7 @@ from coord.reasons import ReasonCode
 
 ELECTION: Final = (
     "raft.quorum.lost", "raft.transfer.started", "raft.leader.full", "raft.leader.lost", "raft.election.started",
-    *VOTES, "raft.vote.received", "raft.election.lost", *LEADER_KNOWN,
+    *VOTES, "raft.vote.received", "raft.election.lost", "raft.leader.far", *LEADER_KNOWN,
 )  # fmt: skip
 _NO_QUORUM: Final = ("raft.quorum.lost", "cluster.leader.missing")
 _ENDED: Final = itemgetter(1)
@@ -152,7 +152,10 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
     """Add each new leader to the finding that caused it. If none did, yield `leader_moved` or `unknown`."""
     terms: dict[int, Event] = {}
     for event in logs.named(*LEADER_KNOWN):
-        terms.setdefault(event.term, event)
+        # Distant clocks are aligned only to a link's delay. So a follower can seem to know the winner first.
+        first = terms.setdefault(event.term, event)
+        if event.name == LEADER_KNOWN[1] and event.at_s < first.at_s + PROMPT_S:
+            terms[event.term] = event
     firsts = sorted(terms.values(), key=lambda event: event.at_s)
     for before, event in zip([None, *firsts], firsts, strict=False):
         since_s = max(before.at_s if before else -inf, event.at_s - 30)
@@ -181,18 +184,26 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
             is_asked |= any(one.kind == "member_restarted" and 0 < one.began_s - event.at_s < TIMEOUT_S for one in near)
         causes = [one for one in near if one.began_s <= event.at_s or (is_asked and one.is_down)]
         causes = [one for one in causes if not is_asked or lost_s <= one.ended_s + 0.5]
+        far = [one for one in events if one.name == "raft.leader.far" and one.at_s > event.at_s - 2 * TIMEOUT_S]
         if cause := next((one for one in causes if one.kind == "quorum_lost"), causes[0] if causes else None):
             cause.elections += [one for one in events if one.at_s >= cause.began_s - TIMEOUT_S]
             if not cause.costs and cause.kind != "quorum_lost":
                 change += _failover(logs, cause, old, event, _still_lost(lost, events, event))
             cause.costs.append(change)
         elif is_asked:
-            moved = f"{old} handed the leadership over to {new} (term {event.term})."
+            moved = f"{old} handed the leadership over to {new} (term {event.term}).{_distances(far, old, new)}"
             yield Finding("leader_moved", new, lost_s, event.at_s, moved, "", events, is_change=True)
         elif lost and not logs.is_removed(old, lost_s):
             advice = f"Add the logs of all members, above all that of {old}."
             summary = f"{change} Cause unknown."
             yield Finding("unknown", None, lost[0].at_s, event.at_s, summary, advice, events)
+
+
+def _distances(far: list[Event], old: str, new: str) -> str:
+    if not far:
+        return ""
+    times = f"{span(far[-1].seconds())} from {old}, and {span(far[-1].seconds('to_ms'))} from {new}"
+    return f" A round trip to a quorum took {times}."
 
 
 def _is_next(logs: Logs, earlier: Event, elected: Event) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
+from itertools import pairwise
 from math import inf
 from typing import Final
 
@@ -20,7 +21,7 @@ _COMMON: Final = (
 )  # fmt: skip
 """Healthy clusters log these warnings too, as they do those that a rule has read and let pass."""
 _OF_FAULTS: Final = ("node.service.", "node.past.", "node.directory.full", "snapshot.", "peer.link.congested")
-"""During a fault of their member, these are no second incident."""
+"""During a fault or the join of their member, these are no incident of their own."""
 _ELECTION_S_MAX: Final = 3.0
 _APART_S: Final = 86_400.0
 _TEXTS_MAX: Final = 3
@@ -44,8 +45,20 @@ def _is_symptom(logs: Logs, event: Event) -> bool:
     return any(one.away or one.is_change for one in logs.about(members, event.at_s))
 
 
+def _is_joining(logs: Logs, event: Event) -> bool:
+    """Return whether a new member still fetched the cluster's data, and got it later. That can take long."""
+    steps = logs.named("node.arrival.joined", "cluster.member.published")
+    own = [one for one in steps if one.node == event.node == logs.other(one)]
+    return any(
+        joined.name == "node.arrival.joined" != published.name and joined.at_s <= event.at_s <= published.at_s
+        for joined, published in pairwise(own)
+    )
+
+
 def _follows_faults(logs: Logs, run: list[Event]) -> bool:
-    return all(one.is_end or logs.causes({one.node, logs.other(one)}, one.at_s) for one in run)
+    return all(
+        one.is_end or logs.causes({one.node, logs.other(one)}, one.at_s) or _is_joining(logs, one) for one in run
+    )
 
 
 def other_events(logs: Logs, since_s: float, until_s: float) -> Iterator[Finding]:
