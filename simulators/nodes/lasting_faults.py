@@ -24,6 +24,8 @@ from simulators.nodes.probes import LOCK_NAMES, Probes, is_ready
 DURATION: Final = 30
 """In election timeouts, like all times here."""
 LONG_ROUND_TRIPS: Final = "long round trips"
+_SETTLED_S: Final = 50.0
+"""Members notice a new distance within 20 s, and compare for as long again."""
 
 
 @define(eq=False)
@@ -211,7 +213,7 @@ async def _bulk_writes(run: Degradation) -> None:
 
 
 def _shared(inject: Callable[[Degradation], Awaitable[None]], elections_max: int) -> LastingFault:
-    """Return a fault that all members have. No remedy can help then, so the leader should stay (S48)."""
+    """Return a fault that all members have. The leader should stay, unless there is a better place (S48)."""
 
     async def inject_and_count(run: Degradation) -> None:
         cluster = run.cluster
@@ -271,6 +273,39 @@ async def _all_links_slow(run: Degradation) -> None:
         is_on = await run.goes_on_after(0.5, 3)
 
 
+def _place(run: Degradation, sites: dict[str, int]) -> float:
+    """Put the members into these sites. Return the round trip between any two sites."""
+    round_trip_s = run.randomness.uniform(0.06, 0.25)
+    for one, other in permutations(sites, 2):
+        run.cluster.network.slow(one, other, round_trip_s / 2 * (sites[one] != sites[other]))
+    return round_trip_s
+
+
+async def _far_leader(run: Degradation) -> None:
+    """The leader is in the smaller of two sites. It must move to the larger one, once (S48)."""
+    cluster = run.cluster
+    leader = await cluster.leader()
+    far = _minority([leader, *(name for name in cluster.names if name != leader)])
+    _place(run, {name: int(name in far) for name in cluster.names})
+    await trio.sleep(_SETTLED_S)
+    leader = await cluster.leader()
+    if leader in far and not cluster.node(leader).raft.is_pinned:
+        run.checker.fail(LEADER, f"{leader} leads far from a quorum")
+
+
+async def _distant_failovers(run: Degradation) -> None:
+    """The members are in up to three sites, and the leader is killed again and again (S10)."""
+    cluster = run.cluster
+    round_trip_s = _place(run, {name: run.randomness.randrange(3) for name in cluster.names})
+    while await run.goes_on_after(7, 10):
+        if all(is_ready(member.node) for member in cluster.processes):
+            await cluster.kill(leader := await cluster.leader(), power=False)
+            await trio.sleep(run.checker.election_s + 2 * round_trip_s)
+            if cluster.leader_now() is None:
+                run.checker.fail(LEADER, "the election was no faster than one after a timeout")
+            await cluster.start(leader)
+
+
 LASTING_FAULTS: Final = {
     "lasting slow disk": LastingFault(_slow_disk, _minority),
     "hung disk": LastingFault(_hung_disk, _minority),
@@ -288,4 +323,6 @@ LASTING_FAULTS: Final = {
     # Followers take the first stall of their leader for a lost host, and then back off (S10).
     "all members starve": _shared(_all_starve, 2),
     "all links slow": _shared(_all_links_slow, 0),
+    "far leader": _shared(_far_leader, 1),
+    "distant failovers": LastingFault(_distant_failovers, list),
 }

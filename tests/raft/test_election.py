@@ -66,12 +66,17 @@ def test_a_vote_counts_once() -> None:
 
 
 def test_only_the_first_answer_of_a_voter_counts() -> None:
-    rig = Rig.make()
-    rig.tick(10)
-
-    rig.step(VoteReply(2, 1, 0, True, "no"), VoteReply(2, 1, 1, True))
-
+    rig = Rig.make(voters(1, 2, 3, 4, 5))
+    rig.raft.campaign("test")
+    rig.step(VoteReply(2, 1, 1, True), VoteReply(2, 1, 1, True))
     assert rig.role is Role.PRE_CANDIDATE
+    rig.step(VoteReply(3, 1, 1, True))
+    rig.sync()
+
+    rig.step(VoteReply(2, 1, 1, False), VoteReply(2, 1, 1, False))
+    rig.step(VoteReply(3, 1, 1, False, "no"), VoteReply(3, 1, 1, False))
+
+    assert rig.role is Role.CANDIDATE
 
 
 def test_a_grant_is_for_the_term_that_was_asked_for() -> None:

@@ -11,7 +11,7 @@ from simulators.nodes.sim import run_degraded
 from tests.long_runs import long_run, nightly
 from tests.simulation.conftest import Reports
 
-SEEDS = 2, *nightly(6, 12)
+SEEDS = 2, *nightly(6, 12, 15, 16)
 MORE = range(3000, 3000 + 4 * len(LASTING_FAULTS), 2)
 
 

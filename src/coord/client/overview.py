@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from attrs import frozen
+from attrs import field, frozen
 
 from coord.client.requests import Request
 from coord.client.responses import Header
 from coord.protocol.ops import Method
+
+
+def _by_name(pairs: Any) -> dict[str, int]:
+    return dict(pairs)
 
 
 @frozen
@@ -33,6 +37,10 @@ class MemberOverview:
     size_bytes: int | None
     quota_bytes: int | None
     release: str | None
+    quorum_round_trip_us: int | None = None
+    """Its least recent round trip to its nearest quorum. Each write would wait so long if this member led."""
+    round_trips_us: dict[str, int] = field(factory=dict, converter=_by_name)
+    """Its least recent round trip to each member with which it has a link, by name."""
 
 
 @frozen
@@ -86,7 +94,7 @@ def _response(header: Header, wire: Any) -> OverviewResponse:
         summary,
         may_fail,
         node,
-        [MemberOverview(*row[:13]) for row in members],
+        [MemberOverview(*row[:15]) for row in members],
         [(row[0], row[1]) for row in alarms],
         [(row[0], row[1]) for row in warnings],
         backup_age_s,

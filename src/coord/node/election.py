@@ -122,12 +122,12 @@ class Election(Part):
         """Start a leadership transfer, by default to the best voter. Return False if none can start now."""
         return not self.raft.transferee and self.raft.transfer(to) != 0
 
-    def transfer(self, to: int, ended: Callable[[int], None]) -> bool:
+    def transfer(self, to: int, ended: Callable[[int], None], *, pins: bool = False) -> bool:
         """Like `hand_over`, but for an operator's request, which overrides a transfer that has begun.
 
         A later turn calls `ended` with the new leader, or with 0 if there is none in time.
         """
-        if not self.raft.transfer(to):
+        if not self.raft.transfer(to, pins=pins):
             return False
         # Raft gives up after one election timeout (S12). A new leader then still has to make itself known.
         self._transfer = _Transfer(self.clock() + 2 * self.options.election_s, ended)

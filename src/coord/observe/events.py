@@ -263,6 +263,9 @@ _warn("raft.leader.stuck",
       ms=FLOAT)
 _warn("raft.leader.full",
       "The disk of the leader is full, but other members have space. The leader transfers leadership.")
+_info("raft.leader.far",
+      "The leader transfers leadership to a voter with a much shorter round trip to a quorum: `to_ms` against `ms`.",
+      to=ID, ms=FLOAT, to_ms=FLOAT)
 _info("raft.transfer.finished", "The leader stepped down, because the other member started its election.", to=ID)
 _warn("raft.transfer.failed", "The leadership transfer failed.", to=ID, reason=TEXT)
 _info("raft.configuration.applied",
@@ -289,6 +292,8 @@ _info("raft.snapshot.ignored", "This member ignored a snapshot, because its log 
 # Links between members.
 _info("peer.link.opened", "This node connected to a member.", member=ID, name=TEXT, url=TEXT, boot=INT)
 _info("peer.link.accepted", "A member connected to this node.", member=ID, name=TEXT, peer=TEXT, boot=INT)
+_info("peer.distance.measured", "The least recent round trip to a member has changed by 20 ms or more.",
+      member=ID, name=TEXT, ms=FLOAT)
 _warn("peer.link.lost", "A connection with a member ended. This node had opened it (`out`), or the member had (`in`).",
       member=ID, name=TEXT, direction=TEXT, end=TEXT, reason=TEXT, silent_ms=FLOAT)
 _warn("peer.link.failed",

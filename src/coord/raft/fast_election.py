@@ -37,6 +37,9 @@ class FastElection:
     _starts: int = 0
     _spent_term: int = -1
     """The last term in which a lost leader was the reason for a campaign."""
+    _rivals: set[int] = field(factory=set)
+    """The members that this one has yielded to, or has asked again, in `_rivals_term`."""
+    _rivals_term: int = 0
 
     @property
     def is_due(self) -> bool:
@@ -94,7 +97,15 @@ class FastElection:
         has_split = self._is_lost or self._state.term > self._planned_term
         if has_split or self._starts > _PRE_VOTES_REPEATED_MAX:
             self._due_in = -1
-            return
+        else:
+            self._plan_repetition()
+
+    def pre_vote_won(self) -> None:
+        """Keep one repetition for a split of the votes. Over a long round trip, the pre-votes have used up all."""
+        if self._has_begun and self._due_in < 0:
+            self._plan_repetition()
+
+    def _plan_repetition(self) -> None:
         # S10: 60, 100 or 140 ms by default. Voters whose votes split started at about the same time, although their
         # ranks differ. So the new delays depend on the ranks, and differ unless the ranks are three apart. With random
         # delays, one pair in five would collide again.
@@ -105,9 +116,41 @@ class FastElection:
         """Note that this member can no longer get a quorum of votes."""
         self._is_lost = True
 
+    def yield_to(self, rival: int) -> bool:
+        """Put off the campaign while `rival` runs its own. Return False if this member goes on.
+
+        The rival may hear no answers. So this member tries again, and does not yield to it twice in a term.
+        """
+        if rival not in self._linked or not self._is_new(rival):
+            return False
+        if self._due_in >= 0 or self._has_begun:
+            options = self._state.options
+            self._due_in = options.election_ticks // 2 + self._rank * options.rank_ticks
+            self._starts = 0
+        return True
+
+    def repeat_for(self, rival: int) -> None:
+        """Repeat this term's fast election now, because `rival` has lost the leader too."""
+        if self._has_begun and self._is_new(rival):
+            self._due_in = 0
+
+    @property
+    def _has_begun(self) -> bool:
+        return self._planned_term == self._state.term and self._starts > 0
+
+    def _is_new(self, rival: int) -> bool:
+        if self._rivals_term != self._state.term:
+            self._rivals_term = self._state.term
+            self._rivals.clear()
+        if rival in self._rivals or rival not in self._state.configuration.all_voters:
+            return False
+        self._rivals.add(rival)
+        return True
+
     def cancel(self) -> None:
         """Drop the planned campaign: a leader is heard, a vote was given, or the node is stopping."""
         self._due_in = -1
+        self._starts = 0
 
     def _plan(self, reason: str) -> None:
         state = self._state

@@ -20,12 +20,18 @@ class Transfer:
     _started_at: int = 0
     _refused: set[int] = field(factory=set)
     """The members that answered that they cannot lead."""
+    pinned_term: int = 0
+    """The term for which an operator has chosen this member as the leader."""
+    _pinned_by: int = 0
+    """The former leader, if its release does not say why it hands over."""
+    _pins: bool = False
 
-    def start(self, to: int) -> int:
+    def start(self, to: int, pins: bool = False) -> int:
         """Transfer to `to`, or to the best voter if it is 0. Return the voter, or 0 if nobody can take over."""
         state = self._state
         self.clear()
         self._is_chosen_here = to == 0
+        self._pins = pins
         if to == 0:
             to = self.best_transferee()
         elif to not in state.configuration.voters - state.configuration.blank - {state.member_id}:
@@ -76,6 +82,21 @@ class Transfer:
         elif self.to:
             self._fail("this member stopped leading for another reason")
 
+    def pin(self) -> None:
+        """Note that an operator wants this leader to stay."""
+        self.pinned_term = self._state.term
+        self._pinned_by = 0
+
+    def on_timeout_now(self, message: TimeoutNow) -> None:
+        """Note whether an operator has chosen this member. An order without a reason may be an operator's."""
+        self.pinned_term = 0 if message.pins is False else message.term + 1
+        self._pinned_by = message.sender if message.pins is None else 0
+
+    def restarted(self, member: int) -> None:
+        """A leader that gave no reason, and has restarted since, handed over for its shutdown."""
+        if member == self._pinned_by:
+            self.pinned_term = 0
+
     def configure(self) -> None:
         """Give up if the transferee is not a voter any more."""
         if self.to and self.to not in self._state.configuration.voters:
@@ -97,7 +118,7 @@ class Transfer:
     def _send_timeout_now(self) -> None:
         state = self._state
         if self._replication.progress[self.to].match == state.log.last_index:
-            state.messages.append(TimeoutNow(state.member_id, self.to, state.term))
+            state.messages.append(TimeoutNow(state.member_id, self.to, state.term, self._pins))
 
     def _fail(self, reason: str) -> None:
         self._state.note("raft.transfer.failed", to=self.to, reason=reason)

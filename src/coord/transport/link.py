@@ -19,6 +19,9 @@ from coord.limits import PING_IDLE_S, PING_TIMEOUT_S, SEND_BUFFER_HARD_BYTES
 from coord.reasons import Reason, code_of
 from coord.transport.budget import BufferBudget
 
+ROUND_TRIP_INTERVAL_S: Final = 5.0
+"""A link that measures round trips pings so often."""
+
 CLOSE_NORMAL: Final = 1000
 CLOSE_GOING_AWAY: Final = 1001
 CLOSE_PROTOCOL_ERROR: Final = 1002
@@ -178,7 +181,7 @@ class Link(ABC):
     def count_waiting(self, size_bytes: int) -> None:  # noqa: B027  # only links over sockets are counted
         """Report to the budget that the protocol above the link holds back `size_bytes` of output."""
 
-    def measure_round_trips(self, observe: Callable[[float], None]) -> None:  # noqa: B027  # only WebSockets do
+    def measure_round_trips(self, observe: Callable[[float], None]) -> None:  # noqa: B027  # only peers' links do
         """Ping the other side every few seconds, and pass the seconds until each answer to `observe`."""
 
     def pong(self) -> None:  # noqa: B027  # HTTP/2 has window updates instead

@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from enum import Enum
 from typing import Final
 
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Loop
-from coord.transport.link import CLOSE_ABNORMAL, CLOSE_NORMAL, Link, LinkClosed, LinkEnd, PingTimeouts
+from coord.transport.link import (
+    CLOSE_ABNORMAL,
+    CLOSE_NORMAL,
+    ROUND_TRIP_INTERVAL_S,
+    Link,
+    LinkClosed,
+    LinkEnd,
+    PingTimeouts,
+)
 from coord.transport.timer import LinkTimer, current_link_timer, ticks
 from coord.transport.websocket.frames import close_reason
 
@@ -19,6 +28,11 @@ WINDOW_BYTES: Final = 256 * 1024
 class _Control(Enum):
     PING = "ping"
     PONG = "pong"
+    TIMED_PING = "timed ping"
+    TIMED_PONG = "timed pong"
+
+
+_PONGS: Final = {_Control.PING: _Control.PONG, _Control.TIMED_PING: _Control.TIMED_PONG}
 
 
 class MemoryLink(Link):
@@ -63,7 +77,9 @@ class MemoryLink(Link):
         self._timer: LinkTimer | None = None
         self._heard_at = self._sent_at = 0
         self._is_pinged = False
-        self._is_pong_due = False
+        self._due_pongs: dict[_Control, None] = {}
+        self._observe_round_trip: Callable[[float], None] | None = None
+        self._timed_ping_at: float | None = None
         if ping_timeouts is not None:
             self._timer = current_link_timer()
             self._heard_at = self._sent_at = self._timer.tick
@@ -92,6 +108,16 @@ class MemoryLink(Link):
         """See `Link`."""
         if self.closed is None:
             self._post(_Control.PONG, 0)
+
+    def measure_round_trips(self, observe: Callable[[float], None]) -> None:
+        """See `Link`."""
+        self._observe_round_trip = observe
+        self._send_timed_ping()
+
+    def _send_timed_ping(self) -> None:
+        if self._observe_round_trip is not None and self._timed_ping_at is None and self.closed is None:
+            self._timed_ping_at = self._loop.now()
+            self._post(_Control.TIMED_PING, 0)
 
     def _post(self, item: bytes | LinkClosed | _Control, size: int) -> None:
         if self._timer is not None:
@@ -143,11 +169,17 @@ class MemoryLink(Link):
         self._wake_reader()
 
     def _on_control(self, item: _Control) -> None:
-        if item is _Control.PING and self.closed is None:
+        if self.closed is not None:
+            return
+        if item in _PONGS:
             if self._reader is None:
-                self._is_pong_due = True
+                self._due_pongs[_PONGS[item]] = None
             else:
-                self._post(_Control.PONG, 0)
+                self._post(_PONGS[item], 0)
+        elif item is _Control.TIMED_PONG and self._observe_round_trip is not None and self._timed_ping_at is not None:
+            if not self.is_stopped:
+                self._observe_round_trip(self._loop.now() - self._timed_ping_at)
+            self._timed_ping_at = None
 
     def on_tick(self, tick: int) -> None:
         """Ping the other end, or give it up, if it was silent for too long. The timer calls this."""
@@ -166,6 +198,8 @@ class MemoryLink(Link):
             self._post(_Control.PING, 0)
         elif tick - self._heard_at <= 1 and tick - self._sent_at > ticks(self._ping_timeouts.idle_s):
             self.pong()
+        if not tick % ticks(ROUND_TRIP_INTERVAL_S):
+            self._send_timed_ping()
 
     def _wake_reader(self) -> None:
         if self._reader is not None:
@@ -175,9 +209,8 @@ class MemoryLink(Link):
     async def recv_many(self) -> list[bytes]:
         """Return all messages that one read completed. Raises `LinkClosed`."""
         await self._loop.checkpoint_if_cancelled()
-        if self._is_pong_due:
-            self._is_pong_due = False
-            self._post(_Control.PONG, 0)
+        while self._due_pongs:
+            self._post(self._due_pongs.popitem()[0], 0)
         while not self._inbox or self.closed is not None:
             if self.closed is None and self._inbox_end is not None:
                 self.closed = self._inbox_end

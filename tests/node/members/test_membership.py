@@ -72,7 +72,10 @@ class FakeRaft:
         self.proposed.append((self.last_index, data))
         return self.term, self.last_index
 
-    def transfer(self, to: int = 0) -> int:
+    def pin(self) -> None:
+        """Only the placement of the leader reads it."""
+
+    def transfer(self, to: int = 0, *, pins: bool = False) -> int:
         if self.refuses_transfer:
             return 0
         self.transferees.append(to)

@@ -127,11 +127,12 @@ def _cluster(part: Part[OverviewResponse], columns: int) -> Iterator[Line]:
             "-" if one.sync_us is None else f"{one.sync_us / 1000:.1f} ms",
             "-" if one.requests_per_s is None else str(one.requests_per_s),
             "-" if one.size_bytes is None else show_size(one.size_bytes),
+            "-" if one.quorum_round_trip_us is None else f"{one.quorum_round_trip_us / 1000:.1f} ms",
             one.detail or one.problem,
         ]
         for one in seen.members
     ]
-    yield from _table(("member", "role", ">lag", ">sync", ">req/s", ">size", ""), rows, columns)
+    yield from _table(("member", "role", ">lag", ">sync", ">req/s", ">size", ">round trip", ""), rows, columns)
     for name, text in (*((name, f"alarm {alarm}") for name, alarm in seen.alarms), *seen.warnings):
         yield from _wrapped(f"{name}: {text}", columns, _STYLES["degraded"])
 

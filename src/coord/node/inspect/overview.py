@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from attrs import define, field
@@ -15,9 +16,10 @@ from attrs import define, field
 from coord.errors import ApiError, DecodeError
 from coord.node.inspect.fan_out import NO_ANSWER, NO_LINK, Answer
 from coord.node.inspect.health import LEADER, Health, Heard, MemberHealth, judge
-from coord.node.inspect.report import Follower, Report, read_report
+from coord.node.inspect.report import Follower, Report, read_report, round_trips_of
 from coord.node.inspect.samples import Reading, Sampler, Series
 from coord.node.node import Node
+from coord.node.peers.round_trips import RoundTrips, to_quorum_s
 from coord.node.ports import Sink
 from coord.node.request import Request
 from coord.observe.explain.present import Present, problem_of
@@ -93,6 +95,7 @@ class Overview:
             self._sampler.samples() if sees_load and with_samples else [],
             self._now_ms(),
             round(node.disk_health.flush_s * 1000),
+            [[member, round(1e6 * least_s)] for member, least_s in node.peers.round_trips_s().items()],
         )
         node.reader.responder.answer(request, report)
 
@@ -135,12 +138,17 @@ class Overview:
         reports = [(one, one.report) for one in members if one.report is not None]
         for one, report in reports:
             self._series.add(one.member, report.samples, self._sampler.last_step)
+        measured = round_trips_of({one.member: report for one, report in reports})
+        rows = [
+            [*self._row(one, health.members[one.member], sees_load), *self._round_trips(one.member, measured, members)]
+            for one in members
+        ]
         return [
             health.state,
             health.summary,
             health.may_fail,
             node.name,
-            [self._row(one, health.members[one.member], sees_load) for one in members],
+            rows,
             sorted(alarms),
             [[one.name, text] for one, report in reports for text in self._warnings(report, asked_ms)],
             min((report.backup_age_s for _, report in reports if report.backup_age_s >= 0), default=None),
@@ -159,6 +167,12 @@ class Overview:
         # Clients read this text: see `client/recipes/once/clock_skew.py`.
         skew = f"its clock is {skew_ms / 1000:.0f} s {side} that of {self.node.name}"
         return [*report.warnings, f"{skew}, so the times of revisions may be wrong"]
+
+    def _round_trips(self, member: int, measured: RoundTrips, members: list[Heard]) -> list[Any]:
+        own = measured.get(member, {})
+        quorum_s = to_quorum_s(member, measured, self.node.raft.configuration)
+        each = [[one.name, round(1e6 * own[one.member])] for one in members if one.member in own]
+        return [round(1e6 * quorum_s) if own and quorum_s < inf else None, each]
 
     def _row(self, one: Heard, health: MemberHealth, sees_load: bool) -> list[Any]:
         listed, report = self.node.members.by_id().get(one.member), one.report

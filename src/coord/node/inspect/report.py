@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from coord.errors import DecodeError
 from coord.node.inspect.samples import Sample
+from coord.node.peers.round_trips import RoundTrips
 from coord.protocol.fields import BOOL, INT, LIST, TEXT, UINT, Field, read_fields
 
 
@@ -39,6 +41,8 @@ class Report(NamedTuple):
     now_ms: int
     flush_ms: int = 0
     """The slowest recent flush of the store, also one that has not ended. Release 0.4 does not send it."""
+    round_trips_us: Sequence[Sequence[int]] = []
+    """Pairs of a linked member and the least recent round trip to it. Release 0.5 does not send them."""
 
 
 def _fields(names: tuple[str, ...], *kinds: Any) -> tuple[Field, ...]:
@@ -46,20 +50,29 @@ def _fields(names: tuple[str, ...], *kinds: Any) -> tuple[Field, ...]:
 
 
 _REPORT: Final = _fields(
-    Report._fields, TEXT, *[UINT] * 4, TEXT, TEXT, UINT, INT, INT, *[LIST] * 3, UINT, UINT, LIST, UINT, UINT
+    Report._fields, TEXT, *[UINT] * 4, TEXT, TEXT, UINT, INT, INT, *[LIST] * 3, UINT, UINT, LIST, UINT, UINT, LIST
 )
 _FOLLOWER: Final = _fields(Follower._fields, UINT, UINT, BOOL)
 _ALARM: Final = _fields(("member", "alarm"), UINT, UINT)
+_ROUND_TRIP: Final = _fields(("member", "round_trip_us"), UINT, UINT)
 _SAMPLE: Final = _fields(Sample._fields, *[UINT] * 5)
 
 
 def read_report(items: Any) -> Report:
     """Return the report that a member has sent. Raises `DecodeError`."""
-    report = Report(*read_fields("a report", [*items, 0] if type(items) is list else items, _REPORT))
+    if type(items) is list:
+        items = [*items, *map(Report._field_defaults.get, Report._fields[len(items) :])]
+    report = Report(*read_fields("a report", items, _REPORT))
     if not all(type(text) is str for text in report.warnings):
         raise DecodeError("the warnings of a report must be texts")
     return report._replace(
         alarms=[read_fields("an alarm", row, _ALARM) for row in report.alarms],
         followers=[Follower(*read_fields("a follower", row, _FOLLOWER)) for row in report.followers],
         samples=[Sample(*read_fields("a sample", row, _SAMPLE)) for row in report.samples],
+        round_trips_us=[read_fields("a round trip", row, _ROUND_TRIP) for row in report.round_trips_us],
     )
+
+
+def round_trips_of(reports: Mapping[int, Report]) -> RoundTrips:
+    """Return what the members with these reports have measured."""
+    return {member: {other: us / 1e6 for other, us in report.round_trips_us} for member, report in reports.items()}

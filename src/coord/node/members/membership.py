@@ -305,6 +305,7 @@ class MembershipManager(Part):
 
     def _move_leader(self, view: View, to: int, done: Done) -> None:
         if to == self.member_id:
+            self.raft.pin()
             done(to)
             return
         if to and all(voter.id != to for voter in view.voters):
@@ -317,7 +318,7 @@ class MembershipManager(Part):
             is_there = leader_id and to in (0, leader_id)
             done(leader_id if is_there else conf_change.transfer_failed(leader_id))
 
-        if not self.election.transfer(to, ended):
+        if not self.election.transfer(to, ended, pins=True):
             raise conf_change.bad_transferee()
 
     def _transfer_before_removal(self, changed: Membership, done: Done) -> None:

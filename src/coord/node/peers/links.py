@@ -247,6 +247,14 @@ class Peers:
         """By member. They count what happens on their links."""
         return self._replicators
 
+    def round_trips_s(self) -> dict[int, float]:
+        """Return the least recent round trip to each member to which there is a link."""
+        return {
+            member: least_s
+            for member, replicator in self._replicators.items()
+            if replicator.link is not None and (least_s := replicator.distance.least_s) is not None
+        }
+
     def traffic(self) -> dict[int, tuple[int, int]]:
         """Return how many bytes of messages were sent to each other member, and received."""
         return {

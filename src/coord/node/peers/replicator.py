@@ -24,6 +24,7 @@ from coord.limits import (
     PEER_SEND_BUFFER_HIGH_BYTES,
 )
 from coord.node.identity.hello_check import ROLLBACK_CODES
+from coord.node.peers.round_trips import Distance
 from coord.node.ports import ReplicatorOwner
 from coord.observe.metrics import ROUND_TRIP_BUCKETS_S, Histogram
 from coord.protocol.peer.frames import encode_frame
@@ -32,7 +33,7 @@ from coord.protocol.peer.messages import Append, Call, PeerMessage, Propose
 from coord.transport.link import CLOSE_GOING_AWAY, CLOSE_PROTOCOL_ERROR, Link, LinkClosed, LinkEnd, LinkFailed
 
 BREAK_CHECK_S: Final = 0.3
-"""If the port refuses a link within this time after a break, its process has died (S10)."""
+"""If the port refuses a link within this time and two round trips after a break, its process has died (S10)."""
 CHECK_S_MIN: Final = 0.005
 """The first wait between dials in that time. It is short, since a dying process may take a link and reset it."""
 STABLE_LINK_S: Final = 0.25
@@ -88,6 +89,7 @@ class Replicator:
     """Frames of messages, over all links to this member."""
     dropped_messages: int = 0
     round_trips: Histogram = field(factory=lambda: Histogram(ROUND_TRIP_BUCKETS_S))
+    distance: Distance = field(factory=Distance)
     scope: trio.CancelScope = field(factory=trio.CancelScope)
     _outbox: list[PeerMessage] = field(factory=list)
     _wake: trio.Event = field(factory=trio.Event)
@@ -161,7 +163,14 @@ class Replicator:
 
     def _is_checking(self) -> bool:
         """Return whether dials now show if the process has died (S10)."""
-        return not self._is_gone and self._owner.clock() - self._broke_at <= BREAK_CHECK_S
+        # A refusal takes a round trip, and a dying process may still take the first dial.
+        check_s = BREAK_CHECK_S + 2 * (self.distance.least_s or 0.0)
+        return not self._is_gone and self._owner.clock() - self._broke_at <= check_s
+
+    def _on_round_trip(self, sample_s: float) -> None:
+        self.round_trips.observe(sample_s)
+        if (changed_s := self.distance.add(sample_s)) is not None:
+            self._owner.log("peer.distance.measured", member=self.member, name=self.name, ms=round(1000 * changed_s, 1))
 
     async def _pause(self) -> None:
         """S10: dial at once after a link that lasted. Each further dial waits longer, with jitter.
@@ -186,7 +195,7 @@ class Replicator:
         opened_at = self._owner.clock()
         try:
             self.link, self.incarnation, self.boot = link, welcome.incarnation, welcome.boot
-            link.measure_round_trips(self.round_trips.observe)
+            link.measure_round_trips(self._on_round_trip)
             self._failures = Failures()
             self._is_gone, self.refused_with = False, None
             self._owner.log("peer.link.opened", member=self.member, name=self.name, url=url, boot=welcome.boot)

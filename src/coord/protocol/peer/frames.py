@@ -74,7 +74,6 @@ _PLAIN: Final[dict[PeerKind, tuple[type[Any], tuple[Field, ...]]]] = {
     ),
     PeerKind.READ_REQUEST: (ReadIndexRequest, (_KIND, Field("term", UINT), Field("round", UINT))),
     PeerKind.READ_REPLY: (ReadIndexReply, (_KIND, Field("term", UINT), Field("round", UINT), Field("index", UINT))),
-    PeerKind.CAMPAIGN_NOW: (TimeoutNow, (_KIND, Field("term", UINT))),
     PeerKind.SPACE_REPORT: (
         SpaceReport,
         (_KIND, Field("in_use_bytes", UINT), Field("quota_bytes", UINT), Field("is_full", BOOL)),
@@ -92,6 +91,7 @@ _APPEND: Final = (
     Field("terms", LIST),
     Field("entries", LIST),
 )
+_CAMPAIGN_NOW: Final = (_KIND, Field("term", UINT))
 _PROPOSE: Final = (_KIND, Field("numbers", LIST), Field("entries", LIST))
 _PROPOSED: Final = (_KIND, Field("leader", UINT), Field("results", LIST))
 _CALL: Final = (_KIND, Field("id", UINT), Field("method", UINT), Field("timeout_ms", UINT), Field("arguments", LIST))
@@ -206,6 +206,11 @@ def _decode_plain(kind: PeerKind, make: type[Any], fields: tuple[Field, ...]) ->
     return decode_message
 
 
+def _decode_timeout_now(item: list[Any], sender: int, to: int) -> TimeoutNow:
+    _, term = read_fields("campaign_now", item, _CAMPAIGN_NOW)
+    return TimeoutNow(sender, to, term, item[2] is True if len(item) > 2 else None)
+
+
 def _decode_append(item: list[Any], sender: int, to: int) -> Append:
     _, term, previous_index, previous_term, commit, runs, datas = read_fields("append", item, _APPEND)
     _check_all("append's entries", datas, bytes)
@@ -283,6 +288,7 @@ _ENCODERS: Final[dict[type[Any], Callable[[Any, list[bytes]], None]]] = {
     make: _encode_plain(kind, [field.name for field in fields[1:]]) for kind, (make, fields) in _PLAIN.items()
 } | {
     Append: _encode_append,
+    TimeoutNow: _encode_plain(PeerKind.CAMPAIGN_NOW, ("term", "pins")),
     Propose: _encode_propose,
     Proposed: _encode_proposed,
     Call: _encode_call,
@@ -293,6 +299,7 @@ _DECODERS: Final[dict[int, Callable[[list[Any], int, int], PeerMessage]]] = {
     int(kind): _decode_plain(kind, make, fields) for kind, (make, fields) in _PLAIN.items()
 } | {
     int(PeerKind.APPEND): _decode_append,
+    int(PeerKind.CAMPAIGN_NOW): _decode_timeout_now,
     int(PeerKind.PROPOSE): _decode_propose,
     int(PeerKind.PROPOSED): _decode_proposed,
     int(PeerKind.CALL): _decode_call,

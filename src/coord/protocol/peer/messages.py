@@ -137,6 +137,8 @@ class TimeoutNow:
     sender: int
     to: int
     term: int
+    pins: bool | None = False
+    """An operator has asked for this transfer. It is None from releases before 0.6, which do not say."""
 
 
 @frozen

@@ -28,6 +28,7 @@ from coord.transport.link import (
     CLOSE_TOO_BIG,
     CLOSE_UNSUPPORTED,
     COALESCE_BYTES,
+    ROUND_TRIP_INTERVAL_S,
     LinkEnd,
     PingTimeouts,
 )
@@ -51,7 +52,7 @@ if TYPE_CHECKING:
 
 _MESSAGE_COMPLETE_TICKS: Final = ticks(MESSAGE_COMPLETE_TIMEOUT_S)
 _CONTROL_FRAMES_PER_TICK: Final = int(CONTROL_FRAMES_PER_SECOND * TICK_S)
-_ROUND_TRIP_TICKS: Final = ticks(5.0)
+_ROUND_TRIP_TICKS: Final = ticks(ROUND_TRIP_INTERVAL_S)
 """How often the metric gets a sample. Nothing waits for it."""
 _LIBRARY_TICKS: Final = ticks(2.0)
 """A command that runs on loads `websockets` now. At a first ping after days, its files might be gone."""

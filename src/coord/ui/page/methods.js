@@ -23,7 +23,7 @@ export function pageOf({ urls }) {
 export async function overview(withSeries) {
   const found = named("state summary mayFail node members alarms warnings backupAgeS requestsPerS series",
     await ask(OVERVIEW, [withSeries], { timeoutMs: 2000 }));
-  const member = "id name urls role isReachable problem detail lag syncUs requestsPerS sizeBytes quotaBytes release";
+  const member = "id name urls role isReachable problem detail lag syncUs requestsPerS sizeBytes quotaBytes release quorumUs roundTrips";
   return { ...found, members: found.members.map((row) => named(member, row)),
     series: named("stepS requestsPerS syncUs lag sizeBytes", found.series) };
 }

@@ -54,12 +54,15 @@ function members(cluster) {
   ];
   const store = ({ sizeBytes, quotaBytes }) =>
     known(sizeBytes, () => [size(sizeBytes), quotaBytes > 0 && [h("span.faint", ` of ${size(quotaBytes)}`), meter(sizeBytes / quotaBytes)]]);
+  const roundTrip = ({ quorumUs = null, roundTrips }) =>
+    known(quorumUs, () => h("span", { title: roundTrips.map(([to, us]) => `${printable(to)}: ${micro(us)}`).join(", ") }, micro(quorumUs)));
   return table([
     { title: "Member", cell: name },
     { title: "Role", cell: ({ role }) => (role === "leader" ? badge(role, "info", "leader") : badge(role, "", "follower")) },
     { title: "State", cell: condition },
     { title: "Lag", class: "number", hint: "Committed entries that it has not applied", cell: (one) => known(one.lag, number) },
     { title: "Sync", class: "number", hint: "Mean time of its latest syncs of the log", cell: (one) => known(one.syncUs, micro) },
+    { title: "Round trip", class: "number", hint: "Least recent round trip to its nearest quorum", cell: roundTrip },
     { title: "Requests/s", class: "number", cell: (one) => known(one.requestsPerS, compact) },
     { title: "Store", class: "number", cell: store },
     { title: "Release", class: "number", cell: (one) => known(one.release, printable) },
