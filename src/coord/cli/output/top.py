@@ -90,7 +90,7 @@ def as_object(view: View) -> dict[str, Any]:
     return found | {
         "clients": clients and [one._asdict() | {"requests_per_s": one.requests_per_s} for one in clients.connections],
         "quotas": view.quotas.answer and list(map(quota_object, view.quotas.answer.quotas)),
-        "locks": locks and list(map(lock_object, _awaited(locks))),
+        "locks": None if locks is None else list(map(lock_object, _awaited(locks))),
         "incidents": incidents
         and [
             {"kind": one.kind, "node": one.node or None, "began": rfc3339(one.began_ms)}
