@@ -313,7 +313,7 @@ def test_the_chosen_cluster_gets_a_floor_unless_it_is_far_ahead() -> None:
 @pytest.mark.parametrize(
     ("served", "is_alone", "claim", "choice"),
     [(None, False, 4, 4), ((501, 600), False, 4, 4), ((500, 600), True, 4, 4), ((500, 600), False, 4, 5),
-     (None, True, 2**64 - 2, 3)],
+     (None, True, 2**64 - 2, 3), ((500, 600), False, 3, 3)],
 )  # fmt: skip
 def test_a_dropped_key_stops_no_grown_successor_that_serves(served, is_alone: bool, claim: int, choice: int) -> None:
     own = evolve(USED, served=served)
@@ -338,3 +338,36 @@ def test_a_lineage_and_a_status_of_0_5_are_read() -> None:
     assert decode_answer(encode([2, 1, "stopped", "why", None, [NEW, 150, [row], []]])).status == USED
     whole = Lineage((evolve(MADE, floor=1, source=(2, 3)),), OLD, ("a",), (Quorum(1, (("a",),)),), 4, ("b",), 5, 6)
     assert Lineage.from_items(decode(encode(whole.to_items()))) == whole
+
+
+def test_a_floor_belongs_to_its_choice_and_no_merge_loses_the_source() -> None:
+    whole = evolve(MADE, choice=4, floor=9, source=(2, 3))
+    for one, other in (
+        (whole, evolve(MADE, choice=4)),
+        (whole, evolve(MADE, choice=3, floor=99)),
+        (evolve(whole, source=(0, 0)), evolve(whole, choice=3)),
+    ):
+        assert merged(OLD, [one, other]) == merged(OLD, [other, one]) == (whole,)
+
+
+def test_an_unknown_key_counts_only_between_related_clusters_and_for_no_earlier_time() -> None:
+    def believed(own: ClusterStatus, other: ClusterStatus) -> ClusterStatus | None:
+        return doubted(own, other, is_alone=True, since_ms=500)
+
+    assert believed(old(), ClusterStatus(NEW + 1, 0)) is None
+    assert believed(old(), new(2)) is None
+    assert believed(ClusterStatus(NEW, 150), old((0, 600), evolve(MADE, choice=4))) is None
+    assert not stops(old((400, 600)), believed(old((400, 600)), new()))
+    from_older_backup = ClusterStatus(SIBLING, 350, (Replacement(OLD, SIBLING, 300),), (360, 600), is_used=False)
+    elder = evolve(USED, served=(200, 600))
+    assert stops(from_older_backup, believed(from_older_backup, elder), is_at_member=False)
+    assert not stops(elder, believed(elder, evolve(from_older_backup, is_used=True)))
+
+
+def test_a_floor_is_above_both_clusters_and_is_set_once() -> None:
+    ahead = 3 * 10**15
+    own = evolve(new(3), revision=ahead + 5)
+    other = evolve(old(), revision=ahead)
+    assert with_floor(own, other, NOW_S)[0].floor == ahead + 5 + 10**9
+    for also in (Replacement(NEW, NEWER, 120, 4, floor=2 * ahead), Replacement(NEW, NEWER, 120, 3)):
+        assert with_floor(evolve(own, replacements=(*own.replacements, also)), other, NOW_S)[0].floor == 0

@@ -152,12 +152,10 @@ def merged(cluster_id: int, replacements: Iterable[Replacement]) -> tuple[Replac
             known = best.setdefault(other := one.old if one.new == cluster_id else one.new, one)
             # Members may disagree on which of two clusters is the new one. They must still come to one choice.
             if (one.choice, one.new) > (known.choice, known.new):
-                old_urls = known.old_urls or one.old_urls
-                best[other] = evolve(
-                    one, made_ms=known.made_ms, old_urls=old_urls, source=max(known.source, one.source)
-                )
+                best[other] = evolve(one, made_ms=known.made_ms, old_urls=known.old_urls or one.old_urls)
             elif (one.choice, one.new) == (known.choice, known.new):
-                best[other] = evolve(known, floor=max(known.floor, one.floor), source=max(known.source, one.source))
+                best[other] = evolve(known, floor=max(known.floor, one.floor))
+            best[other] = evolve(best[other], source=max(known.source, one.source))
     return tuple(sorted(best.values(), key=lambda one: one.made_ms)[-REPLACEMENTS_MAX:])
 
 
