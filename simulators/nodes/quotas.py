@@ -34,7 +34,8 @@ SMALL_QUOTAS: Final = {
 def small_quotas(randomness: random.Random) -> AbstractContextManager[object]:
     """Make the steps of a count and the allowances so small that a run meets their ends."""
     drawn: dict[str, Any] = {name: randomness.choice(values) for name, values in SMALL_QUOTAS.items()}
-    return patch.multiple("coord.mvcc.quotas", **drawn)
+    patched: AbstractContextManager[object] = patch.multiple("coord.mvcc.quotas", **drawn)
+    return patched
 
 
 async def change_quotas(caller: Caller, cluster: Cluster) -> None:

@@ -11,7 +11,7 @@ import pytest
 from coord.disk import RealDisk
 from coord.observe.output import DescriptorOutput
 from coord.observe.stalls import StallCauses, Usage
-from coord.store.data_directory import _write
+from coord.store.data_directory import write_items
 
 
 @pytest.mark.parametrize(
@@ -58,6 +58,6 @@ def test_a_blocked_write_is_the_disk_and_any_other_sleep_is_a_pause(
         patch.setattr("coord.observe.stalls._disk_waits", deque(), raising=False)
         patch.setattr(os, call, slow)
         DescriptorOutput(stderr.fileno()).write("a line")
-        _write(RealDisk(), tmp_path / "identity", [])
+        write_items(RealDisk(), tmp_path / "identity", [])
         os.sched_yield()
         assert stalls.explain(1)["cause"] == cause
