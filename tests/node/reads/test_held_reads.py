@@ -15,8 +15,8 @@ from coord.protocol.ops import Method
 from .test_read_index import Rig
 
 
-@pytest.mark.parametrize("is_cancelled", [False, True])
-def test_one_that_has_begun_takes_no_step(is_cancelled):
+@pytest.mark.parametrize("end", ["applied", "cancelled", "snapshot"])
+def test_one_that_has_begun_takes_no_step(end):
     rig = Rig()
     replies = []
     sink = CallbackSink(ANONYMOUS, replies.append)
@@ -28,13 +28,19 @@ def test_one_that_has_begun_takes_no_step(is_cancelled):
 
     rig.reader.serializable(Request(sink, 1, inf, Method.KEY_LIST), steps)
     assert rig.reader.turn()
+    assert rig.reader.open_count == 1
     rig.reader.machine.is_applying = True
     assert not rig.reader.turn()
     assert (replies, rig.reader.open_count) == ([], 1)
-    if is_cancelled:
+    if end == "cancelled":
         rig.reader.cancel(sink, 1)
     else:
         rig.reader.machine.finish(1, 1)
+    if end == "snapshot":
+        rig.reader.pause()
+        rig.reader.resume()
+        rig.reader.turn()
+        assert not replies, "it begins again on the new state"
     rig.reader.turn()
     assert (len(replies), rig.reader.open_count) == (1, 0)
 
