@@ -69,3 +69,12 @@ def test_three_slow_probes_count_unless_they_waited_behind_large_answers(is_rece
         number, (_, answered) = other.own_requests.popitem()
         answered(None, [number, 1, False])
     assert near.choose(8) is (other if is_receiving else None)
+    assert other.round_trips_s == ((0.001,) if is_receiving else (1, 1, 1))
+
+
+def test_reads_go_on_at_the_near_member_while_all_others_are_lost():
+    near, other = connected(0.1, 0.001)
+    near.core.lost(near.core.active, "reset", 0)
+    assert near.choose(0) is other
+    other.is_silent = True
+    assert near.choose(0) is None
