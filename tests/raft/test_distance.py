@@ -105,6 +105,15 @@ def test_a_pre_candidate_yields_once_to_a_better_one_that_it_can_answer(rival: i
     assert rig.role is Role.PRE_CANDIDATE
 
 
+def test_a_member_that_yields_after_its_last_repetition_tries_again() -> None:
+    rig = asking(3)
+    rig.tick(7)
+    rig.step(VoteRequest(2, 3, 2, 1, 1, is_pre=True))
+    assert rig.role is Role.FOLLOWER
+    rig.tick(6)
+    assert rig.role is Role.PRE_CANDIDATE
+
+
 def test_a_pre_vote_counts_after_a_refusal() -> None:
     rig = asking(2)
     rig.step(VoteReply(3, 2, 1, True, "no"), VoteReply(3, 2, 2, True), VoteReply(4, 2, 2, True))

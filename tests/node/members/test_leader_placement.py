@@ -123,6 +123,19 @@ def test_a_pin_a_lag_or_a_missing_vote_keeps_the_leader(raft: dict[str, Any]) ->
     assert rig.run() == []
 
 
+def test_the_move_avoids_an_alarm_and_logs_both_round_trips() -> None:
+    rig = Rig()
+    rig.others = {"alarms": [[2, 1]]}
+    rig.part.log = lambda event, **fields: rig.moves.append(fields)
+    assert rig.run() == [{"to": 3, "ms": 80, "to_ms": 1}]
+
+
+def test_a_leader_that_has_measured_nothing_stays() -> None:
+    rig = Rig()
+    del rig.ms[1, 2], rig.ms[1, 3]
+    assert rig.run() == []
+
+
 def test_members_of_release_0_5_give_no_evidence() -> None:
     rig = Rig()
     rig.items = Report._fields.index("round_trips_us")
