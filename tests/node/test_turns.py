@@ -6,9 +6,12 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from attrs import evolve
+from trio.testing import wait_all_tasks_blocked
 
 from coord.node.turns import may_apply_later
 from coord.protocol.ops import Method
+from coord.protocol.peer.messages import TimeoutNow
 from coord.raft.core import Raft
 from coord.types import Role
 from tests.node.cluster_rig import ClusterRig, play_on_cluster, until
@@ -75,8 +78,10 @@ def test_a_follower_whose_log_hangs_applies_and_serves_reads() -> None:
 @pytest.mark.parametrize(
     ("part", "name", "value"),
     [
-        ("log_writer", "is_starting", False),
-        ("applier", "lag", 2),
+        ("applier", "began_at", 4),
+        ("loop", "runs_all", True),
+        ("log", "committed", 9),
+        ("log", "applied", 0),
         ("raft", "role", Role.LEADER),
         ("consensus", "is_idle", False),
         ("reader", "open_count", 1),
@@ -85,10 +90,15 @@ def test_a_follower_whose_log_hangs_applies_and_serves_reads() -> None:
     ],
 )
 def test_apply_waits_only_if_that_delays_nobody(part: str, name: str, value: object) -> None:
+    log = SimpleNamespace(applied=1, committed=8, last_index=9, bytes_above=lambda index: (9 - index) * 1024)
     node = SimpleNamespace(
-        log_writer=SimpleNamespace(is_starting=True),
-        applier=SimpleNamespace(lag=1),
-        raft=SimpleNamespace(role=Role.FOLLOWER),
+        log=log,
+        clock=lambda: 6,
+        options=SimpleNamespace(tick_s=2),
+        loop=SimpleNamespace(runs_all=False),
+        log_writer=SimpleNamespace(is_starting=False),
+        applier=SimpleNamespace(began_at=5),
+        raft=SimpleNamespace(role=Role.FOLLOWER, log=log),
         consensus=SimpleNamespace(is_idle=True),
         reader=SimpleNamespace(open_count=0),
         watches=SimpleNamespace(watch_count=0),
@@ -97,3 +107,23 @@ def test_apply_waits_only_if_that_delays_nobody(part: str, name: str, value: obj
     assert may_apply_later(node)
     setattr(getattr(node, part), name, value)
     assert not may_apply_later(node)
+    node.log_writer.is_starting = True
+    assert may_apply_later(node) == (name in ("began_at", "committed"))
+
+
+def test_a_follower_applies_small_entries_together_but_at_once_for_a_transfer() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        client = cluster.client(await cluster.leader())
+        await cluster.agree()
+        node = min((cluster.nodes[name] for name in cluster.followers()), key=lambda one: one.member_id)
+        node.options = evolve(node.options, heartbeat_s=1_000)  # only the limit for apply follows this
+        for _ in range(100):
+            await client.put(b"k", b"v")
+            if node.applier.lag > 2 and node.log_writer.is_idle:
+                break
+        assert node.applier.lag > 2
+        node.consensus.received(TimeoutNow(node.leader_id, node.member_id, node.raft_term))
+        await wait_all_tasks_blocked()
+        assert node.raft.role is Role.CANDIDATE
+
+    play_on_cluster(scenario)

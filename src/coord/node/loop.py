@@ -38,7 +38,7 @@ class Loop:
         self._on_stall = on_stall
         self._steps: Sequence[Step] = ()
         self._is_steady: Callable[[], bool] = bool
-        self._runs_all = True
+        self.runs_all = True
         """True if all remaining turns of this pass run."""
         self._next_runs_all = True
         self._poller: Poller | None = None
@@ -53,12 +53,12 @@ class Loop:
 
     def wake(self) -> None:
         """Run all turns soon, because an inbox was filled."""
-        self._runs_all = self._next_runs_all = True
+        self.runs_all = self._next_runs_all = True
         self.wake_for_requests()
 
     def run_all(self) -> None:
         """Run all remaining turns of this pass."""
-        self._runs_all = True
+        self.runs_all = True
 
     def wake_for_requests(self) -> None:
         """Run the turns that serve puts and gets soon."""
@@ -96,19 +96,19 @@ class Loop:
     def run_pass(self) -> None:
         """Run each turn once that may have work."""
         self.passes += 1
-        self._runs_all, self._next_runs_all = self._next_runs_all, False
+        self.runs_all, self._next_runs_all = self._next_runs_all, False
         clock = self._clock
         began = clock()
         for inbox, turn in self._steps:
-            if inbox or self._runs_all:
+            if inbox or self.runs_all:
                 if turn():
-                    self._is_dirty = self._runs_all = self._next_runs_all = True
+                    self._is_dirty = self.runs_all = self._next_runs_all = True
                 ended = clock()
                 if ended - began >= STALL_S:
                     self.stalls += 1
                     self._on_stall(turn.__qualname__, ended - began)
                 began = ended
-        if self._runs_all and not self._next_runs_all:
+        if self.runs_all and not self._next_runs_all:
             self._next_runs_all = not self._is_steady()
 
     def _run_after_reading(self) -> None:

@@ -8,6 +8,9 @@ from coord.node.loop import Step
 from coord.node.node import Node
 from coord.types import Role
 
+_APPLY_LATER_BYTES_MAX = 8192
+"""To apply more at once would delay the next append."""
+
 
 def steps(node: Node) -> Sequence[Step]:
     """Return the turns of a pass in order. What a client waits for is done and sent before the rest runs."""
@@ -74,14 +77,18 @@ def is_idle(node: Node) -> bool:
 
 
 def may_apply_later(node: Node) -> bool:
-    """Return True if nobody waits for a follower's one committed entry, and applying it would delay the log's thread.
+    """Return True if a follower's committed entries are better applied in a later pass, and nobody waits for them.
 
-    The next pass applies it. A message starts one even if the disk hangs.
+    Apply would delay the log's thread while that begins a write. And small entries cost far less together, because
+    the CPU's caches are cold at each message. So while further commits are to come, they wait for about a tick.
     """
+    if node.raft.role is Role.LEADER or node.loop.runs_all:
+        return False
+    log = node.raft.log
+    is_collecting = log.committed < log.last_index and node.clock() < node.applier.began_at + node.options.tick_s
     return (
-        node.log_writer.is_starting
-        and node.applier.lag == 1
-        and node.raft.role is not Role.LEADER
+        (is_collecting or node.log_writer.is_starting)
+        and log.bytes_above(log.applied) <= _APPLY_LATER_BYTES_MAX
         and node.consensus.is_idle
         and not (node.reader.open_count or node.watches.watch_count or node.locks.load)
     )

@@ -54,8 +54,10 @@ class Applier(Part):
     archive: Callable[[Entry], None] | None
     """Receives each entry after it was applied."""
     must_wait: Callable[[], bool]
-    """Returns whether events must be sent or the log be written first. The loop is woken when that is over."""
+    """Returns whether events must be sent first, or the entries may wait. A later pass asks again."""
     applied_entries: int = 0
+    began_at: float = 0.0
+    """When the last turn began that did not wait."""
     slices: int = 0
     """How often the apply of a large entry has paused."""
     is_held: bool = False
@@ -127,7 +129,8 @@ class Applier(Part):
         """Apply entries until the turn's time is up. Return True if more wait and can be applied."""
         if not self.queue or self.is_held or (self.must_wait() if self._steps is None else self.store.must_spill):
             return False
-        ends = self.clock() + TURN_BUDGET_S
+        self.began_at = self.clock()
+        ends = self.began_at + TURN_BUDGET_S
         index = 0
         while self._steps is not None or (self.queue and self.store.overlay_bytes < OVERLAY_BYTES_MAX):
             is_sliced = self._steps is not None

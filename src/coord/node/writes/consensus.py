@@ -40,7 +40,7 @@ from coord.protocol.entries import NOTHING, Frame, Resolutions
 from coord.protocol.features import LARGE_WRITES, LEASE_HOLDERS, Feature
 from coord.protocol.id_run import IdRun, Ids
 from coord.protocol.ops import AUTH_CHANGES, Op, Resolved
-from coord.protocol.peer.messages import PeerMessage, Propose, Proposed, RaftMessage
+from coord.protocol.peer.messages import PeerMessage, Propose, Proposed, RaftMessage, TimeoutNow
 from coord.protocol.write_batches import is_run, writes_of
 from coord.raft.ready import Ready
 from coord.raft.types import Entry, HardState
@@ -152,6 +152,8 @@ class Consensus(Part):
         else:
             self.has_heard = True
             self._from_peers.append((self.raft.step, (message,)))
+            if kind is TimeoutNow:
+                self.wake()  # S12: the campaign waits for apply, which a pass for requests may put off
         self.loop.wake_for_requests()
 
     def enqueue(self, step: Callable[..., object], *arguments: Any) -> None:
