@@ -1,4 +1,4 @@
-"""The cost of requests in syncs, frames, task steps, transactions and log lines, for 1 000 requests of each kind.
+"""The cost of requests in syncs, frames, task steps, calls, transactions and log lines, for 1 000 of each kind.
 
 Three members and real clients run while virtual time is paused. Disks and links take no time, so no heartbeat, tick
 or flush adds to the counts. The scheduler is seeded, so every machine counts the same.
@@ -9,9 +9,11 @@ a change lowers the counts, lower the bounds too: `pytest -rP tests/node/test_re
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from types import FrameType
 from typing import Final
 
 import pytest
@@ -34,6 +36,16 @@ VALUE: Final = bytes(256)
 
 async def put(client: Client) -> None:
     await client.put(KEY, VALUE)
+
+
+async def lock(client: Client) -> None:
+    async with client.lock("a"):
+        pass
+
+
+async def lock_two(client: Client) -> None:
+    async with client.lock("a", "b"):
+        pass
 
 
 async def get(client: Client) -> None:
@@ -72,6 +84,8 @@ class MaxCosts:
     client_steps: int = 0
     passes: int = 0
     """Times that a member's actors had a turn."""
+    calls: int = 0
+    """Of coord's named functions. Their number hardly depends on the release of Python."""
     transactions: int = 0
     """Commits of the store. They depend on time and size, not on single requests."""
     log_lines: int = 0
@@ -89,6 +103,7 @@ MOST: Final = {
             member_steps=11_100,
             client_steps=3_050,
             passes=5_050,
+            calls=605_000,
             # A segment of the simulated log holds some sixty of them.
             log_lines=60,
         ),
@@ -104,6 +119,7 @@ MOST: Final = {
             member_steps=23_300,
             client_steps=3_050,
             passes=9_150,
+            calls=1_020_000,
             log_lines=60,
         ),
     ),
@@ -119,32 +135,74 @@ MOST: Final = {
             member_steps=720,
             client_steps=1_450,
             passes=225,
+            calls=85_000,
             log_lines=40,
+        ),
+    ),
+    # A free lock is two writes, with any number of names.
+    "locks one by one": (
+        Load(lock, "leader", requests=100),
+        MaxCosts(
+            syncs=4_100,
+            member_frames=4_100,
+            client_frames=4_100,
+            member_steps=22_300,
+            client_steps=6_100,
+            passes=10_100,
+            calls=1_440_000,
+            log_lines=100,
+        ),
+    ),
+    "locks of two names one by one": (
+        Load(lock_two, "leader", requests=100),
+        MaxCosts(
+            syncs=4_100,
+            member_frames=4_100,
+            client_frames=4_100,
+            member_steps=22_300,
+            client_steps=6_100,
+            passes=10_100,
+            calls=1_670_000,
+            log_lines=100,
         ),
     ),
     # A ReadIndex round: the leader asks one follower, which completes the quorum.
     "linearizable gets one by one, from the leader": (
         Load(get, "leader"),
-        MaxCosts(member_frames=2_020, client_frames=2_050, member_steps=9_100, client_steps=3_050, passes=3_050),
+        MaxCosts(
+            member_frames=2_020,
+            client_frames=2_050,
+            member_steps=9_100,
+            client_steps=3_050,
+            passes=3_050,
+            calls=318_000,
+        ),
     ),
     # The follower's request to the leader is also its answer to the ReadIndex round.
     "linearizable gets one by one, from a follower": (
         Load(get, "follower"),
-        MaxCosts(member_frames=2_020, client_frames=2_050, member_steps=9_100, client_steps=3_050, passes=3_050),
+        MaxCosts(
+            member_frames=2_020,
+            client_frames=2_050,
+            member_steps=9_100,
+            client_steps=3_050,
+            passes=3_050,
+            calls=298_000,
+        ),
     ),
     # All reads that wait when a round begins share it (S8).
     "linearizable gets of 100 callers": (
         many(get),
-        MaxCosts(member_frames=70, client_frames=220, member_steps=450, client_steps=1_450, passes=90),
+        MaxCosts(member_frames=70, client_frames=220, member_steps=450, client_steps=1_450, passes=90, calls=64_000),
     ),
     # Only the member that is asked does any work.
     "serializable gets one by one, from a follower": (
         Load(get_serializable, "follower"),
-        MaxCosts(client_frames=2_050, member_steps=3_050, client_steps=3_050, passes=1_020),
+        MaxCosts(client_frames=2_050, member_steps=3_050, client_steps=3_050, passes=1_020, calls=152_000),
     ),
     "serializable gets of 100 callers": (
         many(get_serializable),
-        MaxCosts(client_frames=220, member_steps=260, client_steps=1_450, passes=35),
+        MaxCosts(client_frames=220, member_steps=260, client_steps=1_450, passes=35, calls=80_000),
     ),
 }
 
@@ -160,8 +218,10 @@ class Tally(trio.abc.Instrument):
         self.counts.subtract(self.counters())
         self.cluster.network.on_send = self.sent
         trio.lowlevel.add_instrument(self)
+        sys.setprofile(self.called)
 
     def end(self) -> None:
+        sys.setprofile(None)
         trio.lowlevel.remove_instrument(self)
         self.counts.update(self.counters())
 
@@ -180,6 +240,11 @@ class Tally(trio.abc.Instrument):
         if not task.name.endswith(STAND_INS):
             self.counts["member_steps" if task.context.get(process) else "client_steps"] += 1
 
+    def called(self, frame: FrameType, event: str, _: object) -> None:
+        if event == "call" and not frame.f_code.co_name.startswith("<"):
+            module = frame.f_globals.get("__name__", "")
+            self.counts["calls"] += module.startswith("coord.") and not module.startswith(("coord.testing", *STAND_INS))
+
     def sent(self, link: MemoryLink, message: bytes) -> None:
         self.counts["member_frames" if link.subprotocol == PEER_SUBPROTOCOL else "client_frames"] += 1
 
@@ -197,6 +262,7 @@ async def counted(load: Load) -> Counter[str]:
         ]
         for client in clients:
             await put(client)
+            await load.request(client)  # the first lock opens a session
         for name in cluster.names:
             cluster.slow_disk(name, 0.0)
         # After this time the leader knows which follower is not needed for a quorum.
@@ -208,10 +274,12 @@ async def counted(load: Load) -> Counter[str]:
             for _ in range(load.requests // load.callers):
                 await load.request(client)
 
-        async with trio.open_nursery() as nursery:
-            for number in range(load.callers):
-                nursery.start_soon(call, clients[number % load.connections])
-        tally.end()
+        try:
+            async with trio.open_nursery() as nursery:
+                for number in range(load.callers):
+                    nursery.start_soon(call, clients[number % load.connections])
+        finally:
+            tally.end()
         assert trio.current_time() == began, "time went on: what was counted is not of the requests alone"
         return tally.counts
 
