@@ -21,7 +21,7 @@ from interpreter import describe
 
 RESULTS: Final = sides.BENCH / "results.json"
 COMMANDS: Final = {
-    "side_by_side": "side_by_side.py --seconds 0.7 --pairs 5 --long-pairs 2 --earlier dae00819 --no-context",
+    "side_by_side": "side_by_side.py --seconds 0.7 --pairs 4 --long-pairs 2 --earlier dae00819 --no-context",
     "neighbour": "neighbour.py",
     "neighbour_all": "neighbour.py --rows all --sides coord --pairs 25",
     "commands": "commands.py ae44e430",
