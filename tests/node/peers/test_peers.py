@@ -513,7 +513,7 @@ def test_a_member_that_is_slow_with_each_step_gets_its_links() -> None:
 
     async def scenario(cluster: PeerCluster) -> None:
         for pair in ("n1", "n2"), ("n2", "n1"):
-            cluster.network.slow(*pair, 0.8)
+            cluster.network.slow(*pair, 1.2)
         one, two = await cluster.start(1, 2)
         await sleep(8)
         assert one.peers.is_linked(2)

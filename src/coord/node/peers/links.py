@@ -498,7 +498,7 @@ class Peers:
         self.handler.on_hello(hello, link.key)
         answer, responder = check_hello(hello, view := self.handler.local_view()), None
         if needs_probe(hello, answer, view):
-            responder = await self.find_responder(hello.member, (claimant_of(hello, link.peer),))
+            responder = await self._dial_back(link, hello)
             hello = refreshed(hello, responder)
             answer = recheck_hello(hello, view, self.handler.local_view(), responder)
         # A registered key says more than a name, which any holder of the CA's key can choose.
@@ -530,6 +530,20 @@ class Peers:
         if hello.member and not is_foreign:
             self.handler.on_evidence(hello.member, hello.evidence)
         return hello
+
+    async def _dial_back(self, link: Link, hello: Hello) -> Responder | None:
+        """S45: nothing reads the dialer's pings meanwhile. Without pongs, it would give up before a long probe ends."""
+
+        async def send_pongs() -> None:
+            while True:
+                await trio.sleep(self.timeouts.pings.idle_s / 2)
+                link.pong()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send_pongs, name="probe")
+            responder = await self.find_responder(hello.member, (claimant_of(hello, link.peer),))
+            nursery.cancel_scope.cancel()
+        return responder
 
     def _admit(self, member: int) -> bool:
         """Return whether the node may hear of this member. Many parts keep a row for each, so this bounds all."""
