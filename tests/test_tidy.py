@@ -65,6 +65,7 @@ RUNNING_NODES = {
     "cli.commands.setup",
     "tools.setup.checks",
     "tools.setup.copies",
+    "tools.recovery_check",
     "tools.setup.exchange",
     "tools.setup.layout",
     "tools.setup.membership",

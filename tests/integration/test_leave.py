@@ -116,7 +116,7 @@ def test_no_command_on_a_copy_acts_as_the_member(hosts: list[Host], capsys: Capt
         )
         settings = copy.dir / "coord.toml"
         settings.write_text(settings.read_text().replace(str(original.dir), str(copy.dir)))
-        for line in (start, "recover --yes --force", "renumber --address=127.0.0.2"):
+        for line in (start, "recover --yes --force", "recover --resume", "renumber --address=127.0.0.2"):
             assert main([*line.split(), f"--dir={copy.dir}"]) == 1
             assert "this host is a copy of it" in capsys.readouterr().err
         shutil.rmtree(copy.dir / "data/certificates")

@@ -282,7 +282,7 @@ def test_nothing_changes_on_what_may_be_a_copy(
     assert world.ids == [1, 2, 3]
 
 
-@pytest.mark.parametrize("line", ["leave --force", "join", "init", "recover --yes", "renumber"])
+@pytest.mark.parametrize("line", ["leave --force", "join", "init", "recover --yes", "recover --resume", "renumber"])
 def test_a_copied_directory_does_not_act_on_the_files_of_its_original(world: World, line: str, capsys: Capture) -> None:
     world.set_up()
     copy = shutil.copytree(world.layout.home, world.root / "copy")

@@ -5,11 +5,9 @@ from __future__ import annotations
 import os
 import random
 import sys
-from collections.abc import Iterable, Iterator, Sequence
-from functools import partial
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-import trio
 from attrs import frozen
 
 from coord.cli.command import Command
@@ -21,21 +19,16 @@ from coord.cli.stdin import LINE_BYTES_MAX
 from coord.cli.stdio import show, show_message
 from coord.config import ServeConfig, load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
-from coord.node.identity.living_quorum import LivingQuorum, living_quorum
 from coord.printable import join_lines
-from coord.protocol.entries import Member
-from coord.runtime.shared_tasks import supervise
-from coord.server.bootstrap import peer_timeouts_of
-from coord.server.peer_addresses import PeerAddresses
-from coord.server.peer_listener import SocketNetwork
-from coord.server.tls.settings import read_peer_tls
 from coord.store.member_folder import data_path
-from coord.store.offline.policy import RECOVER_HOST, WAIT_FOR_HOLDERS
+from coord.store.offline.policy import BY_HAND, RECOVER_HOST, WAIT_FOR_HOLDERS
 from coord.store.offline.reader import OfflineMember, open_member
-from coord.store.offline.recover import check_recoverable, force_new_cluster
+from coord.store.offline.recover import force_new_cluster
 from coord.store.offline.replay import time_text
 from coord.store.offline.resume import resume_cluster
 from coord.tools.errors import CommandError, bad_arguments, file_errors
+from coord.tools.recovery_check import check_recovery, joined, names_of
+from coord.tools.setup import copies
 
 _COLUMNS = ("directory", "member", "last term", "last entry", "revision", "keys", "last write")
 _PLACES = ("config-file", "data-dir")
@@ -51,6 +44,7 @@ def _recover(line: Parsed, settings: Settings) -> None:
     if line.words:
         raise bad_arguments("recover changes one directory", "name it with --data-dir; --show takes several")
     if line.on("resume"):
+        _refuse_copy(line)
         _resume(_data_dir(line), settings, is_forced=line.on("force"))
         return
     if _is_on_host(line):
@@ -58,9 +52,7 @@ def _recover(line: Parsed, settings: Settings) -> None:
         return
     printer, path = settings.printer("report"), _data_dir(line)
     with file_errors(), open_member(RealDisk(), path) as survivor:
-        check_recoverable(survivor)
-        if not line.on("force"):
-            _check_quorum_is_lost(survivor, _config(line))
+        check_recovery(survivor, _config(line), BY_HAND, is_forced=line.on("force"))
         _confirm(survivor, is_sure=line.on("yes"))
         revision, notes = force_new_cluster(RealDisk(), survivor, _random64)
         names = _others(survivor)
@@ -92,9 +84,7 @@ def _recover_host(line: Parsed) -> None:
     from coord.tools.setup.recovery import Recovery  # only here: it loads `cryptography`
 
     def confirm(survivor: OfflineMember) -> None:
-        check_recoverable(survivor)
-        if not line.on("force"):
-            _check_quorum_is_lost(survivor, host.config, counts_own=True)
+        check_recovery(survivor, host.config, RECOVER_HOST, is_forced=line.on("force"))
         _confirm(survivor, is_sure=line.on("yes"))
 
     def force(survivor: OfflineMember) -> None:
@@ -115,6 +105,15 @@ def _recovered(survivor: OfflineMember, revision: int) -> str:
     return f"Recovered {survivor.keys} keys in {survivor.path}. The revision is now {revision}."
 
 
+def _refuse_copy(line: Parsed) -> None:
+    config = _config(line)
+    with file_errors():
+        if _is_on_host(line):
+            copies.refuse_copied_directory(layout_of(line), config)
+        if config.host_files is not None:
+            copies.refuse_copy(config)
+
+
 def _resume(path: Path, settings: Settings, *, is_forced: bool) -> None:
     printer = settings.printer("report")
     with file_errors():
@@ -125,27 +124,6 @@ def _resume(path: Path, settings: Settings, *, is_forced: bool) -> None:
         "of your sessions before clients may lock again.",
     ]
     show(printer.report(Report("recover", (), (), {"data_dir": str(path), "chosen": f"{chosen:x}"}, words)))
-
-
-def _check_quorum_is_lost(survivor: OfflineMember, config: ServeConfig, *, counts_own: bool = False) -> None:
-    network = SocketNetwork(peer_timeouts_of(config), read_peer_tls(config), PeerAddresses(survivor.path))
-    ask = partial(living_quorum, network.dial, survivor, network.timeouts.dial_s, counts_own=counts_own)
-    quorum: LivingQuorum | None = trio.run(supervise, ask)
-    if quorum is None:
-        return
-    if quorum.is_other:
-        why, advice = "another cluster serves in place of this one", "start this node, and do what its log says"
-    elif quorum.is_ahead:
-        why, advice = "a member with newer data is left", "run this command on its host"
-    elif counts_own:
-        why, advice = "the cluster has a quorum when this node runs", "if it does not serve, 'coord explain' says why"
-    else:
-        why = "the cluster still has a quorum"
-        advice = "start this member again, or replace it with 'coord member remove' and 'coord member add'"
-    raise CommandError(
-        f"nothing was changed, because {why}: it runs on {_names(quorum.members)}",
-        hint=f"{advice}. To give up that cluster, stop its nodes first; --force skips this check",
-    )
 
 
 def _data_dir(line: Parsed) -> Path:
@@ -202,15 +180,7 @@ def _possible_losses(survivor: OfflineMember) -> Iterator[str]:
 
 
 def _others(survivor: OfflineMember) -> str:
-    return _names(member for member in survivor.machine.members.values() if member != survivor.member)
-
-
-def _names(members: Iterable[Member]) -> str:
-    return _joined(sorted(member.name or f"{member.id:x}" for member in members))
-
-
-def _joined(names: Sequence[str]) -> str:
-    return " and ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
+    return names_of(member for member in survivor.machine.members.values() if member != survivor.member)
 
 
 def _time(survivor: OfflineMember) -> str:
@@ -268,7 +238,7 @@ def _recommend(found: Sequence[_Directory]) -> list[str]:
     if len(found) == 1:
         return ["Of several hosts, the highest term is the best, and of equal terms the highest entry."]
     if len(names) > 1:
-        return [f"The best are {_joined(names)}. They are equal."]
+        return [f"The best are {joined(names)}. They are equal."]
     return [f"The best is {names[0]}."]
 
 

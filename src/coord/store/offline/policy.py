@@ -37,6 +37,8 @@ class Policy:
     """Whether only registered keys count (S52). With None, that stays as in the old data."""
     keeps_others: bool = True
     """Whether a recovery keeps the other members in the list, so that they can join with empty data directories."""
+    counts_own: bool = False
+    """Whether the recovered member counts towards a living quorum, because the command itself has stopped its node."""
 
     def revision_after(self, old: int, now_s: float) -> int:
         """Return the first revision of a cluster whose data has the revision `old`. Raises `NodeError`."""
@@ -79,7 +81,7 @@ BY_HAND: Final = Policy()
 """`coord snapshot restore`, and `coord recover` with a directory."""
 INIT_FROM: Final = Policy(requires_keys=True, skipped=3)
 """`coord init --from`."""
-RECOVER_HOST: Final = Policy(keeps_others=False)
+RECOVER_HOST: Final = Policy(keeps_others=False, counts_own=True)
 """`coord recover` on a host from `init`. S52: the lost hosts have the CA's key, which could claim a kept member."""
 ETCD_RUNBOOK: Final = Policy(reads_clock=False, keeps_others=False)
 """`coord etcd` on a restored directory, or with `--force-new-cluster`. Members that restore separately must agree."""

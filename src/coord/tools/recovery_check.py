@@ -1,0 +1,56 @@
+"""Refuses a recovery while a quorum lives (S49). It dials, so it cannot be in `store/offline/policy.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import partial
+
+import trio
+
+from coord.config import ServeConfig
+from coord.node.identity.living_quorum import LivingQuorum, living_quorum
+from coord.protocol.entries import Member
+from coord.runtime.shared_tasks import supervise
+from coord.server.bootstrap import peer_timeouts_of
+from coord.server.peer_addresses import PeerAddresses
+from coord.server.peer_listener import SocketNetwork
+from coord.server.tls.settings import read_peer_tls
+from coord.store.offline.policy import Policy
+from coord.store.offline.reader import OfflineMember
+from coord.store.offline.recover import check_recoverable
+from coord.tools.errors import CommandError
+
+
+def check_recovery(survivor: OfflineMember, config: ServeConfig, policy: Policy, *, is_forced: bool) -> None:
+    """Raise `DataDirError` if a member cannot be recovered, and `CommandError` if its cluster does not need that."""
+    check_recoverable(survivor)
+    if is_forced:
+        return
+    network = SocketNetwork(peer_timeouts_of(config), read_peer_tls(config), PeerAddresses(survivor.path))
+    ask = partial(living_quorum, network.dial, survivor, network.timeouts.dial_s, counts_own=policy.counts_own)
+    quorum: LivingQuorum | None = trio.run(supervise, ask)
+    if quorum is None:
+        return
+    if quorum.is_other:
+        why, advice = "another cluster serves in place of this one", "start this node, and do what its log says"
+    elif quorum.is_ahead:
+        why, advice = "a member with newer data is left", "run this command on its host"
+    elif policy.counts_own:
+        why, advice = "the cluster has a quorum when this node runs", "if it does not serve, 'coord explain' says why"
+    else:
+        why = "the cluster still has a quorum"
+        advice = "start this member again, or replace it with 'coord member remove' and 'coord member add'"
+    raise CommandError(
+        f"nothing was changed, because {why}: it runs on {names_of(quorum.members)}",
+        hint=f"{advice}. To give up that cluster, stop its nodes first; --force skips this check",
+    )
+
+
+def names_of(members: Iterable[Member]) -> str:
+    """Return the names of members, for a sentence."""
+    return joined(sorted(member.name or f"{member.id:x}" for member in members))
+
+
+def joined(names: Sequence[str]) -> str:
+    """Return names as in "a, b and c"."""
+    return " and ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
