@@ -83,6 +83,11 @@ def test_a_program_goes_on_after_a_recovery_and_after_the_loss_of_all(
 
         two.start("join")
         two.wait_for("node.cluster.stopped")
+        with (
+            coord.connect_sync(str(two.url), tls=coord.Tls(verify=False), timeout=3) as without_certificate,
+            pytest.raises(coord.errors.ConnectionFailed, match="has stopped serving"),
+        ):
+            without_certificate.get("k")
         two.close()
         shutil.rmtree(two.dir / "data")
         two.start("join", token)

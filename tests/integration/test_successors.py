@@ -57,6 +57,7 @@ def test_old_members_stop_until_an_operator_chooses_them(cluster: ProcessCluster
             "endpoint", "health", "--dial-timeout=1s", "--command-timeout=1s", f"--endpoints={n2.endpoint}"
         )
         assert f"was replaced by cluster {new:x}" in health.stderr
+        assert "/readyz says more" in health.stderr, "the reason is not cut off"
 
         with client.watch("kept") as watch:
             resume = "recover", "--resume", f"--data-dir={n2.data}"

@@ -75,7 +75,10 @@ class WaitingProcess:
         peers = PeerListener(member, self.log, peer_timeouts_of(config), hosts, tls=tls.members)
         # The wait can be long, and a probe that finds the client port closed would have the process restarted.
         context = None if tls.metrics is None else tls.metrics.context
-        clients = MetricsListener(self.log, context, monitors.requires_certificate, monitors.allowed, pages, hint)
+        # Clients with passwords must hear of the stop, and not of a missing certificate. /readyz tells anybody as much.
+        tells_all = isinstance(member, StoppedMember) and config.client_cert_optional
+        requires_certificate = monitors.requires_certificate and not tells_all
+        clients = MetricsListener(self.log, context, requires_certificate, monitors.allowed, pages, hint)
         # etcd's clients spread their calls over all addresses that shake hands, and repeat no write that is refused.
         clients.accepts_http2 = False
         with closing(clients):

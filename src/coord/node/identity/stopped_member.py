@@ -144,13 +144,14 @@ class StoppedMember:
 def _own_revisions(cause: Replacement, last: int) -> str:
     """Return which revisions only the stopped cluster has. `last` is this member's, or 0 if release 0.5 stopped it."""
     committed, copied = cause.source
-    applied = f", and this member has applied those up to {last}" if last else ""
+    # After a crash, acknowledged writes wait in the log until a leader commits them again. So `last` may be too low.
+    applied = f", at least up to {last}" if last else ""
     if cause.stopped == cause.new:
         return f"Only this cluster has the revisions that it has made itself{applied}"
     if not copied:
         return f"Only this cluster has the revisions since the two parted{applied}"
-    text = f"The other cluster began from revision {copied}, and this member has applied no later one"
+    text = f"The other cluster began from revision {copied}, and only this cluster's logs can have later ones"
     if last > copied:
-        text = f"Only this cluster has revisions {copied + 1} to {last}, and any later ones on its other members"
+        text = f"Only this cluster has revisions {copied + 1} to {last}, and any later ones in its members' logs"
     # The recovered member kept entries that it did not know to be committed. Another leader may have replaced them.
     return text if committed == copied else f"{text}. The two may also differ from revision {committed + 1} on"

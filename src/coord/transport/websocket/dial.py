@@ -175,4 +175,4 @@ def _why_declined(answer: bytes, received: bytes, subprotocol: str) -> str:
     if status == 101:
         return f"does not speak {subprotocol}"
     text = received.decode("utf-8", "replace").strip().partition("\n")[0]
-    return f"declined with HTTP status {status}" + (f": {text[:200]}" if text else "")
+    return f"declined with HTTP status {status}" + (f": {text[:500]}" if text else "")
