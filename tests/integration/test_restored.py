@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -10,7 +11,8 @@ import pytest
 from attrs import frozen
 
 import coord
-from bench.launcher import until
+from bench.launcher import START_TIMEOUT_S, Server, until
+from coord.cli.main import main
 from coord.errors import Compacted, FenceLost
 from coord.mvcc.restore import JUMP
 from coord.protocol.features import NEWEST
@@ -133,3 +135,26 @@ def test_one_restored_and_two_empty_nodes_have_everything(cluster: ProcessCluste
     cluster["n1"].spawn()
     cluster["n1"].wait_ready()
     cluster.check_agreement()
+
+
+def test_a_running_client_follows_a_later_restore_with_a_lower_id(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    steps = [3, 2]
+    monkeypatch.setattr("coord.store.offline.restore.restored_id", lambda old, *_: old + (steps[0] << 32))
+    file = str(tmp_path / "file")
+    fence = 0
+    with Server(tmp_path) as node, coord.connect_sync(node.endpoint, timeout=START_TIMEOUT_S) as client:
+        client.put("k", b"")
+        run("snapshot", "save", file, f"--endpoints={node.endpoint}")
+        while steps:
+            node.kill()
+            shutil.rmtree(node.data)
+            flags = f"--name={node.name}", f"--data-dir={node.data}", f"--initial-advertise-peer-urls={node.peer_url}"
+            assert main(["snapshot", "restore", file, *flags]) == 0
+            node.start()
+            assert client.get("k") is not None
+            with client.lock("job") as lock:
+                assert lock.fence > fence
+                fence = lock.fence
+            del steps[0]

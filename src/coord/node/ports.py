@@ -127,6 +127,9 @@ class NodePort(Protocol):
     def cluster_version(self) -> int:
         """The cluster version: which formats the members write."""
 
+    def first_revision(self) -> int:
+        """Return where this cluster began after a recovery or a restore that read the clock, or 0 (S55)."""
+
     def choices(self) -> Sequence[tuple[int, int]]:
         """Return the clusters over which this one was chosen, each with the number of that choice (S49)."""
 

@@ -61,6 +61,8 @@ class ServerHello:
     has_lock_wait: bool = False
     choices: tuple[tuple[int, int], ...] = ()
     """The clusters over which this one was chosen, each with the number of that choice (S49)."""
+    first_revision: int = 0
+    """Where a recovered or restored cluster began, or 0: see `cluster_ids.replaces`."""
 
 
 class Frame(NamedTuple):
@@ -197,7 +199,8 @@ def decode_message(data: bytes) -> ServerHello | Frame | ShutdownNotice | Leader
             return _make_frame(message[:_FRAME_ITEMS])
         if kind == _HELLO:
             choices = tuple((int(row[0]), int(row[1])) for row in message[10]) if len(message) > 10 else ()
-            return ServerHello(*message[1:9], len(message) > 9 and message[9] is True, choices)  # type: ignore[call-arg]
+            first = int(message[11]) if len(message) > 11 else 0
+            return ServerHello(*message[1:9], len(message) > 9 and message[9] is True, choices, first)  # type: ignore[call-arg]
         if kind == _LEADER:
             return LeaderNotice(*message[1:4])
         if kind == _MEMBERS:

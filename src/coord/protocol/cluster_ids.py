@@ -30,13 +30,27 @@ def is_successor(known: int, found: int) -> bool:
     return is_related(known, found) and found > known
 
 
-def replaces(found: int, found_choices: Mapping[int, int], known: int, known_choices: Mapping[int, int]) -> bool:
+def replaces(
+    found: int,
+    found_choices: Mapping[int, int],
+    known: int,
+    known_choices: Mapping[int, int],
+    *,
+    found_first: int = 0,
+    known_first: int = 0,
+) -> bool:
     """Return whether a client of cluster `known` goes on with cluster `found` (S49).
 
     The choices of a cluster are the clusters over which it was chosen, each with the number of that choice. The highest
     holds. A successor counts as chosen once.
+
+    An id is above only those that its backup knew of. So a restore of Monday's backup may get a lower id than the
+    earlier one of Tuesday's. First revisions follow the clock (S55), so they decide if both are known.
     """
-    return max(found_choices.get(known, 0), is_successor(known, found)) > known_choices.get(found, 0)
+    is_later = is_successor(known, found)
+    if found_first and known_first:
+        is_later = is_related(known, found) and (found_first, found) > (known_first, known)
+    return max(found_choices.get(known, 0), is_later) > known_choices.get(found, 0)
 
 
 def is_related(one: int, other: int) -> bool:

@@ -305,7 +305,9 @@ USER_LIMITS: Final = Feature(
 )
 SESSION_OWNERS: Final = Feature("owners-of-sessions", 4)
 USED_SUCCESSORS: Final = Feature(
-    "used-successors", 1, ("file lineage at 1", "peer.cddl replacement", "peer.cddl standing")
+    "used-successors",
+    1,
+    ("coord.cddl server-hello", "file lineage at 1", "peer.cddl replacement", "peer.cddl standing"),
 )
 REVISION_FLOORS: Final = Feature("revision-floors", 5, ("coord.cddl floor-header",))
 

@@ -264,6 +264,7 @@ def hello(
     max_request_bytes: int,
     max_txn_ops: int,
     choices: Sequence[tuple[int, int]] = (),
+    first_revision: int = 0,
 ) -> bytes:
     """Return the first message of every connection."""
     return encode(
@@ -278,7 +279,7 @@ def hello(
             max_txn_ops,
             CLIENT_WINDOW,
             True,
-            *([[list(choice) for choice in choices]] if choices else ()),
+            *([[list(choice) for choice in choices], first_revision] if choices or first_revision else ()),
         ]
     )
 

@@ -374,6 +374,7 @@ class ClientListener:
                 node.max_request_bytes,
                 node.max_txn_ops,
                 node.choices(),
+                node.first_revision(),
             )
         )
         is_read_only = self.ui == "read-only" and isinstance(link, PageLink)

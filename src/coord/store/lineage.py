@@ -44,7 +44,7 @@ class Lineage:
         `made.new` is 0 if each member was restored by itself. Then the first leader chooses the id, by `new_id`.
         """
         replaced = (one for one in self.replacements if one.new == made.old != one.stopped)
-        earlier = [evolve(one, new=made.new, choice=0, floor=0) for one in replaced]
+        earlier = [evolve(one, new=made.new, choice=0, floor=0, first_revision=0) for one in replaced]
         return Lineage((*earlier, made)[-REPLACEMENTS_MAX:], first_index=first_index)
 
     def new_id(self, random: int) -> int:

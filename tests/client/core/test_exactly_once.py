@@ -439,11 +439,14 @@ def test_after_fork_each_process_has_a_client_id_and_a_connection_of_its_own() -
     state = FakeNode()
     with listening(state) as (listener,), coord.connect_sync(listener.endpoint, timeout=5.0) as client:
         client.put("k", b"before")
+        client._driver.core.choices = {5: 2}
+        client._driver.core.first_revision = 9
         reading, writing = os.pipe()
         child = os.fork()
         if not child:
             try:
                 client.put("child", b"v")
+                assert (client._driver.core.choices, client._driver.core.first_revision) == ({5: 2}, 9), "S49"
                 os.write(writing, b"%d" % client._driver.core.sequencer.sequence.client_id)
             finally:
                 os._exit(0)

@@ -371,3 +371,19 @@ def test_a_floor_is_above_both_clusters_and_is_set_once() -> None:
     assert with_floor(own, other, NOW_S)[0].floor == ahead + 5 + 10**9
     for also in (Replacement(NEW, NEWER, 120, 4, floor=2 * ahead), Replacement(NEW, NEWER, 120, 3)):
         assert with_floor(evolve(own, replacements=(*own.replacements, also)), other, NOW_S)[0].floor == 0
+
+
+def test_first_revisions_order_related_clusters_if_both_are_known() -> None:
+    assert replaces(SIBLING, {}, NEW, {}, found_first=9, known_first=8)
+    assert not replaces(NEW, {}, SIBLING, {}, found_first=8, known_first=9)
+    assert not replaces(SIBLING, {}, NEW, {SIBLING: 2}, found_first=9, known_first=8)
+    assert not replaces(NEW + 1, {}, NEW, {}, found_first=9, known_first=8)
+    assert not replaces(NEW, {}, NEWER, {}, found_first=9)
+    assert replaces(NEWER, {}, NEW, {}, known_first=9)
+
+
+def test_the_first_revision_outlasts_a_choice_but_not_the_next_recovery() -> None:
+    made = evolve(MADE, first_revision=9)
+    for both in (made, evolve(MADE, choice=3)), (evolve(MADE, choice=3), made):
+        assert merged(NEW, both) == (evolve(made, choice=3),)
+    assert Lineage((made,)).continued(Replacement(NEW, NEWER, 300), 0).replacements[0].first_revision == 0

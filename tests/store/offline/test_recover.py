@@ -149,5 +149,7 @@ def test_the_new_cluster_records_what_it_replaces_and_no_longer_counts_as_stoppe
         source = survivor.machine.revision - survivor.uncertain, survivor.machine.revision
     urls = tuple(member.peer_urls[0] for member in (OWN, *OTHERS))
     with started(path) as found:
-        made = Replacement(old, found.machine.cluster_id, 5000, 0, urls, source=source)
+        made = Replacement(
+            old, found.machine.cluster_id, 5000, 0, urls, source=source, first_revision=found.machine.revision
+        )
         assert found.directory.lineage == Lineage((made,), first_index=found.machine.applied_index)

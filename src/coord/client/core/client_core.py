@@ -102,6 +102,7 @@ class ClientCore:
     """With a profile: logs in again on a connection, and returns whether calls should wait for that."""
     choices: dict[int, int] = field(factory=dict)
     """The clusters over which this client's was chosen: see `cluster_ids.replaces`."""
+    first_revision: int = 0
     watches: Subscriptions = field(init=False)
     sequencer: Sequencer = field(init=False)
     next_id: Callable[[], int] = field(factory=lambda: count(1).__next__)
@@ -608,18 +609,21 @@ class ClientCore:
     def follow(self, hello: protocol.ServerHello, *, is_chosen: bool = False) -> bool:
         """Go on with the cluster of a hello if it replaces this client's, and return whether it does (S38, S49).
 
-        Ids do not order two clusters that come from one older backup. With `is_chosen`, an operator has decided.
+        Not all clusters that come from one older backup have an order. With `is_chosen`, an operator has decided.
         """
         choices = dict(hello.choices)
         if hello.cluster_id == self.cluster_id or not self.cluster_id:
             self.choices |= {other: number for other, number in choices.items() if number > self.choices.get(other, 0)}
+            self.first_revision = max(self.first_revision, hello.first_revision)
             return False
         if is_chosen and is_related(hello.cluster_id, self.cluster_id):
             choices.setdefault(self.cluster_id, 1)
-        if not replaces(hello.cluster_id, choices, self.cluster_id, self.choices):
+        firsts = {"found_first": hello.first_revision, "known_first": self.first_revision}
+        if not replaces(hello.cluster_id, choices, self.cluster_id, self.choices, **firsts):
             return False
         self.revision = 0  # S29: reads would wait for a revision that this cluster may never have had
         self.cluster_id, self.choices = hello.cluster_id, choices
+        self.first_revision = hello.first_revision
         self.sequencer.forget_id()
         self.on_restored()
         return True

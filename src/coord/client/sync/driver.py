@@ -104,6 +104,9 @@ class BlockingDriver(forks.Unpicklable):
         if not self.is_command:
             load_all()
         core = self._new_core(self.core.cluster_id, self.core.revision)
+        # S49: without these, a forked process could go back to a cluster that its parent has left.
+        core.choices = dict(self.core.choices)
+        core.first_revision = self.core.first_revision
         dial = dial_websocket if self.tls is None else partial(dial_websocket, tls=self.tls)
         return Portal(core, self.timeout, self.name, dial, self.profile, has_thread=has_thread)
 

@@ -37,6 +37,9 @@ class Service:
     def cluster_version(self) -> int:
         return self.machine.version
 
+    def first_revision(self) -> int:
+        return self.node.succession.first_revision()
+
     def choices(self) -> list[tuple[int, int]]:
         return self.node.succession.choices()
 

@@ -102,6 +102,10 @@ class Succession:
         replacements = self.directory.lineage.replacements
         return floor_of(self.cluster_id(), replacements) if replacements else 0
 
+    def first_revision(self) -> int:
+        """Return where this cluster began after a recovery or a restore that read the clock, or 0 (S55)."""
+        return max((one.first_revision for one in self._predecessors()), default=0)
+
     def choices(self) -> list[tuple[int, int]]:
         """Return the clusters over which this one was chosen, each with the number of that choice."""
         own = self.cluster_id()

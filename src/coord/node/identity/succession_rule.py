@@ -156,6 +156,8 @@ def merged(cluster_id: int, replacements: Iterable[Replacement]) -> tuple[Replac
             elif (one.choice, one.new) == (known.choice, known.new):
                 best[other] = evolve(known, floor=max(known.floor, one.floor))
             best[other] = evolve(best[other], source=max(known.source, one.source))
+            if one.new == known.new:
+                best[other] = evolve(best[other], first_revision=max(known.first_revision, one.first_revision))
     return tuple(sorted(best.values(), key=lambda one: one.made_ms)[-REPLACEMENTS_MAX:])
 
 

@@ -26,7 +26,12 @@ _REPLACEMENT: Final = (
     Field("URLs", LIST),
 )
 _STATUS_SINCE_0_6: Final = (Field("used", BOOL), Field("revision", UINT), Field("URLs", LIST))
-_REPLACEMENT_SINCE_0_6: Final = (Field("floor", UINT), Field("committed", UINT), Field("copied", UINT))
+_REPLACEMENT_SINCE_0_6: Final = (
+    Field("floor", UINT),
+    Field("committed", UINT),
+    Field("copied", UINT),
+    Field("first revision", UINT),
+)
 
 Interval = tuple[int, int]
 
@@ -48,6 +53,8 @@ class Replacement:
     """The revision that the chosen cluster must reach before it takes a write (S55)."""
     source: Interval = (0, 0)
     """The last revision of the old cluster that the new one has for sure, and the last that it may have, or 0."""
+    first_revision: int = 0
+    """Where the new cluster began, or 0 if no clock was read for that. Clients order clusters by it."""
 
     @property
     def stopped(self) -> int:
@@ -61,15 +68,16 @@ class Replacement:
 
     def to_wire(self) -> list[Any]:
         """Return peer.cddl's `replacement`."""
-        return [self.old, self.new, self.made_ms, self.choice, list(self.old_urls), self.floor, *self.source]
+        later = self.floor, *self.source, self.first_revision
+        return [self.old, self.new, self.made_ms, self.choice, list(self.old_urls), *later]
 
     @classmethod
     def from_wire(cls, item: Any) -> Replacement:
         """Read the result of `to_wire`. Raises `DecodeError`."""
         old, new, made_ms, choice, urls = read_fields("a replacement", item, _REPLACEMENT)
-        later = item[len(_REPLACEMENT) :] or [0, 0, 0]
-        floor, committed, copied = read_fields("a replacement", later, _REPLACEMENT_SINCE_0_6)
-        return cls(old, new, made_ms, choice, _read_urls("a replacement", urls), floor, (committed, copied))
+        later = item[len(_REPLACEMENT) :] or [0, 0, 0, 0]
+        floor, committed, copied, first = read_fields("a replacement", later, _REPLACEMENT_SINCE_0_6)
+        return cls(old, new, made_ms, choice, _read_urls("a replacement", urls), floor, (committed, copied), first)
 
 
 @frozen

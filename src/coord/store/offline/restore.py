@@ -148,9 +148,11 @@ class NewClusterWriter:
         `committed_revision` is for data whose last entries may not have been committed.
         """
         if not self._old_id:
-            return Lineage()
+            return Lineage(first_index=self._first_index)
         source = committed_revision or self._old_revision, self._old_revision
         made = Replacement(self._old_id, self._new_id, round(self.now_s * 1000), 0, tuple(self._old_urls), 0, source)
+        if self.policy.reads_clock:
+            made = evolve(made, first_revision=self.revision)
         return old.continued(made, self._first_index)
 
     @property
