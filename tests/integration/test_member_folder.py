@@ -14,10 +14,15 @@ import coord
 from bench.launcher import START_TIMEOUT_S, Server
 from coord.cli.main import main
 from coord.disk import RealDisk
+from coord.errors import DamageError, InvalidArgument
 from coord.observe.log import Log
 from coord.observe.output import MemoryOutput
 from coord.server.etcd_runbooks import prepare, why_refused
-from coord.store.member_folder import data_path, make_member_folder
+from coord.store.data_directory import open_data_directory, write_lineage
+from coord.store.lineage import Lineage
+from coord.store.member_folder import data_path, make_member_folder, move_restored
+from coord.store.offline.reader import open_member
+from tests.store.offline.test_restore import make_snapshot
 
 from .releases import FIFTH, unpack
 from .test_etcd_runbooks import ETCD, URLS, client_of, config_of, members_in, prepared, restored
@@ -26,6 +31,16 @@ from .test_etcd_runbooks import ETCD, URLS, client_of, config_of, members_in, pr
 def move_to_top(path: Path) -> None:
     """Do what the manual says before a downgrade."""
     subprocess.run(["sh", "-ec", "mv member/coord/* . && rm -r member"], cwd=path, check=True)
+
+
+def restore_by_coord(path: Path, *flags: str) -> Path:
+    file, _ = make_snapshot(path.parent)
+    assert main(["snapshot", "restore", str(file), f"--data-dir={path}", *flags]) == 0
+    return path
+
+
+def begin_boot(path: Path) -> None:
+    open_data_directory(RealDisk(), path, member=1, token="", may_change_token=True, random64=lambda: 1).close()
 
 
 def choose(path: Path, *, takes_backup: bool) -> None:
@@ -111,10 +126,18 @@ def test_each_fixed_jump_gives_a_warning(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_removing_the_folder_wipes_the_node(tmp_path: Path) -> None:
-    with Server(tmp_path, program=ETCD) as node:
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_removing_the_folder_wipes_the_node(is_restored: bool, tmp_path: Path) -> None:
+    node = Server(tmp_path, program=ETCD)
+    if is_restored:
+        restore_by_coord(node.data, f"--name={node.name}", f"--initial-advertise-peer-urls={node.peer_url}")
+    with node:
         with coord.connect_sync(node.endpoint, timeout=START_TIMEOUT_S) as client:
-            client.put("k", b"v")
+            if is_restored:
+                with pytest.raises(InvalidArgument, match="user name is empty"):  # the backup has authentication on
+                    client.get("k")
+            else:
+                client.put("k", b"v")
         reset = [*ETCD[:-1], "auth", "reset-root", f"--data-dir={node.data}", "--interactive=false"]
         subprocess.run(reset, input=b"a password\n", check=True)
         node.terminate()
@@ -147,3 +170,36 @@ def test_release_0_5_refuses_each_new_directory_until_the_data_is_moved(tmp_path
         node.start()
         with client_of(node) as client:
             assert [pair.value for pair in client.range("app/color")] == [b"green"]
+
+
+@pytest.mark.slow
+def test_no_node_starts_on_half_moved_data_and_the_move_goes_on(tmp_path: Path) -> None:
+    class CrashingDisk(RealDisk):
+        def rename(self, source: Path, target: Path) -> None:
+            super().rename(source, target)
+            raise InterruptedError
+
+    path = restore_by_coord(tmp_path / "data")
+    for _ in range(4):
+        with pytest.raises(InterruptedError):
+            move_restored(CrashingDisk(), path)
+        with pytest.raises(DamageError):
+            begin_boot(data_path(path))
+    move_restored(RealDisk(), path)
+    assert [one.name for one in path.iterdir()] == ["member"]
+    with open_member(RealDisk(), path) as stored:
+        assert stored.keys == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["started", "of 0.5", "linked"])
+def test_other_restored_data_is_not_moved(kind: str, tmp_path: Path) -> None:
+    path = restore_by_coord(tmp_path / "data")
+    if kind == "started":
+        begin_boot(path)
+    elif kind == "linked":
+        (path / "wal").symlink_to((path / "wal").rename(tmp_path / "log"))
+    else:
+        write_lineage(RealDisk(), path / "lineage", Lineage())
+    move_restored(RealDisk(), path)
+    assert not (path / "member").exists()
