@@ -245,6 +245,8 @@ def test_the_applier_waits_for_watches_that_do_not_keep_up() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         clients = [SimClient(node) for _ in range(100)]
         ids = [await watch(client, b"k") for client in clients]
+        # Virtual time passes only when the watches have caught up, so the writes must take none.
+        node.log_writer.worker.delay_s_max = 0
         writer, most = SimClient(node), 0
         for _ in range(40):
             await writer.put(b"k", b"v")

@@ -113,7 +113,7 @@ class Claims:
         if queue:
             own = self._by_task.get((claimant.key, claim.task))
             if own is not None and not own.is_pending_delete:
-                raise reentry_error(claimant.name)
+                raise reentry_error(claimant.name, "" if claim.shared is TAKES_TURNS else f"; {claimant.advice}")
             last = next(reversed(queue.values()))
             if last.shared is not claim.shared and not last.is_pending_delete:
                 raise ValueError(f"another task of this session holds or awaits {claimant.name}: {claimant.advice}")
@@ -183,6 +183,6 @@ def claim_timeout_text(claims: Claims, claimant: Claimant, core: ClientCore) -> 
     return f"{claimant.name} was not acquired: {cause}"
 
 
-def reentry_error(name: str) -> ValueError:
+def reentry_error(name: str, advice: str = "") -> ValueError:
     """Return the error for a task that would wait for itself."""
-    return ValueError(f"this task already holds or awaits {name}: leave that block first")
+    return ValueError(f"this task already holds or awaits {name}: leave that block first{advice}")
