@@ -543,6 +543,7 @@ def test_a_lingering_poller_reads_back_to_back_messages_without_trio(monkeypatch
     waits = Waits()
 
     async def body(echo: Echo) -> None:
+        current_poller()._lingers_until = 0.0  # an earlier time without Trio is over, and must not count
         await waits.count_during(echo, 500)
 
     # The thread's end does not kick the poller. The poller sees it only after a linger, so lingers are short here.
