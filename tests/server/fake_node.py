@@ -26,6 +26,7 @@ class FakeNode:
         self.name = "n1"
         self.cluster_version = 1
         self.choices = list
+        self.first_revision = int
         self.is_auth_on = False
         self.state = "serving"
         self.max_request_bytes = 1536 * 1024
