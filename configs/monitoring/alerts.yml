@@ -57,6 +57,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes, because members have different data."
           description: "/readyz names the member to replace."
+      - alert: CoordSplitBrain
+        expr: coord_server_split_brain == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} finds that a cluster and its successor both serve."
+          description: "Both grant locks. 'coord endpoint status' names them. Run 'systemctl stop coord' on all hosts of one."
       - alert: CoordStoreFillsUp
         expr: coord_mvcc_db_total_size_in_use_in_bytes > 0.8 * (coord_server_quota_backend_bytes > 0)
         for: 10m

@@ -48,7 +48,7 @@ MUTANTS: Final = (
     Mutant(
         "let a drill ask production",
         "S49",
-        (Patch(_ACTOR, "self._predecessors() if one.choice for", "self._predecessors() for"),),
+        (Patch(_ACTOR, "self._predecessors() if has_met for", "self._predecessors() for"),),
         SEEDS_MAX,
         setting="drill",
     ),
@@ -67,6 +67,14 @@ MUTANTS: Final = (
         SEEDS_MAX,
         finds="the tokens have fallen",
         setting="old_members_return",
+    ),
+    Mutant(
+        "keep the contenders through a resume",
+        "S55",
+        (Patch("coord.mvcc.machine", "if any((yield from self.locks.of_lease(lease, budget))):", "if False:"),),
+        SEEDS_MAX,
+        finds="a contender has kept",
+        setting="series",
     ),
     Mutant(
         "take a late hello for a copy",

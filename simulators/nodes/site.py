@@ -18,7 +18,7 @@ import trio
 from attrs import define, evolve, field
 
 from coord.disk import RealDisk
-from coord.errors import ApiError
+from coord.errors import ApiError, Kind
 from coord.mvcc.revision_floor import CLOCK_MIN_S
 from coord.node.identity.succession import ClusterStopped
 from coord.node.node import Node
@@ -182,11 +182,22 @@ class Site:
             host.settings = evolve(host.settings, names=(name,), is_existing=False)
         flags = host.settings.flags
         (own,) = (evolve(one, client_urls=flags.client_urls) for one in flags.members if one.id == flags.member_id)
-        own = evolve(own, key=key_of(name) if self.has_keys else b"")
+        own = evolve(own, key=self.network.keys[name] if self.has_keys else b"")
         members = NewCluster(flags.token, own, [one for one in flags.members if one.id != own.id])
         with temp_directory() as work:
             restore(RealDisk(), BytesIO(backup).read, "", work, members, self._random64, wall_clock=host.wall_clock)
             import_data_dir(work, host)
+
+    def change_key(self, name: str) -> None:
+        """Make a machine that is off a new host at the same address."""
+        host = self.machines[name].host
+        host.settings.options["key"] = self.network.keys[name] = self.randomness.randbytes(32)
+        host.member_keys = None
+
+    def warns_of_split(self, name: str) -> bool:
+        """Return whether a machine says that two clusters serve."""
+        node = self.machines[name].node
+        return node is not None and any(text.startswith(Kind.SPLIT_BRAIN) for text in node.warnings.values())
 
     def replace(self, name: str, backup: bytes) -> None:
         """Make a successor on a machine, in one of the ways."""

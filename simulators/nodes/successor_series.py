@@ -1,6 +1,7 @@
 """Series of cuts, recoveries, restores, joins and resumes, beside clients that hold a lock (S49, S55).
 
 After each meeting, `Site.expect` checks that one cluster goes on, and that its tokens exceed those of all others.
+Where keys cannot prove the choice (S52), all members must warn until an operator has stopped one side.
 """
 
 from __future__ import annotations
@@ -12,13 +13,16 @@ import trio
 from attrs import define, evolve, field
 
 from coord.errors import ApiError, CoordError
-from coord.protocol.ops import Method
+from coord.protocol.locks import LockState, contender_key
+from coord.protocol.ops import Method, Op
 from coord.store.offline.policy import BY_HAND, RECOVER_HOST
 from coord.testing.sim.node import SimClient, peer_url
 from simulators.nodes.rotations import key_of
 from simulators.nodes.site import BREAK_S, SETTLE_S, Site
 
 _REPLACEMENTS: Final = 2
+_POLL_S: Final = 13.0
+"""A successor has asked the old addresses within this time."""
 _HOLDER_S: Final = 4.0
 """A holder has given up its try after this time."""
 
@@ -29,6 +33,8 @@ class _Side:
 
     cluster_id: int
     names: list[str]
+    knows_other: bool = True
+    """Whether it knows enough of the other side's keys to stop for that while it serves."""
 
 
 @define(eq=False)
@@ -36,8 +42,10 @@ class _Series:
     site: Site
     serving: _Side = field(init=False)
     stopped: _Side = field(factory=lambda: _Side(0, []))
-    backups: list[tuple[list[str], bytes]] = field(factory=list)
-    """Each with the members that it names."""
+    backups: list[tuple[set[bytes], bytes]] = field(factory=list)
+    """Each with the keys of the members that it names."""
+    contenders: list[tuple[bytes, int]] = field(factory=list)
+    """Keys in the queue of a lock whose leases outlast the story, each with its token."""
 
     async def play(self) -> None:
         site = self.site
@@ -61,7 +69,8 @@ class _Series:
         while len(self.serving.names) < 3:
             await self._join(self.serving)
         await trio.sleep(BREAK_S)
-        self.backups.append((list(self.serving.names), await self.site.back_up(self.serving.names[0])))
+        await self._contend()
+        self.backups.append((self._keys(self.serving), await self.site.back_up(self.serving.names[0])))
 
     async def _replace(self) -> None:
         """Make a successor behind a cut, and end the cut."""
@@ -74,17 +83,22 @@ class _Series:
         await site.kill(first)
         await trio.sleep(_HOLDER_S)
         await site.serving(*old.names)
-        if draw.random() < 0.5:
+        old.knows_other = knows_old = True
+        if draw.random() < 0.4:
             site.recover(first, RECOVER_HOST if site.has_keys else BY_HAND)
         else:
             # A successor asks only the addresses that its backup names.
-            known = [backup for names, backup in self.backups if set(names) & set(old.names)]
-            site.restore(first, draw.choice(known), is_alone=True)
+            keys, backup = draw.choice([one for one in self.backups if one[0] & self._keys(old)])
+            knows_old = not site.has_keys or keys >= self._keys(old)
+            if site.has_keys and draw.random() < 0.5:
+                site.change_key(first)
+                old.knows_other = False
+            site.restore(first, backup, is_alone=True)
         site.start(first)
-        new = _Side(await site.serving(first), [first])
+        new = _Side(await site.serving(first), [first], knows_old)
         if has_writes := draw.random() < 0.5:
             site.quiet.clear()
-        if draw.random() < 0.4:
+        for _ in range(draw.choice((0, 0, 1, 2))):
             await self._join(new, cut_from=old.names)
         if has_break := draw.random() < 0.3:
             await site.kill(*old.names)
@@ -94,7 +108,8 @@ class _Series:
         self.stopped = new
         if has_writes or has_break or len(new.names) > 1:
             self._swap()
-        await site.expect([self.serving.cluster_id], "a successor has met its predecessor")
+            await self._end_split()
+        await self._expect("a successor has met its predecessor")
 
     async def _resume(self) -> None:
         """Resume the stopped cluster while the other is down or cut off, and bring that back."""
@@ -118,17 +133,56 @@ class _Series:
         await site.resume(name)
         await site.serving(name, *fellows)
         self._swap()
+        await self._ask_for_old_locks(name)
         await trio.sleep(2.0)
         if is_cut:
+            # The first host of a successor is the only one that the old cluster knows.
+            gone = self.stopped.names[:1] if len(self.stopped.names) > 2 and self.stopped.knows_other else []
+            await site.kill(*gone)
             site.network.heal()
+            await trio.sleep(_POLL_S if gone else SETTLE_S)
+            await self._end_split()
+            await self._expect("a cluster was resumed behind a cut")
+            site.start(*gone)
             await trio.sleep(SETTLE_S)
-            # S52: a successor of several members does not stop its quorum for a key that it has dropped.
-            if site.has_keys and len(self.stopped.names) > 1 and site.machines[name].host.directory.lineage.stopped:
-                site.report.happened["overruled resumes"] += 1
-                self._swap()
         else:
             site.start(*self.stopped.names)
-        await site.expect([self.serving.cluster_id], "a cluster was resumed", since=None if is_cut else since)
+            await self._expect("a cluster was resumed", since)
+
+    async def _end_split(self) -> None:
+        """Stop and start the nodes of a side that must stop, if it cannot believe the other."""
+        site = self.site
+        if self.stopped.knows_other:
+            return
+        await trio.sleep(_POLL_S)
+        if all(site.machines[name].node for name in self.stopped.names):
+            site.report.happened["split brains"] += 1
+            if silent := [name for name in self.stopped.names + self.serving.names if not site.warns_of_split(name)]:
+                site.report.found.append(f"two clusters serve, and {silent} do not say so")
+            await site.kill(*self.stopped.names)
+            site.start(*self.stopped.names)
+
+    async def _expect(self, why: str, since: float | None = None) -> None:
+        await self.site.expect([self.serving.cluster_id], why, since=since)
+        if any(map(self.site.warns_of_split, self.serving.names)):
+            self.site.report.found.append(f"{why}: a member still says that two clusters serve")
+
+    async def _contend(self) -> None:
+        client = SimClient(self.site.node(self.serving.names[0]))
+        for _ in range(2):
+            lease = len(self.contenders) + 1
+            await client.write(Op.LEASE_GRANT, [3600, lease])
+            await client.put(key := contender_key(b"long job/", lease), b"", lease)
+            self.contenders.append((key, client.acknowledged[-1]))
+
+    async def _ask_for_old_locks(self, name: str) -> None:
+        for key, token in self.contenders:
+            state, _ = await self._request(_Side(0, [name]), Method.LOCK_WAIT, key, token, 0, 1, True)
+            if state != LockState.ABSENT:
+                self.site.report.found.append(f"a contender has kept the token {token} through a resume")
+
+    def _keys(self, side: _Side) -> set[bytes]:
+        return {self.site.network.keys.get(name) or key_of(name) for name in side.names}
 
     async def _join(self, side: _Side, cut_from: list[str] | None = None) -> None:
         site = self.site

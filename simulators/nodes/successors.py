@@ -27,7 +27,7 @@ from coord.transport.memory import MemoryLink
 from simulators.nodes.site import BREAK_S, SETTLE_S, Report, Site
 from simulators.nodes.successor_series import series, series_with_keys
 
-_DURATION_S_MAX: Final = 400.0
+_DURATION_S_MAX: Final = 600.0
 
 
 async def old_members_return(site: Site) -> None:
@@ -283,7 +283,7 @@ def run_successors(seed: int, show: Callable[[str], None] | None = None, story: 
     report.happened = Counter(
         {
             name: report.happened[name]
-            for name in ("node.cluster.stopped", "node.cluster.resumed", "locks", "overruled resumes")
+            for name in ("node.cluster.stopped", "node.cluster.resumed", "locks", "split brains")
         }
     )
     return report

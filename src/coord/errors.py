@@ -75,6 +75,7 @@ class Kind(StrEnum):
     SERVER_STOPPED = "server stopped"
     TIMED_OUT = "request timed out"
     CORRUPT = "corrupt cluster"
+    SPLIT_BRAIN = "two clusters serve"
     ALARM = "alarm"
     BACKUP_FAILED = "backup failed"
     CLIENT_CERTIFICATE = "client certificate"

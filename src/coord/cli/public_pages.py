@@ -17,6 +17,7 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.rows import Row, go_bool, human_bytes
 from coord.client.endpoints import parse_endpoint
 from coord.client.responses import Health
+from coord.errors import Kind
 from coord.limits import MIB
 from coord.transport.tls.context import Tls
 
@@ -51,6 +52,8 @@ def public_status(settings: Settings, endpoint: str) -> PublicStatus | None:
         values = {name: float(value) for name, _, value in samples}
         labels = {name: label for name, label, _ in samples}
         errors = [] if page["health"] == "true" else [str(page["reason"])]
+        if values.get("server_split_brain"):
+            errors.append(f"{Kind.SPLIT_BRAIN}: log in to see which")
         alarms = {label for name, label, value in samples if name == "server_alarms" and float(value)}
         error = ", ".join([*errors, *(f"alarm:{alarm}" for alarm in sorted(alarms))])
         cells = [shown(values[name]) for name, shown in _CELLS.items()]

@@ -9,7 +9,7 @@ from attrs import field, frozen
 
 from coord.client.header import Header
 from coord.client.misuse import true_with_warning
-from coord.errors import not_current
+from coord.errors import Kind, not_current
 from coord.protocol.entries import Member
 from coord.types import AlarmType, Holder, LeaseId, PermissionType
 
@@ -263,6 +263,11 @@ class Health:
 def why_not_current(status: StatusResponse) -> str:
     """Return why a member does not keep up, or "". With a hung disk, it may still answer reads for a while (S43)."""
     return next((text for text in status.errors if text.startswith(not_current("").text)), "")
+
+
+def why_unhealthy(status: StatusResponse) -> str:
+    """Return why a member that answers reads is not healthy, or ""."""
+    return why_not_current(status) or next((text for text in status.errors if text.startswith(Kind.SPLIT_BRAIN)), "")
 
 
 def describe_alarms(found: Sequence[Alarm]) -> str:

@@ -268,7 +268,7 @@ class Client(Methods):
             async with opening as probe:
                 with suppress(PermissionDenied):  # the node checks permissions after the read
                     await probe.get("health")
-                error = r.describe_alarms((await probe.alarms()).alarms) or r.why_not_current(await probe.status())
+                error = r.describe_alarms((await probe.alarms()).alarms) or r.why_unhealthy(await probe.status())
         except CoordError as failure:
             error = str(failure)
         return r.Health(endpoint, not error, self._driver.now() - started, error, opening._core.cluster_id)

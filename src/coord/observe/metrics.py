@@ -95,6 +95,7 @@ class Metrics:
     server_alarms: dict[str, int] = field(
         factory=dict, metadata=_describe("gauge", "1 for each alarm that is on: NOSPACE or CORRUPT.", "alarm")
     )
+    server_split_brain: int = _gauge("1 if a predecessor or a successor of this cluster serves too, else 0.")
     server_auth_enabled: int = _gauge("1 if authentication is enabled, else 0.")
     server_certificate_ends_at_seconds: dict[str, int] = field(
         factory=dict,

@@ -66,6 +66,7 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.server_version = {__version__: 1}
     metrics.etcd_release = ETCD_RELEASE
     metrics.server_auth_enabled = int(machine.auth.is_enabled)
+    metrics.server_split_brain = int(bool(node.succession.also_serving))
     metrics.log_lines_lost_total = log.lost_lines
     metrics.server_alarms = dict.fromkeys(node.service.alarm_names, 1)
     wal = node.log_writer.wal.statistics()

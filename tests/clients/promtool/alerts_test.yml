@@ -195,6 +195,18 @@ tests:
               summary: "A backup of n1 failed, or is late."
               description: "The node's log has the reason."
   - input_series:
+      - {series: 'coord_server_split_brain{instance="n1"}', values: 1x40}
+      - {series: 'coord_server_split_brain{instance="n2"}', values: 0x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordSplitBrain
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n1}
+            exp_annotations:
+              summary: "n1 finds that a cluster and its successor both serve."
+              description: "Both grant locks. 'coord endpoint status' names them. Run 'systemctl stop coord' on all hosts of one."
+  - input_series:
       - {series: 'coord_archive_failing{instance="n1"}', values: 1x40}
       - {series: 'coord_archive_failing{instance="n2"}', values: 0x40}
     interval: 1m

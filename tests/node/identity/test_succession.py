@@ -10,7 +10,18 @@ from coord.codec import decode, encode
 from coord.errors import DecodeError, DiskFullError
 from coord.node.identity.hello_check import check_hello
 from coord.node.identity.succession import ClusterStopped
-from coord.node.identity.succession_rule import doubted, floor_of, joined, learned, merged, resumed, with_floor
+from coord.node.identity.succession_rule import (
+    Proof,
+    claim_of,
+    doubted,
+    floor_of,
+    joined,
+    learned,
+    merged,
+    proof_of,
+    resumed,
+    with_floor,
+)
 from coord.node.peers.probe import status_probe
 from coord.protocol.cluster_ids import is_related, is_successor, replaces, restored_id
 from coord.protocol.entries import Member
@@ -310,24 +321,60 @@ def test_the_chosen_cluster_gets_a_floor_unless_it_is_far_ahead() -> None:
     assert floor(old(None, evolve(MADE, choice=4, floor=9)), 5, new(4), 10**15) == 9
 
 
+def believed(own, other, proof=Proof.NONE, *, is_alone=True, is_starting=True) -> ClusterStatus | None:
+    return doubted(own, other, proof, is_alone=is_alone, is_starting=is_starting, since_ms=500)
+
+
 @pytest.mark.parametrize(
-    ("served", "is_alone", "claim", "choice"),
-    [(None, False, 4, 4), ((501, 600), False, 4, 4), ((500, 600), True, 4, 4), ((500, 600), False, 4, 5),
-     (None, True, 2**64 - 2, 3), ((500, 600), False, 3, 3)],
-)  # fmt: skip
-def test_a_dropped_key_stops_no_grown_successor_that_serves(served, is_alone: bool, claim: int, choice: int) -> None:
+    ("proof", "served", "is_alone", "is_starting", "choice"),
+    [
+        (Proof.NONE, None, False, True, 3),
+        (Proof.NONE, (500, 600), True, False, 4),
+        (Proof.OLD_VOTER, None, False, True, 4),
+        (Proof.OLD_VOTER, (501, 600), False, True, 4),
+        (Proof.OLD_VOTER, (500, 600), False, True, 3),
+        (Proof.OLD_VOTER, None, False, False, 3),
+        (Proof.OLD_MAJORITY, (500, 600), False, False, 4),
+    ],
+)
+def test_a_grown_successor_believes_a_resume_only_from_old_voters(proof, served, is_alone, is_starting, choice) -> None:
     own = evolve(USED, served=served)
-    other = doubted(own, old((0, 600), evolve(MADE, choice=claim, floor=2**60)), is_alone=is_alone, since_ms=500)
+    claim = old((0, 600), evolve(MADE, choice=4, floor=2**60, old_keys=(b"forged",)))
+    other = believed(own, claim, proof, is_alone=is_alone, is_starting=is_starting)
     assert learned(own, other, is_at_member=False) == (evolve(MADE, choice=choice),)
+
+
+@pytest.mark.parametrize("proof", Proof)
+def test_a_dropped_key_resumes_nothing_and_only_a_majority_brings_a_floor(proof: Proof) -> None:
+    for known, claim in ((2, 3), (4, 5), (3, 5), (3, 2**64 - 2)):
+        other = believed(new(known), old(None, evolve(MADE, choice=claim)), proof)
+        assert learned(new(known), other, is_at_member=False)[0].choice == known
+    other = believed(new(3), evolve(old(), revision=10**15), proof)
+    assert bool(with_floor(new(3), other, NOW_S)[0].floor) == (proof is Proof.OLD_MAJORITY)
+
+
+@pytest.mark.parametrize(
+    ("voters", "agreeing", "proof"),
+    [(b"b c d", b"a b c", Proof.NONE), (b"a b c", b"a x", Proof.OLD_VOTER), (b"a", b"a", Proof.OLD_VOTER),
+     (b"a b c d", b"a b", Proof.OLD_VOTER), (b"a b c", b"a b", Proof.OLD_MAJORITY)],
+)  # fmt: skip
+def test_one_host_is_never_a_majority(voters: bytes, agreeing: bytes, proof: Proof) -> None:
+    made = Replacement.from_wire(evolve(MADE, old_keys=tuple(voters.split())).to_wire())
+    assert proof_of(ClusterStatus(NEW, 0, merged(NEW, [MADE, made])), b"a", set(agreeing.split())) is proof
+    assert proof_of(old(None, made), b"a", set(agreeing.split())) is Proof.NONE
+
+
+def test_a_resume_is_above_a_choice_that_was_not_believed() -> None:
+    own = old(None, evolve(MADE, choice=1))
+    assert [resumed(own, 0, claim_of(own, new(claim)))[0].choice for claim in (3, 5, 6, 2**63)] == [4, 6, 8, 4]
 
 
 def test_an_unknown_key_is_not_believed_to_be_a_used_successor() -> None:
     for own in (old(), old(None, evolve(MADE, choice=1))):
-        other = doubted(own, evolve(new(7), is_used=True), is_alone=False, since_ms=500)
-        assert learned(own, other, is_at_member=True)[0].choice == 1
-    for served, has_stopped in ((None, True), ((0, 600), False)):
+        assert learned(own, believed(own, evolve(new(7), is_used=True)), is_at_member=True)[0].choice == 1
+    for served, is_starting, has_stopped in ((None, True, True), (None, False, False), ((0, 600), True, False)):
         own = old(served, evolve(MADE, choice=4))
-        assert stops(own, doubted(own, new(5), is_alone=True, since_ms=500)) == has_stopped
+        assert stops(own, believed(own, new(5), is_starting=is_starting)) == has_stopped
 
 
 def test_a_lineage_and_a_status_of_0_5_are_read() -> None:
@@ -351,9 +398,6 @@ def test_a_floor_belongs_to_its_choice_and_no_merge_loses_the_source() -> None:
 
 
 def test_an_unknown_key_counts_only_between_related_clusters_and_for_no_earlier_time() -> None:
-    def believed(own: ClusterStatus, other: ClusterStatus) -> ClusterStatus | None:
-        return doubted(own, other, is_alone=True, since_ms=500)
-
     assert believed(old(), ClusterStatus(NEW + 1, 0)) is None
     assert believed(old(), new(2)) is None
     assert believed(ClusterStatus(NEW, 150), old((0, 600), evolve(MADE, choice=4))) is None

@@ -11,6 +11,8 @@ from attrs import evolve
 from coord.errors import Unavailable
 from coord.node.identity.own_cluster import is_setup
 from coord.node.identity.succession import ClusterStopped
+from coord.node.leases.lookahead import Lookahead
+from coord.protocol.entries import encode_floor
 from coord.protocol.invites import parse_record
 from coord.protocol.ops import Method, Op
 from coord.protocol.peer.cluster_status import Replacement
@@ -18,18 +20,22 @@ from coord.protocol.release import Release
 from coord.store.lineage import Lineage, Quorum
 from coord.testing.deterministic import run_seeded
 from coord.testing.sim.node import SimClient, peer_url
-from simulators.nodes.site import Report, Site
+from simulators.nodes.site import BREAK_S, Report, Site
 
 pytestmark = pytest.mark.slow
 
 JOIN_TOKEN = "invite:n2:1:" + "0" * 32
 
 
-def play(scenario) -> None:
+def play(scenario, *, has_keys: bool = False) -> None:
     async def test() -> None:
         async with trio.open_nursery() as nursery:
             site = Site(Report(1, ""), random.Random(1), nursery, lambda *_, **__: None, quiet={"n1", "n2", "n3"})
+            site.has_keys = has_keys
             await site.found(3)
+            if has_keys:
+                await SimClient(site.node("n1")).request(Method.REQUIRE_KEYS, [])
+                await trio.sleep(BREAK_S)
             await scenario(site)
             nursery.cancel_scope.cancel()
 
@@ -161,8 +167,53 @@ def test_a_follower_that_knows_a_floor_takes_no_write_until_its_leader_has_raise
         client = SimClient(node)
         with pytest.raises(Unavailable):
             await client.put(b"early", b"")
+        with pytest.raises(Unavailable):
+            await client.request(Method.LOCK_WAIT, [b"job/1", 2, 0, 1, True])
         await trio.sleep(1)
         await client.put(b"late", b"")
         assert client.acknowledged == [10**15 + 1]
 
     play(scenario)
+
+
+def test_no_lease_is_renewed_between_the_commit_of_a_floor_and_its_apply() -> None:
+    async def scenario(site: Site) -> None:
+        node = next(node for node in map(site.node, site.machines) if node.election.is_leading)
+        await SimClient(node).write(Op.LEASE_GRANT, [60, 1])
+        lookahead = Lookahead(node.machine, node.raft.log, trio.current_time, lambda: None, node.leases)
+        assert lookahead.due_check([1], "")(lookahead.scan())
+        node.applier.halt()
+        node.consensus.propose_internal(encode_floor(10**15))
+        await trio.sleep(0.3)
+        assert not lookahead.due_check([1], "")(lookahead.scan())
+
+    play(scenario)
+
+
+def test_nobody_is_healthy_while_a_new_host_and_the_old_quorum_both_serve() -> None:
+    async def health(site: Site, name: str) -> tuple[str, str]:
+        async with site.programs.client([name], "operator") as client:
+            _, summary, *_ = await SimClient(site.node(name)).request(Method.OVERVIEW, [])
+            return (await client.health(name)).error, summary
+
+    async def scenario(site: Site) -> None:
+        backup = await site.back_up("n1")
+        site.cut(["n1"], ["n2", "n3"])
+        await site.kill("n1")
+        site.change_key("n1")
+        site.restore("n1", backup, is_alone=True)
+        site.start("n1")
+        await site.serving("n1")
+        await SimClient(site.node("n1")).put(b"used", b"")
+        site.network.heal()
+        await trio.sleep(BREAK_S)
+        await site.serving(*site.machines)
+        for name in site.machines:
+            error, summary = await health(site, name)
+            assert "systemctl stop coord" in error
+            assert "two clusters serve" in summary
+        await site.kill("n2", "n3")
+        await trio.sleep(BREAK_S)
+        assert await health(site, "n1") == ("", "Healthy, but no member may fail")
+
+    play(scenario, has_keys=True)

@@ -243,7 +243,7 @@ class BlockingClient(BlockingMethods):
             with probe:
                 with suppress(PermissionDenied):  # the node checks permissions after the read
                     probe.get("health")
-                error = r.describe_alarms(probe.alarms().alarms) or r.why_not_current(probe.status())
+                error = r.describe_alarms(probe.alarms().alarms) or r.why_unhealthy(probe.status())
         except CoordError as failure:
             error = str(failure)
         return r.Health(endpoint, not error, time.monotonic() - started, error, probe._driver.core.cluster_id)

@@ -89,6 +89,9 @@ class Service:
             self.node.consensus.writes(sink, client, low, ids, body, decoded)
 
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
+        floor = self.node.revision_floor
+        if floor.is_due and method == Method.LOCK_WAIT and not floor.admits(sink, [(request_id, timeout_ms)]):
+            return
         auth = self.machine.auth
         self._seen[user := sink.login.name] = None
         if self.node.life_cycle.holds_requests():

@@ -15,12 +15,23 @@ from typing import Final
 import trio
 from attrs import define, evolve, field, frozen
 
-from coord.errors import DiskFullError, NodeError
+from coord.errors import DiskFullError, Kind, NodeError
 from coord.limits import PEER_LINKS_MAX
 from coord.mvcc.revision_floor import clock_floor, first_revision
 from coord.node.identity.keyring import Keyring
 from coord.node.identity.own_cluster import OwnCluster
-from coord.node.identity.succession_rule import between, doubted, floor_of, joined, learned, merged, resumed, with_floor
+from coord.node.identity.succession_rule import (
+    between,
+    claim_of,
+    doubted,
+    floor_of,
+    joined,
+    learned,
+    merged,
+    proof_of,
+    resumed,
+    with_floor,
+)
 from coord.node.peers.probe import Dial, ask_each, probe, status_probe
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log
@@ -34,6 +45,9 @@ _PAUSE_S: Final = 0.5
 """Between two rounds of questions. Each refused dial asks for another."""
 _POLL_S: Final = 10.0
 """Between two rounds of a successor. Its predecessor may be resumed, and does not know its newer members."""
+_SPLIT_POLL_S: Final = 1.0
+"""Between two rounds while another cluster serves too, so that the warning ends with that."""
+_WARNING: Final = "split brain"
 _AHEAD_OF_CLOCK_MAX: Final = 10**12
 """An unknown key must not use up the revisions."""
 
@@ -46,6 +60,7 @@ class ClusterStopped(NodeError):
 class _Answer:
     url: str
     status: ClusterStatus
+    key: bytes
     has_known_key: bool
 
 
@@ -67,13 +82,18 @@ class Succession:
     keyring: Keyring
     cluster: OwnCluster | None = None
     """None in a stopped member."""
+    warnings: dict[str, str] = field(factory=dict)
     may_serve: bool = False
+    also_serving: dict[str, int] = field(factory=dict)
+    """By peer URL: the related cluster that says there that it serves."""
     _started_ms: int = field(init=False)
     _served: Interval | None = None
     _callers: dict[str, None] = field(factory=dict)
     """The addresses of a predecessor from which it has called since the last round."""
     _other_revision: int = 0
     """The highest that a cluster has shown for which this one has stopped."""
+    _other_choice: int = 0
+    """The same for its choice."""
     _is_due: trio.Event = field(factory=trio.Event)
 
     def __attrs_post_init__(self) -> None:
@@ -137,7 +157,8 @@ class Succession:
     async def run(self) -> None:
         """Ask whenever that is due, until cancelled."""
         while True:
-            with trio.move_on_after(_POLL_S if self._predecessors() else inf):
+            poll_s = _POLL_S if self._predecessors() else inf
+            with trio.move_on_after(_SPLIT_POLL_S if self.also_serving else poll_s):
                 await self._is_due.wait()
             self._is_due = trio.Event()
             # Until then it would report an old revision. `wait_until_asked` follows the replay.
@@ -158,27 +179,40 @@ class Succession:
         if not self.cluster_id():
             return
         members = self.member_urls()
-        met = (url for one in self._predecessors() if one.choice for url in one.old_urls)
+        # The cluster that was met may be a later one than that of the backup, at the same addresses.
+        has_met = any(one.choice for one in self._predecessors())
+        met = (url for one in self._predecessors() if has_met for url in one.old_urls)
         own_urls = self.hello().peer_urls
-        urls = dict.fromkeys([*members, *self._callers, *(url for url in met if url not in own_urls)])
+        urls = dict.fromkeys(
+            [*members, *self._callers, *self.also_serving, *(url for url in met if url not in own_urls)]
+        )
         self._callers = {}
         answers: list[_Answer] = []
         missing = set(urls)
+        decided = 0
+
+        def decide() -> None:
+            nonlocal decided
+            first = decided
+            decided = len(answers)
+            self._decide(answers, members, first)
 
         async def ask_at(url: str) -> bool:
             if (answer := await self._answer_at(url)) is not None:
                 answers.append(answer)
+            else:
+                self._note_serving(url, 0)
             missing.remove(url)
             # Until it knows of a quorum, a member must hear all others: one of them may have had no break.
             if self._own().served is not None:
-                self._decide(answers, members)
+                decide()
             if missing and until():
                 self.ask_soon()
                 return True
             return False
 
         await ask_each(urls, ask_at, until=bool)
-        self._decide(answers, members)
+        decide()
 
     async def why_not_resume(self) -> str:
         """Return why this stopped cluster could not serve, or would not be the only one. Else return an empty text."""
@@ -187,7 +221,7 @@ class Succession:
         former = (url for one in self._predecessors() for url in one.old_urls)
         asked = await ask_each([*members, *lineage.other_urls, *former], self._answer_at)
         answers = [answer for answer in asked.values() if answer is not None]
-        self._decide(list(answers), members)
+        self._decide(answers, members)
         own = self._own()
         # This comes first, so that nobody stops the other cluster in vain.
         running = {one.url for one in answers if one.has_known_key and one.status.cluster_id == own.cluster_id}
@@ -208,7 +242,7 @@ class Succession:
         """Choose this stopped cluster over all that it has stopped for. A full disk leaves it stopped."""
         own = self._own()
         highest = max(own.revision, self._other_revision, self.directory.lineage.other_revision)
-        self._save(own, resumed(own, first_revision(highest, self.wall_clock())))
+        self._save(own, resumed(own, first_revision(highest, self.wall_clock()), self._other_choice))
 
     async def _answer_at(self, url: str) -> _Answer | None:
         asked_ms = self._now_ms()
@@ -221,7 +255,8 @@ class Succession:
             answer = reply.answer
         is_known = self.keyring.knows(reply.key)
         if isinstance(answer, Welcome) and answer.status is None:
-            return _Answer(url, ClusterStatus(answer.cluster_id, asked_ms - 1000 * (answer.release.up_s + 1)), is_known)
+            started_ms = asked_ms - 1000 * (answer.release.up_s + 1)
+            return _Answer(url, ClusterStatus(answer.cluster_id, started_ms), reply.key, is_known)
         if isinstance(answer, str) or (status := answer.status) is None:
             return None
         if is_known and status.cluster_id == hello.cluster_id and status.served is not None:
@@ -231,23 +266,52 @@ class Succession:
         if not is_known:
             status = evolve(status, revision=min(status.revision, clock_floor(self.wall_clock()) + _AHEAD_OF_CLOCK_MAX))
         # Each side thus takes the other for a little older. In a tie both would stop, and the higher choice holds.
-        return _Answer(url, status.shifted(asked_ms), is_known)
+        return _Answer(url, status.shifted(asked_ms), reply.key, is_known)
 
-    def _decide(self, answers: list[_Answer], members: Collection[str]) -> None:
-        for answer in answers:
+    def _decide(self, answers: list[_Answer], members: Collection[str], first: int = 0) -> None:
+        """Act on the answers of one round, from the position `first` on."""
+        for answer in answers[first:]:
             own = self._own()
             other = answer.status
             is_at_member = answer.url in members
             found = between(own, other)
+            serving = 0
             if found and not other.stopped_by and (is_at_member or found.new == own.cluster_id):
                 self.log("cluster.successor.met", old=found.old, new=found.new, url=answer.url)
-            is_alone = len(self.keyring.newest.keys or ()) <= 1
-            since_ms = self._now_ms() - self._break_ms
-            believed = other if answer.has_known_key else doubted(own, other, is_alone=is_alone, since_ms=since_ms)
+                serving = other.cluster_id if other.served else 0
+            self._note_serving(answer.url, serving)
+            believed = other if answer.has_known_key else self._doubted(own, answer, answers)
             if believed is not None:
                 after = evolve(own, replacements=learned(own, believed, is_at_member=is_at_member))
                 self._save(own, with_floor(after, believed, self.wall_clock()), answer)
-        answers.clear()
+
+    def _doubted(self, own: ClusterStatus, answer: _Answer, answers: list[_Answer]) -> ClusterStatus | None:
+        other = answer.status
+        fellows = [one for one in answers if one.status.cluster_id == other.cluster_id]
+        agreeing = [one for one in fellows if claim_of(own, one.status) == claim_of(own, other)]
+        return doubted(
+            own,
+            # Else one host could put its own revision into the answer of a majority.
+            evolve(other, revision=min(one.status.revision for one in agreeing)),
+            proof_of(own, answer.key, {one.key for one in agreeing}),
+            is_alone=len(self.keyring.newest.keys or ()) <= 1,
+            is_starting=not self.may_serve,
+            since_ms=self._now_ms() - self._break_ms,
+        )
+
+    def _note_serving(self, url: str, cluster_id: int) -> None:
+        """Note which related cluster serves at a URL, or 0. The member stays ready, because that may be a lie (S52)."""
+        self.also_serving.pop(url, None)
+        self.warnings.pop(_WARNING, None)
+        if cluster_id:
+            self.also_serving[url] = cluster_id
+        if self.also_serving:
+            at, other = min(self.also_serving.items())
+            self.warnings[_WARNING] = (
+                f"{Kind.SPLIT_BRAIN}: cluster {other:x} at {at} grants the same locks as this cluster "
+                f"{self.cluster_id():x}. Run 'systemctl stop coord' on all hosts of the one that you give up. "
+                "If that host is not yours, block its address"
+            )
 
     def _save(self, own: ClusterStatus, replacements: tuple[Replacement, ...], answer: _Answer | None = None) -> None:
         before = self.directory.lineage
@@ -280,6 +344,7 @@ class Succession:
         if answer is None or answer.status.cluster_id not in chosen:
             return lineage
         self._other_revision = max(self._other_revision, lineage.other_revision, answer.status.revision)
+        self._other_choice = max(self._other_choice, claim_of(own, answer.status))
         urls = dict.fromkeys((*lineage.other_urls, answer.url, *answer.status.member_urls))
         return evolve(lineage, other_urls=tuple(urls)[:PEER_LINKS_MAX], other_revision=self._other_revision)
 

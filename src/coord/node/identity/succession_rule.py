@@ -14,7 +14,8 @@ docs/internals/successors.md has the reasons.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
+from enum import Enum, auto
 from typing import Final
 
 from attrs import evolve
@@ -30,6 +31,29 @@ _REVISION_MARGIN: Final = 10**6
 """The member that has answered may lag, and its cluster goes on until it hears of the choice."""
 _DOUBTED_CHOICE_MAX: Final = 1_000
 """An unknown key must not use up the numbers."""
+
+
+class Proof(Enum):
+    """Which keys that are not registered here have given one answer."""
+
+    NONE = auto()
+    OLD_VOTER = auto()
+    OLD_MAJORITY = auto()
+
+
+def proof_of(own: ClusterStatus, key: bytes, agreeing: Set[bytes]) -> Proof:
+    """Return what an answer from `key` proves. `agreeing` are all keys that have given it in this round."""
+    voters = [one.old_keys for one in own.replacements if one.new == own.cluster_id and key in one.old_keys]
+    # S52: one lost disk is never enough, even if it was the only voter's.
+    if any(len(agreeing & set(keys)) > max(1, len(keys) // 2) for keys in voters):
+        return Proof.OLD_MAJORITY
+    return Proof.OLD_VOTER if voters else Proof.NONE
+
+
+def claim_of(own: ClusterStatus, other: ClusterStatus) -> int:
+    """Return the choice that another cluster says was made between the two, or 0."""
+    claims = (one.choice for one in merged(own.cluster_id, merged(other.cluster_id, other.replacements)))
+    return next((choice for choice in claims if choice <= _DOUBTED_CHOICE_MAX), 0)
 
 
 def joined(served: Interval | None, other: Interval | None, break_ms: int) -> Interval | None:
@@ -83,23 +107,30 @@ def floor_of(cluster_id: int, replacements: Iterable[Replacement]) -> int:
     return max((one.floor for one in replacements if one.chosen == cluster_id), default=0)
 
 
-def resumed(own: ClusterStatus, floor: int) -> tuple[Replacement, ...]:
-    """Return the replacements after an operator has chosen a stopped cluster over all that it has stopped for."""
+def resumed(own: ClusterStatus, floor: int, claimed: int = 0) -> tuple[Replacement, ...]:
+    """Return the replacements after an operator has chosen a stopped cluster over all that it has stopped for.
+
+    `claimed` is the highest choice that one of those has shown, which this member may not have believed.
+    """
 
     def reverse(one: Replacement) -> Replacement:
         # A member that has missed this may still make choice 3.
-        choice = one.choice + (1 if one.choice >= _NEW_IS_USED else 3)
+        choice = max(one.choice, _NEW_IS_USED, claimed) + 1
+        if choice % 2 == one.choice % 2:
+            choice += 1
         return evolve(one, choice=choice, floor=floor)
 
     return tuple(reverse(one) if one.stopped == own.cluster_id else one for one in own.replacements)
 
 
-def doubted(own: ClusterStatus, other: ClusterStatus, *, is_alone: bool, since_ms: int) -> ClusterStatus | None:
-    """Return what counts of an answer from an unknown key, or None (S52).
+def doubted(
+    own: ClusterStatus, other: ClusterStatus, proof: Proof, *, is_alone: bool, is_starting: bool, since_ms: int
+) -> ClusterStatus | None:
+    """Return what counts of an answer from a key that is not registered here, or None (S52).
 
     A successor has dropped the old keys, one from other hosts has none that its predecessor knows, and a removed host
-    can claim to be either. So such a key cannot stop a quorum that has served since `since_ms`, except that of a
-    successor with one member. It sets no floor.
+    can claim to be either. `is_starting` is true until this member may serve. A quorum that has served since `since_ms`
+    counts as running. docs/internals/successors.md has a table of the rules.
     """
     found = between(own, other)
     if found is None:
@@ -112,13 +143,19 @@ def doubted(own: ClusterStatus, other: ClusterStatus, *, is_alone: bool, since_m
         is_new = known.new == own.cluster_id
         choice = found.choice if found.new == known.new and found.choice <= _DOUBTED_CHOICE_MAX else known.choice
         claim = evolve(known, choice=choice, floor=0)
-        has_served = own.served is not None and own.served[0] <= since_ms
-        if claim.stopped == own.cluster_id and has_served and not (is_new and is_alone):
-            # The old cluster was resumed while it could not reach this one. To ignore that would leave both serving.
-            # It knows the key of the recovered host, so it stops again for a higher choice.
-            claim = evolve(claim, choice=choice + 1) if is_new else known
+        # A resume needs the other cluster's nodes stopped. So these hear of it at a start without a running quorum.
+        is_cold = is_starting and not (own.served is not None and own.served[0] <= since_ms)
+        if claim.stopped != own.cluster_id:
+            # Only its own members can resume a cluster.
+            is_believed = claim.choice <= _NEW_IS_USED and known.stopped != own.cluster_id
+        elif is_new:
+            is_believed = is_alone or proof is Proof.OLD_MAJORITY or (is_cold and proof is Proof.OLD_VOTER)
+        else:
+            is_believed = is_cold
         with_others = (one for one in other.replacements if own.cluster_id not in (one.old, one.new))
-        return evolve(other, replacements=(claim, *with_others))
+        # A revision leads to a floor, and that ends all locks.
+        revision = other.revision if proof is Proof.OLD_MAJORITY else 0
+        return evolve(other, replacements=(claim if is_believed else known, *with_others), revision=revision)
     if found.old != own.cluster_id or other.stopped_by is not None:
         return None
     made = Replacement(own.cluster_id, other.cluster_id, max(found.made_ms, since_ms), source=found.source)
@@ -155,7 +192,8 @@ def merged(cluster_id: int, replacements: Iterable[Replacement]) -> tuple[Replac
                 best[other] = evolve(one, made_ms=known.made_ms, old_urls=known.old_urls or one.old_urls)
             elif (one.choice, one.new) == (known.choice, known.new):
                 best[other] = evolve(known, floor=max(known.floor, one.floor))
-            best[other] = evolve(best[other], source=max(known.source, one.source))
+            old_keys = known.old_keys or one.old_keys
+            best[other] = evolve(best[other], source=max(known.source, one.source), old_keys=old_keys)
             if one.new == known.new:
                 best[other] = evolve(best[other], first_revision=max(known.first_revision, one.first_revision))
     return tuple(sorted(best.values(), key=lambda one: one.made_ms)[-REPLACEMENTS_MAX:])

@@ -7,6 +7,7 @@ from typing import Final
 
 from attrs import frozen
 
+from coord.errors import Kind
 from coord.node.inspect.report import Follower, Report
 from coord.raft.types import Configuration
 
@@ -70,6 +71,8 @@ def judge(own_name: str, members: Sequence[Heard], configuration: Configuration,
     may_fail = _spare(configuration, working)
     troubles = [f"{one.name} {problem}" for one in members if (problem := judged[one.member].problem)]
     troubles += [f"the alarm {alarm} is on" for alarm in sorted(alarms)]
+    if any(text.startswith(Kind.SPLIT_BRAIN) for report in reports.values() for text in report.warnings):
+        troubles.append(Kind.SPLIT_BRAIN)
     if not configuration.voters:
         state, summary = UNAVAILABLE, f"Not joined: {own_name} waits for the leader"
     elif may_fail < 0 and _spare(configuration, reached) < 0:

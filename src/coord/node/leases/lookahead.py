@@ -22,7 +22,7 @@ from coord.mvcc.slicing import SliceBudget
 from coord.node.leases.lessor import Lessor
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame, decode_entry, read_writes
-from coord.protocol.ops import EntryKind, Method, Op
+from coord.protocol.ops import NOOP_FLOOR, EntryKind, Method, Op
 from coord.protocol.requests import leased
 from coord.protocol.write_batches import check_body, is_run
 from coord.raft.log import RaftLog
@@ -32,6 +32,7 @@ class _Effect(Enum):
     """What an entry may do."""
 
     ENDS_LEASE = auto()
+    ENDS_LOCKS = auto()
     GRANTS_LEASE = auto()
     CHECKPOINTS_LEASE = auto()
     ATTACHES_KEY = auto()
@@ -102,7 +103,7 @@ class Lookahead:
             return False
         if not self.lessor.led_term:
             return machine.applied_index >= index
-        if self._seen < self.log.committed:
+        if self._seen < self.log.committed or (_Effect.ENDS_LOCKS, None) in effects:
             return False
         # The other leases of a request wait for one that ends, unless that takes long. Clients ask again for the rest.
         live = self.not_ending(leases)
@@ -170,6 +171,8 @@ class Lookahead:
         elif kind == EntryKind.IMPORT_STEP:
             self._note(_Effect.GRANTS_LEASE)
             self._note(_Effect.RESTRICTS_ALL)
+        elif kind == EntryKind.NOOP and type(header) is list and header[0] == NOOP_FLOOR:
+            self._note(_Effect.ENDS_LOCKS)
 
     def _read_frame(self, frame: Frame, max_txn_ops: int) -> None:
         try:

@@ -34,7 +34,11 @@ _Sent = tuple[Frame, str, Sink | None]
 """A frame, the address of its client, and that client if it is still connected."""
 _KEYS_SHOWN: Final = 16
 _LINE_WORK: Final = 10
-_LEADER_OPERATIONS: Final[dict[int, str]] = {EntryKind.EXPIRY: "lease_expire", EntryKind.IMPORT_STEP: "import"}
+_LEADER_OPERATIONS: Final[dict[int, str]] = {
+    EntryKind.EXPIRY: "lease_expire",
+    EntryKind.NOOP: "lease_expire",
+    EntryKind.IMPORT_STEP: "import",
+}
 """Entries that change keys while no client asks."""
 _PASSWORD_CHANGES: Final[dict[int, str]] = {
     OldPassword.ENDS: "a new password, and the old one ends",

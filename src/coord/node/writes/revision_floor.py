@@ -44,7 +44,7 @@ class RevisionFloor(Part):
             self.tell_leader()
 
     def admits(self, sink: Sink, ids: Ids) -> bool:
-        """Return whether writes may be made. Refuse them if they could get a revision below the floor."""
+        """Return whether writes or waits for a lock may begin. Refuse them if a token could be below the floor."""
         self.is_due = self.machine.revision < self.floor()
         if not self.is_due or not REVISION_FLOORS.is_on(self.machine.version):
             return True

@@ -31,6 +31,7 @@ _REPLACEMENT_SINCE_0_6: Final = (
     Field("committed", UINT),
     Field("copied", UINT),
     Field("first revision", UINT),
+    Field("keys", LIST),
 )
 
 Interval = tuple[int, int]
@@ -55,6 +56,8 @@ class Replacement:
     """The last revision of the old cluster that the new one has for sure, and the last that it may have, or 0."""
     first_revision: int = 0
     """Where the new cluster began, or 0 if no clock was read for that. Clients order clusters by it."""
+    old_keys: tuple[bytes, ...] = ()
+    """The registered keys that the voters of the old cluster had."""
 
     @property
     def stopped(self) -> int:
@@ -68,16 +71,19 @@ class Replacement:
 
     def to_wire(self) -> list[Any]:
         """Return peer.cddl's `replacement`."""
-        later = self.floor, *self.source, self.first_revision
+        later = self.floor, *self.source, self.first_revision, list(self.old_keys)
         return [self.old, self.new, self.made_ms, self.choice, list(self.old_urls), *later]
 
     @classmethod
     def from_wire(cls, item: Any) -> Replacement:
         """Read the result of `to_wire`. Raises `DecodeError`."""
         old, new, made_ms, choice, urls = read_fields("a replacement", item, _REPLACEMENT)
-        later = item[len(_REPLACEMENT) :] or [0, 0, 0, 0]
-        floor, committed, copied, first = read_fields("a replacement", later, _REPLACEMENT_SINCE_0_6)
-        return cls(old, new, made_ms, choice, _read_urls("a replacement", urls), floor, (committed, copied), first)
+        later = item[len(_REPLACEMENT) :] or [0, 0, 0, 0, []]
+        floor, committed, copied, first, keys = read_fields("a replacement", later, _REPLACEMENT_SINCE_0_6)
+        if len(keys) > _URLS_MAX or any(type(key) is not bytes for key in keys):
+            raise DecodeError(f"the keys of a replacement must be at most {_URLS_MAX} byte strings")
+        old_urls = _read_urls("a replacement", urls)
+        return cls(old, new, made_ms, choice, old_urls, floor, (committed, copied), first, tuple(keys))
 
 
 @frozen

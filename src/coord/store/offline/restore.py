@@ -98,6 +98,7 @@ class NewClusterWriter:
     _version: int = field(default=0, init=False)
     _required_keys: bool = field(default=False, init=False)
     _old_urls: list[str] = field(factory=list)
+    _old_keys: list[bytes] = field(factory=list)
 
     @classmethod
     def begin(cls, stage: Stage, random64: Callable[[], int], policy: Policy, now_s: float) -> NewClusterWriter:
@@ -109,6 +110,7 @@ class NewClusterWriter:
         if name == Table.MEMBERS:
             rows = [(key, value[CHECKSUM_BYTES:]) for key, value in zip(keys, values, strict=True)]
             self._old_urls += (url for member in members_in(rows) for url in member.peer_urls)
+            self._old_keys += (member.key for member in members_in(rows) if member.key and not member.is_learner)
             self._required_keys |= requires_keys_in(rows)
         if name in _LEFT_OUT:
             return
@@ -153,7 +155,7 @@ class NewClusterWriter:
         made = Replacement(self._old_id, self._new_id, round(self.now_s * 1000), 0, tuple(self._old_urls), 0, source)
         if self.policy.reads_clock:
             made = evolve(made, first_revision=self.revision)
-        return old.continued(made, self._first_index)
+        return old.continued(evolve(made, old_keys=tuple(self._old_keys)), self._first_index)
 
     @property
     def revision(self) -> int:

@@ -52,7 +52,8 @@ def other_clusters(logs: Logs) -> Iterator[Finding]:
         if met:
             old, new, urls = met[0].text("old"), met[0].text("new"), listed(one.text("url") for one in met)
             cause = f"A recovery or a restore made cluster {new} to replace cluster {old}. The two met at {urls}. "
-            advice = "Check with 'coord endpoint health' at all hosts that only one of the two serves."
+            advice = "Check with 'coord endpoint health' at all hosts that only one of the two serves. "
+            advice += "If both do, run 'systemctl stop coord' on all hosts of the one that you give up."
         if stopped:
             cause += f"{listed(stopped)} stopped serving for another cluster."
             advice += " The log of a stopped member says how it rejoins."
