@@ -21,7 +21,7 @@ from simulators.nodes.rotations import key_of
 from simulators.nodes.site import BREAK_S, SETTLE_S, Site
 
 _REPLACEMENTS: Final = 2
-_POLL_S: Final = 13.0
+_POLL_S: Final = 15.0
 """A successor has asked the old addresses within this time."""
 _HOLDER_S: Final = 4.0
 """A holder has given up its try after this time."""
@@ -138,6 +138,7 @@ class _Series:
         if is_cut:
             # The first host of a successor is the only one that the old cluster knows.
             gone = self.stopped.names[:1] if len(self.stopped.names) > 2 and self.stopped.knows_other else []
+            site.report.happened["first hosts gone"] += len(gone)
             await site.kill(*gone)
             site.network.heal()
             await trio.sleep(_POLL_S if gone else SETTLE_S)

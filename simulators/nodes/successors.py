@@ -283,7 +283,7 @@ def run_successors(seed: int, show: Callable[[str], None] | None = None, story: 
     report.happened = Counter(
         {
             name: report.happened[name]
-            for name in ("node.cluster.stopped", "node.cluster.resumed", "locks", "split brains")
+            for name in ("node.cluster.stopped", "node.cluster.resumed", "locks", "split brains", "first hosts gone")
         }
     )
     return report

@@ -18,9 +18,11 @@ from coord.protocol.ops import Method, Op
 from coord.protocol.peer.cluster_status import Replacement
 from coord.protocol.release import Release
 from coord.store.lineage import Lineage, Quorum
+from coord.store.offline.policy import RECOVER_HOST
 from coord.testing.deterministic import run_seeded
 from coord.testing.sim.node import SimClient, peer_url
 from simulators.nodes.site import BREAK_S, Report, Site
+from simulators.nodes.successor_series import _Series, _Side
 
 pytestmark = pytest.mark.slow
 
@@ -215,5 +217,33 @@ def test_nobody_is_healthy_while_a_new_host_and_the_old_quorum_both_serve() -> N
         await site.kill("n2", "n3")
         await trio.sleep(BREAK_S)
         assert await health(site, "n1") == ("", "Healthy, but no member may fail")
+
+    play(scenario, has_keys=True)
+
+
+def test_a_successor_without_its_recovered_host_stops_for_a_resumed_majority_and_not_for_one_host() -> None:
+    async def scenario(site: Site) -> None:
+        old = ["n2", "n3"]
+        joined = ["n4", "n5"]
+        await site.kill("n1")
+        site.cut(["n1"], old)
+        site.recover("n1", RECOVER_HOST)
+        site.start("n1")
+        new = _Side(await site.serving("n1"), ["n1"])
+        for _ in joined:
+            await _Series(site)._join(new, cut_from=old)
+        site.network.heal()
+        await trio.sleep(15)
+        await site.kill("n1")
+        site.cut(old, joined)
+        await site.resume("n2")
+        resumed = await site.serving(*old)
+        site.heal(["n2"], joined)
+        await trio.sleep(15)
+        assert all(map(site.warns_of_split, joined))
+        assert not site.node("n4").succession.floor()
+        site.network.heal()
+        await site.expect([resumed], "the cut has ended")
+        assert not site.report.found
 
     play(scenario, has_keys=True)

@@ -331,6 +331,7 @@ class Succession:
             self.directory.remember_lineage(lineage)
         if self.cluster is not None:
             self.cluster.on_choice()
+            self.ask_soon()  # a member that has only now heard of a meeting has not asked the other cluster yet
 
     def _stopped_lineage(
         self, own: ClusterStatus, replacements: tuple[Replacement, ...], answer: _Answer | None
