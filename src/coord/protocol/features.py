@@ -309,6 +309,9 @@ USED_SUCCESSORS: Final = Feature(
     1,
     ("coord.cddl server-hello", "file lineage at 1", "peer.cddl replacement", "peer.cddl standing"),
 )
+ROUND_TRIPS: Final = Feature(
+    "round-trips", 1, ("coord.cddl member-overview", "coord.cddl member-report-result", "peer.cddl campaign-now")
+)
 REVISION_FLOORS: Final = Feature("revision-floors", 5, ("coord.cddl floor-header",))
 
 FEATURES: Final = (
@@ -366,6 +369,7 @@ FEATURES: Final = (
     MEMBER_STATE,
     USED_SUCCESSORS,
     REVISION_FLOORS,
+    ROUND_TRIPS,
 )
 
 

@@ -109,7 +109,7 @@ class HeldLock(Held):
     """A lock of one name, or of several."""
 
     @property
-    def fences(self) -> dict[Any, int]:
+    def fences(self) -> dict[str | bytes, int]:
         """The fencing token of each name. A lock of several names has these in place of `fence` and `key`."""
         return {one.given_name or one.prefix[:-1]: one.create_revision for one in self._contenders}
 
