@@ -15,3 +15,8 @@ SEEDS = [*QUICK, *(pytest.param(seed, marks=pytest.mark.sim) for seed in range(3
 @pytest.mark.parametrize("seed", SEEDS)
 def test_story(seed: int) -> None:
     assert run_successors(seed).found == []
+
+
+@pytest.mark.slow
+def test_a_resume_stops_a_restore_that_knows_no_old_address() -> None:
+    assert run_successors(3032, story="old_members_return").found == []

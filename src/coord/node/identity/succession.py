@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from itertools import islice
 from math import inf
 from typing import Final
 
@@ -30,6 +31,7 @@ from coord.node.identity.succession_rule import (
     merged,
     proof_of,
     resumed,
+    was_resumed,
     with_floor,
 )
 from coord.node.peers.probe import Dial, ask_each, probe, status_probe
@@ -141,8 +143,10 @@ class Succession:
         This cluster may have dropped the members of its predecessor. It asks them only once they have called: a drill
         that asked production would stop itself.
         """
-        former = {url for one in self._own().replacements for url in one.old_urls}
+        former = self._former_urls()
         self._callers |= dict.fromkeys(url for url in urls if url in former)
+        if self._predecessors() and len(self._callers) < PEER_LINKS_MAX:
+            self._callers |= dict.fromkeys(islice(urls, 1))  # see `_decide`
         self.ask_soon()
 
     def note_quorum(self) -> None:
@@ -274,6 +278,14 @@ class Succession:
             own = self._own()
             other = answer.status
             is_at_member = answer.url in members
+            is_at_known = is_at_member or answer.url in {*self._former_urls(), *self.directory.lineage.other_urls}
+            # 1. A recovery drops the old members, so its backups lack their addresses.
+            # 2. This cluster is restored from such a backup, and the oldest cluster stops for it.
+            # 3. An operator resumes that one, which calls from addresses that are unknown here.
+            # A drill calls from such addresses too. So nothing counts there but the operator's choice.
+            if not is_at_known and not (answer.has_known_key and was_resumed(own, other)):
+                self._note_serving(answer.url, 0)
+                continue
             found = between(own, other)
             serving = 0
             if found and not other.stopped_by and (is_at_member or found.new == own.cluster_id):
@@ -359,6 +371,9 @@ class Succession:
             return evolve(status, revision=self.directory.lineage.revision)
         urls = tuple(self.member_urls())
         return evolve(status, is_used=cluster.is_used(), revision=cluster.machine.revision, member_urls=urls)
+
+    def _former_urls(self) -> set[str]:
+        return {url for one in self.directory.lineage.of(self.cluster_id()) for url in one.old_urls}
 
     def _predecessors(self) -> list[Replacement]:
         own = self.cluster_id()

@@ -56,6 +56,11 @@ def claim_of(own: ClusterStatus, other: ClusterStatus) -> int:
     return next((choice for choice in claims if choice <= _DOUBTED_CHOICE_MAX), 0)
 
 
+def was_resumed(own: ClusterStatus, other: ClusterStatus) -> bool:
+    """Return whether another cluster says that an operator has chosen between the two."""
+    return claim_of(own, other) > _NEW_IS_USED
+
+
 def joined(served: Interval | None, other: Interval | None, break_ms: int) -> Interval | None:
     """Return the later of two times of service. It includes the earlier one, unless a break lies between them."""
     if served is None or other is None:
