@@ -84,7 +84,7 @@ def test_a_follower_whose_log_hangs_applies_and_serves_reads() -> None:
         ("log", "applied", 0),
         ("raft", "role", Role.LEADER),
         ("consensus", "is_idle", False),
-        ("reader", "open_count", 1),
+        ("reader", "is_idle", False),
         ("watches", "watch_count", 1),
         ("locks", "load", 1),
     ],
@@ -100,7 +100,7 @@ def test_apply_waits_only_if_that_delays_nobody(part: str, name: str, value: obj
         applier=SimpleNamespace(began_at=5),
         raft=SimpleNamespace(role=Role.FOLLOWER, log=log),
         consensus=SimpleNamespace(is_idle=True),
-        reader=SimpleNamespace(open_count=0),
+        reader=SimpleNamespace(is_idle=True),
         watches=SimpleNamespace(watch_count=0),
         locks=SimpleNamespace(load=0),
     )

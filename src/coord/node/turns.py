@@ -73,7 +73,7 @@ def is_idle(node: Node) -> bool:
     """Return True if nothing waits for a tick or a deadline."""
     if node.limiter.backlog or node.applier.queue:
         return False
-    return node.consensus.is_idle and not node.reader.open_count and is_steady(node)
+    return node.consensus.is_idle and node.reader.is_idle and is_steady(node)
 
 
 def may_apply_later(node: Node) -> bool:
@@ -90,7 +90,8 @@ def may_apply_later(node: Node) -> bool:
         (is_collecting or node.log_writer.is_starting)
         and log.bytes_above(log.applied) <= _APPLY_LATER_BYTES_MAX
         and node.consensus.is_idle
-        and not (node.reader.open_count or node.watches.watch_count or node.locks.load)
+        and node.reader.is_idle
+        and not (node.watches.watch_count or node.locks.load)
     )
 
 

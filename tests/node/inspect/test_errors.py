@@ -42,7 +42,7 @@ def test_a_bug_in_a_question_ends_only_that_request(method: Method, arguments: l
         assert any(b"client.request.failed" in line and b"planted" in line for line in lines)
         await client.put(b"k", b"2")
         await client.request(method, arguments)
-        assert not node.reader.open_count
+        assert node.reader.is_idle
         assert not node.reader.views.open_views
 
     play(scenario, size=1)

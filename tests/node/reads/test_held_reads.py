@@ -28,10 +28,10 @@ def test_one_that_has_begun_takes_no_step(end):
 
     rig.reader.serializable(Request(sink, 1, inf, Method.KEY_LIST), steps)
     assert rig.reader.turn()
-    assert rig.reader.open_count == 1
+    assert not rig.reader.is_idle
     rig.reader.machine.is_applying = True
     assert not rig.reader.turn()
-    assert (replies, rig.reader.open_count) == ([], 1)
+    assert (replies, rig.reader.is_idle) == ([], False)
     if end == "cancelled":
         rig.reader.cancel(sink, 1)
     else:
@@ -42,7 +42,7 @@ def test_one_that_has_begun_takes_no_step(end):
         rig.reader.turn()
         assert not replies, "it begins again on the new state"
     rig.reader.turn()
-    assert (len(replies), rig.reader.open_count) == (1, 0)
+    assert (len(replies), rig.reader.is_idle) == (1, True)
 
 
 def test_watches_keep_their_order():

@@ -63,7 +63,7 @@ def test_concurrent_long_reads_are_bounded_and_none_runs_for_a_client_that_does_
         assert [client.answered for client in clients] == [answered] * 10
         for client in clients:
             client.unread = 0
-    assert (most, rig.reader.open_count) == (RANGES_COLLECTED_MAX, 0)
+    assert (most, rig.reader.is_idle) == (RANGES_COLLECTED_MAX, True)
 
 
 def test_a_read_of_an_etcd_client_that_has_begun_has_no_deadline() -> None:

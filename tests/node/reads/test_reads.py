@@ -293,7 +293,7 @@ def test_a_renewal_that_waits_for_an_expiry_times_out_and_leaves_with_its_connec
             await client.request(Method.LEASE_KEEP_ALIVE, [[lease]], timeout_ms=1000)
         node.service.forget(gone)
         await trio.testing.wait_all_tasks_blocked()
-        assert node.reader.open_count == 0
+        assert node.reader.is_idle
 
     play(scenario)
 
