@@ -210,3 +210,19 @@ def test_a_paused_reader_reads_nothing_and_restarts_what_was_begun() -> None:
     while "ended" not in runs:
         rig.reader.turn()
     assert runs == ["begun", "begun", "ended"]
+
+
+def test_the_reader_is_idle_only_while_no_read_is_open() -> None:
+    rig = Rig()
+    rig.reader.request_read_index()
+    without_reads = rig.reader.start_read_index()
+    assert rig.reader.is_idle
+    rig.confirm(without_reads)
+    rig.ask(1)
+    assert not rig.reader.is_idle
+    round_id = rig.reader.start_read_index()
+    assert not rig.reader.is_idle
+    rig.reader.confirmed([(round_id, 0)])
+    assert not rig.reader.is_idle
+    rig.reader.turn()
+    assert rig.reader.is_idle
