@@ -63,7 +63,8 @@ async def the_holders_machine_sleeps(cluster: Cluster) -> None:
 
     async def hold() -> None:
         async with (
-            cluster.client(clock=clock.boot_time) as client,
+            # With the real clock itself, a watchdog thread would read the virtual time.
+            cluster.client(clock=lambda: clock.boot_time()) as client,
             client.session(TTL_S) as session,
             session.lock(LOCK) as lock,
         ):
