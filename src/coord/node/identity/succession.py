@@ -116,6 +116,11 @@ class Succession:
         elif status.served is not None and not REVISION_FLOORS.is_on(hello.release.knows):
             # A successor of release 0.5 would yield to a long service, even if it has been used.
             status = evolve(status, served=(status.served[1], status.served[1]))
+        former = [url for one in self._predecessors() for url in one.old_urls if url in hello.peer_urls]
+        if former and hello.cluster_id not in (0, status.cluster_id) and not self._has_met():
+            # The old cluster may stop on this answer, and then never dials a link. This cluster must still hear of
+            # the meeting. Else its newer members would not ask the old ones, and would miss a resume.
+            self.on_other_cluster(former)
         # Else the old cluster could stop for a write that a power cut undoes, and this one could then yield too.
         return evolve(status, is_used=self.cluster.is_used(is_durable=True))
 
@@ -184,7 +189,7 @@ class Succession:
             return
         members = self.member_urls()
         # The cluster that was met may be a later one than that of the backup, at the same addresses.
-        has_met = any(one.choice for one in self._predecessors())
+        has_met = self._has_met()
         met = (url for one in self._predecessors() if has_met for url in one.old_urls)
         own_urls = self.hello().peer_urls
         urls = dict.fromkeys(
@@ -371,6 +376,9 @@ class Succession:
             return evolve(status, revision=self.directory.lineage.revision)
         urls = tuple(self.member_urls())
         return evolve(status, is_used=cluster.is_used(), revision=cluster.machine.revision, member_urls=urls)
+
+    def _has_met(self) -> bool:
+        return any(one.choice for one in self._predecessors())
 
     def _former_urls(self) -> set[str]:
         return {url for one in self.directory.lineage.of(self.cluster_id()) for url in one.old_urls}
