@@ -245,6 +245,8 @@ def test_a_member_that_gets_a_snapshot_has_a_gap_that_is_reported() -> None:
         await cluster.kill(late)
         before = archived(cluster.hosts[late])[-1]
         await write(cluster.nodes[await cluster.leader()], 300)
+        # A snapshot has only what is flushed. With the few entries that are kept here, it would need a second one.
+        await trio.sleep(2)
         await cluster.start(late)
         await cluster.agree()
         await write(cluster.nodes[await cluster.leader()], 10)
