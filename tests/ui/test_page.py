@@ -53,6 +53,19 @@ def test_a_killed_leader_shows_within_three_seconds(browser: Browser, nodes: Pro
         expect(page.locator(".incidents")).to_contain_text(leader)
 
 
+def test_each_member_shows_its_round_trips(page: Page, nodes: ProcessCluster) -> None:
+    show(page, "#/cluster")
+    expect(page.get_by_role("columnheader").nth(5)).to_have_text("Round trip")
+    names = {node.name for node in nodes.running}
+    duration = r"[\d.,]+\s(µs|ms|s)"
+    for name in names:
+        row = page.get_by_role("row").filter(has=page.get_by_role("cell").first.filter(has_text=name))
+        shown = row.get_by_role("cell").nth(5).locator("span")
+        expect(shown).to_have_text(re.compile(f"^{duration}$"))
+        for other in names - {name}:
+            expect(shown).to_have_attribute("title", re.compile(f"{other}: {duration}"))
+
+
 def test_a_waiter_becomes_the_holder(page: Page, nodes: ProcessCluster) -> None:
     is_done = Event()
 
