@@ -31,6 +31,7 @@ LEASE: Final = Promise("the lease of a dead client ends", 4 * DEAD_TTL + 9)
 """S23 allows four TTLs while leaders change. The changes themselves do not count."""
 READ: Final = Promise("a member that says ready serves a read", 6)
 PROMISES: Final = (WATCH, LOCK, SESSION, LEASE, READ)
+NEAR: Final = Promise("a serializable read is served nearby, and never goes back", 0)
 LEADER: Final = Promise("a fault that all members share does not change the leader", 0)
 
 

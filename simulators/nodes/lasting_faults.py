@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from itertools import permutations, product
 from typing import Final
 
@@ -16,7 +16,7 @@ from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method, Op
 from coord.protocol.release import OWN
 from coord.testing.cluster import Cluster
-from simulators.checks.progress import DEAD_TTL, LEADER, TTL, ProgressChecker
+from simulators.checks.progress import DEAD_TTL, LEADER, NEAR, TTL, ProgressChecker
 from simulators.nodes.convergence import upgrade_outdated
 from simulators.nodes.operator import Operator
 from simulators.nodes.probes import LOCK_NAMES, Probes, is_ready
@@ -273,37 +273,47 @@ async def _all_links_slow(run: Degradation) -> None:
         is_on = await run.goes_on_after(0.5, 3)
 
 
-def _place(run: Degradation, sites: dict[str, int]) -> float:
-    """Put the members into these sites. Return the round trip between any two sites."""
+@asynccontextmanager
+async def _placed(run: Degradation, sites: dict[str, int], reader_site: int) -> AsyncIterator[float]:
+    """Put the members and a reader into these sites. Yield the round trip between any two sites."""
     round_trip_s = run.randomness.uniform(0.06, 0.25)
     for one, other in permutations(sites, 2):
         run.cluster.network.slow(one, other, round_trip_s / 2 * (sites[one] != sites[other]))
-    return round_trip_s
+    async with trio.open_nursery() as nursery:
+        distances = {name: round_trip_s * (site != reader_site) for name, site in sites.items()}
+        nursery.start_soon(run.probes.read_near, distances, run.randomness)
+        yield round_trip_s
+        nursery.cancel_scope.cancel()
 
 
 async def _far_leader(run: Degradation) -> None:
-    """The leader is in the smaller of two sites. It must move to the larger one, once (S48)."""
+    """The leader is in the smaller of two sites. It must move once, unless an earlier `move-leader` chose it (S48)."""
     cluster = run.cluster
     leader = await cluster.leader()
+    is_pinned = cluster.node(leader).raft.is_pinned
+    moves = cluster.happened["raft.leader.far"]
     far = _minority([leader, *(name for name in cluster.names if name != leader)])
-    _place(run, {name: int(name in far) for name in cluster.names})
-    await trio.sleep(_SETTLED_S)
-    leader = await cluster.leader()
-    if leader in far and not cluster.node(leader).raft.is_pinned:
-        run.checker.fail(LEADER, f"{leader} leads far from a quorum")
+    async with _placed(run, {name: int(name in far) for name in cluster.names}, 0):
+        await trio.sleep(_SETTLED_S)
+    moves = cluster.happened["raft.leader.far"] - moves
+    if (await cluster.leader() in far, moves) != ((True, 0) if is_pinned else (False, 1)):
+        run.checker.fail(LEADER, f"{cluster.leader_now()} leads after {moves} moves; {far=}, {is_pinned=}")
+    if not run.checker.kept[NEAR.text]:
+        run.checker.fail(NEAR, "all reads went to the leader")
 
 
 async def _distant_failovers(run: Degradation) -> None:
     """The members are in up to three sites, and the leader is killed again and again (S10)."""
     cluster = run.cluster
-    round_trip_s = _place(run, {name: run.randomness.randrange(3) for name in cluster.names})
-    while await run.goes_on_after(7, 10):
-        if all(is_ready(member.node) for member in cluster.processes):
-            await cluster.kill(leader := await cluster.leader(), power=False)
-            await trio.sleep(run.checker.election_s + 2 * round_trip_s)
-            if cluster.leader_now() is None:
-                run.checker.fail(LEADER, "the election was no faster than one after a timeout")
-            await cluster.start(leader)
+    sites = {name: run.randomness.randrange(3) for name in cluster.names}
+    async with _placed(run, sites, sites[cluster.names[0]]) as round_trip_s:
+        while await run.goes_on_after(7, 10):
+            if all(is_ready(member.node) for member in cluster.processes):
+                await cluster.kill(leader := await cluster.leader(), power=False)
+                await trio.sleep(run.checker.election_s + 2 * round_trip_s)
+                if cluster.leader_now() is None:
+                    run.checker.fail(LEADER, "the election was no faster than one after a timeout")
+                await cluster.start(leader)
 
 
 LASTING_FAULTS: Final = {

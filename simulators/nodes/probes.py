@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import Final
@@ -17,7 +18,7 @@ from coord.mvcc.auth.store import ROOT, is_auth_error
 from coord.node.node import Node
 from coord.testing.cluster import Cluster
 from coord.testing.sim.connection import ConnectionLost
-from simulators.checks.progress import DEAD_TTL, LEASE, LOCK, READ, SESSION, TTL, WATCH, ProgressChecker
+from simulators.checks.progress import DEAD_TTL, LEASE, LOCK, NEAR, READ, SESSION, TTL, WATCH, ProgressChecker
 from simulators.nodes.auth import ROOT_PASSWORD
 
 LOCK_NAMES: Final = (b"p/lock", b"p/lock", b"p/lock/a")
@@ -150,6 +151,25 @@ class Probes:
                 while not await self._is_served(name):
                     await self.sleep(0.2)
             await self.sleep(3)  # so that readiness has to rest on its own rounds too
+
+    async def read_near(self, round_trips_s: dict[str, float], randomness: random.Random) -> None:
+        """Write now and then, and read serializably, at these distances from the members (S29)."""
+        async with self.client("near", self.cluster.names) as client:
+            for name, round_trip_s in round_trips_s.items():
+                # Answers take no time, so that of a write arrives before the near member knows of the commit.
+                self.cluster.network.slow(self.names[-1], name, round_trip_s)
+            seen = 0
+            while True:
+                with suppress(ApiError):
+                    if randomness.random() < 0.3:
+                        seen = await client.put(b"p/near", b"")
+                    header = (await client.range_response(b"p/near", serializable=True)).header
+                    if header.revision < seen:
+                        self.checker.fail(NEAR, f"revision {header.revision} came after {seen}")
+                    seen = header.revision
+                    if (leader := self.cluster.leader_now()) is not None:
+                        self.checker.kept[NEAR.text] += header.member_id != self.cluster.node(leader).member_id
+                await self.sleep(randomness.random())
 
     async def _is_served(self, name: str) -> bool:
         connection = self.cluster.connection(name)
