@@ -33,7 +33,7 @@ from coord.protocol.peer.messages import Append, Call, PeerMessage, Propose
 from coord.transport.link import CLOSE_GOING_AWAY, CLOSE_PROTOCOL_ERROR, Link, LinkClosed, LinkEnd, LinkFailed
 
 BREAK_CHECK_S: Final = 0.3
-"""If the port refuses a link within this time and two round trips after a break, its process has died (S10)."""
+"""If the port refuses a dial that began within this time and two round trips of a break, its process died (S10)."""
 CHECK_S_MIN: Final = 0.005
 """The first wait between dials in that time. It is short, since a dying process may take a link and reset it."""
 STABLE_LINK_S: Final = 0.25
@@ -134,7 +134,7 @@ class Replicator:
 
     def redial(self, *, has_broken: bool = False) -> None:
         """Dial now if there is no link. `has_broken` is true if the link that the member dialed broke (S10)."""
-        if not self._is_checking():
+        if not self._is_checking(self._owner.clock()):
             if has_broken:
                 self._broke_at = self._owner.clock()
             self._wake.set()
@@ -161,11 +161,11 @@ class Replicator:
             self._owner.handler.report_unreachable(self.member)
             self._owner.handler.link_broken(self.member, False)
 
-    def _is_checking(self) -> bool:
-        """Return whether dials now show if the process has died (S10)."""
+    def _is_checking(self, at: float) -> bool:
+        """Return whether a dial at this time shows if the process has died (S10)."""
         # A refusal takes a round trip, and a dying process may still take the first dial.
         check_s = BREAK_CHECK_S + 2 * (self.distance.least_s or 0.0)
-        return not self._is_gone and self._owner.clock() - self._broke_at <= check_s
+        return not self._is_gone and at - self._broke_at <= check_s
 
     def _on_round_trip(self, sample_s: float) -> None:
         self.round_trips.observe(sample_s)
@@ -179,7 +179,7 @@ class Replicator:
         wait, so flapping links cost little.
         """
         if self._attempts:
-            least_s = CHECK_S_MIN if self._is_checking() else PEER_REDIAL_S_MIN
+            least_s = CHECK_S_MIN if self._is_checking(self._owner.clock()) else PEER_REDIAL_S_MIN
             pause_s = min(least_s * 2.0 ** min(self._attempts - 1, 16), PEER_REDIAL_S_MAX)
             # S34: a dial that hung has waited already. A member that starts listens only so long.
             left_s = self._dialed_at + PEER_REDIAL_S_MAX - self._owner.clock()
@@ -234,7 +234,8 @@ class Replicator:
         now = self._owner.clock()
         if not isinstance(error, HelloRefused) or not error.is_answer:
             self._owner.handler.report_unreachable(self.member)
-        if error.is_refused and self._is_checking():
+        # The start of the dial counts. Its refusal comes late on a busy host, or over a route that has just changed.
+        if error.is_refused and self._is_checking(self._dialed_at):
             self._is_gone = True
             self._owner.log("peer.process.gone", member=self.member, name=self.name, error=str(error))
             self._owner.handler.link_broken(self.member, True)

@@ -222,6 +222,8 @@ class SimNetwork:
             await self._wait_for_handshake(url, self.handshake_timeout_s)
         port = self.ports.get(url)
         if port is None:
+            if round_trip_s := self._slow_s.get((name, owner), 0.0) + self._slow_s.get((owner, name), 0.0):
+                await trio.sleep(round_trip_s)
             raise LinkFailed(f"{url}: connection refused", is_refused=True)
         self.dialed += 1
         kind = _SimByteLink if subprotocol == HTTP2 else _SimLink
