@@ -1,15 +1,17 @@
-"""Reads over long and narrow links, in a simulated cluster (S29, S45)."""
+"""Calls over long and narrow links, in a simulated cluster (S29, S45)."""
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import permutations
 
 import pytest
 import trio
 
 from coord import op
-from coord.errors import ApiError, DeadlineExceeded
+from coord.errors import ApiError, CoordError, DeadlineExceeded
 from coord.testing import open_cluster, run_seeded
+from coord.testing.sim.node import SimSettings
 
 pytestmark = pytest.mark.slow
 FAR_S = 0.17
@@ -145,8 +147,8 @@ LARGE_ANSWERS = {
     "list": (12, lambda client: client.range_response("data/", prefix=True)),
     "get": (7, lambda client: client.get("large")),
     "txn": (7, lambda client: client.txn(then=[op.get("large")])),
-    "write": (3, lambda client: client.txn(then=[op.get("large"), op.put("k", b"")])),
-    "delete": (3, lambda client: client.delete_response("data/", prefix=True, prev_kv=True)),
+    "write": (7, lambda client: client.txn(then=[op.get("large"), op.put("k", b"")])),
+    "delete": (7, lambda client: client.delete_response("data/", prefix=True, prev_kv=True)),
 }
 
 
@@ -155,7 +157,7 @@ def test_an_answer_that_keeps_arriving_is_fetched_once_and_outlasts_the_timeout(
     seconds, call = LARGE_ANSWERS[name]
 
     async def scene(sim):
-        async with sim.client("app") as client:
+        async with sim.client("app") as client, client.watch("other"):
             sizes = await narrowed(sim, client, seconds)
             assert seconds < await took_s(call(client)) < seconds + 1
             assert len(sizes) == 1
@@ -194,3 +196,93 @@ def test_an_answer_that_stalls_is_asked_for_elsewhere_or_times_out(size):
                     await client.range_response("data/", prefix=True)
 
     play(scene, size=size)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_large_get_behind_a_list_gets_its_time(size):
+    async def scene(sim):
+        async with sim.client("app") as client, trio.open_nursery() as nursery:
+            await narrowed(sim, client, 7)
+            nursery.start_soon(LARGE_ANSWERS["list"][1], client)
+            await trio.sleep(0.3)
+            assert len((await client.get("large")).value) == 10_000
+
+    play(scene, size=size)
+
+
+def test_a_read_ends_although_each_of_its_links_breaks_halfway():
+    async def scene(sim):
+        async def reset():
+            while True:
+                await trio.sleep(3)
+                sim.network.reset(sim.names[0], "app")
+
+        async with sim.client("app") as client, trio.open_nursery() as nursery:
+            await narrowed(sim, client, 8)
+            nursery.start_soon(reset)
+            with trio.fail_after(15), pytest.raises(CoordError):
+                await client.get("large")
+            nursery.cancel_scope.cancel()
+
+    play(scene, size=1)
+
+
+@pytest.fixture
+def large_segments(monkeypatch):
+    monkeypatch.setattr("coord.testing.cluster.SimSettings", partial(SimSettings, segment_bytes=2**19))
+
+
+LARGE_WRITES = {
+    "put": lambda client: client.put("k", bytes(120_000)),
+    "beyond the window": lambda client: client.put_many({f"{number:04}": bytes(93) for number in range(1_200)}),
+}
+
+
+@pytest.mark.parametrize("name", LARGE_WRITES)
+def test_a_write_that_keeps_arriving_is_sent_once_and_costs_no_lock(name, large_segments):
+    async def scene(sim):
+        sizes = []
+        async with sim.client("app") as client, client.lock("job"):
+            await trio.sleep(2.2)
+            await client.put("k", b"")
+            for member in sim.names:
+                sim.narrow("app", member, 10_000)
+            sim.network.on_send = lambda link, message: link.name == "app" and sizes.append(len(message))
+            assert 11 < await took_s(LARGE_WRITES[name](client)) < 14
+            assert sum(sizes) < 130_000
+
+    play(scene)
+
+
+def test_a_large_write_on_a_lan_without_a_quorum_ends_at_its_timeout(large_segments):
+    async def scene(sim):
+        async with sim.client("app") as client:
+            await client.put("k", b"")
+            await trio.sleep(2)
+            for pair in permutations(sim.names, 2):
+                sim.cut(*pair)
+            with trio.fail_after(5.1), pytest.raises(CoordError):
+                await LARGE_WRITES["put"](client)
+
+    play(scene)
+
+
+def test_a_user_reads_near_and_only_what_it_may():
+    async def scene(sim):
+        async with sim.client("admin") as admin:
+            await admin.put("shop/k", b"v")
+            await admin.set_cluster_version()
+            for name in ("root", "shop"):
+                await admin.user_add(name, "secret")
+                await admin.role_add(name)
+                await admin.user_grant(name, name)
+            await admin.role_grant("shop", "read", "shop/k")
+            await admin.auth_enable(insecure=True)
+        await beside_a_follower(sim)
+        async with sim.client("app", user="shop", password="secret", namespace="shop/") as client:
+            assert await read_for(client, 5) < NEAR_S
+            assert (await client.get("k", serializable=True)).value == b"v"
+            with pytest.raises(ApiError, match="permission denied"):
+                await client.get("other", serializable=True)
+
+    play(scene)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import pytest
+import trio
 from attrs import evolve
 
 from coord.errors import InvalidArgument
 from coord.node.clients import leader_announcer
 from coord.node.reads.reader import Reader
 from coord.protocol import client_protocol
+from coord.testing import open_cluster, run_seeded
 from coord.testing.cluster import Cluster
 from simulators.nodes import failover_scenarios as scenarios
 from simulators.nodes.scenarios import play
@@ -54,7 +56,7 @@ def test_notices_are_opt_in_and_move_no_watch_from_a_healthy_node(
     version: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     decode, kinds = client_protocol.decode_message, set()
-    monkeypatch.setattr("coord.client.reconnect.NOTICES_VERSION", version)
+    monkeypatch.setattr("coord.client.reconnect.RECEIVING_VERSION", version)
     monkeypatch.setattr(client_protocol, "decode_message", lambda data: kinds.add(data[1]) or decode(data))
 
     async def scenario(cluster: Cluster) -> None:
@@ -113,3 +115,17 @@ def test_reads_are_spread_from_when_the_leader_is_saturated_until_it_could_serve
                 assert ((await crowd.shares(0.1))[leader] < 0.7) is is_spread, share
 
     play(scenario)
+
+
+def test_a_refusal_that_comes_late_still_shows_that_the_leader_has_died() -> None:
+    async def main() -> None:
+        async with open_cluster(3, seed=1) as cluster:
+            leader = await cluster.leader()
+            await trio.sleep(1)
+            for name in cluster.names:
+                cluster.slow(name, leader, 0.35)
+            await cluster.kill(leader, power=False)
+            await trio.sleep(0.5)
+            assert cluster.happened["peer.process.gone"] == 2
+
+    run_seeded(1, main)

@@ -34,7 +34,7 @@ from coord.errors import (
 )
 from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_TTL_S_DEFAULT
 from coord.protocol import client_protocol as protocol
-from coord.protocol.ops import MEMBERS_VERSION, NOTICES_VERSION, SUBPROTOCOL, Method
+from coord.protocol.ops import RECEIVING_VERSION, SUBPROTOCOL, Method
 from coord.runtime.loop import Event, Nursery
 from coord.transport.link import CLOSE_TRY_LATER, Link, LinkClosed, LinkFailed
 from coord.transport.resolver import address_of, numeric
@@ -406,9 +406,8 @@ class Reconnector:
     async def _handshake(self, connection: Connection, link: Link, timeout: float, began: float) -> bool:
         """Exchange hellos; return whether the connection is used. Raises `LinkClosed`, `ProtocolViolation`."""
         core, tracker = self.driver.core, self._tracker
-        version = MEMBERS_VERSION if core.rotation.follows_members else NOTICES_VERSION
         sent_at = self.driver.now()
-        link.send(protocol.hello(client_name(self.name), core.cluster_id, version))
+        link.send(protocol.hello(client_name(self.name), core.cluster_id, RECEIVING_VERSION))
         messages: list[bytes] = []
         with self.driver.loop.within(timeout):
             messages = await link.recv_many()

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from attrs import frozen
 
-from coord.codec import array_head, bytes_head, decode, encode, uint
+from coord.codec import array_head, bytes_head, decode, encode, head_at, uint
 from coord.errors import ProtocolViolation, request_too_large
 from coord.limits import FRAME_BYTES_MAX, MAX_REQUEST_BYTES_DEFAULT, REQUEST_TIMEOUT_MS_MAX
 from coord.protocol.id_run import each_reply
@@ -39,6 +39,7 @@ _NOTIFICATIONS: Final = int(ServerMessage.NOTIFICATIONS)
 _SHUTDOWN: Final = int(ServerMessage.SHUTDOWN)
 _LEADER: Final = int(ServerMessage.LEADER)
 _MEMBERS: Final = int(ServerMessage.MEMBERS)
+_RECEIVING: Final = int(ServerMessage.RECEIVING)
 
 _NOTIFICATIONS_KIND: Final = encode(_NOTIFICATIONS)
 _REQUESTS_HEAD: Final = b"\x82" + encode(int(ClientMessage.REQUESTS))
@@ -102,6 +103,17 @@ class MembersNotice:
     """The members after a change, as `member-list` has them."""
 
     members: list[Any]
+
+
+@frozen
+class ReceivingNotice:
+    """Long messages of this client keep arriving at the node."""
+
+    open_ids: list[int]
+    """The requests that have arrived whole, and are not answered yet."""
+
+
+Notice = ShutdownNotice | LeaderNotice | MembersNotice | ReceivingNotice
 
 
 def bad_timeout(timeout: object) -> TypeError:
@@ -185,7 +197,20 @@ def is_notifications(data: bytes) -> bool:
     return data[1:2] == _NOTIFICATIONS_KIND
 
 
-def decode_message(data: bytes) -> ServerHello | Frame | ShutdownNotice | LeaderNotice | MembersNotice | None:
+def first_reply_id(start: bytes) -> int | None:
+    """Return the id of the first reply, if these are the first bytes of a frame of replies."""
+    numbers: list[int] = []
+    offset = 0
+    # These heads are those of the frame, its items, the first reply and its id.
+    while len(numbers) < _FRAME_ITEMS + 3:
+        if offset >= len(start):
+            return None
+        number, offset = head_at(start, offset)
+        numbers.append(number)
+    return numbers[-1] if numbers[1] == _REPLIES and offset <= len(start) else None
+
+
+def decode_message(data: bytes) -> ServerHello | Frame | Notice | None:
     """Decode a node's message. Return None for a kind that this client does not know.
 
     Raises `ProtocolViolation` if the bytes are not a message of coord.v1.
@@ -205,6 +230,8 @@ def decode_message(data: bytes) -> ServerHello | Frame | ShutdownNotice | Leader
             return LeaderNotice(*message[1:4])
         if kind == _MEMBERS:
             return MembersNotice(message[1])
+        if kind == _RECEIVING:
+            return ReceivingNotice(message[1])
         return ShutdownNotice(message[1]) if kind == _SHUTDOWN else None
     except (TypeError, ValueError, IndexError, KeyError) as error:
         raise ProtocolViolation(f"not a message of coord.v1: {error}") from error

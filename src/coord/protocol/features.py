@@ -312,6 +312,7 @@ USED_SUCCESSORS: Final = Feature(
 ROUND_TRIPS: Final = Feature(
     "round-trips", 1, ("coord.cddl member-overview", "coord.cddl member-report-result", "peer.cddl campaign-now")
 )
+RECEIVING_NOTICES: Final = Feature("receiving-notices", 1, ("coord.cddl receiving-notice", "coord.cddl server-message"))
 REVISION_FLOORS: Final = Feature("revision-floors", 5, ("coord.cddl floor-header",))
 
 FEATURES: Final = (
@@ -370,6 +371,7 @@ FEATURES: Final = (
     USED_SUCCESSORS,
     REVISION_FLOORS,
     ROUND_TRIPS,
+    RECEIVING_NOTICES,
 )
 
 

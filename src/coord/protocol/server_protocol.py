@@ -294,6 +294,11 @@ def members_notice(members: list[Any]) -> bytes:
     return encode([int(ServerMessage.MEMBERS), members])
 
 
+def receiving_notice(open_ids: set[int]) -> bytes:
+    """Return the message that tells a client that its bytes keep arriving, and which of its requests are here."""
+    return encode([int(ServerMessage.RECEIVING), list(open_ids)])
+
+
 def shutdown_notice(reason: str) -> bytes:
     """Return the last message of a node that shuts down."""
     return encode([int(ServerMessage.SHUTDOWN), reason])

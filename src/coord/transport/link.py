@@ -178,6 +178,10 @@ class Link(ABC):
         """Return whether a message has arrived in part."""
         return False
 
+    def peek(self, size_bytes: int) -> bytes:
+        """Return the start of a node's message that has arrived in part, or nothing if it is not known."""
+        return b""
+
     def count_waiting(self, size_bytes: int) -> None:  # noqa: B027  # only links over sockets are counted
         """Report to the budget that the protocol above the link holds back `size_bytes` of output."""
 

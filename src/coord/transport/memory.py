@@ -99,6 +99,10 @@ class MemoryLink(Link):
         """Return whether a message is on its way here."""
         return self.other.buffered_bytes > 0 and not self.other.is_held
 
+    def peek(self, size_bytes: int) -> bytes:
+        """See `Link`."""
+        return next((item[:size_bytes] for _, item in self.other._outbox if isinstance(item, bytes)), b"")
+
     def send(self, message: bytes) -> None:
         """Send one message without waiting."""
         if self.closed is None:

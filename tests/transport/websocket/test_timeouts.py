@@ -255,6 +255,19 @@ def test_a_long_message_passes_a_narrow_proxy_that_has_taken_all_of_it() -> None
     run(main, clock)
 
 
+def test_a_client_sees_the_start_of_a_message_that_has_arrived_in_part() -> None:
+    async def main() -> None:
+        sock, raw = socket_pair()
+        with raw:
+            for received, start in ((b"\x82\x7e\x10", b""), (b"\x82\x7e\x10\x00abc", b"ab"), (b"\x02\x03xyz", b"xy")):
+                link = WebSocketLink(sock.dup(), is_client=True, subprotocol="test", received=received)
+                assert link.peek(2) == start
+                link.abort()
+        sock.close()
+
+    run(main, MockClock())
+
+
 def test_a_reader_that_says_nothing_lives_while_it_empties_the_kernels_buffer() -> None:
     clock = MockClock()
 

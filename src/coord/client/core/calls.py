@@ -72,6 +72,11 @@ class Call:
     """Its first attempt went to a follower, because the leader was busy or far away."""
     has_namespace: bool = False
     """The client's namespace is before the keys in `arguments` and `guard`."""
+    is_shielded: bool = False
+    """Its caller cannot be cancelled."""
+    lost_links: int = 0
+    frame_bytes: int = 0
+    """The size of its frame, if that is known and long."""
 
     @property
     def is_in_doubt(self) -> bool:
@@ -172,6 +177,12 @@ class Connection:
     heard_at: float = 0.0
     partial_at: float = -NEVER
     """When more of a message last arrived, but not its end."""
+    partial_start: bytes = b""
+    """The first bytes of that message."""
+    sending_at: float = -NEVER
+    """When its node last said that long messages of this client keep arriving."""
+    delivered_at: dict[int, float] = field(factory=dict)
+    """For each request that the node had whole by then: the last such time at which it had not."""
     round_trips_s: tuple[float, ...] = (0.0,)
     """The last few, of the hello and of probes."""
     probed_revision: int = 0

@@ -20,7 +20,7 @@ from coord.client.core.credentials import Credentials
 from coord.client.core.exactly_once import Sequencer
 from coord.client.core.frames import requests_frame, single_call_frame, writes_frame
 from coord.client.core.namespace import Namespace
-from coord.client.core.progress import prolong_arriving
+from coord.client.core.progress import LONG_FRAME_BYTES, note_sending, prolong_arriving, prolong_sending
 from coord.client.core.retry import (
     Verdict,
     classify,
@@ -283,7 +283,9 @@ class ClientCore:
                 for call in calls:
                     self.namespace.add_to(call)
             frame = build(calls, connection.frame_bytes_max)
-            if len(frame) <= protocol.FRAME_BYTES_AIM or len(calls) == 1:
+            if (frame_bytes := len(frame)) <= protocol.FRAME_BYTES_AIM or len(calls) == 1:
+                for call in calls if frame_bytes > LONG_FRAME_BYTES else ():
+                    call.frame_bytes = frame_bytes
                 return [frame]
         except Exception as error:
             # A call that is too large, or cannot be encoded, must not fail the others in its frame.
@@ -362,6 +364,7 @@ class ClientCore:
             self._check_term(connection, now)
             self._check_life(connection, now)
             prolong_arriving(connection, now)
+            prolong_sending(connection, chain(self.outbox, self.sequencer.waiting))
         for call in list(self._open_calls()):
             if call.subscription is not None and call.attempt_deadline == NEVER:
                 # A watch that resumes has no deadline, and may have gone to a node that answers nothing.
@@ -553,6 +556,7 @@ class ClientCore:
             elif call.code == _WATCH_CREATE and call.subscription is not None:
                 self.watches.subscribe(call.subscription)
             else:
+                call.lost_links += 1
                 self._send_again(call, now, unanswered(connection.endpoint, why))
 
     def reject_all(self, error: Exception) -> None:
@@ -599,8 +603,10 @@ class ClientCore:
                 connection.spread_from = int(message.spread_from) if len(self.rotation.targets) > 1 else 0
                 if (message.leader_id, message.raft_term) != (self.rotation.leader_id, self._leader_term):
                     self._note_leader(message.leader_id, message.raft_term, now, is_news=True)
-            elif type(message) is protocol.MembersNotice:
+            elif type(message) is protocol.MembersNotice and self.rotation.follows_members:
                 self.on_members(message.members)
+            elif type(message) is protocol.ReceivingNotice:
+                note_sending(connection, message.open_ids, now)
             elif type(message) is protocol.ShutdownNotice:
                 connection.is_leaving = True
         except (TypeError, ValueError, IndexError, KeyError, AttributeError) as error:

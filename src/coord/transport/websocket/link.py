@@ -221,6 +221,13 @@ class WebSocketLink(SocketStream):
         """Return whether a message has arrived in part."""
         return self._partial_since is not None
 
+    def peek(self, size_bytes: int) -> bytes:
+        """See `Link`."""
+        if self._fragments:
+            return self._fragments[0][:size_bytes]
+        head, _ = frame_size(self._rest, 0)
+        return bytes(self._rest[head : head + size_bytes]) if head else b""
+
     def _incomplete_bytes(self) -> int:
         return len(self._rest) if self._fragments is None else len(self._rest) + sum(map(len, self._fragments))
 
