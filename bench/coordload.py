@@ -196,11 +196,11 @@ async def transfer(options: argparse.Namespace) -> Cycles:
         return await one_by_one(partial(transfer_once, client, locks), options.seconds)
 
 
-async def transfer_once(client: coord.Client, locks: coord.Client | coord.Session) -> None:
+async def transfer_once(client: coord.Client, locks: coord.Client | coord.Session, **options: Any) -> None:
     """Lock two accounts, read both balances in one request, and write both if the locks are still held."""
     source, target = ACCOUNTS
     if isinstance(locks, coord.Client):
-        async with locks.lock(source, target) as both:
+        async with locks.lock(source, target, **options) as both:
             await client.txn(then=await new_balances(client), fence=both)
     else:
         async with locks.lock(source) as first, locks.lock(target) as second:

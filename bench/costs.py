@@ -54,6 +54,8 @@ VALUE: Final = bytes(256)
 KEYS: Final = [b"%08d" % number for number in range(1_000)]
 OPERATION_S: Final = 0.0005
 """The virtual time of a lone operation, so that ticks and flushes have their usual share."""
+TTL_S: Final = 3_600
+"""A lease is renewed in virtual time, but its client gives it up in real time."""
 WIDE_WINDOWS: Final = frame(SETTINGS, 0, 0, b"\0\4\x7f\xff\xff\xff") + frame(WINDOW_UPDATE, 0, 0, b"\x7f\0\0\0")
 BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 READ_OWNER: Final = [[b"mutex/", b"mutex0", 1, 0, 1, 2]]
@@ -152,10 +154,12 @@ class Loads:
             "get-1-1": lambda: partial(self.callers, get, 1, 200),
             "put-1-100": lambda: partial(self.callers, put, 100, 20),
             "get-1-100": lambda: partial(self.callers, get, 100, 20),
-            "lock": lambda: partial(self.lock, [self.client], 100),
-            "lock-background": lambda: partial(self.lock, [self.client], 100, release_in_background=True),
+            "lock": lambda: partial(self.lock, [self.client], 100, ttl=TTL_S),
+            "lock-background": lambda: partial(self.lock, [self.client], 100, ttl=TTL_S, release_in_background=True),
             "handoff": lambda: partial(self.lock, self.sessions, 5),
-            "transfer": lambda: partial(self.callers, lambda _: transfer_once(self.client, self.client), 1, 50),
+            "transfer": lambda: partial(
+                self.callers, lambda _: transfer_once(self.client, self.client, ttl=TTL_S), 1, 50
+            ),
             "grpc-put-1-1": partial(self.grpc, "Put", 1, 1, 200),
             "grpc-put-follower": partial(self.grpc, "Put", 1, 1, 200, first=1),
             "grpc-lock-any": self.mutex,
@@ -262,7 +266,7 @@ async def connected(clock: MockClock, nodes: dict[int, Node]) -> AsyncIterator[L
         client = await stack.enter_async_context(coord.connect(f"127.0.0.1:{ports[0]}"))
         await client.put_many(dict.fromkeys(KEYS, VALUE))
         await client.put_many(dict.fromkeys(ACCOUNTS.values(), b"0"))
-        sessions = [await stack.enter_async_context(client.session(ttl=3_600)) for _ in range(20)]
+        sessions = [await stack.enter_async_context(client.session(ttl=TTL_S)) for _ in range(20)]
         await trio.sleep(0.5)
         yield Loads(clock, client, sessions, ports, stack)
 

@@ -154,10 +154,10 @@ def idle_clients(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sa
         usage, began = Usage(side.pids), time.monotonic()
         process.stdout.readline()
         sample = Sample(1000 * usage.cpu_s() / (time.monotonic() - began), 0, 0.0, 0.0, 0, None, 0.0, usage.peak_mib())
-        process.stdout.read()
+        report = process.stdout.read()
     if process.returncode:
         raise RuntimeError(f"{side.name}: the load ended with status {process.returncode}")
-    return sample
+    return evolve(sample, errors=json.loads(report)["errors"])
 
 
 def fill(side: ClusterSide, options: argparse.Namespace) -> Sample:

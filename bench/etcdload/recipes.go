@@ -193,7 +193,7 @@ func idleClients(length time.Duration) report {
 	return summary(each(*conns, func(number int, own *load) {
 		select {
 		case <-sessions[number].Done():
-			check(fmt.Errorf("session %d was lost", number))
+			own.done(time.Now(), errors.New("the session was lost"))
 		default:
 			own.done(time.Now(), sessions[number].Close())
 		}
