@@ -41,6 +41,7 @@ LISTS: Final = (
     "simulators.mutants.entries",
     "simulators.mutants.progress",
     "simulators.mutants.jobs",
+    "simulators.mutants.supervisors",
     "simulators.mutants.scripted",
 )
 """The default lists."""

@@ -16,7 +16,7 @@ ON_ALL = {
     "test_failover", "test_fence", "test_keepalive", "test_locks", "test_locks_cancelled", "test_key_watchers",
     "test_put_many", "test_recipes_cancelled", "test_no_leader", "test_exactly_once", "test_queue", "test_registration",
     "test_runner", "test_settings", "test_sharing", "test_silent_node", "test_supervisor", "test_watches",
-    "test_client_locks", "test_several_fences",
+    "test_client_locks", "test_several_fences", "test_bad_handlers",
 }  # fmt: skip
 assert ON_ALL.issubset(path.stem for path in HERE.rglob("test_*.py")), "a renamed file would run on Trio alone"
 
@@ -25,7 +25,10 @@ OF_TRIO = {
     "test_a_scope_of_the_program_that_is_still_open_is_reported_after_the_release",
 }
 """These tests look at Trio itself, so they run on Trio alone."""
-OF_PROGRAMS = {"test_work_that_hides_its_cancellation_still_ends_and_is_no_success"}
+OF_PROGRAMS = {
+    "test_work_that_hides_its_cancellation_still_ends_and_is_no_success",
+    "test_a_run_without_its_session_counts_if_it_is_complete",
+}
 """These tests have code that only a program would write. None of that runs on the blocking client's thread."""
 
 

@@ -40,6 +40,16 @@ class KeyFence(NamedTuple):
         """Do nothing."""
 
 
+class WriteCounter(Protocol):
+    """Wants to know whether all writes with a fence were acknowledged."""
+
+    def note_write(self) -> None:
+        """Count a write."""
+
+    def note_acknowledged(self) -> None:
+        """Count the success of one."""
+
+
 Fences = Fence | str | Sequence[Fence | str]
 """What programs give as `fence=`: a lock or a leadership, the text of its `export`, or a list of these."""
 
@@ -51,17 +61,24 @@ class AllFences(NamedTuple):
     fence: int
     others: Sequence[KeyFence]
     checks: Sequence[Callable[[], None]]
+    counters: Sequence[WriteCounter] = ()
 
     def check(self) -> None:
         """Raise if any is lost, or may be lost."""
         for check in self.checks:
             check()
 
+    def note_acknowledged(self) -> None:
+        """Note that the write has succeeded."""
+        for counter in self.counters:
+            counter.note_acknowledged()
+
 
 def all_fences(given: Fences) -> AllFences:
     """Return the fences in a `fence=`. Raises `TypeError` or `ValueError` if it has anything else, or nothing."""
     found: list[KeyFence] = []
     checks = []
+    counters: tuple[WriteCounter, ...] = ()
     is_list = isinstance(given, list | tuple) and not hasattr(given, "check")
     for one in cast("Sequence[Any]", given if is_list else [given]):
         if isinstance(one, str) and one.startswith(_TEXT_START):
@@ -70,13 +87,16 @@ def all_fences(given: Fences) -> AllFences:
         elif hasattr(one, "check") or hasattr(one, "_of_holder"):
             checks.append(one.check)
             found += getattr(one, "_key_fences", None) or [KeyFence(one.key, one.fence)]
+            if counter := getattr(one, "_completion", None):
+                counter.note_write()
+                counters += (counter,)
         else:
             raise TypeError(
                 f"fence= takes the lock or leadership object, not its number or name: write fence=lock, not {one!r:.40}"
             )
     if not 0 < len(found) <= FENCES_MAX:
         raise ValueError(f"fence= takes 1 to {FENCES_MAX} locks, not {len(found)}")
-    return AllFences(*found[0], found[1:], checks)
+    return AllFences(*found[0], found[1:], checks, counters)
 
 
 def fence_text(fences: Sequence[KeyFence]) -> str:

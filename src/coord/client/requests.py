@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
 from typing import Any, Final, Generic, NamedTuple, TypedDict, TypeVar, cast
 
-from attrs import define
+from attrs import define, evolve
 
 from coord.client import fence_txn
 from coord.client import responses as r
@@ -79,12 +79,16 @@ def fenced(request: Request[Answer], fence: Fences | None) -> Request[Answer]:
     if fence is None:
         return request
     request.fence = fences = all_fences(fence)
-    if not fences.others:
+    if not (fences.others or fences.counters):
         return request
 
     def parse(header: r.Header, wire: Any) -> Answer:
-        return request.parse(header, fence_txn.result(fences.others, request.code, wire))
+        answer = request.parse(header, fence_txn.result(fences.others, request.code, wire) if fences.others else wire)
+        fences.note_acknowledged()
+        return answer
 
+    if not fences.others:
+        return evolve(request, parse=parse)
     return Request(
         True, Op.TXN, fence_txn.arguments(fences.others, request.code, request.arguments), parse, inf, fences
     )

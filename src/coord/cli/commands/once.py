@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import signal
+import threading
 import time
-from contextlib import ExitStack
-from typing import Final
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Final, cast
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, text_value
@@ -19,11 +21,14 @@ from coord.client.recipes.once.periods import Every
 from coord.client.recipes.once.steps import AlreadyDone, caller_of, class_name, job_of
 from coord.client.recipes.once.sync import BlockingRun
 from coord.client.recipes.session.sync import BlockingSession
+from coord.client.recipes.work.steps import TimeLimitExceeded, Work
 from coord.client.recipes.work.sync import BlockingWorkContext
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.guardian.launcher import check_executable
 
 _USAGE: Final = "<name> (--cron EXPRESSION | --every PERIOD | --id ID) -- command [arguments]"
+_TIMED_OUT: Final = 124
+"""The status of timeout(1)."""
 
 
 class _Stopped(CommandError):
@@ -49,6 +54,9 @@ def _once(line: Parsed, settings: Settings) -> None:
             "the second is skipped: give the line's own schedule with --cron."
         )
     ttl_s, wait_s = ttl_of(line), line.seconds("wait") if "wait" in line.given else job.default_wait_s
+    limit_s = line.seconds("time-limit") if "time-limit" in line.given else None
+    if limit_s is not None and limit_s <= 0:
+        raise bad_arguments("--time-limit must be longer than 0s: leave it out for no limit", f"coord once {_USAGE}")
     check_executable(command)
 
     def begin(session: BlockingSession, left_s: float | None) -> BlockingWorkContext[BlockingRun]:
@@ -57,7 +65,7 @@ def _once(line: Parsed, settings: Settings) -> None:
     # A signal that comes after the command's end must not undo its success.
     with interruptible(), ExitStack() as signals, settings.client(exactly_once=True, is_lasting=True) as client:
         try:
-            with holding(client, ttl_s, begin, wait_s) as (session, run):
+            with holding(client, ttl_s, begin, wait_s) as (session, run), _time_limit(run, limit_s):
                 os.environ["COORD_ONCE_ID"] = run.id
                 if number := run_guarded(command, session, run, signals=signals).stop_signal:
                     raise _Stopped(number)
@@ -65,6 +73,30 @@ def _once(line: Parsed, settings: Settings) -> None:
             pass  # in silence, because cron mails all output
         except Interrupted:
             raise interrupted_waiting() from None
+
+
+@contextmanager
+def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[None]:
+    """End a run at its limit. The guardian then ends the command, as after any loss."""
+    if limit_s is None:
+        yield
+        return
+    error, passed = TimeLimitExceeded(limit_s), threading.Event()
+
+    def end() -> None:
+        passed.set()
+        cast("Work", run._contender).note_outcome(error)
+        run.end(str(error))
+
+    timer = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), end)
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        timer.join()
+        if passed.is_set():
+            raise CommandError(f"the command has failed: {error}", status=_TIMED_OUT)
 
 
 def _describe(error: BaseException) -> str:
@@ -98,6 +130,7 @@ once = Command(
         Flag("every", "Once in each such period of this host's clock: 15m, 1h, 1d.", "", text_value, "PERIOD"),
         Flag("id", "Once for this id.", "", text_value, "ID"),
         Flag("at-most-once", "Never repeat a run that began. Exit with 1 if it has not succeeded."),
+        Flag("time-limit", "End a command that runs longer, and exit with 124.", "", duration_value, "DURATION"),
         TTL,
         Flag(
             "wait",

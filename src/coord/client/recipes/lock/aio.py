@@ -75,7 +75,7 @@ class Ownership(Held):
 
     async def _watch(self, contender: Contender) -> None:
         # It may be released before this task first runs, and then nobody cancels the task.
-        while not self.is_lost:
+        while not self._is_over:
             try:
                 await run(self._session.driver, contender.watch_key())
             except ClientClosed:
@@ -416,7 +416,7 @@ class KeyWatchers(Unpicklable):
     def _start(self) -> None:
         acquired, self._acquired = self._acquired, []
         for owned in acquired:
-            if not owned.is_lost:
+            if not owned._is_over:
                 self._nursery.start_soon(owned.watch_key)
 
     def _abort(self, _: object) -> object:

@@ -72,6 +72,11 @@ class Held:
     @property
     def is_lost(self) -> bool:
         """True once it is lost, or may be lost; also after its block has ended."""
+        return self._is_over
+
+    @property
+    def _is_over(self) -> bool:
+        """`is_lost` for the client itself. A run notes when the program learns of its loss."""
         lease_deadline = self._contender.lease_deadline
         if not self._why_lost and lease_deadline.is_lost:
             self._why_lost = lease_deadline.why_lost
@@ -97,8 +102,11 @@ class Held:
     def end(self, why: str) -> None:
         """Mark it as lost."""
         # After a pause, the news that the key is gone may come first. The lease knows the cause.
-        if not self.is_lost:
+        if not self._is_over:
             self._why_lost = why
+
+    def _note_return(self) -> None:
+        """Note that the program's work on it has returned without an error or a cancellation."""
 
     def _end_if_fenced_off(self, error: BaseException | None) -> None:
         if error is not None and any(one.is_fenced_off(error) for one in self._contenders):

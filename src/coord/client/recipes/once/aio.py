@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import cast
 
-from coord.client.recipes.lock.aio import Lock
+from coord.client.recipes.once.completion import HeldRun
 from coord.client.recipes.once.steps import Caller
+from coord.client.recipes.work.aio import HeldWork
 
 
-class Run(Lock):
+class Run(HeldRun, HeldWork):
     """A run of a job; `Session.once` gives it to the work. Pass it to writes as `fence=run`, like a lock."""
 
     @property

@@ -22,6 +22,7 @@ from coord.client.recipes import catalog
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.once import forgotten, records
 from coord.client.recipes.once.clock_skew import Skew, skew_of
+from coord.client.recipes.once.completion import Completion
 from coord.client.recipes.once.periods import Schedule, schedule_of, start_of
 from coord.client.recipes.once.records import FAILED, RUNNING, SUCCEEDED, Due, RunRecord
 from coord.client.recipes.outages import WAIT_LOG, is_outage
@@ -116,6 +117,7 @@ class Caller(Work):
 
     job: Job
     describe_error: Callable[[BaseException], str]
+    completion: Completion = field(factory=Completion, init=False)
     _runs: list[RunRecord] = field(factory=list, init=False)
     """The last runs, with its own in front."""
     _began_at: float = field(default=0.0, init=False)
@@ -154,12 +156,15 @@ class Caller(Work):
 
     def note_outcome(self, error: BaseException | None) -> None:
         """Complete the record of its run, unless that is withdrawn."""
-        if self.unrecorded is not None:
-            return
+        if self.unrecorded is None:
+            self.unrecorded = requests.txn([], self.outcome_writes(error), [], fence=self.guard)
+
+    def outcome_writes(self, error: BaseException | None) -> list[Operation]:
+        """Return the writes that record the end of its run."""
         status, text = (SUCCEEDED, "") if error is None else (FAILED, self.describe_error(error))
         took_ms = round((self.lease_deadline.clock() - self._began_at) * 1000)
         self._runs[0] = evolve(self._runs[0], status=status, error=text, took_ms=took_ms)
-        self.unrecorded = requests.txn([], self._puts(), [], fence=self.guard)
+        return self._puts()
 
     def _ask(self, tries_once: bool, request: Request[Answer]) -> Steps[Answer]:
         return (yield from self._call(request, tries_once)).answer
@@ -230,7 +235,8 @@ class Caller(Work):
         # Without the compare, a late copy of this write could replace the record of the success.
         is_first = mod_revision(job.mark) < mark_revision + 1
         self.withdraw()  # in case it is cancelled before the answer
-        yield from self._call(requests.txn([is_first], writes, [], fence=self.guard), tries_once)
+        reply = yield from self._call(requests.txn([is_first], writes, [], fence=self.guard), tries_once)
+        self.completion.began = reply.answer.header
         self.unrecorded = None
         self._began_at = self.lease_deadline.clock()
 

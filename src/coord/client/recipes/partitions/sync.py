@@ -11,7 +11,7 @@ from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.partitions.steps import LEFT, MOVED, HeldName, Worker
 from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.runner.sync import Runner
-from coord.client.recipes.work.sync import require_done
+from coord.client.recipes.work.kinds import require_done
 from coord.client.sync import threads
 
 

@@ -9,7 +9,6 @@ from typing import cast
 
 from coord.client.arguments import checked
 from coord.client.driver import Driver
-from coord.client.recipes.lock.aio import Lock
 from coord.client.recipes.queue import inspect, steps
 from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S, Consumer, consumer_of
 from coord.client.recipes.queue.inspect import QueueCounts, SetAsideItem
@@ -17,11 +16,11 @@ from coord.client.recipes.queue.layout import checked_delay
 from coord.client.recipes.queue.state import state_of
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
-from coord.client.recipes.work.aio import WorkContext
+from coord.client.recipes.work.aio import HeldWork, WorkContext
 from coord.client.txn import Key, key_bytes, value_bytes
 
 
-class Item(Lock):
+class Item(HeldWork):
     """An item that this worker holds; made by `Queue.claim`. Pass it to writes as `fence=item`, like a lock."""
 
     @property

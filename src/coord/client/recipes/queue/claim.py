@@ -59,10 +59,14 @@ ATTEMPTS: Final = 5
 RETRY_DELAYS_S: Final = (0, 5, 20, 60, 180, 600)
 LOST: Final = "its worker died, or lost its session"
 TOO_LARGE: Final = "it is too large to be claimed: take it with get, or raise --max-request-bytes"
+OVERRUN: Final = "its work has outlasted the grace period of one stop after another: it may hang"
+OVERRUNS_FREE: Final = 5
+"""Long work meets a few deploys. Work that hangs meets all of them, and no other failure."""
 _ALONE_S: Final = 60.0
 """How long a suspect keeps other claims of its client waiting. There is a limit, because its work may need one."""
 _STOPPED_DELAY_S: Final = 0.1
 """Only a delayed item can stand behind the others."""
+_STOPPED_DOUBLINGS_MAX: Final = 6
 _IMMOVABLE_S: Final = 300.0
 _POLL_S_MIN: Final = 0.01
 _POLL_S_MAX: Final = 0.5
@@ -95,6 +99,7 @@ class Consumer(Work):
     _offered: list[Stored] = field(factory=list, init=False)
     """The items of a take whose outcome is not known."""
     _error: str = field(default="", init=False)
+    _has_overrun: bool = field(default=False, init=False)
     _is_in_line: bool = field(default=False, init=False)
     _is_ending: bool = field(default=False, init=False)
     _has_ended: bool = field(default=False, init=False)
@@ -140,7 +145,19 @@ class Consumer(Work):
             deletes = [*delete_with_record(self.prefix, self._held_key), op.delete(self.owner_key)]
             self.unrecorded = requests.txn([], deletes, [], fence=self.guard)
         else:
-            self._error = _failure_text(error)
+            self._error = _failure_text(error) or self._error
+
+    def note_overrun(self) -> None:
+        """Note that the work has outlasted the grace period of a stop. If that happens often, it is a failure."""
+        assert self._item is not None
+        self._has_overrun = True
+        if self._item.record.overruns >= OVERRUNS_FREE:
+            self._error = OVERRUN
+
+    @property
+    def has_failed(self) -> bool:
+        """True if a failure is noted, which uses an attempt."""
+        return bool(self._error)
 
     def record(self) -> Steps[None]:
         """Write a success, through any outage. Raises `SessionLost` or `FenceLost`."""
@@ -354,13 +371,14 @@ class Consumer(Work):
             yield from ask_once(self.unrecorded)
             return
         prefix, record, delay_s = self.prefix, _as_held(item), self.hand_back_delay_s
+        record = evolve(record, overruns=record.overruns + self._has_overrun)
         if self._error:
             record, delay_s = (
                 evolve(record, attempts=self.attempt, error=self._error, is_lost=False, stops=0),
                 self.retry_delay_s,
             )
-        elif (record := evolve(record, stops=min(record.stops + 1, STOPS_MAX))).stops == STOPS_MAX:
-            delay_s = delay_s or _STOPPED_DELAY_S
+        elif (record := evolve(record, stops=record.stops + 1)).stops >= STOPS_MAX:
+            delay_s = delay_s or _STOPPED_DELAY_S * 2 ** min(record.stops - STOPS_MAX, _STOPPED_DOUBLINGS_MAX)
         try:
             if record.attempts >= self.attempts:
                 yield from self._end_by_moving(prefix + SET_ASIDE, self._set_aside_ids(record), record)

@@ -61,18 +61,21 @@ class Record:
     """Of the held item. A worker of 0.4 writes no record, so each later version is one of its attempts."""
     delay_s: float = 0.0
     stops: int = 0
-    """How many claims in a row have handed it back, up to `STOPS_MAX`."""
+    """How many claims in a row have handed it back."""
+    overruns: int = 0
+    """How often its work has outlasted the grace period of a stop. 0.5 neither writes nor keeps this."""
 
     def encode(self) -> bytes:
         """Return it as JSON."""
-        return json.dumps(asdict(self), ensure_ascii=False, separators=(",", ":")).encode()
+        stored = {name: value for name, value in asdict(self).items() if value or name != "overruns"}
+        return json.dumps(stored, ensure_ascii=False, separators=(",", ":")).encode()
 
 
 def record_of(item_id: bytes, *stored: KeyValue) -> Record:
     """Return the first stored record. One that is missing or damaged counts as new, so that it blocks nothing."""
     new = Record(item_id.decode())
     try:
-        found = json.loads(stored[0].value)
+        found = {"overruns": 0} | json.loads(stored[0].value)
         record = Record(**{name: type(getattr(new, name))(found[name]) for name in fields_dict(Record)})
         record.encode()
     except (LookupError, TypeError, ValueError, OverflowError, RecursionError):

@@ -26,6 +26,7 @@ from coord.client.recipes.registration.aio import Registration
 from coord.client.recipes.registration.checks import CheckFunction, Health, schedule_of
 from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
 from coord.client.recipes.work.aio import WorkContext
+from coord.client.recipes.work.kinds import require_async
 from coord.client.txn import Key
 from coord.errors import LockLost
 from coord.runtime.loop import Nursery
@@ -187,6 +188,7 @@ class Session(LeaseHolder):
         A crash between the work and its record repeats the work. A period or id that the job may have forgotten raises
         `RunFailed`.
         """
+        require_async(work)
         job = job_of(name, every, id, at_most_once, time.time, cron)
         caller, wait = caller_of(self.lease_deadline, job, class_name), job.default_wait_s if wait is None else wait
         try:
@@ -210,6 +212,7 @@ class Session(LeaseHolder):
 
         The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the session is lost.
         """
+        require_async(work)
         worker = worker_of(self.lease_deadline, group, names)
         try:
             async with LockContext(self, self._key_watchers, Lock, worker, None):

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.partitions import sync as partitions_sync
     from coord.client.recipes.registration import checks as registration_checks
     from coord.client.recipes.registration import sync as registration_sync
+    from coord.client.recipes.work import kinds as work_kinds
     from coord.client.recipes.work import sync as work_sync
 else:
     barrier_steps = LazyModule("coord.client.recipes.barrier.steps")
@@ -39,6 +40,7 @@ else:
     partitions_sync = LazyModule("coord.client.recipes.partitions.sync")
     registration_checks = LazyModule("coord.client.recipes.registration.checks")
     registration_sync = LazyModule("coord.client.recipes.registration.sync")
+    work_kinds = LazyModule("coord.client.recipes.work.kinds")
     work_sync = LazyModule("coord.client.recipes.work.sync")
 
 
@@ -181,13 +183,13 @@ class BlockingSession(BlockingLeaseHolder):
         A crash between the work and its record repeats the work. A period or id that the job may have forgotten raises
         `RunFailed`.
         """
-        work_sync.require_plain(work)
+        work_kinds.require_plain(work)
         job = once_steps.job_of(name, every, id, at_most_once, time.time, cron)
         caller = once_steps.caller_of(self.lease_deadline, job, once_steps.class_name)
         wait = job.default_wait_s if wait is None else wait
         try:
             with work_sync.BlockingWorkContext(self, BlockingRun, caller, wait) as run:
-                work_sync.require_done(work(run))
+                work_kinds.require_done(work(run))
         except once_steps.AlreadyDone:
             return False
         return True
@@ -205,7 +207,7 @@ class BlockingSession(BlockingLeaseHolder):
 
         The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the session is lost.
         """
-        work_sync.require_plain(work)
+        work_kinds.require_plain(work)
         worker = partitions_steps.worker_of(self.lease_deadline, group, names)
         try:
             with BlockingLockContext(self, BlockingLock, worker, None):

@@ -6,6 +6,7 @@ import socket
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import timedelta
 from functools import partial
+from inspect import isawaitable
 
 from coord.client.arguments import checked
 from coord.client.recipes.lock.state import Held
@@ -15,8 +16,10 @@ from coord.client.recipes.queue.aio import Item
 from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.supervisor import routines
+from coord.client.recipes.supervisor.handlers import Handler, NotRun, logging_failure, require_one_argument
 from coord.client.recipes.supervisor.program import as_main_program
-from coord.client.recipes.supervisor.slots import Handler, Slots, logging_failure, require_one_argument
+from coord.client.recipes.supervisor.slots import Slots
+from coord.client.recipes.work.kinds import TAKES_ASYNC, is_undone, require_async
 from coord.client.txn import Key
 from coord.runtime.loop import Loop
 
@@ -48,9 +51,14 @@ class Supervisor:
         concurrency: int = 1,
         attempts: int = ATTEMPTS,
         retry_delays: Iterable[float] = RETRY_DELAYS_S,
+        time_limit: float | None = None,
     ) -> None:
-        """Run `work(item)` for the items of a queue, `concurrency` at a time. The rest is as for `Queue.claim`."""
-        self._slots.add(*routines.consumers(name, self._logged(work), concurrency, attempts, retry_delays))
+        """Run `work(item)` for the items of a queue, `concurrency` at a time.
+
+        Work that lasts longer than `time_limit` seconds has failed, and its item is lost. The rest is as for
+        `Queue.claim`.
+        """
+        self._slots.add(*routines.consumers(name, self._logged(work), concurrency, attempts, retry_delays, time_limit))
 
     @checked
     def partitions(self, group: Key, names: Iterable[Key], work: Callable[[Partition], Awaitable[object]]) -> None:
@@ -69,13 +77,16 @@ class Supervisor:
         every: float | str | timedelta | None = None,
         cron: str | None = None,
         at_most_once: bool = False,
+        time_limit: float | None = None,
     ) -> None:
         """Run `work(run)` in one process of many, once for each period, as `Session.once` does.
 
-        The current period counts too. Work that raises is tried again while its period lasts, after a pause that grows
-        from 1 s to 10 minutes.
+        The current period counts too. Work that raises, or lasts longer than `time_limit` seconds, is tried again while
+        its period lasts. The pause before that grows from 1 s to 10 minutes.
         """
-        self._slots.add_only("job", name, routines.caller(name, self._logged(work), every, cron, at_most_once))
+        self._slots.add_only(
+            "job", name, routines.caller(name, self._logged(work), every, cron, at_most_once, time_limit)
+        )
 
     async def run(self) -> None:
         """Run the work, and return after `stop`. It leaves signals alone.
@@ -111,6 +122,7 @@ class Supervisor:
                 self.stop(0 if reader.recv(1)[0] else None)
 
         failure = None
+        self._slots.takes_signals = True
         with reader, writer, as_main_program(lambda at_once: writer.send(bytes([at_once]))):
             async with loop.nursery() as nursery:
                 nursery.start_soon(stop_at_signals)
@@ -123,13 +135,19 @@ class Supervisor:
             raise failure
 
     def _logged(self, work: Handler) -> Handler:
-        if not callable(work):
-            raise TypeError(f"the async client takes an async function as its work, not {work!r:.60}")
         require_one_argument(work)
+        require_async(work)
 
         async def logged(held: Held) -> None:
             with logging_failure(held, partial(_ends_task, self._session.driver.loop)):
-                await work(held)
+                result: object = work(held)
+                if isawaitable(result):
+                    await result
+                    return
+            # Only its result has shown that the work is plain. It is done, and a failure would repeat it.
+            self._slots.fail(TypeError(f"{TAKES_ASYNC}, but {work!r:.60} has returned a {type(result).__name__}"))
+            if is_undone(result):
+                raise NotRun
 
         return logged
 

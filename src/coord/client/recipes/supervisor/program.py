@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import logging
+import os
 import signal
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Any, Final
 
 _LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
+_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+
+_replaced: Final[dict[int, Any]] = {}
+"""The handlers that the process had before, while a supervisor has its signals."""
+_forking: Final = threading.local()
 
 
 @contextmanager
@@ -26,9 +32,41 @@ def as_main_program(stop: Callable[[bool], object]) -> Iterator[None]:
         stop(at_once)
 
     logging.basicConfig(format=_LOG_FORMAT)
-    before = {number: signal.signal(number, on_signal) for number in (signal.SIGTERM, signal.SIGINT)}
+    _replaced.update({number: signal.getsignal(number) for number in _SIGNALS})
     try:
+        for number in _SIGNALS:
+            signal.signal(number, on_signal)
         yield
     finally:
-        for number, handler in before.items():
-            signal.signal(number, signal.SIG_DFL if handler is None else handler)
+        _restore_handlers()
+
+
+def _restore_handlers() -> None:
+    for number, handler in _replaced.items():
+        signal.signal(number, signal.SIG_DFL if handler is None else handler)
+    _replaced.clear()
+
+
+def _before_fork() -> None:
+    """Hold signals back until the child has its own handlers.
+
+    1. The parent forks, and at once terminates the child.
+    2. The child still has the supervisor's handler, which only notes the signal.
+    3. Python clears such notes in a child, and the parent waits for ever.
+    """
+    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS) if _replaced else None
+
+
+def _after_fork() -> None:
+    if (mask := getattr(_forking, "mask", None)) is not None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _in_child() -> None:
+    if _replaced:
+        _restore_handlers()
+        signal.set_wakeup_fd(-1)  # the parent's event loop would take the child's signals for its own
+    _after_fork()
+
+
+os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)

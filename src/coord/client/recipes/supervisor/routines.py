@@ -2,56 +2,93 @@
 
 from __future__ import annotations
 
+import math
 import time
-from collections.abc import Iterable
-from contextlib import suppress
+from collections import defaultdict
+from collections.abc import Awaitable, Iterable
 from datetime import timedelta
 from functools import partial
-from typing import Final
+from typing import Final, cast
+
+from attrs import define
 
 from coord.client.log import LOG
 from coord.client.recipes.lease.deadline import LeaseDeadline
+from coord.client.recipes.once.late import record_late
 from coord.client.recipes.once.periods import schedule_of
+from coord.client.recipes.once.steps import Caller
+from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.partitions.aio import Partition
 from coord.client.recipes.partitions.steps import worker_of
-from coord.client.recipes.queue.aio import Queue
+from coord.client.recipes.queue.aio import Item, Queue
 from coord.client.recipes.queue.claim import checked_retries
+from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
-from coord.client.recipes.supervisor.slots import Handler, Routine, Slot
+from coord.client.recipes.supervisor.handlers import Handler, NotRun
+from coord.client.recipes.supervisor.slots import Routine, Slot
+from coord.client.recipes.supervisor.timer import Durations
 from coord.client.recipes.work.steps import checked_name
 from coord.client.txn import Key, integer, key_bytes
-from coord.errors import LockTimeout, RunFailed
+from coord.errors import CoordError, LockLost, LockTimeout, RunFailed, SessionLost
 from coord.types import LeaseId
 
 CONCURRENCY_MAX: Final = 1000
 _FIRST_PAUSE_S: Final = 1.0
-_PARTITION_PAUSE_S_MAX: Final = 30.0
+_PAUSE_S_MAX: Final = 30.0
 _JOB_PAUSE_S_MAX: Final = 600.0
+_LATE_RECORD_S_MIN: Final = 10.0
 _SLEEP_S_MAX: Final = 10.0
 """One long sleep would miss a period if the clock is set, or the host is suspended."""
 _LATE_S: Final = 0.01
 """The clock of the event loop may run faster than the date."""
 
 
+@define(eq=False)
+class _Backoff:
+    """When work may begin again. It outlives sessions, because work can be the cause of their loss."""
+
+    pause_s: float = 0.0
+    due_at: float = -math.inf
+
+    async def wait(self, slot: Slot) -> None:
+        while (loop := slot.driver.loop).now() < self.due_at:
+            await loop.sleep(self.due_at - loop.now() + _LATE_S)
+
+    def pause(self, slot: Slot, pause_s: float) -> None:
+        self.pause_s = pause_s
+        self.due_at = max(self.due_at, slot.driver.loop.now() + pause_s)
+
+
 def consumers(
-    name: Key, work: Handler, concurrency: int, attempts: int, retry_delays: Iterable[float]
+    name: Key, work: Handler, concurrency: int, attempts: int, retry_delays: Iterable[float], time_limit: float | None
 ) -> list[Routine]:
     """Return the routines that each claim one item after another."""
     name, delays_s = key_bytes(name), checked_retries(attempts, retry_delays)
     if not 1 <= integer(concurrency) <= CONCURRENCY_MAX:
         raise ValueError(f"concurrency is 1 to {CONCURRENCY_MAX}, not {concurrency}")
+    durations, backoff = Durations(time_limit), _Backoff()
+
+    def note_end(slot: Slot, item: Item) -> None:
+        is_last = item.attempt >= attempts
+        if item._contender.lease_deadline.is_lost:
+            if not is_last:
+                # Without a session it cannot store the item's delay, so all slots of the queue wait instead.
+                backoff.pause(slot, min(_FIRST_PAUSE_S * 2 ** min(item.attempt - 1, 10), _PAUSE_S_MAX))
+        elif is_last and item._consumer.has_failed:
+            LOG.error("%s has used its last attempt, and is set aside", item.name)
 
     async def consume(slot: Slot) -> None:
         queue = Queue(slot.driver, name, slot.driver.core.rotation.random)
 
         async def handle_item(session: Session) -> None:
-            async with queue.claim(session, attempts=attempts, retry_delays=delays_s) as item:
-                try:
-                    await slot.perform(work, item)
-                except Exception:
-                    if item.attempt >= attempts and not item.is_lost:
-                        LOG.error("%s has used its last attempt, and is set aside", item.name)
-                    raise
+            await backoff.wait(slot)
+            try:
+                async with queue.claim(session, attempts=attempts, retry_delays=delays_s) as item:
+                    await backoff.wait(slot)  # this slot may have noticed the loss before the one that has caused it
+                    await _work_on_item(slot, work, durations, item)
+            finally:
+                if isinstance(slot.held, Item):
+                    note_end(slot, slot.held)
 
         while True:
             await slot.attempt(handle_item)
@@ -59,45 +96,81 @@ def consumers(
     return [consume] * concurrency
 
 
+async def _work_on_item(slot: Slot, work: Handler, durations: Durations, item: Item) -> None:
+    try:
+        await slot.perform(work, durations, item)
+    except NotRun:
+        await item.hand_back()
+    except Exception as error:
+        failed_at = slot.driver.loop.now()
+        if not item._is_over and await slot.is_failure_of_stop(error):
+            LOG.warning("the work on %s has failed during a stop, so it uses no attempt", item.name)
+            await item.hand_back()
+        item.retry_after(max(item._consumer.retry_delay_s - (slot.driver.loop.now() - failed_at), 0))
+        raise
+    except BaseException:
+        if durations.limit_s is None and slot.held is item and not item._is_over and slot.has_overrun:
+            item._consumer.note_overrun()
+        raise
+
+
 def member(group: Key, names: Iterable[Key], work: Handler) -> Routine:
     """Return the routine that works on this process's share of the names."""
     listed = list(worker_of(LeaseDeadline(time.time, LeaseId(0)), group, names).names.values())
+    backoffs: defaultdict[object, _Backoff] = defaultdict(_Backoff)
 
     async def share(slot: Slot) -> None:
-        await slot.attempt(lambda session: session.partitions(group, listed, partial(_own, slot, work)))
+        def own(partition: Partition) -> Awaitable[None]:
+            return _own(slot, work, backoffs[partition.name], partition)
+
+        await slot.attempt(lambda session: session.partitions(group, listed, own))
 
     return share
 
 
-async def _own(slot: Slot, work: Handler, partition: Partition) -> None:
+async def _own(slot: Slot, work: Handler, backoff: _Backoff, partition: Partition) -> None:
     """Begin work again after a failure. To leave the group instead would stop the work on all other names."""
-    loop, pause_s = slot.driver.loop, 0.0
-    while True:
-        began_at = loop.now()
-        with suppress(Exception):  # the handler has logged it
+    lease = partition._contender.lease_deadline
+    while not partition.is_lost:
+        await backoff.wait(slot)
+        began_at = lease.clock()
+        has_failed = False
+        try:
             await work(partition)
             return
-        if partition.is_lost:
-            return
-        had_recovered = loop.now() - began_at > _PARTITION_PAUSE_S_MAX
-        pause_s = _longer(0.0 if had_recovered else pause_s, _PARTITION_PAUSE_S_MAX)
-        await loop.sleep(pause_s)
+        except Exception:  # the handler has logged it
+            has_failed = not partition.is_lost
+        finally:
+            if has_failed or lease.is_lost:
+                # Work that lasts long only because it blocks the event loop has not recovered.
+                had_recovered = min(lease.clock(), lease.expires_at) - began_at > _PAUSE_S_MAX
+                backoff.pause(slot, _longer(0.0 if had_recovered else backoff.pause_s, _PAUSE_S_MAX))
 
 
 def caller(
-    name: Key, work: Handler, every: float | str | timedelta | None, cron: str | None, at_most_once: bool
+    name: Key,
+    work: Handler,
+    every: float | str | timedelta | None,
+    cron: str | None,
+    at_most_once: bool,
+    time_limit: float | None,
 ) -> Routine:
     """Return the routine that calls a job in each period, until it has succeeded there."""
     checked_name(name, "the name of a job")
     schedule = schedule_of(every, cron)
+    durations = Durations(time_limit)
 
     async def call(slot: Slot, session: Session) -> None:
+        perform = partial(slot.perform, work, durations)
         try:
-            await session.once(name, partial(slot.perform, work), every=every, cron=cron, at_most_once=at_most_once)
+            await session.once(name, perform, every=every, cron=cron, at_most_once=at_most_once)
         except (RunFailed, LockTimeout) as error:
             if slot.has_failed:
                 raise
             LOG.error("a period is skipped: %s", error)
+        except (LockLost, SessionLost):
+            if not await _record_late(slot, schedule.next_start(time.time()) - time.time()):
+                raise
 
     async def call_in_each_period(slot: Slot) -> None:
         while True:
@@ -111,6 +184,24 @@ def caller(
                     due_at = ends_at if is_done else time.time() + pause_s
 
     return call_in_each_period
+
+
+async def _record_late(slot: Slot, period_left_s: float) -> bool:
+    """Try to record a run that has lost its lock, for as long as this process would repeat it."""
+    if (held := slot.held) is None or held._is_overdue:
+        return False
+    with slot.driver.loop.within(max(period_left_s, _LATE_RECORD_S_MIN)):
+        while True:
+            try:
+                is_recorded = await run(slot.driver, record_late(cast("Caller", held._contender)))
+            except CoordError as error:
+                slot.outlast(error)
+                await slot.driver.loop.sleep(PAUSE_S)
+            else:
+                outcome = "its work was complete, and is recorded" if is_recorded else "it may run again"
+                LOG.warning("%s; %s", held.loss_error(), outcome)
+                return is_recorded
+    return False
 
 
 def _longer(pause_s: float, limit_s: float) -> float:

@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import math
+import signal
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from inspect import signature
-from typing import Any, Final
+from typing import Final
 
 from coord.client.log import LOG
-from coord.client.recipes.lock.state import Held
 from coord.client.recipes.outages import PAUSE_S, raise_unless_transient
 from coord.client.recipes.session.aio import Session
+from coord.client.recipes.supervisor.handlers import Handler
+from coord.client.recipes.supervisor.timer import Durations, Timer
+from coord.client.recipes.work.aio import HeldWork
 from coord.client.txn import Key, key_bytes
-from coord.errors import CoordError
 from coord.runtime.loop import Scope
 
 GRACE_S: Final = 20.0
 """Less than the 30 s after which Kubernetes kills a process."""
+_SIGNAL_LAG_S: Final = 1.0
+"""How much later than its children a supervisor may learn of a signal to all of them."""
+_SIGNAL_WAIT_SHARE: Final = 0.25
+"""A slot waits for that at most this share of the time since its last wait, so that many failures slow it little."""
+_KILLED: Final = (-signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
 
-Handler = Callable[[Any], Awaitable[object]]
 Routine = Callable[["Slot"], Awaitable[None]]
 
 
@@ -31,34 +36,6 @@ def _checked_grace(grace: object) -> float:
     if not (isinstance(grace, int | float) and grace >= 0):
         raise ValueError(f"grace is 0 or more seconds, not {grace!r:.40}")
     return grace
-
-
-def require_one_argument(work: Callable[..., object]) -> None:
-    """Raise `TypeError` for work that every call would fail on. It would set all items aside."""
-    try:
-        with suppress(ValueError):  # some builtins have no signature
-            signature(work, follow_wrapped=False).bind(None)
-    except TypeError:
-        raise TypeError(f"the work must take one argument, its item, partition or run: {work!r:.60} does not") from None
-
-
-@contextmanager
-def logging_failure(held: Held, passes: Callable[[BaseException], bool] = lambda _: False) -> Iterator[None]:
-    """Log an error of the program's work with its traceback, unless it only reports that `held` is lost.
-
-    Every error becomes an `Exception` unless it `passes`. Another one would end a slot, and use no attempt.
-    """
-    try:
-        try:
-            yield
-        except BaseException as error:
-            if isinstance(error, Exception) or passes(error):
-                raise
-            raise RuntimeError(f"the work has raised {error!r}: to end the program, call stop()") from error
-    except Exception as error:
-        if not (held.is_lost and isinstance(error, CoordError)):
-            LOG.exception("the work on %s has failed", held.name)
-        raise
 
 
 class Slots:
@@ -76,6 +53,9 @@ class Slots:
         self._errors: list[Exception] = []
         self._outage: BaseException | None = None
         self.is_stopping = False
+        self.takes_signals = False
+        self.overrun_s = GRACE_S
+        """Work that is handed over after this time has had its chance to finish."""
 
     def add_only(self, kind: str, name: Key, routine: Routine) -> None:
         """Add the routine of a job or a group. A second one would want the same key of the session."""
@@ -98,20 +78,31 @@ class Slots:
             raise ValueError("the supervisor has no work: first call its queue(), partitions() or job()")
         self.session, self.loop = session, session.driver.loop
         self._opening, self._stopping = self.loop.lock(), self.loop.event()
+        self.timer = Timer(self.loop)
         self._slots = [Slot(self) for _ in self._routines]
         try:
             async with self.loop.nursery() as nursery:
-                for slot, routine in zip(self._slots, self._routines, strict=True):
-                    nursery.start_soon(self._serve, slot, routine)
-                try:
-                    if not self.is_stopping:
-                        await self._stopping.wait()
-                finally:
-                    self.is_stopping = True  # also after a cancellation
+                nursery.start_soon(self.timer.run, nursery)
+                await self._serve_all()
+                nursery.cancel_scope.cancel()
         finally:
             await self.session.close()
         if self._errors:
             raise self._errors[0]
+
+    async def _serve_all(self) -> None:
+        async with self.loop.nursery() as nursery:
+            for slot, routine in zip(self._slots, self._routines, strict=True):
+                nursery.start_soon(self._serve, slot, routine)
+            try:
+                await self.wait_stopping()
+            finally:
+                self.is_stopping = True  # also after a cancellation
+
+    async def wait_stopping(self) -> None:
+        """Return once it stops."""
+        if not self.is_stopping:
+            await self._stopping.wait()
 
     def grace_of(self, grace: float | None) -> float:
         """Return the seconds for a stop that was given `grace`; None means the supervisor's."""
@@ -120,6 +111,7 @@ class Slots:
     def stop(self, grace_s: float) -> None:
         """End all waits now, and all work after `grace_s` at the latest."""
         self.is_stopping = True
+        self.overrun_s = min(self.overrun_s, grace_s or math.inf)
         if self._slots:
             self._stopping.set()
             self._grace_ends_at = min(self._grace_ends_at, self.loop.now() + grace_s)
@@ -128,6 +120,11 @@ class Slots:
         for slot in self._slots:
             if slot.held is None:
                 slot.scope.cancel()
+
+    def fail(self, error: Exception) -> None:
+        """Stop, and then raise an error that waiting cannot mend."""
+        self._errors.append(error)
+        self.stop(self._grace_s)
 
     @contextmanager
     def until_grace_ends(self, scope: Scope) -> Iterator[None]:
@@ -160,8 +157,7 @@ class Slots:
                 await routine(slot)
         except Exception as error:
             if not slot.has_failed:
-                self._errors.append(error)
-                self.stop(self._grace_s)
+                self.fail(error)
         if slot.held is not None and slot.scope.cancelled_caught:
             LOG.warning("the work on %s did not finish within the grace period, and is handed over", slot.held.name)
 
@@ -173,10 +169,12 @@ class Slot:
         self._slots = slots
         self.driver = slots.session.driver
         self.scope = slots.loop.scope()
-        self.held: Held | None = None
+        self.held: HeldWork | None = None
         """What it works on, until the outcome is recorded."""
         self.has_failed = False
         """True if the program's work has raised in this attempt."""
+        self._began_at = 0.0
+        self._waited_until = -math.inf
 
     def check(self) -> None:
         """End the slot if the supervisor stops."""
@@ -184,27 +182,61 @@ class Slot:
             raise _Stopped
 
     async def attempt(self, recipe: Callable[[Session], Awaitable[object]]) -> bool:
-        """Run a recipe through losses and outages. Return False if the work that it has begun has failed."""
+        """Run a recipe through losses and outages, until work has begun. Return False if the recipe has failed then."""
         while True:
             try:
                 await recipe(await self._slots.live_session())
-                is_over = True
+                is_done = True
             except Exception as error:
-                if not (is_over := self.has_failed):
-                    self._slots.outlast(error)
-            has_failed, self.has_failed, self.held = self.has_failed, False, None
+                is_done = False
+                if not self.has_failed:
+                    self.outlast(error)
+            has_begun = self.held is not None
+            self.held = None
+            self.has_failed = False
             self.check()
-            if is_over:
-                return not has_failed
+            if is_done or has_begun:
+                return is_done
             await self.driver.loop.sleep(PAUSE_S)
 
-    async def perform(self, work: Handler, held: Held) -> None:
+    def outlast(self, error: Exception) -> None:
+        """Log a loss or an outage. Raise any other error."""
+        self._slots.outlast(error)
+
+    async def perform(self, work: Handler, durations: Durations, held: HeldWork) -> None:
         """Do work that a stop lets finish."""
         # A stop may have come together with the answer that gave the work to this slot.
         await self.driver.loop.checkpoint_if_cancelled()
         self.held = held
+        self._began_at = self.driver.loop.now()
         try:
-            await self.driver.loop.finish(work(held))
+            with self._slots.timer.timing(held, durations):
+                await self.driver.loop.finish(work(held))
         except BaseException:
             self.has_failed = True
             raise
+        held._note_return()
+
+    @property
+    def has_overrun(self) -> bool:
+        """True if its work has lasted for a whole grace period."""
+        return self.driver.loop.now() - self._began_at >= self._slots.overrun_s
+
+    async def is_failure_of_stop(self, error: Exception) -> bool:
+        """Return whether a signal that stops the supervisor may have caused an error of the work.
+
+        1. systemd signals all processes of the unit, one after another.
+        2. A child of the work dies, and the work raises an error of its own choice.
+        3. Only then does the supervisor's signal handler run.
+
+        So this waits a moment for the stop. Under `run`, only the error can tell that a signal has come.
+        """
+        loop, wait_s = self.driver.loop, _SIGNAL_LAG_S
+        if getattr(error, "returncode", None) not in _KILLED:
+            if not self._slots.takes_signals:
+                return False
+            wait_s = min(wait_s, (loop.now() - self._waited_until) * _SIGNAL_WAIT_SHARE)
+        with loop.within(wait_s):
+            await self._slots.wait_stopping()
+        self._waited_until = loop.now()
+        return self._slots.is_stopping

@@ -10,10 +10,11 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
 from datetime import timedelta
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from coord.client.arguments import checked
 from coord.client.driver import Driver
+from coord.client.log import LOG
 from coord.client.recipes.lease.sync import BlockingLeaseHolder, keepalive_of
 from coord.client.recipes.lock.aio import KeyWatchers
 from coord.client.recipes.lock.state import Held
@@ -25,13 +26,18 @@ from coord.client.recipes.queue.sync import BlockingItem
 from coord.client.recipes.runner.sync import POLL_S
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.supervisor import routines
+from coord.client.recipes.supervisor.handlers import Handler, NotRun, logging_failure, require_one_argument
 from coord.client.recipes.supervisor.program import as_main_program
-from coord.client.recipes.supervisor.slots import Handler, Slots, logging_failure, require_one_argument
-from coord.client.recipes.work.sync import require_done, require_plain
+from coord.client.recipes.supervisor.slots import Slots
+from coord.client.recipes.work.kinds import TAKES_PLAIN, is_undone, require_plain
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Failed
 from coord.client.txn import Key
+
+STUCK_THREADS_MAX: Final = 32
+"""How many threads of one queue or job may go on after their time limit, beside those of its slots."""
+_STUCK_POLL_S: Final = 0.5
 
 
 class BlockingSupervisor:
@@ -64,10 +70,15 @@ class BlockingSupervisor:
         concurrency: int = 1,
         attempts: int = ATTEMPTS,
         retry_delays: Iterable[float] = RETRY_DELAYS_S,
+        time_limit: float | None = None,
     ) -> None:
-        """Run `work(item)` for the items of a queue, `concurrency` at a time. The rest is as for `Queue.claim`."""
+        """Run `work(item)` for the items of a queue, `concurrency` at a time.
+
+        Work that lasts longer than `time_limit` seconds has failed, and its item is lost. The rest is as for
+        `Queue.claim`.
+        """
         handler = self._in_thread(work, partial(_SupervisedItem, self._session))
-        self._slots.add(*routines.consumers(name, handler, concurrency, attempts, retry_delays))
+        self._slots.add(*routines.consumers(name, handler, concurrency, attempts, retry_delays, time_limit))
 
     @checked
     def partitions(self, group: Key, names: Iterable[Key], work: Callable[[BlockingPartition], object]) -> None:
@@ -86,14 +97,15 @@ class BlockingSupervisor:
         every: float | str | timedelta | None = None,
         cron: str | None = None,
         at_most_once: bool = False,
+        time_limit: float | None = None,
     ) -> None:
         """Run `work(run)` in one process of many, once for each period, as `Session.once` does.
 
-        The current period counts too. Work that raises is tried again while its period lasts, after a pause that grows
-        from 1 s to 10 minutes.
+        The current period counts too. Work that raises, or lasts longer than `time_limit` seconds, is tried again while
+        its period lasts. The pause before that grows from 1 s to 10 minutes.
         """
         handler = self._in_thread(work, self._blocking_run)
-        self._slots.add_only("job", name, routines.caller(name, handler, every, cron, at_most_once))
+        self._slots.add_only("job", name, routines.caller(name, handler, every, cron, at_most_once, time_limit))
 
     def run(self) -> None:
         """Run the work, and return after `stop`. It leaves signals alone.
@@ -130,6 +142,7 @@ class BlockingSupervisor:
 
         It sends warnings and errors to standard error, unless the program has set up `logging`.
         """
+        self._slots.takes_signals = True
         with as_main_program(lambda at_once: self.stop(0 if at_once else None)):
             self.run()
 
@@ -155,11 +168,13 @@ class BlockingSupervisor:
         """Return a handler that runs `work` in a thread, with the blocking twin of what the handler holds."""
         require_plain(work)
         require_one_argument(work)
+        stuck: set[Future[None]] = set()
 
         async def handle(held: Held) -> None:
             loop, twin = self._slots.loop, twin_of(held)
             outcome, ended = self._pool.submit(partial(_perform, work, twin)), loop.event()
             outcome.add_done_callback(lambda _: self._driver.post(ended.set))
+            self._slots.timer.when_stuck(held, ended.set)
             try:
                 await ended.wait()
             except BaseException:
@@ -167,11 +182,23 @@ class BlockingSupervisor:
                 # Until its thread has ended, a name must not move, and a slot must not take another item.
                 with self._slots.until_grace_ends(loop.scope(shield=True)):
                     await ended.wait()
+                    await self._leave_running(held, outcome, stuck)
                 raise
             twin.end("its work has ended")
+            if isinstance(outcome.exception(), NotRun):
+                self._slots.fail(TypeError(f"{TAKES_PLAIN}, but {work!r:.60} has returned code that has yet to run"))
             outcome.result()
 
         return handle
+
+    async def _leave_running(self, held: Held, outcome: Future[None], stuck: set[Future[None]]) -> None:
+        """Return once a slot can go on, although its thread may not have ended."""
+        if len(stuck) >= STUCK_THREADS_MAX and not outcome.done():
+            LOG.error("%d threads are stuck, so %s keeps its slot until one ends: restart", len(stuck), held.name)
+        while len(stuck) >= STUCK_THREADS_MAX and not outcome.done():
+            await self._slots.loop.sleep(_STUCK_POLL_S)
+        stuck.add(outcome)
+        outcome.add_done_callback(stuck.discard)
 
 
 class _SupervisedItem(BlockingItem):
@@ -204,7 +231,10 @@ def _blocking_partition(partition: Held) -> BlockingPartition:
 def _perform(work: Callable[[Any], object], held: Held) -> None:
     # A handler of the log may be slow, and must not keep the client's thread from renewing leases.
     with logging_failure(held):
-        require_done(work(held))
+        result = work(held)
+    if is_undone(result):
+        raise NotRun
+    held._note_return()
 
 
 def _settle(outcome: Future[None], call: Callable[[], None]) -> None:

@@ -5,9 +5,27 @@ from __future__ import annotations
 from types import TracebackType
 from typing import cast
 
-from coord.client.recipes.lock.aio import LockContext, Owned
+from coord.client.recipes.lock.aio import Lock, LockContext, Owned
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.work.steps import Work
+from coord.client.recipes.work.steps import TimeLimitExceeded, Work
+
+
+class HeldWork(Lock):
+    """An item or a run. It is lost at its time limit, which is a failure."""
+
+    _limit: tuple[float, float] | None = None
+    """When its time is over, and how many seconds it had."""
+    _is_overdue = False
+    """True once a supervisor has seen its work last beyond the limit, also after another loss."""
+
+    @property
+    def _is_over(self) -> bool:
+        # Work that has blocked the event loop could write before a timer ends its fence.
+        if not super()._is_over and (limit := self._limit) and self._session.driver.now() >= limit[0]:
+            error = TimeLimitExceeded(limit[1])
+            cast("Work", self._contender).note_outcome(error)
+            self._why_lost = str(error)
+        return bool(self._why_lost)
 
 
 class WorkContext(LockContext[Owned]):

@@ -19,6 +19,13 @@ from coord.errors import FenceLost
 NAME_BYTES_MAX: Final = 256
 
 
+class TimeLimitExceeded(TimeoutError):
+    """How the record of an item or a run says that its work has lasted too long."""
+
+    def __init__(self, limit_s: float) -> None:
+        super().__init__(f"it has passed its time limit of {limit_s:g} s")
+
+
 def checked_name(name: Key, what: str) -> str:
     """Return a name as text. Raises `ValueError` if it would not fit a line of a table."""
     text = name if isinstance(name, str) else key_bytes(name).decode(errors="surrogateescape")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from inspect import isasyncgen, iscoroutine, iscoroutinefunction, isgenerator
 from types import TracebackType
 from typing import cast
 
@@ -14,20 +13,6 @@ from coord.client.recipes.runner.sync import Runner
 from coord.client.recipes.work.steps import Work
 from coord.client.sync import threads
 from coord.errors import CoordError
-
-
-def require_plain(work: object) -> None:
-    """Raise `TypeError` unless a thread can run `work`. An async function would seem to succeed, and do nothing."""
-    if not callable(work) or iscoroutinefunction(work):
-        raise TypeError(f"the blocking client takes a plain function as its work, not {work!r:.60}")
-
-
-def require_done(result: object) -> None:
-    """Raise `TypeError` if the work has returned code that has yet to run, as a lambda around an async call does."""
-    if iscoroutine(result):
-        result.close()
-    if iscoroutine(result) or isgenerator(result) or isasyncgen(result):
-        raise TypeError(f"the blocking client takes a plain function as its work, and does not run {result!r:.60}")
 
 
 class BlockingWorkContext(BlockingLockContext[Owned]):
