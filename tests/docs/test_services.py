@@ -128,6 +128,18 @@ def test_nginx_and_dig_follow_a_service_through_an_outage(tmp_path):
             assert daemon.wait(WAIT_S) == 0
 
 
+def test_the_units_of_dns_agree_on_the_profile_and_its_copy():
+    service, path, reload = (
+        dict(re.findall(r"^(\w+)=(.*)", (ROOT / "configs" / name).read_text(), re.MULTILINE))
+        for name in ("coord-dns.service", "coord-dns.path", "coord-dns-reload.service")
+    )
+    assert (service["Requires"], path["Unit"]) == ("coord-dns.path", "coord-dns-reload.service")
+    assert service["StandardInput"] == f"file:{path['PathChanged']}"
+    assert service["ExecReload"] == service["ExecStartPre"]
+    copy = re.search(r"--profile (\S+)", service["ExecStart"])[1]
+    assert f"cmp -s {path['PathChanged']} {copy};" in reload["ExecStart"]
+
+
 @pytest.mark.parametrize("command", [dns, render])
 def test_a_unit_has_valid_flags(command):
     unit = (ROOT / f"configs/coord-{command.name}.service").read_text().replace("\\\n", "")

@@ -20,7 +20,10 @@ DEBIAN, _BUILDER = BUILD / "host", BUILD / "builder"
 """They are kept from run to run. Remove them to get new packages. A host has neither pip nor the tools of a build."""
 DISKS = BUILD / "root.img", BUILD / "hosts.img"
 _SUITE = "trixie"
-_PACKAGES = "systemd,systemd-sysv,systemd-container,dbus,iproute2,kmod,jq,curl,python3,tzdata,linux-image-cloud-amd64"
+_PACKAGES = (
+    "systemd,systemd-sysv,systemd-container,dbus,iproute2,kmod,jq,curl,python3,tzdata,linux-image-cloud-amd64,"
+    "nginx,ldnsutils"
+)
 _MASKED = (
     "timers.target",
     "getty.target",
@@ -51,6 +54,7 @@ def build() -> None:
     _install_coord()
     for unit in _MASKED:
         _inside(f"ln -sf /dev/null /etc/systemd/system/{unit}")
+    _inside("systemctl disable nginx")
     shutil.copy(Path(__file__).with_name("guest.sh"), DEBIAN)
     (DEBIAN / "etc/machine-id").write_text("")
     (DEBIAN / "var/lib/dbus/machine-id").unlink(missing_ok=True)

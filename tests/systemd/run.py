@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+import shlex
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import count
 from typing import Any
 
@@ -118,6 +120,68 @@ def a_disk_that_the_unit_does_not_name_is_missed(host: Host) -> None:
     host.logs("err", "RequiresMountsFor=/srv/data")
     assert not host.run("ls -A /srv/data; mount /srv/data 2> /dev/null")
     check_data(host)
+
+
+# One host, set up by `init`, with the units of `coord dns` and `coord render`.
+
+SERVICE_UNITS = "coord-dns coord-render"
+
+
+def check_services_follow(host: Host) -> None:
+    """Move the only instance, after a restart of the node has made both units connect and log in again."""
+    address = f"10.1.0.{next(SPARE_NUMBERS)}"
+    host.run(f"""systemctl stop instance || :; systemctl restart coord
+        systemd-run --unit=instance --collect coord register web {address}:80""")
+    host.until(f"drill -p 8600 @127.0.0.1 web.service.coord | grep -F {address}")
+    host.until(f"grep -F 'server {address}:80;' /etc/nginx/nginx.conf")
+
+
+@contextmanager
+def without_restart_of_services(host: Host) -> Iterator[None]:
+    show = f"systemctl show -p MainPID {SERVICE_UNITS}"
+    before = host.run(show)
+    yield
+    check_services_follow(host)
+    assert host.run(show) == before, "a unit has restarted"
+
+
+def dns_and_render_start(host: Host) -> None:
+    host.create()
+    host.run(f"coord init --address {host.address}")
+    template = (image.ROOT / "examples/shop/nginx.conf.j2").read_text().replace("nginx.pid", "/run/nginx.pid")
+    host.run(f"echo {shlex.quote(template)} > /etc/nginx/nginx.conf.j2")
+    start = re.sub(r".*# not with the Debian package\n", "", Page("services.md")["Under systemd"][0])
+    host.run(start)
+    host.run(start.replace("dns", "render"))
+    check_services_follow(host)
+    assert host.run("stat -c %U:%a /etc/coord/dns.toml") == "root:600"
+    assert host.run("stat -c %u /proc/$(systemctl show coord-dns --value -p MainPID)") != "0"
+
+
+def they_follow_a_new_password(host: Host) -> None:
+    with without_restart_of_services(host):
+        for line in Page("services.md")["Under systemd"][1].splitlines():
+            host.run(line)
+            host.run(line.replace("dns", "render"))
+
+
+def they_follow_a_new_ca(host: Host) -> None:
+    with without_restart_of_services(host):
+        host.run("coord ca rotate")
+        for name in ("dns", "render"):
+            host.run(f"coord profile refresh /etc/coord/{name}.toml")
+        host.run("coord ca rotate --yes")
+
+
+def they_outlast_a_missing_and_a_broken_profile(host: Host) -> None:
+    with without_restart_of_services(host):
+        host.run("mv /etc/coord/{dns,render}.toml .; sleep 3")
+        host.run("for name in dns render; do head -c 200 $name.toml > /etc/coord/$name.toml; done")
+        host.until("journalctl -u coord-dns | grep 'keeps its last good profile'")
+        host.run("mv {dns,render}.toml /etc/coord")
+        host.until("cmp /etc/coord/dns.toml /run/coord-dns/profile")
+    host.run("systemctl stop coord-dns")
+    host.until("! systemctl is-active coord-dns.path coord-dns-reload")
 
 
 # Three hosts, set up by `init` and `join`.
@@ -339,6 +403,14 @@ BY_HAND = (
     the_shipped_unit_waits_for_a_late_disk,
     a_disk_that_the_unit_does_not_name_is_missed,
 )
+SERVICES = (
+    dns_and_render_start,
+    they_follow_a_new_password,
+    they_follow_a_new_ca,
+    they_outlast_a_missing_and_a_broken_profile,
+)
+ON_ONE_HOST = {"by_hand": BY_HAND, "services": SERVICES}
+"""The steps of each group build on each other."""
 BY_INIT = (
     init_and_join_make_a_secure_cluster,
     an_upgrade_restarts_no_node,
@@ -369,28 +441,27 @@ def save_journals(machine: Machine) -> None:
     print(f"FAILED; the journals are in {file}", file=sys.stderr)
 
 
-def chosen(names: Sequence[str]) -> tuple[Sequence[Callable[[Any], None]], ...]:
-    """Return the steps of both groups. Those by hand build on each other, and the others only on their first."""
-    if not names:
-        return BY_HAND, BY_INIT
-    known = ["by_hand", *(step.__name__ for step in BY_INIT)]
-    if not set(names) <= set(known):
-        sys.exit(f"the steps are: {' '.join(known)}")
-    by_init = [step for step in BY_INIT if step.__name__ in names or step is BY_INIT[0]]
-    return BY_HAND * ("by_hand" in names), by_init * (set(names) != {"by_hand"})
+def steps_by_init(names: Sequence[str]) -> list[Callable[[Any], None]]:
+    """Return the named steps on three hosts, after the first one. They build only on that."""
+    named = [step for step in BY_INIT if step.__name__ in names]
+    return list(dict.fromkeys([BY_INIT[0], *named])) if named else []
 
 
 def main() -> None:
-    by_hand, by_init = chosen(sys.argv[1:])
+    known = [*ON_ONE_HOST, *(step.__name__ for step in BY_INIT)]
+    names = sys.argv[1:] or known
+    if not set(names) <= set(known):
+        sys.exit(f"the steps are: {' '.join(known)}")
     print(f"== making the image in {image.BUILD}", flush=True)
     image.build()
     with booted() as machine:
         print("==", machine.run("systemctl --version").splitlines()[0], flush=True)
         try:
-            if by_hand:
-                play(by_hand, single := Host(machine, 9))
-                single.kill()
-            play(by_init, [Host(machine, number) for number in (1, 2, 3)])
+            for number, (name, steps) in enumerate(ON_ONE_HOST.items(), 8):
+                if name in names:
+                    play(steps, single := Host(machine, number))
+                    single.kill()
+            play(steps_by_init(names), [Host(machine, number) for number in (1, 2, 3)])
         except AssertionError:
             save_journals(machine)
             raise
