@@ -159,6 +159,7 @@ FROZEN_TEXTS = ("new leases, users, roles and rights",)
 """Texts that are recorded at apply keep their words, because all releases must record the same (S15)."""
 
 CLASSIFIERS = {
+    "client.recipes.lease.deadline._is_session_of_other_user": "one of the refusals of a permission",
     "errors.kind_of": "the errors of coord and etcd",
     "etcd.status._text_of": "coord's errors, for the clients of etcd",
     "node.snapshots.receiver.rejection_of": "the refusal of a snapshot",

@@ -26,6 +26,7 @@ PRINTED = (
     r'10\.0\.0\.5:80 {"zone": "a", "version": "7"}\n'
     r"(?:[+|].*\n){5}"
     r'{"instances":\[\]}\n',
+    r"OK\nresize 7\.png, attempt 1\n",
 )
 
 
@@ -41,4 +42,5 @@ def test_the_page_runs_unchanged(client_shell: Shell) -> None:
             waiting = waiting.replace("\nwait", "\ntouch looked; wait")
         said = client_shell.run(waiting.replace("timeout 3", "timeout 6"))
         assert re.fullmatch(printed, said), f"{block}\nprinted:\n{said}"
-    assert client_shell.run("coord get --prefix '' --keys-only; coord lease list") == "jobs/last\n\nfound 0 leases\n"
+    left = client_shell.run("coord get --prefix '' --keys-only; coord lease list")
+    assert left == "images~coord-queue\n\njobs/last\n\nfound 0 leases\n"

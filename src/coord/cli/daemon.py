@@ -14,8 +14,9 @@ import trio
 import coord
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.stdio import show_message
-from coord.cli.waiting import may_pass
+from coord.cli.waiting import may_pass, showing_warnings
 from coord.client.client import Client
+from coord.client.profile_file import PROFILE_LOG
 from coord.client.recipes.outages import PAUSE_S
 from coord.errors import CoordError
 from coord.redaction import redact
@@ -79,7 +80,7 @@ def run_until_signal(work: Callable[[], Awaitable[None]], on_hangup: Callable[[]
             nursery.cancel_scope.cancel()
         return is_finished
 
-    with cluster_errors():
+    with cluster_errors(), showing_warnings(PROFILE_LOG):
         try:
             return trio.run(main)
         except ExceptionGroup as group:

@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from shutil import which
+from subprocess import DEVNULL
 
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import cluster_errors
@@ -29,6 +30,11 @@ def split_command(line: Parsed, count: int) -> tuple[Sequence[str], Sequence[str
     return line.words[:count], line.words[count:]
 
 
+def environ_under(lock: BlockingOwnership) -> dict[str, str]:
+    """Return the environment of a command, with the fence of what is held."""
+    return {**os.environ, "COORD_LOCK_KEY": os.fsdecode(lock.key), "COORD_LOCK_REV": str(lock.fence)}
+
+
 def run_guarded(
     command: Sequence[str],
     session: BlockingSession,
@@ -42,10 +48,8 @@ def run_guarded(
 
     With `signals`, a signal after the command's end has no effect until that stack is closed.
     """
-    environ = dict(os.environ)
-    if lock is not None:
-        environ |= {"COORD_LOCK_KEY": os.fsdecode(lock.key), "COORD_LOCK_REV": str(lock.fence)}
-    guarded = GuardedCommand(command, environ, lock, session.lease_deadline, has_stdin)
+    environ = dict(os.environ) if lock is None else environ_under(lock)
+    guarded = GuardedCommand(command, environ, lock, session.lease_deadline, None if has_stdin else DEVNULL)
     with ExitStack() as own:
         (signals or own).enter_context(guarded.forwarding_signals(before_sigterm))
         with guarded:

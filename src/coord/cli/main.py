@@ -59,7 +59,7 @@ COMMANDS: Final = {
     "once": ("coord.cli.commands.once:once", "Run a command on one host of many, once for a period or an id."),
     "profile": ("coord.cli.commands.profile:profile", "Keep a profile current."),
     "put": ("coord.cli.commands.put:put", "Put a key."),
-    "queue": ("coord.cli.commands.queues:queue", "List the items that a queue has set aside, or put them back."),
+    "queue": ("coord.cli.commands.queues:queue", "Put items into a queue, work on them, and put failed ones back."),
     "queues": ("coord.cli.commands.queues:queues", "Count the items of queues."),
     "quota": ("coord.cli.commands.quota:quota", "Limit the keys and bytes below a prefix."),
     "recover": ("coord.cli.commands.recover:recover", "Make a cluster of one when most members are lost."),

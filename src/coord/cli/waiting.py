@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import TypeVar
 
 from coord.cli.stdio import show_message
+from coord.client.profile_file import PROFILE_LOG
 from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, is_outage, report_wait
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
@@ -18,9 +19,23 @@ from coord.errors import CoordError, SessionLost
 Held = TypeVar("Held")
 
 
-class _Warnings(logging.Handler):
+class Warnings(logging.Handler):
+    """Shows the client's log as a command's warnings."""
+
     def emit(self, record: logging.LogRecord) -> None:
-        show_message(f"Warning: {record.getMessage()}")
+        """Show one line, with the text of an error in place of its traceback."""
+        cause = f": {record.exc_info[1]}" if record.exc_info else ""
+        show_message(f"Warning: {record.getMessage()}{cause}")
+
+
+@contextmanager
+def showing_warnings(log: logging.Logger) -> Iterator[None]:
+    """Show the warnings of a log during the block."""
+    log.addHandler(warnings := Warnings())
+    try:
+        yield
+    finally:
+        log.removeHandler(warnings)
 
 
 @contextmanager
@@ -32,10 +47,8 @@ def holding(
 ) -> Iterator[tuple[BlockingSession, Held]]:
     """Enter a session, and under it `recipe`, which gets what is left of `wait_s`. Try again after an outage."""
     deadline = time.monotonic() + (math.inf if wait_s is None else wait_s)
-    warnings, outage = _Warnings(), None
-    with ExitStack() as stack, ExitStack() as attempt:
-        WAIT_LOG.addHandler(warnings)
-        stack.callback(WAIT_LOG.removeHandler, warnings)
+    outage = None
+    with showing_warnings(WAIT_LOG), showing_warnings(PROFILE_LOG), ExitStack() as attempt:
         while True:
             try:
                 session = attempt.enter_context(client.session(ttl_s))

@@ -19,6 +19,7 @@ from coord.client.profile import VARIABLE, Profile, check_namespace, read_profil
 if TYPE_CHECKING:
     from coord.transport.tls.context import ReloadingContext, Tls
 
+PROFILE_LOG: Final = LOG.getChild("profile")
 FOLLOW_VARIABLE: Final = "COORD_FOLLOW_MEMBERS"
 NAMESPACE_VARIABLE: Final = "COORD_NAMESPACE"
 _BOOLEANS: Final = {"": True, "true": True, "t": True, "1": True, "false": False, "f": False, "0": False}
@@ -38,6 +39,8 @@ class ProfileFile:
     endpoints: KnownEndpoints = field(init=False)
     writes: int = field(init=False, default=0)
     """How often `reload` has found that the file was written."""
+    is_replaced: bool = field(init=False, default=False)
+    """True once `reload` has found another profile in the file, or a broken one."""
     _written_ns: int = field(init=False)
     _context: ReloadingContext | None = field(init=False, default=None)
     _error: str = field(init=False, default="")
@@ -79,8 +82,9 @@ class ProfileFile:
             self._adopt(read_profile(self.profile.path).overridden_by(self.given))
         except ValueError as error:
             if self._error != str(error):
-                LOG.warning(_KEPT, error)
+                PROFILE_LOG.warning(_KEPT, error)
             self._error = str(error)
+            self.is_replaced = True
         else:
             self.writes += written_ns != self._written_ns
             self._written_ns, self._error = written_ns, ""
@@ -101,7 +105,8 @@ class ProfileFile:
             self.credentials.token = ""
         self.credentials.user, self.credentials.password = new.user, new.password
         self.profile, self.endpoints.given = new, endpoints
-        LOG.info("the profile %s has changed", new.path)
+        self.is_replaced = True
+        PROFILE_LOG.info("the profile %s has changed", new.path)
 
 
 def _written_ns(path: str) -> int:
@@ -126,7 +131,7 @@ def _context_of(tls: Tls | None) -> ReloadingContext | None:
     from coord.transport.tls.context import ReloadingContext  # only here: it loads OpenSSL
 
     files = [file for file in (tls.ca_file, tls.cert_file, tls.key_file) if file]
-    return ReloadingContext(tls.context, files, lambda why: LOG.warning(_KEPT, why))
+    return ReloadingContext(tls.context, files, lambda why: PROFILE_LOG.warning(_KEPT, why))
 
 
 def with_profile(

@@ -75,6 +75,7 @@ class ProfileTracker:
         core, file = self.driver.core, self.file
         login, writes = (core.credentials.user, core.credentials.password), file.writes
         file.reload()
+        core.is_profile_replaced = file.is_replaced
         self._read_at = self.driver.now()
         if core.active is None and self._writes_at_outage is None:
             self._writes_at_outage = file.writes

@@ -185,7 +185,6 @@ def test_items_are_counted_listed_and_put_back(shop, say) -> None:
     assert (first["value"], second["value_base64"], end) == ("first", "/w==", {"count": 3})
     assert "either ids or --all" in say("queue put-back shop/mail", status=128)
     assert "16 hexadecimal digits" in say("queue put-back shop/mail 7", status=128)
-    assert re.search(r"put-back takes ids.*To add a new item", say("queue put shop/mail hello", status=128), re.DOTALL)
     assert "exactly one of --cron, --every and --id" in say("once shop/report -- true", status=128)
     assert "put back: 1" in say(f"queue put-back shop/mail {first['id']}")
     assert "are not set aside" in say(f"queue put-back shop/mail {first['id']}", status=1)

@@ -58,16 +58,13 @@ def _set_aside(line: Parsed, settings: Settings) -> None:
     output.end([] if count else [f"The queue {quote(name)} has set no item aside."], count=count)
 
 
-def _put_back(line: Parsed, settings: Settings) -> None:
+def put_back(line: Parsed, settings: Settings) -> None:
+    """Run `coord queue put-back`."""
     if not line.words or (len(line.words) > 1) == line.on("all"):
         raise bad_arguments("put-back takes a queue, and either ids or --all", "coord queue put-back mail --all")
     printer, name, ids = settings.printer("report"), os.fsencode(line.words[0]), set(line.words[1:])
     if wrong := [one for one in sorted(ids) if not is_id(os.fsencode(one))]:
-        # `coord queue put NAME VALUE` ends here too, because a prefix names a command.
-        raise bad_arguments(
-            f"put-back takes ids of 16 hexadecimal digits, not {wrong[0]!r:.40}",
-            f"{_WHERE_IDS_ARE}. To add a new item, call client.queue(name).put(value) in a program",
-        )
+        raise bad_arguments(f"put-back takes ids of 16 hexadecimal digits, not {wrong[0]!r:.40}", _WHERE_IDS_ARE)
     with settings.client(exactly_once=True) as client:
         count = client.queue(name).put_back(sorted(ids) or None)
     show(printer.report(Report("items", (), (), {"put_back": count}, [f"Items that were put back: {count}"])))
@@ -90,7 +87,12 @@ queues = Command(
 
 queue = Group(
     "queue",
-    text="List the items that a queue has set aside, or put them back.",
+    text="Put items into a queue, work on them, and put failed ones back.",
+    lazy={
+        "put": ("coord.cli.commands.queue_work:put", "Put an item at the end of a queue."),
+        "work": ("coord.cli.commands.queue_work:work", "Run a command for each item of a queue."),
+    },
+    newer=("put",),
     commands=(
         Command(
             "set-aside",
@@ -101,7 +103,7 @@ queue = Group(
         ),
         Command(
             "put-back",
-            _put_back,
+            put_back,
             usage="<queue> (<id>... | --all)",
             text="Put items that were set aside back into their queue. Their attempts start anew.",
             examples="coord queue put-back mail --all",

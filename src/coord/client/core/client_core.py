@@ -100,6 +100,7 @@ class ClientCore:
     """Called with the members in a notice."""
     log_in: Callable[[Connection], bool] | None = None
     """With a profile: logs in again on a connection, and returns whether calls should wait for that."""
+    is_profile_replaced: bool = field(init=False, default=False)
     choices: dict[int, int] = field(factory=dict)
     """The clusters over which this client's was chosen: see `cluster_ids.replaces`."""
     first_revision: int = 0

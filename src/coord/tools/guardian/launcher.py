@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from shutil import which
 from types import TracebackType
-from typing import Final, Self
+from typing import IO, Final, Self
 
 from attrs import frozen
 
@@ -52,10 +52,14 @@ class CommandExit:
         return self.exit_code if self.exit_code >= 0 else 128 - self.exit_code
 
 
-def cannot_run(command: Sequence[str], error_number: int = 0) -> CommandError:
+class CannotRun(CommandError):
+    """The command has not begun."""
+
+
+def cannot_run(command: Sequence[str], error_number: int = 0) -> CannotRun:
     """Return the failure of a command that cannot be run, in etcdctl's words."""
     why = os.strerror(error_number).lower() if error_number else "executable file not found in $PATH"
-    return CommandError(f"exec: {quote(command[0])}: {why}")
+    return CannotRun(f"exec: {quote(command[0])}: {why}")
 
 
 def check_executable(command: Sequence[str]) -> None:
@@ -76,6 +80,8 @@ class GuardedCommand:
 
     The guardian terminates it when the lock is lost, or at the local deadline of the lease (S24). It does not depend on
     this process for that. Without a lock, it terminates the command only if this process ends.
+
+    `stdin` is as for `subprocess.Popen`.
     """
 
     def __init__(
@@ -84,16 +90,17 @@ class GuardedCommand:
         environ: Mapping[str, str],
         lock: BlockingOwnership | None,
         lease_deadline: LeaseDeadline,
-        has_stdin: bool,
+        stdin: IO[bytes] | int | None,
     ) -> None:
         self._command = command
         self._environ = environ
-        self._has_stdin = has_stdin
+        self._stdin = stdin
         self._lock = lock
         self._lease_deadline = lease_deadline
         self._sent_deadline = math.inf if lock is None else lease_deadline.expires_at
         self._guardians_end, self._control = os.pipe()
         self._group = 0
+        self._others: set[int] | None = None
         self._stop_signal = 0
         self._ended: CommandExit | None = None
         self._is_over = False
@@ -103,19 +110,8 @@ class GuardedCommand:
         self._report, report = os.pipe()
         grace_s = margin_s(self._lease_deadline.ttl_s) * _KILL_SHARE
         arguments = [self._guardians_end, report, self._sent_deadline, grace_s]
-        # If the guardian is killed, its descendants come to this process. Those that are here already are not its own.
-        self._others = {one.pid for one in process.descendants()} if process.set_subreaper(True) else None
-        for number in (self._guardians_end, report):
-            os.set_inheritable(number, True)
-        self._guardian = subprocess.Popen(
-            [sys.executable, "-I", "-S", process.__file__, *map(str, arguments), *self._command],
-            env=self._environ,
-            stdin=None if self._has_stdin else subprocess.DEVNULL,
-            # The command gets the files that this process was given, as in `diff <(a) <(b)`.
-            close_fds=False,
-            # Neither in the group of the command, nor in that which a terminal interrupts.
-            process_group=0,
-        )
+        words = [sys.executable, "-I", "-S", process.__file__, *map(str, arguments), *self._command]
+        self._guardian = self._start(words, (self._guardians_end, report))
         os.close(self._guardians_end)
         os.close(report)
         if self._lock is not None:
@@ -186,6 +182,21 @@ class GuardedCommand:
             for number in passed:
                 signal.signal(number, before[number])
 
+    def _start(self, words: list[str], pipes: Sequence[int]) -> subprocess.Popen[bytes]:
+        # If the guardian is killed, its descendants come to this process. Those that are here already are not its own.
+        self._others = {one.pid for one in process.descendants()} if process.set_subreaper(True) else None
+        for number in pipes:
+            os.set_inheritable(number, True)
+        return subprocess.Popen(
+            words,
+            env=self._environ,
+            stdin=self._stdin,
+            # The command gets the files that this process was given, as in `diff <(a) <(b)`.
+            close_fds=False,
+            # Neither in the group of the command, nor in that which a terminal interrupts.
+            process_group=0,
+        )
+
     def _forward_typed_signals(self) -> None:
         """Until the next report, tell Ctrl-C from `kill -INT`. A command in this process group must not get it twice.
 
@@ -242,3 +253,16 @@ class GuardedCommand:
         with self._send_lock, suppress(BrokenPipeError):
             if not self._is_over:
                 os.write(self._control, line.encode() + b"\n")
+
+
+class BackgroundCommand(GuardedCommand):
+    """One of several commands that threads run side by side. It has no terminal, so Ctrl-C reaches only this process.
+
+    If its guardian is killed, only its process group is ended. Other descendants could be those of another command.
+    """
+
+    def _start(self, words: list[str], pipes: Sequence[int]) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(words, env=self._environ, stdin=self._stdin, pass_fds=pipes, start_new_session=True)
+
+    def _forward_typed_signals(self) -> None:
+        pass

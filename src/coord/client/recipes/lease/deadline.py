@@ -13,7 +13,7 @@ from coord.client.recipes.lease.stalls import Stalls
 from coord.client.recipes.outages import PAUSE_S, is_outage, report_wait
 from coord.client.recipes.runner.steps import Answer, CallCluster, Pause, Reply, Steps
 from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL, Request
-from coord.errors import CoordError, SessionLost
+from coord.errors import CoordError, PermissionDenied, SessionLost
 from coord.types import LeaseId
 
 RENEWALS: Final = 3
@@ -115,6 +115,11 @@ class LeaseDeadline:
             raise SessionLost(f"session {self.lease:x} is lost: {self.why_lost}")
 
 
+def _is_session_of_other_user(error: CoordError, lease: LeaseId) -> bool:
+    # A kind of its own would hide this error from programs that ask for `PERMISSION_DENIED`.
+    return isinstance(error, PermissionDenied) and f": lease {lease:x} is a session of another user" in error.text
+
+
 def call_with_lease(
     lease_deadline: LeaseDeadline, request: Request[Answer], *, waits_out_outage: bool = True
 ) -> Steps[Reply[Answer]]:
@@ -130,7 +135,11 @@ def call_with_lease(
     try:
         # The timeout is longer than the session, so that a call without an answer ends with `SessionLost`.
         reply: Reply[Answer] = yield CallCluster(request, remaining_s + _OVERTIME_S if waits_out_outage else None)
-    except CoordError:
+    except CoordError as error:
+        # After a profile has named another user, the session works only while it has keys. So it holds nothing now,
+        # and each recipe that opens a new session after a loss goes on.
+        if _is_session_of_other_user(error, lease_deadline.lease):
+            lease_deadline.lose("the client has changed its user")
         lease_deadline.check()
         raise
     lease_deadline.check()

@@ -12,6 +12,7 @@ from coord.client.log import LOG
 from coord.client.recipes.outages import PAUSE_S, raise_unless_transient
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.supervisor.handlers import Handler
+from coord.client.recipes.supervisor.refusals import Refusals
 from coord.client.recipes.supervisor.timer import Durations, Timer
 from coord.client.recipes.work.aio import HeldWork
 from coord.client.txn import Key, key_bytes
@@ -51,6 +52,7 @@ class Slots:
         self._graceful: set[Scope] = set()
         self._grace_ends_at = math.inf
         self._errors: list[Exception] = []
+        self._refusals = Refusals()
         self._outage: BaseException | None = None
         self.is_stopping = False
         self.takes_signals = False
@@ -148,7 +150,8 @@ class Slots:
 
     def outlast(self, error: Exception) -> None:
         """Log a loss or an outage, once for all slots. Raise any other error."""
-        self._outage = raise_unless_transient("the supervisor", error, self._outage)
+        if (rest := self._refusals.without(self.session.driver, error)) is not None:
+            self._outage = raise_unless_transient("the supervisor", rest, self._outage)
 
     async def _serve(self, slot: Slot, routine: Routine) -> None:
         try:

@@ -1,0 +1,230 @@
+"""`coord queue put` and `coord queue work`, as a team with a namespace runs them."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+from itertools import count
+from random import Random
+
+import pytest
+
+import coord
+from bench.launcher import until
+from tests.cli.runners import SOURCE, clean_environ, node, run_here
+from tests.lifecycle.processes import family_of
+
+pytestmark = pytest.mark.slow
+WAIT_S = 60
+NUMBERS = count()
+LINGERS = "echo $$ > new; mv new pid; exec sleep 600"
+
+
+@pytest.fixture(scope="module")
+def profiles(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("profiles")
+    with node(directory / "n1") as server:
+        users = [f"user add {name} --namespace shop/ --save-profile {directory}/{name}" for name in ("shop", "other")]
+        for line in ("user add root:secret", *users, "auth enable"):
+            environ = clean_environ(COORD_ENDPOINTS=server.endpoint)
+            assert not run_here([*line.split(), "--command-timeout=60s"], environ)[0]
+        yield directory
+
+
+class Team(ExitStack):
+    """Has a queue and a directory of its own."""
+
+    def __init__(self, profiles, directory):
+        super().__init__()
+        self.directory, self.name = directory, f"q{next(NUMBERS)}"
+        (directory / "profile").write_text((profiles / "shop").read_text())
+        self.environ = clean_environ(
+            COORD_PROFILE=str(directory / "profile"), COORD_COMMAND_TIMEOUT="60s", PYTHONPATH=str(SOURCE)
+        )
+        self.client = self.enter_context(coord.connect_sync(profile=profiles / "shop", timeout=WAIT_S))
+        self.queue = self.client.queue(self.name)
+
+    def say(self, line, stdin=b"", status=0):
+        found, out, err = run_here(["queue", *shlex.split(line.replace("QUEUE", self.name))], self.environ, stdin)
+        assert found == status, err
+        return (out + err).decode()
+
+    def work(self, flags, *command):
+        flags += " --ttl=60" * ("--ttl" not in flags)
+        words = [sys.executable, "-m", "coord", "queue", "work", self.name, *flags.split(), "--", *command]
+        with (self.directory / "log").open("ab") as log:
+            worker = subprocess.Popen(words, cwd=self.directory, env=self.environ, stdout=log, stderr=log)
+        self.enter_context(worker)
+        self.callback(worker.kill)
+        return worker
+
+    def read(self, name):
+        until((self.directory / name).exists, WAIT_S, name)
+        return (self.directory / name).read_text()
+
+    def wait_until_empty(self):
+        until(lambda: not ((counts := self.queue.counts()).waiting + counts.running + counts.delayed), WAIT_S)
+
+    def next_attempt(self):
+        with self.client.session() as session, self.queue.claim(session, wait=WAIT_S) as item:
+            return item.attempt
+
+
+@pytest.fixture
+def team(profiles, tmp_path):
+    with Team(profiles, tmp_path) as made:
+        yield made
+
+
+def is_running(pid):
+    state = subprocess.run(["ps", "-o", "stat=", "-p", str(pid).strip()], capture_output=True, check=False).stdout
+    return state.strip()[:1] not in (b"", b"Z")
+
+
+def test_put_takes_standard_input_or_an_argument(team):
+    assert team.say("put QUEUE", b"\0\xff\n") == "OK\n"
+    for line in ("'two words'", "''", "later --delay 1h"):
+        team.say(f"put QUEUE {line}")
+    team.say("put QUEUE", b"0123456789abcdef")
+    assert [team.queue.get(WAIT_S) for _ in range(4)] == [b"\0\xff\n", b"two words", b"", b"0123456789abcdef"]
+    assert team.queue.counts().delayed == 1
+
+
+def test_put_is_still_short_for_put_back(team):
+    for line in ("p QUEUE --all", "pu QUEUE {}", "put QUEUE --all", "put QUEUE {}", "put- QUEUE {}"):
+        team.queue.put(b"failed")
+        with team.client.session() as session, suppress(KeyError), team.queue.claim(session, attempts=1):
+            raise KeyError
+        assert "put back: 1" in team.say(line.format(team.queue.list_set_aside()[0].id))
+        assert team.queue.get(WAIT_S) == b"failed"
+    assert "by standard input" in team.say("put QUEUE 0123456789abcdef", status=1)
+    assert "has set no item aside" in team.say("s QUEUE")
+
+
+@pytest.mark.parametrize(
+    ("line", "said", "status"),
+    [
+        ("put", "the name of the queue is missing", 128),
+        ("put '' a", "the name of the queue is missing", 128),
+        ("put QUEUE", "standard input is empty", 128),
+        ("put QUEUE a b", "stands in quotes", 128),
+        ("put QUEUE a --delay 31d", "30 days", 128),
+        ("put QUEUE --all --delay 1s", "takes no --delay", 128),
+        ("work QUEUE", "one queue and a command", 128),
+        ("work QUEUE more -- true", "one queue and a command", 128),
+        ("work QUEUE -- no-such-command", "not found in $PATH", 1),
+        ("work QUEUE --concurrency 0 -- true", "--concurrency takes 1 to 100", 128),
+        ("work QUEUE --concurrency 101 -- true", "--concurrency takes 1 to 100", 128),
+        ("work QUEUE --retry-delays 1s,x -- true", "--retry-delays: ", 128),
+        ("work QUEUE --time-limit 0s -- true", "--time-limit takes more than 0s", 128),
+        ("work QUEUE --attempts 0 -- true", "at least one attempt", 128),
+    ],
+)
+def test_a_mistake_is_named(team, line, said, status):
+    assert said in team.say(line, status=status)
+
+
+def test_commands_run_side_by_side_and_get_their_items_whole(team):
+    items = {Random(1).randbytes(1_000_000), b"$(touch forged); `touch forged`\n", b""}
+    for item in items:
+        team.queue.put(item)
+    script = "cat > item.$COORD_LOCK_REV; until [ $(ls item.* | wc -l) = 3 ]; do sleep 0.1; done"
+    worker = team.work("--concurrency=3", "sh", "-c", script)
+    team.wait_until_empty()
+    assert {path.read_bytes() for path in team.directory.glob("item.*")} == items
+    worker.terminate()
+    assert (worker.wait(WAIT_S), team.read("log")) == (0, "")
+    assert not (team.directory / "forged").exists()
+
+
+def test_a_status_and_a_signal_use_attempts_and_input_need_not_be_read(team):
+    team.queue.put(bytes(500_000))
+    team.work("--attempts=2 --retry-delays=0s", "sh", "-c", "[ $COORD_QUEUE_ATTEMPT = 1 ] && exit 3; kill -KILL $$")
+    (item,) = until(team.queue.list_set_aside, WAIT_S)
+    assert item.attempts == 2
+    assert "SIGKILL" in item.error
+    assert "has failed: Command 'sh' returned non-zero exit status 3.\n" in team.read("log")
+    assert "Traceback" not in team.read("log")
+
+
+def test_the_command_has_the_fence_and_ends_with_it(team):
+    team.queue.put(b"")
+    team.work("--attempts=1", "sh", "-c", f"echo $COORD_LOCK_KEY $COORD_LOCK_REV > fence; {LINGERS}")
+    pid = team.read("pid")
+    key, token = team.read("fence").split()
+    assert team.client.get(key).create_revision == int(token)
+    team.client.delete(key)
+    until(lambda: not is_running(pid), WAIT_S)
+
+
+def test_the_command_ends_at_its_time_limit_which_uses_an_attempt(team):
+    team.queue.put(b"")
+    worker = team.work("--attempts=1 --time-limit=1s --grace=1h", "sleep", "600")
+    (item,) = until(team.queue.list_set_aside, WAIT_S)
+    assert "time limit" in item.error
+    until(lambda: family_of(worker.pid) == {worker.pid}, WAIT_S)
+
+
+def test_a_stop_that_signals_all_processes_costs_no_attempt(team):
+    team.queue.put(b"")
+    worker = team.work("", "sh", "-c", LINGERS)
+    team.read("pid")
+    for pid in [worker.pid, *family_of(worker.pid) - {worker.pid}]:
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGTERM)
+    assert worker.wait(WAIT_S) == 0
+    assert team.next_attempt() == 1
+
+
+def test_the_command_ends_when_the_worker_is_killed(team):
+    team.queue.put(b"")
+    worker = team.work("--ttl=20", "sh", "-c", f"trap '' TERM; {LINGERS}")
+    pid = team.read("pid")
+    worker.kill()
+    until(lambda: not is_running(pid), WAIT_S)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_stop_lets_a_command_finish(team, number):
+    team.queue.put(f"kill -{number} $(ps -o ppid= -p $PPID); sleep 0.5; touch finished".encode())
+    assert team.work("--grace=1h", "sh").wait(WAIT_S) == 0
+    assert (team.directory / "finished").exists()
+    team.wait_until_empty()
+
+
+def test_after_the_grace_period_the_command_ends_before_its_worker_and_costs_no_attempt(team):
+    team.queue.put(b"")
+    worker = team.work("--grace=0s --ttl=20", "sh", "-c", f"trap '' TERM; {LINGERS}")
+    pid = team.read("pid")
+    worker.terminate()
+    assert worker.wait(WAIT_S) == 0
+    assert not is_running(pid)
+    assert team.next_attempt() == 1
+
+
+def test_a_command_that_cannot_start_ends_the_worker_and_costs_no_attempt(team):
+    script = team.directory / "script"
+    script.write_text("#!/no/such/interpreter\n")
+    script.chmod(0o755)
+    team.queue.put(b"")
+    assert team.work("", "./script").wait(WAIT_S) == 1
+    assert team.read("log") == 'Error: exec: "./script": no such file or directory\n'
+    assert team.next_attempt() == 1
+
+
+def test_the_worker_outlasts_a_broken_profile_and_goes_on_as_another_user(team, profiles):
+    team.queue.put(b"touch first")
+    worker = team.work("", "sh")
+    team.read("first")
+    (team.directory / "profile").write_text("endpoints = [")
+    until(lambda: "keeps its last good profile" in team.read("log"), WAIT_S)
+    (team.directory / "profile").write_text((profiles / "other").read_text())
+    with coord.connect_sync(profile=profiles / "other", timeout=WAIT_S) as other:
+        until(lambda: any(one.program.startswith("coord") for one in other.client_list(user="other").clients), WAIT_S)
+    team.queue.put(b"touch second")
+    team.read("second")
+    assert worker.poll() is None
