@@ -123,7 +123,7 @@ torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes u
 	@command -v strace >/dev/null || { echo 'needs strace, to make syncs fail: apt-get install strace'; exit 1; }
 	SEED=$(SEED) ROUNDS=$(ROUNDS) $(BIN)/python -m pytest -q --stage=$@
 
-lifecycle: $(VENV)/.dev ## take the manual's example through deploys, outages and upkeep; STEPS="deploy ca" runs some (a quarter of an hour)
+lifecycle: $(VENV)/.dev ## take the manual's example through deploys, outages and upkeep; STEPS="deploy ca" runs some (half an hour)
 	@$(BIN)/python -m tests.lifecycle.run $(STEPS)
 
 systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (up to an hour); STEPS="…"

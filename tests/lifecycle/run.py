@@ -12,7 +12,7 @@ from pathlib import Path
 
 from scripts.needs import find
 from tests.integration.releases import FOURTH, unpack
-from tests.lifecycle import neighbour, steps, upkeep
+from tests.lifecycle import handlers, limits, neighbour, steps, upkeep
 from tests.lifecycle.shop import Shop
 
 STEPS = {
@@ -20,6 +20,9 @@ STEPS = {
     for step in (
         upkeep.upgrade,
         *(steps.deploy, steps.shards, steps.database, steps.outage, steps.backlog, steps.revert),
+        *(handlers.fork, handlers.hang, handlers.schedule),
+        *(limits.requests, limits.write_bytes, limits.leases, limits.watches, limits.connections),
+        *(limits.quota_of_bytes, limits.quota_of_keys),
         neighbour.neighbour,
         *(upkeep.hosts, upkeep.ca, upkeep.password, upkeep.renumber, upkeep.recover, upkeep.restore),
     )
