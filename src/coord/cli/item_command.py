@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 import tempfile
 import threading
 from collections.abc import Callable, Sequence
@@ -66,6 +65,6 @@ class ItemCommand:
 
 
 def _unnamed_file() -> IO[bytes]:
-    if sys.platform == "linux":
+    if hasattr(os, "memfd_create"):
         return os.fdopen(os.memfd_create("item"), "w+b")  # a container may have no directory to write to
     return tempfile.TemporaryFile()
