@@ -71,6 +71,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses more than 80 % of its quota."
           description: "Delete keys and compact, or raise the quota."
+      - alert: CoordHistoryCut
+        expr: max by (job, user) (coord_mvcc_history_cut) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The writes of {{ or $labels.user \"clients\" }} cut the history of all keys short."
+          description: >-
+            {{ if $labels.user }}Run 'coord user limit {{ $labels.user }} --write-bytes 16Ki', or set a lower rate.
+            {{- else }}'coord du' shows what fills the store. Write less, or raise the quota.{{ end }}
       - alert: CoordPrefixFillsUp
         expr: max by (job, unit) (coord_quota_used / (coord_quota_limit > 0)) >= 0.8
         for: 1m

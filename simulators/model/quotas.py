@@ -46,9 +46,10 @@ class Quotas:
                 quota.cursor = keys[real.COUNT_KEYS - 1] + b"\0" if len(keys) >= real.COUNT_KEYS else None
                 return
 
-    def charge(self, before: State, after: State, *, is_worker: bool, is_import: bool) -> None:
+    def charge(self, before: State, after: State, *, is_worker: bool, is_import: bool, may_last: bool) -> None:
         """Take what a write borrows of the allowances, or give it back. Raises `Refused`, and then changes nothing."""
         borrowed = []
+        share = 1 if may_last or _lasting_keys(after) <= _lasting_keys(before) else 1 / 4
         for prefix, quota in self.by_prefix.items():
             old, new = use_of(before, prefix, quota.cursor), use_of(after, prefix, quota.cursor)
             added = [one - other for one, other in zip(use_of(after, prefix), use_of(before, prefix), strict=True)]
@@ -58,7 +59,8 @@ class Quotas:
                 beyond = quota.borrowed[unit] - max(0, old[unit] - limit)
                 if not is_import and added[unit] > 0 and old[unit] + added[unit] > limit:
                     require(is_worker and added[0] <= ALLOWED_BYTES, "room in the quota")
-                    require(beyond + old[unit] + added[unit] - limit <= max(limit / 4, least), "room in the allowance")
+                    allowance = share * max(limit / 4, least)
+                    require(beyond + old[unit] + added[unit] - limit <= allowance, "room in the allowance")
                 if not is_import or new[unit] < old[unit]:
                     borrowed.append((quota, unit, max(0, beyond + max(0, new[unit] - limit))))
         for quota, unit, amount in borrowed:
@@ -83,6 +85,10 @@ class Quotas:
             ]
             for prefix, one in sorted(self.by_prefix.items())
         ]
+
+
+def _lasting_keys(state: State) -> int:
+    return sum(not pair[4] for pair in state.values())
 
 
 def use_of(state: State, prefix: bytes, cursor: bytes | None = None) -> Amounts:

@@ -146,7 +146,7 @@ class Model:
         leases = dict(self.leases)
         try:
             result = self._do(op, guard, arguments)
-            self._charge(is_worker=guard is not None or _leases_or_deletes(op, arguments))
+            self._charge(is_worker=guard is not None or _leases_or_deletes(op, arguments), is_fenced=guard is not None)
         except Refused as refusal:
             self.leases = leases
             return Answer(self.revision, False, refusal.args)
@@ -155,7 +155,7 @@ class Model:
             self.events[self.revision], self.past[self.revision] = self._changes, self._draft
         return Answer(self.revision, True, result)
 
-    def _charge(self, *, is_worker: bool) -> None:
+    def _charge(self, *, is_worker: bool, is_fenced: bool) -> None:
         """Raise `Refused` if the draft does not fit. Only the model of a replay has quotas."""
 
     def expire(self, leases: list[int]) -> None:

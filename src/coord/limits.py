@@ -486,6 +486,8 @@ ALLOWANCE_WRITE_BYTES: Final = 4 * KIB
 QUOTA_ALLOWANCE_BYTES_MIN: Final = 256 * KIB
 QUOTA_ALLOWANCE_KEYS_MIN: Final = 1_000
 """Workers may exceed the quota of a prefix by `ALLOWANCE_RATIO`, or at least by so much. Apply uses all three."""
+QUOTA_LASTING_RATIO: Final = 0.25
+"""A write without a fence may add keys without a lease only within this share of the allowance. Apply uses it."""
 QUOTAS_MAX: Final = 4_096
 QUOTA_PREFIX_BYTES_MAX: Final = 128
 """A refusal names the prefix, and must fit into `ANSWER_BYTES_KEPT`."""

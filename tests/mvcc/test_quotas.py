@@ -267,3 +267,23 @@ def test_quotas_need_version_4_and_are_dropped_below_it():
 def test_the_hash_check_covers_quotas():
     hashes = [run(digest_steps(with_quota(limit).machine.copy_state()))[0] for limit in (1, 1, 2)]
     assert hashes[0] == hashes[1] != hashes[2]
+
+
+@pytest.mark.parametrize(("version", "claims"), [(4, 10), (5, 2)])
+def test_writes_without_a_fence_add_lasting_keys_only_within_a_quarter_of_the_allowance(version, claims, monkeypatch):
+    def claim(number):
+        return rig.txn([], [[PUT, [b"s/owner", b"", 5]], [PUT, [b"s/record%d" % number, bytes(90)]]]).ok
+
+    monkeypatch.setattr(quotas, "QUOTA_ALLOWANCE_BYTES_MIN", 1_000)
+    rig = with_quota(100)
+    rig.apply(encode_version(version))
+    rig.put(b"s/item", bytes(94))
+    rig.put(b"s/gone", b"", 5)
+    rig.write(DELETE, b"s/gone")
+    assert sum(map(claim, range(10))) == claims
+    if version == 5:
+        assert is_refused(rig.txn([], [[DELETE, [b"s/owner"]], [PUT, [b"s/gone", bytes(90)]]]))
+        assert is_refused(rig.txn([], [[PUT, [b"s/other", b"", 5]], [PUT, [b"s/owner", bytes(90)]]]))
+        assert rig.txn([], [[DELETE, [b"s/item"]], [PUT, [b"s/held", bytes(194)]], [PUT, [b"s/lock", b"", 5]]]).ok
+        guard = [b"s/lock", rig.range(b"s/lock")[0][0][1]]
+        assert rig.entry([0, PUT, guard, [b"s/mark", bytes(90)]])[0].ok

@@ -32,6 +32,7 @@ def add_user(
     file: str,
     namespace: str = "",
     quota: tuple[str, int] | None = None,
+    write_bytes_per_s: int | None = None,
 ) -> AuthResponse:
     """Add a user, and a role of its name with `grants`: each is a kind of permission and a prefix.
 
@@ -62,6 +63,8 @@ def add_user(
         password = password or secrets.token_hex(24)
         _save(Path(file), saved, _current(settings, saved, namespace), name, password)
     response = AuthResponse(client.auth_status().header) if has_user else client.user_add(name, password)
+    if write_bytes_per_s is not None:
+        client.user_limit(name, write_bytes_per_s=write_bytes_per_s)
     if grants and not has_role:
         client.role_add(name)
     for allows, prefix in grants:

@@ -327,7 +327,7 @@ class WriteApplier:
             made = self._handlers[op](context, arguments)
             result = made if isinstance(made, bytes) else (yield from made)
             if self.quotas.by_prefix and writer.draft:
-                yield from self.quotas.charge(writer.growth(), None if context.is_import else write)
+                yield from self.quotas.charge(writer, None if context.is_import else write, self.cluster.version)
             # Only now is the put certain, and a rollback would leave the note.
             if resolved is not None and op == _PUT and resolved[0] == Resolved.PERMITS:
                 self._note_lock(arguments[0], *resolved[1:3])

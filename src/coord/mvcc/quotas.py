@@ -22,6 +22,7 @@ from coord.limits import (
     ALLOWANCE_WRITE_BYTES,
     QUOTA_ALLOWANCE_BYTES_MIN,
     QUOTA_ALLOWANCE_KEYS_MIN,
+    QUOTA_LASTING_RATIO,
     QUOTAS_MAX,
 )
 from coord.mvcc.admission import is_of_worker
@@ -29,7 +30,8 @@ from coord.mvcc.apply_result import PutRun
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.key_index import KeyIndex, sizes_of
 from coord.mvcc.slicing import SliceBudget, Steps
-from coord.mvcc.writer import Growth
+from coord.mvcc.writer import Growth, Writer
+from coord.protocol.features import LASTING_KEYS
 from coord.protocol.intervals import prefix_interval
 
 COUNT_KEYS = 4_096
@@ -51,9 +53,9 @@ class Measure:
         """Return True if this is growth that ends above the limit."""
         return added > 0 and 0 < self.limit < self.used + added
 
-    def can_borrow(self, added: int, allowance_min: int) -> bool:
-        """Return True if what is left of the allowance is enough."""
-        return self._borrowed_with(added) <= max(self.limit * ALLOWANCE_RATIO, allowance_min)
+    def can_borrow(self, added: int, allowance_min: int, share: float) -> bool:
+        """Return True if what is left of a share of the allowance is enough."""
+        return self._borrowed_with(added) <= share * max(self.limit * ALLOWANCE_RATIO, allowance_min)
 
     def add(self, added: int, *, borrows: bool) -> None:
         """Count a change. What shrinks gives the allowance back first."""
@@ -75,14 +77,14 @@ class Quota:
     cursor: bytes | None = b""
     """The keys from here on are not counted yet. None if all are."""
 
-    def check(self, added_bytes: int, added_keys: int, *, is_worker: bool = False) -> None:
-        """Raise `QuotaExceeded` if a write may not add so much."""
-        may_borrow = is_worker and added_bytes <= ALLOWANCE_WRITE_BYTES
+    def check(self, added_bytes: int, added_keys: int, share: float = 0.0) -> None:
+        """Raise `QuotaExceeded` if a write may not add so much. It may use that `share` of the allowance."""
+        may_borrow = share and added_bytes <= ALLOWANCE_WRITE_BYTES
         for unit, measure, added, least in (
             ("bytes", self.size, added_bytes, QUOTA_ALLOWANCE_BYTES_MIN),
             ("keys", self.keys, added_keys, QUOTA_ALLOWANCE_KEYS_MIN),
         ):
-            if measure.exceeds(added) and not (may_borrow and measure.can_borrow(added, least)):
+            if measure.exceeds(added) and not (may_borrow and measure.can_borrow(added, least, share)):
                 use = f"{'' if self.cursor is None else 'at least '}{measure.used:,} of {measure.limit:,} {unit}"
                 raise QuotaExceeded(
                     f"coord: quota exceeded: the prefix {_shown(self.prefix)} uses {use}, and this write would add "
@@ -198,12 +200,12 @@ class Quotas:
         self._bounds, self._above = bounds, above
         self.budget.work += len(bounds) >> 2
 
-    def charge(self, changes: Iterable[Growth], write: list[Any] | None) -> Steps[None]:
-        """Count the changes of a write. Raises `QuotaExceeded`, and then counts nothing. Without `write`, all fits."""
-        sums = yield from self._sum(changes)
+    def charge(self, writer: Writer, write: list[Any] | None, version: int) -> Steps[None]:
+        """Count the draft of a write. Raises `QuotaExceeded`, and then counts nothing. Without `write`, all fits."""
+        sums = yield from self._sum(writer.growth())
         for quota, (added_bytes, added_keys, _, _) in sums.items():
             if write is not None and (quota.size.exceeds(added_bytes) or quota.keys.exceeds(added_keys)):
-                quota.check(added_bytes, added_keys, is_worker=is_of_worker(write))
+                quota.check(added_bytes, added_keys, (yield from _share_of_allowance(writer, write, version)))
         for quota, (_, _, added_bytes, added_keys) in sums.items():
             if added_bytes or added_keys:
                 quota.size.add(added_bytes, borrows=write is not None)
@@ -264,6 +266,20 @@ class Quotas:
                     quota.size.used += size - old_size
                     quota.keys.used += not old_size
                     self._dirty[quota.prefix] = quota
+
+
+def _share_of_allowance(writer: Writer, write: list[Any], version: int) -> Steps[float]:
+    """Return how much of the allowance may be taken after a write.
+
+    A claim adds the record of its item, which stays if the work fails. With all of the allowance, such records would
+    leave none for locks, for jobs, and for the claims that could drain the queue.
+    """
+    if not is_of_worker(write):
+        return 0.0
+    is_fenced = write[2] is not None
+    if LASTING_KEYS.is_on(version) and not is_fenced and (yield from writer.adds_lasting_keys()):
+        return QUOTA_LASTING_RATIO
+    return 1.0
 
 
 def _shown(prefix: bytes) -> str:

@@ -10,7 +10,7 @@ from typing import Any
 from coord.errors import NodeError
 from coord.mvcc.apply_result import Changes, PutRun
 from coord.mvcc.backend import Backend, Position
-from coord.mvcc.key_index import LEASE, MOD, KeyIndex, size_of, unpack_state
+from coord.mvcc.key_index import LEASE, MOD, VERSION, KeyIndex, State, size_of, unpack_state
 from coord.mvcc.leases import LeaseTable
 from coord.mvcc.records import VALUE, decode_record, encode_record, encode_tombstone
 from coord.mvcc.slicing import SliceBudget, Steps
@@ -134,6 +134,19 @@ class Writer:
                 yield
         return added > bytes_max
 
+    def adds_lasting_keys(self) -> Steps[bool]:
+        """Return True if there are more keys without a lease after the open draft than before it."""
+        draft = self.draft
+        added = 0
+        for place in range(0, len(draft), 4):
+            packed = draft[place + 3]
+            before = None if packed is None else unpack_state(packed)
+            if before is None or before[MOD] <= self.revision:
+                added += _is_lasting(self.index.state(draft[place])) - _is_lasting(before)
+            if self.budget.should_yield(1):
+                yield
+        return added > 0
+
     def put_each(self, keys: Sequence[bytes], values: Sequence[bytes]) -> PutRun:
         """Put keys without a lease, with one revision each. For many, this is faster than `put` and `commit`.
 
@@ -203,3 +216,7 @@ class Writer:
         if state is not None and state != old and state[MOD] > self.revision:
             self.index.restore(key, old, size_of(packed))
             self.leases.move(key, state[LEASE], 0 if old is None else old[LEASE])
+
+
+def _is_lasting(state: State | None) -> bool:
+    return state is not None and state[VERSION] > 0 and not state[LEASE]

@@ -379,6 +379,10 @@ _warn("compaction.history.dropped",
       "A store is near its quota, so the history up to this revision was compacted before its retention had passed. "
       "The revision was `age_ms` old. Write less, or raise the quota.",
       revision=INT, age_ms=FLOAT, retention_ms=FLOAT, retention_revisions=INT)
+_warn("compaction.history.filled",
+      "History was compacted early, and `percent` of the newest bytes in the store are of keys that these users write. "
+      "Limit them with `coord user limit NAME --write-bytes`.",
+      users=TEXTS, percent=INT)
 _warn("alarm.state.raised", "The leader raised an alarm: the cluster refuses some writes.",
       alarm=TEXT, member=ID, reason=TEXT)
 _warn("alarm.disk.full", "The disk of a member is full. The others go on without it, if those with space are a quorum.",

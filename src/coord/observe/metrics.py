@@ -187,6 +187,15 @@ class Metrics:
     mvcc_overlay_bytes: int = _gauge("Applied changes in memory that are not written to the store yet.")
     mvcc_current_revision: int = _gauge("Revision of the store on this member.")
     mvcc_compact_revision: int = _gauge("Revision of the last compaction.")
+    mvcc_history_cut: dict[str, int] = field(
+        factory=dict,
+        metadata=_describe(
+            "gauge",
+            "1 for an hour after this member, as the leader, has compacted history before its retention had passed. "
+            "The label names a user whose keys fill the store, or is empty.",
+            "user",
+        ),
+    )
     mvcc_keys_total: int = _gauge("Keys that exist.")
     mvcc_put_total: int = _counter("Puts applied, with those in transactions.")
     mvcc_delete_total: int = _counter("Deletes applied, with those in transactions.")

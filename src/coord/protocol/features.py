@@ -314,6 +314,7 @@ ROUND_TRIPS: Final = Feature(
 )
 RECEIVING_NOTICES: Final = Feature("receiving-notices", 1, ("coord.cddl receiving-notice", "coord.cddl server-message"))
 REVISION_FLOORS: Final = Feature("revision-floors", 5, ("coord.cddl floor-header",))
+LASTING_KEYS: Final = Feature("allowance-of-lasting-keys", 5)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -372,6 +373,7 @@ FEATURES: Final = (
     REVISION_FLOORS,
     ROUND_TRIPS,
     RECEIVING_NOTICES,
+    LASTING_KEYS,
 )
 
 

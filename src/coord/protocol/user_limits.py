@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 KEEP: Final = -1
 """In a change: the limit stays as it is."""
 LIMIT_MAX: Final = 1 << 40
+REFUSAL_START: Final = "coord: too many requests: user "
 
 
 class Limits(NamedTuple):
@@ -53,4 +54,4 @@ class LimitUse(NamedTuple):
 
 def limit_text(user: str, name: str, limit: int) -> str:
     """Return the text of a refusal. By its beginning, supervisors of all releases know that they may try again."""
-    return f"coord: too many requests: user {user!r} is at its limit of {limit} {UNITS[name]}: see 'coord user limit'"
+    return f"{REFUSAL_START}{user!r} is at its limit of {limit} {UNITS[name]}: see 'coord user limit'"

@@ -293,6 +293,22 @@ tests:
               summary: "A user uses 80 % or more of its limit of leases."
               description: "'coord user limit' names it. Check its programs for a loop or a leak, or raise the limit."
   - input_series:
+      - {series: 'coord_mvcc_history_cut{job="a",instance="n1",user="shop"}', values: 1x40}
+      - {series: 'coord_mvcc_history_cut{job="b",instance="n4"}', values: 1x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordHistoryCut
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, user: shop}
+            exp_annotations:
+              summary: "The writes of shop cut the history of all keys short."
+              description: "Run 'coord user limit shop --write-bytes 16Ki', or set a lower rate."
+          - exp_labels: {severity: warning, job: b}
+            exp_annotations:
+              summary: "The writes of clients cut the history of all keys short."
+              description: "'coord du' shows what fills the store. Write less, or raise the quota."
+  - input_series:
       - {series: 'coord_jobs_overdue{job="a",instance="n1"}', values: 1x40}
       - {series: 'coord_jobs_overdue{job="a",instance="n2"}', values: 1x40}
       - {series: 'coord_jobs_overdue{job="b",instance="n3"}', values: 0x40}

@@ -13,11 +13,11 @@ from attrs import define
 
 import coord
 from coord.client.client import Client
+from coord.client.fence import KeyFence
 from coord.client.recipes.outages import is_outage
 from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, SequenceClosed, Unavailable
 from coord.limits import CLIENT_WINDOW, USER_WAIT_S_MAX, USER_WAITING_MAX
 from coord.mvcc.auth.store import Login
-from coord.node.clients.token_bucket import TokenBucket
 from coord.node.clients.write_costs import VERSION_BYTES, written_bytes
 from coord.observe.metrics import Metrics, render
 from coord.protocol.ops import Method, Op
@@ -59,6 +59,10 @@ class Team:
 
     async def use(self) -> dict[str, tuple[int, int, int]]:
         return {one.name: (one.use, one.delayed, one.refused) for one in (await self.root.limit_use("ann")).limits}
+
+    def owe(self, size_bytes: int) -> None:
+        """Use up the burst of bytes, and so many more."""
+        self.cluster.node("n1").limiter._account("ann").write_bytes.tokens = -size_bytes
 
     def logged(self, event: str) -> set[tuple[Any, Any]]:
         return {(one["user"], one.get("limit")) for one in self.cluster.members["n1"].host.log.of(event)}
@@ -364,28 +368,104 @@ def test_waiting_requests_end_with_their_connection_or_a_cancel_and_bad_writes_d
     play(scenario, requests_per_s=2)
 
 
-def test_a_large_write_that_waits_for_bytes_holds_up_neither_small_ones_nor_reads() -> None:
+def test_a_write_passes_when_those_before_it_are_paid_for_and_reads_owe_nothing() -> None:
     async def scenario(team: Team) -> None:
-        assert await timed(team.ann.put, "large", bytes(5000)) < (True, AT_ONCE_S)
-        async with flood(1, lambda _: team.ann.put("large", bytes(5000))) as outcomes:
-            for call, *arguments in ((team.ann.put, "small", b""), (team.ann.get, "k")):
-                assert (True, 0) <= await timed(call, *arguments) < (True, AT_ONCE_S)
+        for _ in range(2):
+            assert (True, 0) <= await timed(team.ann.put, "large", bytes(5000 - 5 - VERSION_BYTES)) < (True, AT_ONCE_S)
+        await trio.sleep(38)
+        async with flood(1, lambda _: team.ann.put("small", b"")) as outcomes:
+            assert (True, 0) <= await timed(team.ann.get, "k") < (True, AT_ONCE_S)
         assert not outcomes[0][0]
-        await trio.sleep(60)
-        assert (await timed(team.ann.put, "large", bytes(7000)))[0], "a full bucket takes any size"
-        await trio.sleep(5)
-        assert not (await timed(team.ann.put, "small", b""))[0], "until that is paid for"
-        assert (True, 0) <= await timed(team.ann.get, "k") < (True, AT_ONCE_S), "a read owes nothing"
-        assert (await team.use())["write_bytes"][2] == 2
+        await trio.sleep(1)
+        assert await timed(team.ann.put, "small", b"") > (True, AT_ONCE_S)
+        assert (await team.use())["write_bytes"][1:] == (2, 1)
 
     play(scenario, write_bytes_per_s=100)
 
 
-def test_a_large_write_waits_for_all_its_bytes() -> None:
-    bucket = TokenBucket(burst_s=60)
-    bucket.fill(100, now=0)
-    bucket.tokens = 4999
-    assert not bucket.has(5000)
+@pytest.mark.parametrize("is_etcd", [False, True])
+def test_writes_pass_in_order_whatever_their_size_and_releases_pass_them(is_etcd: bool) -> None:
+    async def scenario(team: Team) -> None:
+        lease = (await team.ann.lease_grant(60)).id
+        async with team.etcd() as etcd:
+
+            async def write(op: int, *arguments: Any) -> None:
+                await (
+                    etcd.write(0, 0, [0, op, None, list(arguments)], 5) if is_etcd else ann.write(Op(op), [*arguments])
+                )
+
+            async def put(number: int) -> None:
+                await trio.sleep(0.011 * number)
+                await write(PUT, b"a/%02d" % number, bytes(2000 if number % 10 == 3 else 0))
+
+            ann = team.direct()
+            team.owe(4_000)
+            async with flood(40, put) as outcomes:
+                for call, *arguments in (
+                    (etcd.request, Method.LEASE_KEEP_ALIVE, [[lease]], 5),
+                    (write, DELETE, b"k"),
+                    (write, int(Op.LEASE_REVOKE), lease),
+                ):
+                    assert (True, 0) <= await timed(call, *arguments) < (True, AT_ONCE_S / 2)
+                assert not outcomes
+        assert all(is_done for is_done, _ in outcomes.values())
+        revisions = [kv.mod_revision for kv in (await team.root.range_response("a/", prefix=True)).kvs]
+        assert revisions == sorted(revisions)
+
+    play(scenario, write_bytes_per_s=20_000)
+
+
+@pytest.mark.parametrize(("pause_s", "keeps_place"), [(0.5, True), (11, False)])
+def test_a_refused_write_that_comes_again_soon_has_its_old_place(pause_s: float, keeps_place: bool) -> None:
+    async def scenario(team: Team) -> None:
+        team.owe(1_000)
+        assert not (await timed(team.ann.put, "first", bytes(100)))[0]
+        await trio.sleep(pause_s)
+        team.owe(200)
+        async with flood(1, lambda _: team.ann.put("second", b"")):
+            await team.ann.put("first", bytes(100))
+        first, second = [(await team.root.get(key)).mod_revision for key in ("first", "second")]
+        assert (first < second) is keeps_place
+
+    play(scenario, write_bytes_per_s=1000)
+
+
+def test_the_places_of_refused_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.node.clients.limiter.USER_WAITING_MAX", 3)
+
+    async def scenario(team: Team) -> None:
+        await team.ann.put("burst", bytes(1000))
+        for number in range(5):
+            await timed(team.ann.put, "k", b"%d" % number)
+        assert len(team.cluster.node("n1").limiter.accounts["ann"].places) == 3
+
+    play(scenario, write_bytes_per_s=1)
+
+
+def test_a_write_with_puts_is_a_release_only_if_it_deletes_the_key_of_its_fence() -> None:
+    async def scenario(team: Team) -> None:
+        async def end(deleted: str, value: bytes = b"") -> bool:
+            writes = [coord.op.delete(deleted), coord.op.put("record", bytes(1000))]
+            try:
+                await team.ann.txn(when=[coord.value("k") == value], then=writes, fence=fence)
+            except ApiError as error:
+                assert "is at its limit" in error.text  # noqa: PT017
+                return False
+            return True
+
+        fence = KeyFence(b"owner", await team.root.put("owner", b""))
+        await team.ann.put("burst", bytes(1000))
+        bucket = team.cluster.node("n1").limiter.accounts["ann"].write_bytes
+        assert not await end("k")
+        assert not await end("owner", b"another value")
+        before = bucket.tokens
+        assert await end("owner")
+        assert bucket.tokens < before - 1000, "its bytes count"
+        assert not await end("owner")
+        await team.root.put("owner", b"")
+        assert not await end("owner"), "that is another owner's key"
+
+    play(scenario, write_bytes_per_s=1)
 
 
 def test_a_user_with_a_limit_of_requests_rests_after_long_reads_while_nobody_else_has_work() -> None:
@@ -472,8 +552,14 @@ def test_watches_and_leases_are_refused_at_the_limit_and_a_lock_outlasts_that() 
 @pytest.mark.parametrize("limit", ["leases", "watches", "connections"])
 def test_a_loop_of_refused_requests_is_slowed_and_one_that_waits_takes_a_place_that_gets_free(limit: str) -> None:
     async def scenario(team: Team) -> None:
+        @asynccontextmanager
+        async def lease(client: Client) -> AsyncIterator[None]:
+            granted = await client.lease_grant(60)
+            yield
+            await client.lease_revoke(granted.id)
+
         async def take(client: Client, hold_s: float = 0) -> None:
-            async with client.session(60) if limit == "leases" else client.watch("k", since=1):
+            async with lease(client) if limit == "leases" else client.watch("k", since=1):
                 await trio.sleep(hold_s)
 
         async def hold() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from contextlib import suppress
 
 import pytest
@@ -11,8 +13,10 @@ import trio.testing
 from coord.errors import ApiError
 from coord.limits import KIB, LARGE_DELETE_KEYS
 from coord.mvcc.auth.store import Login
+from coord.observe.metrics import Metrics, render
 from coord.observe.recent import ProcessLines
 from coord.protocol.ops import Method, OldPassword, Op
+from coord.server.metrics import collect
 from coord.testing.cluster import open_cluster
 from coord.testing.sim.node import SimClient
 
@@ -143,6 +147,55 @@ def test_history_that_goes_before_its_retention(mode, retention, says):
     options = {"compaction_mode": mode, "compaction_retention": retention}
     found = play(scene, quota_bytes=512 * KIB, compacts_before_quota=True, **options)
     assert [(kind, says in summary) for kind, summary in found] == [("history_dropped", True)] * bool(says), found
+
+
+@pytest.mark.parametrize(
+    ("key", "named"),
+    [(b"loud/state", ["loud team"]), (b"both/state", ["one", "two"]), (b"other", ["all"]), (b"\xff", [])],
+)
+def test_the_team_that_cuts_the_history_is_named_with_the_command_that_limits_it(key, named):
+    async def scene(cluster, root):
+        grants = {"all": [2, b"\0", b"\xf0"], "reader": [0, b"loud/s", b"loud/t"], "quiet": [2, b"quiet/", b"quiet0"]}
+        grants |= {"loud team": [2, b"loud/", b"loud0"], "one": [1, b"both/", b"both0"], "two": [2, b"both/", b"both0"]}
+        for name, grant in {**grants, "root": [2, b"\xff"]}.items():
+            for write in ((Op.USER_ADD, [name, HASH]), (Op.ROLE_ADD, [name]), (Op.USER_GRANT, [name, name])):
+                await root.write(*write)
+            await root.write(Op.ROLE_GRANT, [name, *grant])
+        await root.write(Op.AUTH_ENABLE, [True])
+        root = SimClient(root.node, login=Login("root", root.node.machine.auth.users["root"].generation))
+        # The quiet team has more of the history, and more of the newest revisions.
+        for _ in range(14):
+            await root.put(b"quiet/state", bytes(16 * KIB))
+        assert not shown()
+        while root.node.machine.compact_revision <= 0:
+            await root.put(key, bytes(16 * KIB))
+            await root.write_many([[0, int(Op.PUT), None, [b"quiet/state", b""]]] * 20)
+            await trio.sleep(0.3)
+        await trio.sleep(1)
+        assert shown() == [f'coord_mvcc_history_cut{{user="{user}"}} 1' for user in named or [""]]
+        ((kind, *row),) = [row for row in (await root.request(Method.INCIDENTS, []))[0] if row[0] != "warning"]
+        assert kind == "history_dropped"
+        assert re.findall("'coord user limit (.*?) --write-bytes 16Ki'", " ".join(map(str, row[3:5]))) == [
+            shlex.quote(user) for user in named
+        ]
+        assert bool(
+            re.search(f"9. % of the newest bytes were in the keys of the users? {' and '.join(named)}", row[3])
+        ) == bool(named)
+        root.node.quota._compacted_early_at -= 3_600
+        assert not shown()
+
+    def shown():
+        collect(metrics := Metrics(), nodes[0], nodes[0].env.log)
+        return re.findall("^coord_mvcc_history_cut.*", render(metrics), re.MULTILINE)
+
+    async def main():
+        options = {"quota_bytes": 512 * KIB, "compacts_before_quota": True, "compaction_retention": 86_400}
+        async with open_cluster(1, founds_newest=True, compaction_mode="periodic", **options) as cluster:
+            nodes.append(cluster.node(await cluster.leader()))
+            await scene(cluster, SimClient(nodes[0], login=ROOT))
+
+    nodes = []
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
 def test_saved_events_are_served_on_request_and_not_from_before_a_recovery():

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 import trio
 import trio.testing
 
-from coord.errors import QuotaExceeded
+from coord.errors import CoordError, QuotaExceeded
 from coord.mvcc.auth.store import Login
 from coord.observe.metrics import Metrics, render
 from coord.protocol.ops import Method, Op
@@ -116,5 +118,68 @@ def test_a_user_sees_the_quotas_that_limit_it_and_those_whose_keys_it_may_all_re
         await SimClient(node).write(Op.AUTH_ENABLE, [True])
         rows = await SimClient(node, login=Login("ann")).request(Method.QUOTA_LIST, [])
         assert [row[0] for row in rows] == [b"a/", b"a/team/", b"a/team/x/", b"read/"]
+
+    play(scene)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("limit", "attempts"), [({"bytes_max": 500}, 1), ({"keys_max": 30}, 3)])
+def test_records_of_failed_items_lock_no_team_out(limit, attempts, monkeypatch, caplog):
+    monkeypatch.setattr("coord.mvcc.quotas.QUOTA_ALLOWANCE_BYTES_MIN", 3_000)
+    monkeypatch.setattr("coord.mvcc.quotas.QUOTA_ALLOWANCE_KEYS_MIN", 16)
+    tried, done = [], []
+
+    async def work(item):
+        if not is_mended.is_set():
+            tried.append(item.value)
+            raise OSError("the database is down " * 10)
+        done.append(item.value)
+
+    async def job(_):
+        pass
+
+    async def scene(cluster, client):
+        queue = client.queue("s/mail")
+        for number in range(30):
+            await queue.put(b"%d" % number)
+        await client.quota_set("s/", **limit)
+        supervisor = client.supervisor()
+        supervisor.queue("s/mail", work, attempts=attempts, concurrency=2, retry_delays=[1])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(supervisor.run)
+            await trio.sleep(30)
+            assert 10 < len(tried) < 30, "items without a record are tried again, but not in a busy loop"
+            with trio.fail_after(1):
+                async with client.lock("s/lock"), client.session() as session:
+                    await session.once("s/job", job, id="1")
+            is_mended.set()
+            await trio.sleep(8)
+            supervisor.stop()
+        aside = await queue.list_set_aside()
+        assert 0 < len(aside) <= 4
+        assert all("the database is down" in item.error for item in aside)
+        assert sorted(done + [item.value for item in aside]) == sorted(b"%d" % number for number in range(30))
+
+    is_mended = trio.Event()
+    play(scene)
+    assert "uses no attempt: the quota has no room for its record" in caplog.text
+
+
+def test_an_item_that_kills_its_worker_is_set_aside_also_without_room_for_its_record(monkeypatch):
+    monkeypatch.setattr("coord.mvcc.quotas.QUOTA_ALLOWANCE_BYTES_MIN", 400)
+
+    async def scene(cluster, client):
+        queue = client.queue("s/mail")
+        for value in (b"kills", b"good"):
+            await queue.put(value)
+        await client.quota_set("s/", bytes_max=1)
+        with suppress(CoordError):
+            async with client.session(3) as session, queue.claim(session, attempts=1, wait=0):
+                await client.lease_revoke(session.lease)
+                await trio.sleep_forever()
+        await trio.sleep(2)
+        async with client.session() as session, queue.claim(session, attempts=1, wait=0) as item:
+            assert item.value == b"good"
+        assert [item.value for item in await queue.list_set_aside()] == [b"kills"]
 
     play(scene)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from coord.cli.command import Command, Group
 from coord.cli.commands.quota import limit_of
-from coord.cli.commands.user_limit import limit
+from coord.cli.commands.user_limit import limit, limit_value
 from coord.cli.flags import Flag, Parsed, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import text_lines
@@ -65,6 +65,9 @@ def _add(line: Parsed, settings: Settings) -> None:
     if bytes_max and len(own) != 1:
         raise bad_arguments("--quota needs --namespace, or one --prefix", "'coord quota set' limits any prefix")
     quota = (own[0], bytes_max) if bytes_max else None
+    write_bytes = limit_value(line, "write_bytes") if "write-bytes" in line.given else None
+    if write_bytes and name == "root":
+        raise bad_arguments("the user root has no limits", "leave out --write-bytes")
     if file and line.on("no-password"):
         raise bad_arguments("a profile needs a password", "leave out --no-password, and the user gets a random one")
     if line.on("no-password"):
@@ -78,9 +81,9 @@ def _add(line: Parsed, settings: Settings) -> None:
     if not name:
         raise bad_arguments("empty user name is not allowed")
     text = f"User {name} created" + f", with its profile in {file}" * bool(file)
-    if file or grants:
+    if file or grants or write_bytes:
         settings.change_auth(
-            lambda client: add_user(client, settings, name, password, grants, file, namespace, quota), text
+            lambda client: add_user(client, settings, name, password, grants, file, namespace, quota, write_bytes), text
         )
     else:
         settings.change_auth(lambda client: client.user_add(name, password), text)
@@ -194,11 +197,14 @@ user = Group(
             With --namespace, it may read and write the keys below that prefix, by a role of its name. Its profile puts
             the prefix before every key, so its programs need not know it.
 
+            --quota bounds a team's current keys, and --write-bytes their history. Without that limit, one team can cut
+            the history of all others short. 'coord user limit' changes it, and has further limits.
+
             Without a password, the user can only log in with a certificate of this name.
             """,
             examples="""
             coord user add alice
-            coord user add shop --namespace shop/ --quota 100Mi --save-profile shop.toml
+            coord user add shop --namespace shop/ --quota 100Mi --write-bytes 16Ki --save-profile shop.toml
             echo "$SECRET" | coord user add alice --interactive=false
             coord user add alice --no-password           # by certificate
             """,
@@ -209,6 +215,7 @@ user = Group(
                 Flag("prefix", "Let it read and write these keys, by a role of its name.", (), list_value, "PREFIX,…"),
                 Flag("read-prefix", "Let it read these keys, by the same role.", (), list_value, "PREFIX,…"),
                 Flag("quota", "Limit the bytes below its namespace or prefix, such as 100Mi.", "", text_value, "SIZE"),
+                Flag("write-bytes", "Limit the bytes that it writes a second, such as 16Ki.", "", text_value, "SIZE"),
                 Flag("save-profile", "Write its profile. The password is random unless given.", "", text_value, "FILE"),
             ),
         ),

@@ -26,7 +26,7 @@ _MEANINGS: Final = Limits._fields, (
 )  # fmt: skip
 
 
-def _value(line: Parsed, name: str) -> int | None:
+def limit_value(line: Parsed, name: str) -> int | None:
     """Return the new value of a limit: 0 to remove it, or None to keep it."""
     flag, is_size = flag_of(name), name == "write_bytes"
     if flag not in line.given:
@@ -44,7 +44,7 @@ def _value(line: Parsed, name: str) -> int | None:
 
 
 def _limit(line: Parsed, settings: Settings) -> None:
-    values = [_value(line, name) for name in Limits._fields]
+    values = [limit_value(line, name) for name in Limits._fields]
     is_change = any(value is not None for value in values)
     if len(line.words) > 1 or "" in line.words or (is_change and not line.words):
         raise bad_arguments("user limit takes the name of one user", "for example: coord user limit shop --leases 1000")
@@ -99,8 +99,8 @@ limit = Command(
     text="""
     Set the limits of a user. Without flags, show limits beside their use.
 
-    Above a limit, a request waits for up to 0.75 s, and is then refused. Renewals and releases never wait. The value
-    'none' removes a limit, and a limit without a flag stays as it is.
+    Above a limit, a request waits in a queue for up to 0.75 s, and is then refused. Renewals and releases never wait.
+    The value 'none' removes a limit, and a limit without a flag stays as it is.
     """,
     examples="""
     coord user limit shop --requests 100 --write-bytes 16Ki --leases 200 --watches 200 --connections 100

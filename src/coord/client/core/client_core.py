@@ -27,6 +27,7 @@ from coord.client.core.retry import (
     error_of,
     expired_in_doubt,
     has_no_leader,
+    is_at_limit,
     is_clear_refusal,
     lost_after_sending,
     needs_login,
@@ -753,6 +754,8 @@ class ClientCore:
             error.args = (f"{error.text}: {NO_PROFILE}",)
         is_deduplicated = call.is_write and call.may_repeat
         verdict = classify(error, is_deduplicated=is_deduplicated, is_in_doubt=call.is_in_doubt)
+        if call.code == _WATCH_CREATE and call.subscription and call.subscription.is_created and is_at_limit(error):
+            verdict = Verdict.RETRY  # S53: a limit ends no watch that exists
         if verdict is Verdict.FINAL:
             self._finish(call, error)
         elif verdict is Verdict.CLIENT_EXPIRED:

@@ -16,6 +16,7 @@ from coord.errors import (
     Kind,
     OutcomeUnknown,
     ProtocolViolation,
+    ResourceExhausted,
     SequenceAhead,
     SequenceClosed,
     Unauthenticated,
@@ -26,6 +27,7 @@ from coord.protocol.client_protocol import ServerHello
 from coord.protocol.ops import Method
 from coord.protocol.release import numbers_of
 from coord.protocol.requests import SHAPES
+from coord.protocol.user_limits import REFUSAL_START
 
 TIMEOUT_DEFAULT_S: Final = 5.0
 """The default of `timeout`, as in etcdctl. It outlasts an election."""
@@ -89,6 +91,11 @@ def attempt_timeout_s(timeout: float) -> float:
 def is_clear_refusal(error: ApiError) -> bool:
     """Return whether nothing was proposed, so that even a change may be sent again (S14)."""
     return isinstance(error, Unavailable) and not isinstance(error, OutcomeUnknown)
+
+
+def is_at_limit(error: BaseException) -> bool:
+    """Return whether a limit of the user has refused a call, which has then changed nothing (S53)."""
+    return isinstance(error, ResourceExhausted) and error.text.startswith(REFUSAL_START)
 
 
 def classify(error: ApiError, *, is_deduplicated: bool, is_in_doubt: bool) -> Verdict:

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
+
+from attrs import define
 
 from coord import errors
 from coord.client.core.client_core import ClientCore
+from coord.client.core.retry import is_at_limit
 from coord.client.log import LOG
+from coord.limits import USER_WAIT_S_MAX
 
 WAIT_LOG: Final = LOG.getChild("waits")
 PAUSE_S: Final = 0.5
@@ -34,6 +40,33 @@ def report_wait(name: str, error: BaseException, before: BaseException | None) -
     """Log what `name` waits for, unless the try `before` has failed in the same way."""
     if type(error) is not type(before):
         WAIT_LOG.warning("%s waits for the cluster: %s", name, error)
+
+
+@define
+class LimitWait:
+    """Lets a call with a timeout wait at a limit of its user for as long as it would wait in an outage (S53)."""
+
+    deadline: float
+    _refusal: BaseException | None = None
+
+    def goes_on(self, error: BaseException, now: float) -> bool:
+        """Return whether the call is to be made again after `PAUSE_S`."""
+        if not is_at_limit(error) or now + PAUSE_S + USER_WAIT_S_MAX >= self.deadline:
+            return False
+        report_wait("a call", error, self._refusal)
+        self._refusal = error
+        return True
+
+
+@contextmanager
+def polling_at_limit() -> Iterator[None]:
+    """Go on without the watch that the block creates, if a limit of the user refuses it."""
+    try:
+        yield
+    except errors.ResourceExhausted as error:
+        if not is_at_limit(error):
+            raise
+        WAIT_LOG.warning("a view has no watch, and reads again and again until it gets one: %s", error)
 
 
 def _is_transient(error: BaseException) -> bool:

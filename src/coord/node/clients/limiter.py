@@ -4,17 +4,22 @@ S53: a rate is judged before a write is proposed, so members need not agree on i
 refused only at the end of that time. That slows a loop down, while a refusal at once would speed it up. A lease or a
 watch only waits here: apply refuses the one, and the broadcaster the other.
 
+Those that wait for a rate pass in order. The first write passes when all before it are paid for, whatever its size. If
+it had to wait for its own bytes, a large one would be refused before they have come, and smaller ones would take them.
+
 Renewals and releases pass those that wait. This keeps exactly-once (S18): a write that waits has not been proposed, its
 number is open, and apply takes open numbers in any order. A frame that has closed the number meanwhile ends the write.
 """
 
 from __future__ import annotations
 
+from bisect import insort
 from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import groupby
 from math import exp
 from typing import Any, Final
+from zlib import crc32
 
 from attrs import define, field
 
@@ -28,6 +33,7 @@ from coord.limits import (
     USER_WAITING_MAX,
     USER_WRITE_BYTES_BURST_S,
 )
+from coord.mvcc.key_index import CREATE
 from coord.node.clients.activity import Activity
 from coord.node.clients.connected import ConnectedClients, users_of
 from coord.node.clients.sink import ClientSink
@@ -39,7 +45,7 @@ from coord.node.request import size_of
 from coord.node.slow_requests import client_of
 from coord.protocol.check import check_write
 from coord.protocol.id_run import Ids
-from coord.protocol.intervals import Interval
+from coord.protocol.intervals import Interval, interval
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import Trait, methods_with
 from coord.protocol.user_limits import NO_LIMITS, Limits, limit_text
@@ -53,6 +59,8 @@ _SPAN_MAX: Final = CLIENT_WINDOW * 3 // 4
 _AVERAGE_S: Final = (5.0, USER_WRITE_BYTES_BURST_S)
 """The time over which the use of each rate is averaged."""
 _COUNT_INTERVAL_S: Final = 2.0
+_PLACE_KEPT_S: Final = 10.0
+"""A refused write that comes again within this time has its old place in the queue."""
 _EXCESS_S: Final = 5.0
 """A connection above the limit has so long to learn why."""
 
@@ -71,6 +79,10 @@ class _Request:
     write: list[Any] = field(factory=list)
     written_bytes: int = 0
     memory_bytes: int = 0
+    since: float = 0.0
+    """Its place in the queue: when it first came."""
+    digest: int | None = None
+    """For a write that waits: the checksum by which it is known if it comes again."""
     deadline: float = 0.0
     missing: str = ""
     """The limit that it waits for."""
@@ -101,8 +113,10 @@ class Account:
     """For watches that resume, and for releases that find nothing here, maybe because this member lags."""
     waiting: list[_Request] = field(factory=list)
     waiting_bytes: int = 0
-    is_queueing: bool = False
-    """True while some wait for the rate of requests. A new one must not take their tokens."""
+    awaited: set[str] = field(factory=set)
+    """The rates for which some wait. A new request must not take their tokens."""
+    places: dict[int, tuple[float, float]] = field(factory=dict)
+    """`since` and the deadline of refused writes, by digest. Without them, luck would decide among those that retry."""
     connections: set[Activity] = field(factory=set)
     """Those within the limit."""
     excess: dict[Activity, float] = field(factory=dict)
@@ -122,16 +136,39 @@ class Account:
 
     def take(self, request: _Request) -> str:
         """Take the tokens of a request. If some are missing, take none, and return the name of that limit."""
-        if not self.write_bytes.has(request.written_bytes):
+        if request.written_bytes and ("write_bytes" in self.awaited or not self.write_bytes.has(0)):
+            self.awaited.add("write_bytes")
             return "write_bytes"
-        if self.is_queueing or not self.requests.has(1):
-            self.is_queueing = True
+        if "requests" in self.awaited or not self.requests.has(1):
+            self.awaited.add("requests")
             return "requests"
         self.requests.tokens -= 1
-        self.write_bytes.tokens -= request.written_bytes
         self.taken[0] += 1
-        self.taken[1] += request.written_bytes
+        self.take_bytes(request)
         return ""
+
+    def take_bytes(self, request: _Request) -> None:
+        """Count the bytes of a write that passes. Later writes wait until they are paid for."""
+        self.write_bytes.tokens -= request.written_bytes
+        self.taken[1] += request.written_bytes
+
+    def enqueue(self, request: _Request, now: float) -> None:
+        """Let a request wait: at the end, or at the place that it had before a refusal."""
+        request.since = now
+        if request.write:
+            request.digest = crc32(encode(request.write[1:]))
+            since, refused_at = self.places.pop(request.digest, (now, now))
+            if now - refused_at < _PLACE_KEPT_S:
+                request.since = since
+        insort(self.waiting, request, key=lambda one: one.since)
+        self.waiting_bytes += request.memory_bytes
+
+    def keep_place(self, request: _Request) -> None:
+        """Remember the place of a write whose time is up."""
+        if request.digest is not None:
+            self.places.setdefault(request.digest, (request.since, request.deadline))
+            if len(self.places) > USER_WAITING_MAX:
+                del self.places[next(iter(self.places))]
 
     def take_spare(self) -> bool:
         """Take a token of `spare`. Return False if there is none."""
@@ -181,7 +218,7 @@ class Limiter(Part):
                 continue
             request = _Request(sink, request_id, int(timeout_ms), write[1], write[3], frame, write)
             request.written_bytes = written_bytes(write[1], write[3], self.machine.value_bytes)
-            if (not request.written_bytes and self._is_release(account, request)) or self._admit(account, request):
+            if self._is_release(account, request) or self._admit(account, request):
                 passed.append(request)
         if len(passed) == len(ids):
             self.pass_writes(sink, client, low, ids, body, decoded)
@@ -240,20 +277,22 @@ class Limiter(Part):
         """Pass on the requests whose tokens have come, and refuse those whose time is up."""
         for name in [*self.backlog]:
             account, passed, late = self._account(name), list[_Request](), list[tuple[_Request, str]]()
-            waiting, account.waiting, account.is_queueing, now = account.waiting, [], False, self.clock()
+            waiting, account.waiting, now = account.waiting, [], self.clock()
+            account.awaited.clear()
             for request in waiting:
                 is_late = request.deadline <= now
-                is_release = self._has_become_release(name, request)
+                is_release = self._has_become_release(account, request)
                 missing = "" if is_release else self._take(account, request, is_late=is_late)
                 if not missing:
                     passed.append(request)
                 elif is_late:
                     late.append((request, missing))
+                    account.keep_place(request)
                 else:
                     account.waiting.append(request)
             account.waiting_bytes = sum(request.memory_bytes for request in account.waiting)
             if not account.waiting:
-                account.is_queueing = False
+                account.awaited.clear()
                 del self.backlog[name]
             # Only now, because an answer can bring the next request of its client at once.
             self._pass(passed)
@@ -269,36 +308,51 @@ class Limiter(Part):
         return account
 
     def _is_release(self, account: Account, request: _Request) -> bool:
-        """Return True if a write that adds nothing passes as a release. A registration must come before the first."""
+        """Return True if a write passes as a release. A registration must come before the first."""
+        if request.written_bytes:
+            return request.write[2] is not None and _may_delete_fence(request) and self._frees(account, request)
         if deleted := deletes_of(request.code, request.arguments):
             self._refuse_overtaken(account, request.sink, deleted)
         elif request.code != Op.LEASE_REVOKE:
             return request.code == Op.REGISTER and account.take_spare()
-        return self._frees(account.name, request) or account.take_spare()
+        return self._frees(account, request) or account.take_spare()
 
-    def _has_become_release(self, user: str, request: _Request) -> bool:
+    def _has_become_release(self, account: Account, request: _Request) -> bool:
         """Judge a waiting write again. When it came, this member may not have applied what its client had seen."""
-        return request.judged_at not in (None, self.machine.applied_index) and self._frees(user, request)
+        return request.judged_at not in (None, self.machine.applied_index) and self._frees(account, request)
 
-    def _frees(self, user: str, request: _Request) -> bool:
-        """Return True if a write would end a lease or delete keys now."""
+    def _frees(self, account: Account, request: _Request) -> bool:
+        """Return True if a write would end a lease or delete keys now. If it has puts, their bytes count then.
+
+        With puts, it must delete the key of its own fence, as a worker does that gives an item back. It can do that
+        only once for each put of that key, and this put has waited.
+        """
         machine, request.judged_at = self.machine, self.machine.applied_index
         if request.code == Op.LEASE_REVOKE:
             return request.arguments[0] in machine.auth.leases
-        # If one slice of work does not show which branch runs, any may.
-        possible = deletes_of(request.code, request.arguments)
-        if not machine.auth.merge_slice(user):
-            return True
+        deleted = self._deleted_by(account.name, request)
+        if not request.written_bytes:
+            return any(machine.index.keys.slice(start, end, 1) for start, end in deleted)
+        key, fence = request.write[2]
+        state = machine.index.state(key)
+        if is_release := interval(key, b"") in deleted and state is not None and state[CREATE] == fence:
+            account.take_bytes(request)
+        return is_release
+
+    def _deleted_by(self, user: str, request: _Request) -> list[Interval]:
+        """Return what a write would delete now. If one slice of work does not show which branch runs, any may."""
+        machine = self.machine
         try:
-            # Else the time of the answer would tell the user about keys and values that it may not read.
-            machine.auth.check(user, request.code, request.arguments)
-            if request.code == Op.TXN:
-                next(machine.read_branch(request.arguments))
+            if machine.auth.merge_slice(user):
+                # Else the time of the answer would tell the user about keys and values that it may not read.
+                machine.auth.check(user, request.code, request.arguments)
+                if request.code == Op.TXN:
+                    next(machine.read_branch(request.arguments))
         except StopIteration as stop:
-            possible = [*taken_deletes_of(stop.value[0])]
+            return [*taken_deletes_of(stop.value[0])]
         except ApiError:
-            return False
-        return any(machine.index.keys.slice(start, end, 1) for start, end in possible)
+            return []
+        return deletes_of(request.code, request.arguments)
 
     def _refuse_overtaken(self, account: Account, sink: Sink, deleted: list[Interval]) -> None:
         """Refuse the waiting puts of a connection that a delete was meant to follow.
@@ -348,8 +402,7 @@ class Limiter(Part):
         wait_s = min(USER_WAIT_S_MAX, request.timeout_ms / 1000 * _WAIT_SHARE or USER_WAIT_S_MAX)
         request.deadline, request.memory_bytes = self.clock() + wait_s, size_of(request.write or request.arguments)
         request.missing = missing
-        account.waiting.append(request)
-        account.waiting_bytes += request.memory_bytes
+        account.enqueue(request, self.clock())
         if request.may_be_release:
             self.after_read_index(request.confirm, request.deadline)
         self.note(account.name, missing, is_refused=False)
@@ -442,6 +495,10 @@ class Limiter(Part):
 def _connection_of(sink: Sink) -> object:
     """Return what the sinks of one connection have in common."""
     return sink.activity if isinstance(sink, ClientSink) else sink
+
+
+def _may_delete_fence(request: _Request) -> bool:
+    return interval(request.write[2][0], b"") in deletes_of(request.code, request.arguments)
 
 
 def _left_ms(request: _Request) -> int:

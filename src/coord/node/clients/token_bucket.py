@@ -22,5 +22,5 @@ class TokenBucket:
         self.rate, self._filled_at = rate, now
 
     def has(self, cost: float) -> bool:
-        """Return True if `cost` may be taken. A full bucket allows any cost, or a large one could never pass."""
-        return not cost or self.tokens >= min(cost, self.rate * self.burst_s)
+        """Return True if the bucket holds at least `cost` tokens."""
+        return self.tokens >= cost

@@ -33,6 +33,7 @@ MANUAL_ALARM_S = 5.0
 """An alarm that somebody set or cleared stays so for at least this long, so that operators can see it."""
 SILENT_S = 3 * SPACE_REPORT_INTERVAL_S
 """A member that has reported nothing for this long is down, and its last report no longer counts."""
+_EARLY_COMPACTION_SHOWN_S = 3_600.0
 
 
 @define(eq=False, repr=False)
@@ -70,6 +71,8 @@ class QuotaMonitor(Part):
     _known_full: Set[int] = frozenset()
     _lacks_quorum: bool = False
     """True if the members with free space on their disks are no quorum."""
+    _heavy_writers: Sequence[str] = ()
+    _compacted_early_at: float = -math.inf
 
     def __attrs_post_init__(self) -> None:
         self._logged_corrupt = self._corrupt()
@@ -113,6 +116,16 @@ class QuotaMonitor(Part):
 
     def _own_share(self) -> float:
         return (self.in_use_bytes + self.store.overlay_bytes) / self.quota_bytes if self.quota_bytes > 0 else 0.0
+
+    def note_early_compaction(self, heavy_writers: Sequence[str]) -> None:
+        """Learn that history was compacted before its time, and which users have filled the store, if any."""
+        self._heavy_writers = heavy_writers
+        self._compacted_early_at = self.clock()
+
+    def history_cut_by(self) -> Sequence[str]:
+        """Return the users behind a recent early compaction. An empty name stands for unknown writers."""
+        is_recent = self.clock() - self._compacted_early_at < _EARLY_COMPACTION_SHOWN_S
+        return self._heavy_writers or [""] if is_recent else []
 
     def on_refusal(self) -> bool:
         """Learn that a write is refused for lack of space, and check the sizes at once. Return False."""

@@ -11,13 +11,18 @@ from collections.abc import Callable
 from attrs import define
 
 from coord.limits import QUOTA_CLEAR_RATIO, QUOTA_NEAR_RATIO
+from coord.mvcc.slicing import Steps
 from coord.node.context import Part
 from coord.node.storage.compactor import Compactor
+from coord.node.storage.heavy_writers import newest_keys, team_of
 from coord.node.storage.quota import QuotaMonitor
 from coord.node.storage.repacker import Repacker
 
 _RETRY_S = 1.0
 """The pause after a proposal that may be lost, and after all history is gone."""
+_SEARCH_INTERVAL_S = 60.0
+_SEARCHED_RATIO = 1 / 8
+"""The search for the team that fills the store reads this share of its bytes."""
 
 
 @define(eq=False, repr=False)
@@ -38,9 +43,11 @@ class QuotaCompaction(Part):
     """How many compactions have not freed their space yet."""
     _removed_at: float = 0.0
     _resumes_at: float = 0.0
+    _search: Steps[None] | None = None
+    _searches_at: float = 0.0
 
     def turn(self) -> bool:
-        """Begin the next round, if one is due."""
+        """Begin the next round, if one is due. Return True while the search for the heaviest writer goes on."""
         if self.machine.compact_revision > self._compacted:
             self._compacted = self.machine.compact_revision
             if self._compacted == self._proposed:
@@ -50,7 +57,18 @@ class QuotaCompaction(Part):
         elif not self._removing:
             # A report from before the last round would cost history for space that is free already.
             self._decide(self.quota.fullest(reported_after=self._removed_at + _RETRY_S))
-        return False
+        if self._search is not None and next(self._search, self) is self:
+            self._search = None
+        return self._search is not None
+
+    def _name_team(self) -> Steps[None]:
+        machine = self.machine
+        size_bytes = int((self.quota.in_use_bytes + self.store.overlay_bytes) * _SEARCHED_RATIO)
+        keys = yield from newest_keys(self.store, machine.compact_revision, machine.revision, size_bytes)
+        team = yield from team_of(machine.auth, keys)
+        self.quota.note_early_compaction(team.users if team else ())
+        if team is not None:
+            self.log("compaction.history.filled", users=list(team.users), percent=round(100 * team.share))
 
     def _log_if_early(self) -> None:
         revision, retention = self._compacted, self.options.compaction_retention
@@ -67,6 +85,9 @@ class QuotaCompaction(Part):
                 retention_ms=retention * 1000 if retention and is_periodic else None,
                 retention_revisions=int(retention) if retention and not is_periodic else None,
             )
+            if self._search is None and self.clock() >= self._searches_at:
+                self._search = self._name_team()
+                self._searches_at = self.clock() + _SEARCH_INTERVAL_S
 
     def _on_removed(self) -> None:
         self._removing -= 1

@@ -14,6 +14,7 @@ import trio
 from dns.rcode import Rcode
 
 from coord.client.client import Client
+from coord.client.core.retry import is_at_limit
 from coord.client.recipes.cache.state import RELIST_PAUSE_S, CacheState
 from coord.client.recipes.discovery.instances import decode_instance
 from coord.client.recipes.discovery.state import ServiceView
@@ -158,7 +159,7 @@ class Catalog:
                     except PermissionDenied:
                         entry.failure = Rcode.REFUSED
                     except CoordError as error:
-                        self._status.set(UNREACHABLE if is_outage(error) else str(error))
+                        self._status.set(UNREACHABLE if is_outage(error) and not is_at_limit(error) else str(error))
                     entry.settled.set()
                     await trio.sleep(RELIST_PAUSE_S)
                     if entry.failure in (Rcode.SERVFAIL, Rcode.REFUSED):
@@ -172,6 +173,7 @@ class Catalog:
         # Not by `client.discover`, which would go on showing a service after the permission is revoked.
         state, prefix = CacheState(), entry.view._prefix
         state.replace(await self._client.range_response(prefix, prefix=True))
+        entry.update(state.kvs)  # a limit may refuse the watch
         async with self._client.watch(prefix, prefix=True, since=state.revision + 1) as watch:
             while True:
                 entry.update(state.kvs)

@@ -45,11 +45,14 @@ class Reads:
 
     async def changed(self, reloaded: trio.Event, cluster: Status) -> None:
         """Return once anything that was read may have changed, or the template is `reloaded`."""
+        unwatched = set(self.found)
 
         async def follow(key: bytes, is_prefix: bool) -> None:
             try:
                 async with self._client.watch(key, prefix=is_prefix, since=self._revision + 1) as watch:
-                    cluster.set("")
+                    unwatched.remove((key, is_prefix))
+                    if not unwatched:
+                        cluster.set("")
                     while not any(batch.events for batch in await watch.news()):
                         cluster.set("" if watch.is_live else UNREACHABLE)
             except CoordError as error:

@@ -124,7 +124,7 @@ class Party:
         """Remove a round that has no party left."""
         if last_round is not None and not _is_any_present(_decode_round(self.prefix, last_round), present):
             is_same = mod_revision(last_round.key) == last_round.mod_revision
-            yield from call(requests.txn([is_same], [op.delete(last_round.key)], []))
+            yield from read_with_retry(requests.txn([is_same], [op.delete(last_round.key)], []))
 
     def _write_round(self, chosen: dict[bytes, int], last_round: KeyValue | None) -> Steps[None]:
         key, start = self.prefix + _ROUND, len(self.prefix)

@@ -10,8 +10,9 @@ from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.methods import Methods
 from coord.client.recipes.cache.state import RELIST_PAUSE_S, CacheState
+from coord.client.recipes.outages import PAUSE_S, LimitWait, polling_at_limit
 from coord.client.watch import Watch
-from coord.errors import ClientClosed
+from coord.errors import ClientClosed, ResourceExhausted
 from coord.runtime.loop import Nursery
 from coord.types import KeyValue, prefix_end
 
@@ -25,7 +26,8 @@ class RangeCache:
 
     Entering reads the pairs, and raises what a read raises. After that, no error of the cluster is raised. During an
     outage, or when the watch needs compacted revisions, the copy stays as it is. `is_live` is then False until a new
-    read succeeds. Only one task at a time may wait.
+    read succeeds. While a limit of the user refuses the watch, it reads again and again. Only one task at a time may
+    wait.
     """
 
     def __init__(self, driver: Driver, start: bytes, end: bytes, timeout: float | None) -> None:
@@ -37,7 +39,18 @@ class RangeCache:
         self._watch: Watch | None = None
 
     async def __aenter__(self) -> Self:
-        await self._list(self._timeout)
+        driver = self._driver
+        at_limit = LimitWait(driver.now() + driver.seconds(self._timeout))
+        while True:
+            try:
+                await self._read(self._timeout)
+                break
+            except ResourceExhausted as error:
+                if not at_limit.goes_on(error, driver.now()):
+                    raise
+            await driver.loop.sleep(PAUSE_S)
+        with polling_at_limit():
+            await self._follow(self._timeout)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -67,7 +80,8 @@ class RangeCache:
             if self._watch is not None:
                 self._state.apply(await self._watch.news())
                 return
-            await self._list(None)
+            await self._read(None)
+            await self._follow(None)
         except ClientClosed:
             raise
         except Exception:
@@ -76,9 +90,11 @@ class RangeCache:
                 await self._driver.loop.sleep(RELIST_PAUSE_S)
             await self._close_watch()
 
-    async def _list(self, timeout: float | None) -> None:
+    async def _read(self, timeout: float | None) -> None:
         found = await Methods(self._driver).range_response(self._start, range_end=self._end, timeout=timeout)
         self._state.replace(found)
+
+    async def _follow(self, timeout: float | None) -> None:
         # The watch starts right after the revision of the read, so nothing is missed.
         watch = Watch(self._driver, WatchState(0, self._start, self._end, self._state.revision + 1), timeout)
         self._watch = await watch.__aenter__()

@@ -5,15 +5,16 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Self
 
 from coord.client import forks, requests
 from coord.client.clock import ends_at
 from coord.client.core.watch_state import WatchState
 from coord.client.recipes.cache.state import CATCH_UP_S, RELIST_PAUSE_S, CacheState
-from coord.client.recipes.runner.sync import POLL_S
+from coord.client.recipes.outages import polling_at_limit
+from coord.client.recipes.runner.sync import POLL_S, send_through_limit
 from coord.client.requests import RangeOptions
 from coord.client.responses import Header
 from coord.client.sync import threads
@@ -22,6 +23,14 @@ from coord.client.sync.portal import Failed
 from coord.client.sync.watch import BlockingWatch
 from coord.errors import ClientClosed
 from coord.types import KeyValue, prefix_end
+
+
+@contextmanager
+def _unwrapped() -> Iterator[None]:
+    try:
+        yield
+    except Failed as failed:
+        raise failed.error from failed.error.__cause__
 
 
 class BlockingRangeCache:
@@ -43,10 +52,10 @@ class BlockingRangeCache:
         self._watch = None
 
     def __enter__(self) -> Self:
-        try:
-            self._list(self._timeout)
-        except Failed as failed:
-            raise failed.error from failed.error.__cause__
+        with _unwrapped():
+            self._read(self._timeout)
+        with polling_at_limit(), _unwrapped():
+            self._follow(self._timeout)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -93,15 +102,21 @@ class BlockingRangeCache:
 
     def _list(self, timeout: float | None) -> None:
         """Read, and start a watch after that, each within `timeout` seconds. Raises `Failed`."""
-        seconds = self._driver.seconds(timeout)
+        self._read(timeout)
+        self._follow(timeout)
+
+    def _read(self, timeout: float | None) -> None:
         options: RangeOptions = {"range_end": self._end}
-        response = self._driver.send_wrapped(requests.range_(self._start, options, self._driver.core.revision), seconds)
+        request = requests.range_(self._start, options, self._driver.core.revision)
+        response = send_through_limit(self._driver, request, self._driver.seconds(timeout))
         self._state.replace(response)
         self.header = response.header
+
+    def _follow(self, timeout: float | None) -> None:
         # The watch starts right after the revision of the read, so nothing is missed.
         state = WatchState(0, self._start, self._end, self._state.revision + 1)
         watch = BlockingWatch(self._driver, state)
-        watch.begin(seconds)
+        watch.begin(self._driver.seconds(timeout))
         self._watch = watch
 
     def _close_watch(self) -> None:

@@ -50,7 +50,7 @@ class LeaseHolder(LeaseState):
         sent_at = self._clock()
         grant = requests.lease_grant(self._requested_ttl_s, lease)
         try:
-            reply = await run(self.driver, call(grant))
+            reply = await run(self.driver, call(grant, None if self._waits_at_limit else self.driver.timeout))
             if is_renewal_due(sent_at, reply.answer.ttl_s, now := self._clock()):
                 with suppress(CoordError):
                     await run(self.driver, call(requests.lease_keep_alive(lease, reply.answer.ttl_s)))

@@ -23,6 +23,8 @@ class LeaseState(Unpicklable, ABC):
         self.lease_deadline.lose(f"it was not entered: write `{keyword} client.session() as session:`")
         self._was_entered = False
         self._is_closed = False
+        self._waits_at_limit = True
+        """False if its owner tries again by itself, and needs to know of each refusal."""
 
     def _choose_lease(self, random: Random) -> LeaseDeadline:
         """Return the lease to ask for. Raises `ValueError` the second time."""

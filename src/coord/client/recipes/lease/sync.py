@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, Self
 
 from attrs import define, field
@@ -16,7 +17,7 @@ from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent
 from coord.client.recipes.lease.keepalive import KeepAlive, is_renewal_due
 from coord.client.recipes.lease.state import LeaseState
 from coord.client.recipes.runner.steps import RETRY_S, StepsTimeout
-from coord.client.recipes.runner.sync import POLL_S, Runner
+from coord.client.recipes.runner.sync import POLL_S, Runner, send_through_limit
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Failed
@@ -65,8 +66,9 @@ class BlockingLeaseHolder(LeaseState):
         lease_deadline = self._choose_lease(self.driver.rotation.random)
         lease = lease_deadline.lease
         sent_at = self._clock()
+        send = partial(send_through_limit, self.driver) if self._waits_at_limit else self.driver.send_wrapped
         try:
-            answer = self.driver.send_wrapped(requests.lease_grant(self._requested_ttl_s, lease), None)
+            answer = send(requests.lease_grant(self._requested_ttl_s, lease), None)
             if is_renewal_due(sent_at, answer.ttl_s, now := self._clock()):
                 with suppress(Failed):
                     self.driver.send_wrapped(requests.lease_keep_alive(lease, answer.ttl_s), None)

@@ -154,7 +154,7 @@ class Contender:
         """Change the value of an owner's key. Raises `FenceLost` if it is no longer the owner's."""
         # Without the guard, the put could create a deleted key again, and so queue behind the next owner.
         put = requests.put(self.key, value, 0, False, False, True, KeyFence(self.key, self.create_revision))
-        reply = yield from call_with_lease(self.lease_deadline, put)
+        reply = yield from call_until_lost(self, put)
         self.value = value
         return reply.answer.header.revision
 

@@ -51,6 +51,7 @@ from coord.errors import (
     Kind,
     NotFound,
     OutcomeUnknown,
+    QuotaExceeded,
 )
 from coord.protocol.locks import LockKind
 from coord.types import KeyValue, SortOrder, SortTarget
@@ -68,6 +69,8 @@ _STOPPED_DELAY_S: Final = 0.1
 """Only a delayed item can stand behind the others."""
 _STOPPED_DOUBLINGS_MAX: Final = 6
 _IMMOVABLE_S: Final = 300.0
+_FULL_S: Final = 1.0
+_REST_S: Final = 5.0
 _POLL_S_MIN: Final = 0.01
 _POLL_S_MAX: Final = 0.5
 _CANDIDATES_MAX: Final = 16
@@ -105,6 +108,8 @@ class Consumer(Work):
     _has_ended: bool = field(default=False, init=False)
     _suspect: Suspect | None = field(default=None, init=False)
     _tries_once: bool = field(default=False, init=False)
+    _is_full: bool = field(default=False, init=False)
+    """S53: the quota has no room for new records, so this claim writes none. The queue must still be drained."""
 
     def __attrs_post_init__(self) -> None:
         self.key = self.prefix + WAITING + self._worker
@@ -233,7 +238,9 @@ class Consumer(Work):
 
     def _must_stand_back(self) -> bool:
         suspect = self._other_suspect()
-        return suspect is not None and self.state.clock() < suspect.taken_at + _ALONE_S
+        if self.state.resting.has(self.prefix, now := self.state.clock()):
+            return True
+        return suspect is not None and now < suspect.taken_at + _ALONE_S
 
     def _await_suspect(self) -> Steps[bool]:
         """Wait while a suspect runs alone, and not in the line. Return False if it must not wait."""
@@ -262,6 +269,7 @@ class Consumer(Work):
         first = items[0]
         if self._must_stand_back() or not self._may_take(first):
             return  # another claim of this client was faster
+        self._is_full = self.state.full.has(self.prefix, self.state.clock())
         if first.record.attempts >= self.attempts:
             yield from self._set_aside(first, first.record)
             return
@@ -321,6 +329,9 @@ class Consumer(Work):
         if isinstance(error, NotFound):
             self.lease_deadline.lose("the cluster has ended its lease")
             self.lease_deadline.check()
+        if isinstance(error, QuotaExceeded) and not self._is_full:
+            self.state.full.keep(self.prefix, self.state.clock(), _FULL_S)
+            return
         if self._tries_once or not is_outage(error):
             raise error
         report_wait(self.name, error, self.outage)
@@ -342,17 +353,18 @@ class Consumer(Work):
         when = [mod_revision(kv.key) == kv.mod_revision, create_revision(prefix + item.owner) == 0]
         # S50: the record says what holds if this worker never writes again.
         record = evolve(_as_held(item), attempts=item.record.attempts + 1, error=LOST, is_lost=True)
-        then = [
-            op.put(prefix + item.owner, self._worker, lease=self.lease_deadline.lease),
-            op.put(prefix + HELD_RECORD + item_id, record.encode()),
-            op.delete(prefix + RECORDS + item_id),
-        ]
+        then = [op.put(prefix + item.owner, self._worker, lease=self.lease_deadline.lease)]
+        if self._keeps_record(item):
+            then += [op.put(prefix + HELD_RECORD + item_id, record.encode()), op.delete(prefix + RECORDS + item_id)]
         if item.is_held:
             then.append(op.put(held_key, ignore_value=True))
         else:
             when.append(create_revision(held_key) == 0)
             then += [op.put(held_key, kv.value), op.delete(kv.key)]
         return when, then + [op.delete(self.key)] * self._is_in_line
+
+    def _keeps_record(self, item: Stored) -> bool:
+        return item.has_record or not self._is_full
 
     def _hold(self, item: Stored, fence: int) -> None:
         self._item, self._is_in_line = item, False
@@ -369,6 +381,9 @@ class Consumer(Work):
     def _end(self, item: Stored) -> Steps[None]:
         if self.unrecorded is not None:
             yield from ask_once(self.unrecorded)
+            return
+        if not self._keeps_record(item):
+            yield from self._end_without_record()
             return
         prefix, record, delay_s = self.prefix, _as_held(item), self.hand_back_delay_s
         record = evolve(record, overruns=record.overruns + self._has_overrun)
@@ -393,6 +408,17 @@ class Consumer(Work):
                 raise
         yield from self._end_with([], [op.put(prefix + HELD_RECORD + id_of(item.kv), record.encode())])
 
+    def _end_without_record(self) -> Steps[None]:
+        """Put the item at the end of the queue, where it takes no more space than before."""
+        if self._error:
+            WAIT_LOG.warning("%s has failed, and uses no attempt: the quota has no room for its record", self.name)
+        if self._error or self.hand_back_delay_s:
+            self.state.resting.keep(self.prefix, self.state.clock(), _REST_S)
+        for item_id in self.state.new_ids():
+            move = [op.delete(self._held_key), op.put(self.prefix + item_id, self.value)]
+            if (yield from self._end_with(is_unused(self.prefix, item_id), move)):
+                return
+
     def _end_by_moving(self, prefix: bytes, ids: Iterable[bytes], record: Record) -> Steps[None]:
         deletes = delete_with_record(self.prefix, self._held_key)
         for item_id in ids:
@@ -416,13 +442,18 @@ class Consumer(Work):
         record = evolve(record, delay_s=0.0)
         try:
             for item_id in self._set_aside_ids(record):
-                move = op.txn(when=[is_same], then=deletes + put_with_record(aside, item_id, kv.value, record))
-                if (yield from self._ask(requests.txn(is_unused(aside, item_id), [move], []))).succeeded:
+                puts = put_with_record(aside, item_id, kv.value, record)
+                move = op.txn(when=[is_same], then=deletes + (puts if self._keeps_record(item) else puts[:1]))
+                request = requests.txn(is_unused(aside, item_id), [move], [])
+                reply = yield from call_with_lease(self.lease_deadline, request, waits_out_outage=not self._tries_once)
+                if reply.answer.succeeded:
                     return
         except InvalidArgument as error:
             if error.kind != Kind.REQUEST_TOO_LARGE:
                 raise
             yield from self._set_aside_large(kv, record)
+        except CoordError as error:
+            yield from self._after_error(error)
 
     def _set_aside_large(self, kv: KeyValue, record: Record) -> Steps[None]:
         """A plain put is shorter than the one that made the item. A lease hides the copy until the item is deleted."""

@@ -63,6 +63,11 @@ class Stored:
     is_held: bool = False
 
     @property
+    def has_record(self) -> bool:
+        """True if `record` is stored. That of a held item has a version, and that of any other a delay."""
+        return bool(self.record.version or self.record.delay_s)
+
+    @property
     def owner(self) -> bytes:
         """The key of its owner, without the queue's prefix. It names the item, so there is only one (S51)."""
         return HELD_OWNER + self.record.first_id.encode()

@@ -72,6 +72,10 @@ class QueueState:
     """Items that no request can move, because the nodes' limit was lowered after their put."""
     in_order: ExpiringKeys = field(factory=ExpiringKeys)
     """Queues with many claims, where each held item had an owner and each owner an item."""
+    full: ExpiringKeys = field(factory=ExpiringKeys)
+    """Queues whose quota has just had no room for another record."""
+    resting: ExpiringKeys = field(factory=ExpiringKeys)
+    """Queues with an item that should wait, but has no record to say so. This client's claims wait instead."""
     _declared: set[bytes] = field(factory=set)
     _declared_until: float = -math.inf
     _last_us: int = 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from coord.client import op, requests, txn
-from coord.client.recipes.outages import PAUSE_S
+from coord.client.recipes.outages import PAUSE_S, is_outage
 from coord.client.recipes.queue.head import read_head
 from coord.client.recipes.queue.layout import (
     ERROR_BYTES_MAX,
@@ -75,5 +75,10 @@ def take(prefix: bytes, item: KeyValue, timeout: float | None = None) -> Steps[b
     except OutcomeUnknown:
         raise
     except (Unavailable, DeadlineExceeded, ConnectionFailed):
+        return None
+    except ResourceExhausted as error:
+        if not is_outage(error):
+            raise
+        yield Pause(PAUSE_S)
         return None
     return reply.answer.succeeded

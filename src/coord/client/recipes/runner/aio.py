@@ -9,7 +9,7 @@ from contextlib import suppress
 from coord.client.core.calls import Subscription
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
-from coord.client.recipes.outages import PAUSE_S
+from coord.client.recipes.outages import PAUSE_S, LimitWait
 from coord.client.recipes.runner.steps import AwaitChange, CallCluster, Outcome, Pause, Reply, Steps, StepsTimeout
 from coord.errors import ApiError, ConnectionFailed, CoordError, ResourceExhausted
 
@@ -30,6 +30,7 @@ async def run(
     deadline = driver.now() + shielded_s if is_shielded else math.inf
     try:
         step = next(steps)
+        at_limit = None
         while True:
             try:
                 result = None
@@ -51,25 +52,37 @@ async def run(
                     result = Reply(request.parse(call.header(), call.reply[2]), call.sends == 1)
                     if request.lock_wait is None:
                         driver.core.note_round_trip(driver.now() - began)
-                elif isinstance(step, Pause):
-                    await driver.loop.sleep(step.seconds)
-                elif step.timeout_s == math.inf:
-                    await _await_change(driver, step)
                 else:
-                    with driver.loop.within(step.timeout_s):
-                        await _await_change(driver, step)
+                    await _wait(driver, step)
             except CoordError as error:
                 if is_shielded and driver.now() >= deadline:
                     raise StepsTimeout from error
+                # Steps that choose a timeout have their own way through an outage.
+                if isinstance(step, CallCluster) and timeout is None:
+                    at_limit = at_limit or LimitWait(began + driver.timeout)
+                    if at_limit.goes_on(error, driver.now()):
+                        when_sent = None
+                        await driver.loop.sleep(PAUSE_S)
+                        continue
                 step = steps.throw(error)
             else:
                 step = steps.send(result)
-            when_sent = None
+            when_sent = at_limit = None
     except StopIteration as end:
         outcome: Outcome = end.value
         return outcome
     finally:
         steps.close()
+
+
+async def _wait(driver: Driver, step: AwaitChange | Pause) -> None:
+    if isinstance(step, Pause):
+        await driver.loop.sleep(step.seconds)
+    elif step.timeout_s == math.inf:
+        await _await_change(driver, step)
+    else:
+        with driver.loop.within(step.timeout_s):
+            await _await_change(driver, step)
 
 
 async def _await_change(driver: Driver, step: AwaitChange) -> None:

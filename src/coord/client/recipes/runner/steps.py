@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator
-from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
 from attrs import define, frozen
 
+from coord.client.recipes.outages import PAUSE_S, is_outage
 from coord.client.requests import Request
-from coord.errors import ConnectionFailed, DeadlineExceeded, Unavailable
+from coord.errors import ConnectionFailed, DeadlineExceeded, ResourceExhausted, Unavailable
 
 Answer = TypeVar("Answer")
 Outcome = TypeVar("Outcome")
@@ -75,9 +75,14 @@ def call(request: Request[Answer], timeout: float | None = None) -> Steps[Reply[
 
 
 def read_with_retry(request: Request[Answer], check: Callable[[], None] = lambda: None) -> Steps[Answer]:
-    """Read, and retry until the cluster can be reached. `check` is called before each try, and may raise."""
+    """Read, and retry through any outage or limit. `check` is called before each try, and may raise."""
     while True:
         check()
-        with suppress(Unavailable, DeadlineExceeded, ConnectionFailed):
-            reply = yield from call(request)
-            return reply.answer
+        try:
+            return (yield from call(request)).answer
+        except (Unavailable, DeadlineExceeded, ConnectionFailed):
+            continue
+        except ResourceExhausted as error:
+            if not is_outage(error):
+                raise
+        yield Pause(PAUSE_S)

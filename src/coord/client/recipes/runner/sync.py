@@ -10,8 +10,10 @@ from typing import Final
 from attrs import frozen
 
 from coord.client.driver import Driver
+from coord.client.recipes.outages import PAUSE_S, LimitWait
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import Outcome, Steps, StepsTimeout
+from coord.client.recipes.runner.steps import Answer, Outcome, Steps, StepsTimeout
+from coord.client.requests import Request
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Failed
 
@@ -44,6 +46,18 @@ class Runner:
     def _raise_if_stopped(self) -> None:
         if self.should_stop():
             raise StepsTimeout
+
+
+def send_through_limit(driver: BlockingDriver, request: Request[Answer], timeout: float | None) -> Answer:
+    """Like `send_wrapped`, but wait at a limit of the user."""
+    at_limit = LimitWait(time.monotonic() + driver.seconds(timeout))
+    while True:
+        try:
+            return driver.send_wrapped(request, timeout)
+        except Failed as failed:
+            if not at_limit.goes_on(failed.error, time.monotonic()):
+                raise
+        time.sleep(PAUSE_S)
 
 
 async def _run(driver: Driver, steps: Steps[Outcome], until: float) -> Outcome:

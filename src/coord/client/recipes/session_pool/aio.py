@@ -52,6 +52,7 @@ class SessionPool:
 
     async def _keep(self, key: SessionKey, pooled: Pooled[LeaseHolder, Event]) -> None:
         session = pooled.session
+        session._waits_at_limit = False
         try:
             await session.__aenter__()
             pooled.opened.set()

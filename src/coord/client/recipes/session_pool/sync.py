@@ -74,6 +74,7 @@ class BlockingSessionPool:
 
     def _keep(self, key: SessionKey, pooled: Pooled[BlockingLeaseHolder, threading.Event]) -> None:
         session = pooled.session
+        session._waits_at_limit = False
         try:
             session.__enter__()
             pooled.opened.set()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
@@ -10,6 +11,9 @@ from coord.observe.explain.event import Event, counted, listed, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 
 _REPEATS_S: Final = 3_600.0
+_SEARCH_S: Final = 600.0
+"""The leader names the team that fills the store within this time after a compaction."""
+_TEAMS_MAX: Final = 3
 _REFUSALS: Final = ("client.login.refused", "client.write.denied", "client.read.denied", "watch.stream.denied")
 _RECENT_S: Final = 86_400.0
 """A refusal is not traced to an older change."""
@@ -50,7 +54,21 @@ def dropped_history(logs: Logs) -> Iterator[Finding]:
         elif last.number("retention_revisions"):
             cause += f" The retention is {last.number('retention_revisions'):.0f} revisions."
         advice = "Run 'coord du' to see what fills the store. Write less, or raise --quota-backend-bytes."
-        yield Finding("history_dropped", None, run[0].at_s, last.at_s, cause, advice, run)
+        filled = logs.named("compaction.history.filled", since_s=run[0].at_s, until_s=last.at_s + _SEARCH_S)
+        # Each team stands once, with its newest share.
+        teams = list({tuple(one.texts("users")): one for one in filled if one.texts("users")}.values())[-_TEAMS_MAX:]
+        if teams:
+            cause += "".join(map(_heavy_writer, teams))
+            users = sorted({user for one in teams for user in one.texts("users")})
+            commands = listed(f"'coord user limit {shlex.quote(user)} --write-bytes 16Ki'" for user in users)
+            advice = f"Run {commands}, or set a lower rate if that limit exists. Or raise --quota-backend-bytes."
+        yield Finding("history_dropped", None, run[0].at_s, last.at_s, cause, advice, [*run, *filled])
+
+
+def _heavy_writer(filled: Event) -> str:
+    users = filled.texts("users")
+    who = f"the user{'s' * (len(users) > 1)} {listed(users)}"
+    return f" {filled.number('percent'):.0f} % of the newest bytes were in the keys of {who}."
 
 
 def large_deletes(logs: Logs) -> Iterator[Finding]:
