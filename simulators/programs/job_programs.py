@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from datetime import datetime
 from typing import Final
 
 import trio
@@ -28,6 +29,9 @@ PAYMENT: Final = "payment"
 """The job that runs at most once."""
 TICK: Final = "tick"
 """The job with a period of one second."""
+MOVED: Final = "moved"
+"""The job whose callers differ in schedule and zone, as in a deploy. All fire within 2 s of each tenth second."""
+SCHEDULES: Final = (("0/10 * * * * *", None), ("2/10 * * * * *", "UTC"), ("0/10 * * * * *", "EAST-0:00:02"))
 DELAYS_S: Final = (0.0, 0.0, 0.0, 3.0)
 
 
@@ -62,6 +66,10 @@ class JobObserver(Observer):
     """The work whose success a recipe has reported."""
     working: dict[str, tuple[str, coord.Session]] = field(factory=dict)
     """Who works on each name."""
+    schedules: set[object] = field(factory=set)
+    """Those that `MOVED` is known to have stored."""
+    changes: set[int] = field(factory=set)
+    """The tenth seconds around which a schedule may have been new. It begins at its next firing in any case."""
 
     @contextmanager
     def owning(self, owned: Owned, name: str, kind: str, run: str, session: coord.Session) -> Iterator[None]:
@@ -115,7 +123,8 @@ class JobProgram:
                     client.session(ttl=TTL_S) as session,
                     trio.open_nursery() as nursery,
                 ):
-                    for step in (self._once, self._tick, self._put, self._claim, self._claim, self._share):
+                    jobs = self._once, self._tick, self._moved
+                    for step in (*jobs, self._put, self._claim, self._claim, self._share):
                         nursery.start_soon(self._repeat, step, client, session)
                     while not (session.is_lost or self.observer.is_over):  # noqa: ASYNC110
                         await trio.sleep(0.5)
@@ -166,6 +175,23 @@ class JobProgram:
                 self.observer.succeed(*ran)
         except RunFailed:
             self.observer.happened["periods refused"] += 1
+
+    async def _moved(self, _: coord.Client, session: coord.Session) -> None:
+        async def work(run: coord.Run) -> None:
+            tenth = round(datetime.fromisoformat(run.id).timestamp() / 10)
+            ran.append(f"{MOVED} {run.id if tenth in self.observer.changes else tenth}")
+            with self.observer.owning(run, MOVED, "job", self.run, session):
+                await self._work(ran[0], 1000)
+
+        ran: list[str] = []
+        cron, timezone = schedule = self.randomness.choice(SCHEDULES)
+        if schedule not in self.observer.schedules and (unix_time() + 2) % 10 < 4:
+            self.observer.changes.add(round(unix_time() / 10))
+        with suppress(RunFailed):
+            if await session.once(MOVED, work, cron=cron, timezone=timezone):
+                self.observer.succeed(*ran)
+            self.observer.schedules.add(schedule)
+            self.observer.happened["calls beside another schedule"] += len(self.observer.schedules) > 1
 
     async def _put(self, client: coord.Client, _: coord.Session) -> None:
         if not self.observer.is_calm:

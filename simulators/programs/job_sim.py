@@ -3,7 +3,8 @@
     python -m simulators.programs.job_sim --seed 7 --trace
     python -m simulators.programs.job_sim --seeds 0:100
 
-Some hosts have a wrong date. Seeds also draw reverts, imports, copied owners and a full store (`job_operator`).
+Some hosts have a wrong date, and the callers of one job differ in schedule and time zone. Seeds also draw reverts,
+imports, copied owners and a full store (`job_operator`).
 
 A run fails in these cases:
 
@@ -59,6 +60,7 @@ MUST_HAPPEN: Final = (
     "items set aside",
     "sessions lost",
     "periods refused",
+    "calls beside another schedule",
     "revert",
     "import",
     "copy of owners",

@@ -1,5 +1,7 @@
 """Programs of an earlier release and of today's share a queue, jobs and partitions, as in a rolling deploy."""
 
+import subprocess
+import sys
 from collections import Counter
 from pathlib import Path
 
@@ -14,6 +16,7 @@ from .worker_program import SHARDS
 pytestmark = pytest.mark.slow
 PROGRAM = Path(__file__).with_name("worker_program.py")
 TIMEOUT_S = 60.0
+ZONE = "CET-1CEST,M3.5.0,M10.5.0/3"
 
 
 @pytest.mark.parametrize("release", EACH_EARLIER[3:])
@@ -48,3 +51,22 @@ def test_each_piece_of_work_is_done_once_by_programs_of_two_releases(node, tmp_p
         attempts = {(key.split()[0].endswith("0"), attempt) for key, attempt in values("done/").items()}
         assert attempts == {(False, "1"), (True, "2")}
         assert set(Counter(run for run, _ in notes("ran/")).values()) == {1}
+
+
+@pytest.mark.parametrize(
+    ("release", "flag"),
+    [pytest.param("0.4", "--every=366d", marks=pytest.mark.nightly), ("0.5", "--cron=0 0 29 2 *")],
+)
+def test_callers_of_two_releases_agree_on_a_period(node, tmp_path, release, flag):
+    earlier = unpack(EARLIER[release], tmp_path / "earlier")
+    node.start()
+
+    def call(caller, name, *flags):
+        line = [sys.executable, "-m", "coord", "once", name, f"--endpoints={node.endpoint}", "--ttl=60", *flags]
+        command = [*caller.wrapper, "env", f"TZ={ZONE}", *line, "--", "echo", "ran"]
+        return subprocess.run(command, capture_output=True, check=True, timeout=TIMEOUT_S).stdout == b"ran\n"
+
+    assert [call(earlier, "a", flag), call(TODAY, "a", flag)] == [True, False]
+    assert [call(TODAY, "b", flag, f"--timezone={ZONE}"), call(earlier, "b", flag)] == [True, False]
+    if release != "0.4":  # which stores no schedule
+        assert not call(TODAY, "a", "--cron=0 1 29 2 *")

@@ -69,7 +69,12 @@ async def test_a_period_that_an_older_release_has_forgotten_is_refused(client, s
         await come_late(dates, session, 4 * 60)
 
 
+async def forget_the_schedules(client):
+    await client.delete("job/once/schedule", prefix=True)
+
+
 async def strip_to_what_0_4_stores(client):
+    await forget_the_schedules(client)
     await client.delete("job/once/forgotten/periods")
     for mark in (await client.range_response("job/once/period/", prefix=True)).kvs:
         await client.put(mark.key, records.encode(records.decode([mark])))
@@ -88,7 +93,10 @@ async def test_a_single_node_refuses_a_host_that_is_behind_all_marks_of_an_older
 @with_dates
 async def test_a_job_that_changes_to_a_longer_period_runs(client, session, dates):
     await run_periods(dates, session, 8)
+    assert not await session.once("job", fail, cron="@hourly")
+    dates.passed_s += 3600
     assert [await session.once("job", succeed, cron="@hourly") for _ in range(2)] == [True, False]
+    await forget_the_schedules(client)
     await run_periods(dates, session, 8)
     await strip_to_what_0_4_stores(client)
     assert [await session.once("job", succeed, every="1d") for _ in range(2)] == [True, False]
@@ -98,12 +106,15 @@ async def test_a_job_that_changes_to_a_longer_period_runs(client, session, dates
 @with_dates
 async def test_short_periods_push_out_no_long_one_that_lasts(client, session, dates):
     await run_periods(dates, session, 8)
+    await forget_the_schedules(client)
     assert await session.once("job", succeed, every="1h")
+    await forget_the_schedules(client)
     await run_periods(dates, session, 8)
     assert not await session.once("job", fail, every="1h")
     dates.passed_s += 3600
     await run_periods(dates, session, 3)
     assert len(await keys(client, "job/once/period/")) == 3
+    await forget_the_schedules(client)
     with pytest.raises(RunFailed, match="has forgotten"):
         await come_late(dates, session, 3600, every="1h")
 
@@ -111,6 +122,7 @@ async def test_short_periods_push_out_no_long_one_that_lasts(client, session, da
 @with_dates
 async def test_a_long_period_of_an_older_release_counts_from_its_run(client, session, dates):
     await run_periods(dates, session, 8)
+    await forget_the_schedules(client)
     assert await session.once("job", succeed, every="1h")
     await strip_to_what_0_4_stores(client)
     await run_periods(dates, session, 1)
@@ -161,6 +173,7 @@ async def test_a_run_stores_when_the_next_is_due_by_the_clusters_clock(client, s
     assert await dates.once(session, YEAR_S)
     assert await due() == ("every 60s", 6_060_000, 6_120_000)
     await run_periods(dates, session, 1)
+    await forget_the_schedules(client)
     assert [await session.once("job", succeed, cron="*/5 * * * *") for _ in range(2)] == [True, False]
     assert await due() == ("cron */5 * * * *", 6_300_000, 6_600_000)
 

@@ -1,68 +1,154 @@
 """Counts the queues and jobs for the metrics.
 
-The node runs the client's steps against itself, one request at a time, so other requests go on in between. The gauges
-are sums without names. So their number is fixed, and a stranger who reads the metrics learns no name.
+The node runs the client's steps against itself, a few requests at a time, so other requests go on in between (S47). It
+keeps what it has read, and its index tells which queues and jobs have changed since. The gauges are sums without names.
+So their number is fixed, and a stranger who reads the metrics learns no name.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import trio
+from attrs import define, field
 
 from coord.client.recipes import catalog
-from coord.client.recipes.once.status import status_of
-from coord.client.recipes.queue.inspect import counts_at
-from coord.client.recipes.runner.steps import CallCluster, Reply, Steps
+from coord.client.recipes.catalog import Entry
+from coord.client.recipes.once import records
+from coord.client.recipes.once.status import JobStatus, status_or_error
+from coord.client.recipes.queue.inspect import QueueCounts, counts_at
+from coord.client.recipes.queue.layout import DELAY_S_MAX, delayed_id
+from coord.client.recipes.runner.steps import CallAll, CallCluster, Outcome, Reply, Steps
+from coord.client.recipes.runner.together import together
+from coord.client.requests import Request
 from coord.client.responses import Header
 from coord.errors import ApiError
-from coord.node.ports import NodePort
+from coord.node.node import Node
 from coord.observe.metrics import Metrics
+from coord.protocol.intervals import prefix_interval
 from coord.server.own_requests import reply_of_own_node
 from coord.types import Revision
 
 _TIMEOUT_S: Final = 10.0
+_AT_ONCE: Final = 50
+"""So many queues or jobs are looked at in one turn of the loop, and share a round of the quorum."""
 
 
-async def update(metrics: Metrics, node: NodePort) -> bool:
-    """Set the gauges. Return False, and leave them as they are, if the cluster does not answer."""
-    with suppress(ApiError, trio.TooSlowError):
-        await _run(_count(metrics), node)
-        return True
-    return False
+@define
+class _Reading:
+    """What a queue or a job has held. Nothing has changed that up to `revision`."""
+
+    found: QueueCounts | JobStatus | ValueError
+    read_at_s: float
+    revision: int
 
 
-def _count(metrics: Metrics) -> Steps[None]:
-    known = yield from catalog.read()
-    queues, jobs = known.names(catalog.QUEUE), known.names(catalog.JOB)
-    items, oldest_s, failing, overdue = dict.fromkeys(metrics.queue_items, 0), 0.0, 0, 0
-    for name in queues:
-        found = yield from counts_at(name + b"/", time.time())
-        items = {state: count + getattr(found, state) for state, count in items.items()}
-        oldest_s = max(oldest_s, found.oldest_age_s or 0.0)
-    for name in jobs:
+@define(eq=False)
+class CatalogCounter:
+    """Keeps the gauges of queues and jobs."""
+
+    metrics: Metrics
+    node: Node
+    _readings: dict[Entry, _Reading] = field(factory=dict)
+    _uncounted: Metrics = field(factory=Metrics)
+    """These requests are no client's, so they are counted apart."""
+
+    async def update(self) -> bool:
+        """Set the gauges. Return False, and leave them as they are, if the cluster does not answer."""
+        with suppress(ApiError, trio.TooSlowError):
+            entries = dict.fromkeys((await self._run(catalog.read())).markers.values())
+            await trio.lowlevel.checkpoint()
+            self._readings = {entry: one for entry, one in self._readings.items() if entry in entries}
+            await self._read(await self._changed(entries))
+            self._publish()
+            return True
+        return False
+
+    async def _changed(self, entries: Iterable[Entry]) -> list[Entry]:
+        changed = []
+        for place, entry in enumerate(entries):
+            if not place % _AT_ONCE:
+                await trio.lowlevel.checkpoint()
+            if (reading := self._readings.get(entry)) and self._still_holds(entry, reading):
+                reading.revision = self._revision
+            else:
+                changed.append(entry)
+        return changed
+
+    def _still_holds(self, entry: Entry, reading: _Reading) -> bool:
+        index, prefix, found, revision = self.node.machine.index, entry.prefix, reading.found, reading.revision
+        # A compaction removes the traces of deleted keys.
+        if self.node.machine.compact_revision > revision:
+            return False
+        if not isinstance(found, QueueCounts):
+            is_written = any(index.is_written_after(prefix + key, revision) for key in (records.RUNS, records.SCHEDULE))
+            return not (is_written or index.may_have_other_keys(*prefix_interval(prefix + records.LOCK), revision))
+        if found.delayed:
+            now_s = time.time()
+            later = prefix + delayed_id(now_s), prefix + delayed_id(now_s + DELAY_S_MAX + 1)
+            if index.keys.count(*later) != found.delayed:
+                return False
+        # Each step of an item creates or deletes a key.
+        return not index.may_have_other_keys(*prefix_interval(prefix), revision)
+
+    async def _read(self, entries: list[Entry]) -> None:
+        for start in range(0, len(entries), _AT_ONCE):
+            revision, now_s = self._revision, time.time()
+            recipes: dict[Entry, Steps[QueueCounts | JobStatus | ValueError]] = {
+                entry: counts_at(entry.prefix, now_s) if entry.kind == catalog.QUEUE else status_or_error(entry.name)
+                for entry in entries[start : start + _AT_ONCE]
+            }
+            for entry, found in (await self._run(together(recipes))).items():
+                self._readings[entry] = _Reading(found, now_s, revision)
+
+    @property
+    def _revision(self) -> int:
+        """The last revision whose changes are all in the index."""
+        return self.node.machine.revision - self.node.machine.is_applying
+
+    def _publish(self) -> None:
+        metrics, now_s, readings = self.metrics, time.time(), self._readings.values()
+        queues = [(one.found, one.read_at_s) for one in readings if isinstance(one.found, QueueCounts)]
+        jobs = [one.found for one in readings if isinstance(one.found, JobStatus)]
+        ages_s = [one.oldest_age_s + now_s - at_s for one, at_s in queues if one.oldest_age_s is not None]
+        metrics.queues = len(queues)
+        metrics.queue_items = {state: sum(getattr(one, state) for one, _ in queues) for state in metrics.queue_items}
+        metrics.queue_oldest_item_age_seconds = round(max([0.0, *ages_s]))
+        metrics.jobs = len(readings) - len(queues)
+        # A job with broken records fails, because its callers get the same error.
+        metrics.jobs_failing = metrics.jobs - sum(not job.is_failing for job in jobs)
+        metrics.jobs_overdue = sum(job.is_overdue(now_s * 1000) for job in jobs)
+        metrics.queues_and_jobs_counted_at_seconds = int(now_s)
+
+    async def _run(self, steps: Steps[Outcome]) -> Outcome:
         try:
-            job = yield from status_of(name)
-        except ValueError:
-            failing += 1  # its callers get the same error
-        else:
-            failing += job.is_failing
-            overdue += job.is_overdue(time.time() * 1000)
-    metrics.queues, metrics.queue_items, metrics.queue_oldest_item_age_seconds = len(queues), items, round(oldest_s)
-    metrics.jobs, metrics.jobs_failing, metrics.jobs_overdue = len(jobs), failing, overdue
-    metrics.queues_and_jobs_counted_at_seconds = int(time.time())
+            step = next(steps)
+            while True:
+                if isinstance(step, CallAll):
+                    step = steps.send(await self._ask(list(step.requests)))
+                else:
+                    assert isinstance(step, CallCluster)
+                    (result,) = await self._ask([step.request])
+                    step = steps.throw(result) if isinstance(result, ApiError) else steps.send(result)
+        except StopIteration as end:
+            outcome: Outcome = end.value
+            return outcome
 
+    async def _ask(self, requests: list[Request[Any]]) -> list[Reply[Any] | ApiError]:
+        results: dict[int, Reply[Any] | ApiError] = {}
 
-async def _run(steps: Steps[None], node: NodePort) -> None:
-    # These requests are no client's, so they are counted apart.
-    uncounted = Metrics()
-    with suppress(StopIteration):
-        step = next(steps)
-        while isinstance(step, CallCluster):
-            request = step.request
-            with trio.fail_after(_TIMEOUT_S):
-                revision, result, error = await reply_of_own_node(node, uncounted, request.code, *request.arguments)
+        async def ask(place: int, request: Request[Any]) -> None:
+            reply = await reply_of_own_node(self.node.service, self._uncounted, request.code, *request.arguments)
+            revision, result, error = reply
             header = Header(0, 0, Revision(revision), 0)
-            step = steps.throw(error) if error else steps.send(Reply(request.parse(header, result), was_sent_once=True))
+            results[place] = error or Reply(request.parse(header, result), was_sent_once=True)
+
+        for start in range(0, len(requests), _AT_ONCE):
+            with trio.fail_after(_TIMEOUT_S):
+                async with trio.open_nursery() as nursery:
+                    for place, request in enumerate(requests[start : start + _AT_ONCE], start):
+                        nursery.start_soon(ask, place, request)
+        return [results[place] for place in range(len(requests))]

@@ -23,6 +23,9 @@ from coord.types import Role
 _COUNT_PAUSE_S: Final = 5.0
 _COUNT_PAUSE_FACTOR: Final = 50
 """A long count is followed by a pause that is so many times as long. So counting takes at most 2 % of the time."""
+_COUNT_PAUSE_S_FRESH: Final = 30.0
+_COUNT_PAUSE_FACTOR_MIN: Final = 9
+"""Where 2 % would make a longer pause than that, counting may take 10 %. An alert needs fresh numbers."""
 
 
 async def count_queues_and_jobs(metrics: Metrics, node: Node) -> None:
@@ -34,14 +37,20 @@ async def count_queues_and_jobs(metrics: Metrics, node: Node) -> None:
         await trio.sleep(_COUNT_PAUSE_S)
     # On the loop's own thread, the import would stall the node.
     gauges = await trio.to_thread.run_sync(import_module, "coord.server.catalog_gauges")
+    counter = gauges.CatalogCounter(metrics, node)
     before_s = 0.0
     while True:
         began_s = trio.current_time()
-        is_counted = await gauges.update(metrics, node.service)
+        is_counted = await counter.update()
         took_s = trio.current_time() - began_s if is_counted else 0.0
         # One long count may only have waited for an election.
-        await trio.sleep(max(_COUNT_PAUSE_S, _COUNT_PAUSE_FACTOR * min(took_s, before_s)))
+        await trio.sleep(_pause_after(min(took_s, before_s)))
         before_s = took_s
+
+
+def _pause_after(took_s: float) -> float:
+    usual_s = min(_COUNT_PAUSE_FACTOR * took_s, _COUNT_PAUSE_S_FRESH)
+    return max(_COUNT_PAUSE_S, usual_s, _COUNT_PAUSE_FACTOR_MIN * took_s)
 
 
 def collect(metrics: Metrics, node: Node, log: Log) -> None:

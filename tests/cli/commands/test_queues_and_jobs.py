@@ -239,3 +239,14 @@ def test_a_user_with_one_prefix_is_refused_nothing(tmp_path) -> None:
             assert b"shop/~coord-queue" in contents(client, "shop/")
         server.stop()
         assert ".denied" not in server.log_path.read_text()
+
+
+def test_once_takes_a_time_zone_and_says_why_it_skips(shop, say) -> None:
+    def once(minute: int, flags: str = "", status: int = 0) -> str:
+        return say(f"once shop/report --cron '0 {minute} 0 29 2 *' {flags} -- true", status=status)
+
+    assert "no time zone 'Berlin'" in once(0, "--timezone Berlin", status=1)
+    with shop.session() as session:
+        assert session.once("shop/report", lambda _: None, cron="0 0 29 2 *", timezone="XXX-2")
+    assert re.search(r"Warning: .*six fields.*\nWarning: .* skips .*T22:05:00Z .* in XXX-2: it has run for", once(5))
+    assert [run.id[-15:] for run in shop.runs("shop/report")] == ["02-28T22:00:00Z"]

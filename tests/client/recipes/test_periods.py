@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from coord.client.recipes.once.periods import Every, schedule_of, start_of
+from coord.client.recipes.once import periods, zones
 
 HALF_HOURS_OF_2026 = range(1_767_225_600, 1_798_761_600, 1800)
 
@@ -20,11 +20,20 @@ def zone(request):
     time.tzset()
 
 
+def schedule_of(every, cron):
+    return periods.schedule_of(every, cron, zones.host_zone(HALF_HOURS_OF_2026[0]))
+
+
+def start_of(period):
+    return periods.start_of(period, zones.host_zone(HALF_HOURS_OF_2026[0]))
+
+
 @pytest.mark.parametrize("hours", [1, 6, 24])
 def test_daylight_saving_time_skips_no_run(hours):
     fired = [at for at in HALF_HOURS_OF_2026 if (local := time.localtime(at)).tm_min == local.tm_hour % hours == 0]
-    periods = {Every(hours * 3600).period_at(at + late_s) for at in fired for late_s in (0, 59)}
-    assert len(periods) == len(fired)
+    schedule = schedule_of(hours * 3600, None)
+    found = {schedule.period_at(at + late_s) for at in fired for late_s in (0, 59)}
+    assert len(found) == len(fired)
 
 
 def test_a_week_begins_on_monday():
@@ -95,3 +104,12 @@ def test_only_lengths_that_divide_an_hour_or_a_day_match_cron():
 def test_a_bad_expression_is_refused_with_an_example(cron):
     with pytest.raises(ValueError, match="such as '0 3"):
         schedule_of(None, cron)
+
+
+@pytest.mark.parametrize(("every", "cron"), [("2h", None), ("1d", None), (None, "30 1,2 * * *"), (None, "@hourly")])
+def test_a_stored_zone_gives_the_periods_that_its_host_has(every, cron):
+    own = schedule_of(every, cron)
+    elsewhere = periods.schedule_of(every, cron, zones.stored_zone("Lost/City", own.zone.rule, zones.zone_of("UTC")))
+    for times in around_the_changes(1800):
+        for at in times[46:70]:
+            assert (elsewhere.period_at(at), elsewhere.next_start(at)) == (own.period_at(at), own.next_start(at))

@@ -46,8 +46,9 @@ def _once(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("once takes exactly one of --cron, --every and --id", f"coord once {_USAGE}")
     name, *command = line.words
     every, cron = line.given.get("every"), line.given.get("cron")
+    timezone = line.given.get("timezone")
     with cluster_errors():
-        job = job_of(name, every, line.given.get("id"), line.on("at-most-once"), time.time, cron)
+        job = job_of(name, every, line.given.get("id"), line.on("at-most-once"), time.time, cron, timezone)
     if isinstance(job.schedule, Every) and not job.schedule.can_match_cron:
         show_message(
             f"Warning: no line of a crontab fires evenly with --every {every}. If two firings fall into one period, "
@@ -117,17 +118,21 @@ once = Command(
     command and its record repeats the command. A command that coord has passed a signal to stop has failed, whatever
     its status. A period or id that the job may have forgotten is refused with status 1.
 
+    The job stores its time zone and its schedule. A changed schedule begins at its next firing. A call that is skipped
+    for that reason, or because it fits no firing, says so and exits with 0.
+
     Runs of one name never overlap. The command runs as under 'coord lock', with the fencing token in COORD_LOCK_REV.
     COORD_ONCE_ID has the id or the start of the period. 'coord runs' shows the last runs.
     """,
     examples="""
     coord once report --every 1h -- ./report.sh     # in the crontab of every host
-    coord once backup --cron '0 3 */2 * *' -- ./backup.sh
+    coord once backup --cron '0 3 */2 * *' --timezone Europe/Berlin -- ./backup.sh
     coord once migrate --id v42 -- ./migrate.sh     # in the start script of every replica
     """,
     flags=(
-        Flag("cron", "Once for each firing of this schedule, in local time.", "", text_value, "EXPRESSION"),
+        Flag("cron", "Once for each firing of this schedule.", "", text_value, "EXPRESSION"),
         Flag("every", "Once in each such period of this host's clock: 15m, 1h, 1d.", "", text_value, "PERIOD"),
+        Flag("timezone", "The schedule's zone; by default the job's, or at first this host's.", "", text_value, "ZONE"),
         Flag("id", "Once for this id.", "", text_value, "ID"),
         Flag("at-most-once", "Never repeat a run that began. Exit with 1 if it has not succeeded."),
         Flag("time-limit", "End a command that runs longer, and exit with 124.", "", duration_value, "DURATION"),

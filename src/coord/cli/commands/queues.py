@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from typing import Final
 
 from attrs import asdict
@@ -15,11 +14,10 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import go_duration
 from coord.cli.stdio import show
-from coord.client.recipes import catalog
-from coord.client.recipes.queue.inspect import QueueCounts
+from coord.client.recipes.queue.inspect import QueueCounts, counts_of_all
 from coord.client.recipes.queue.layout import is_id
+from coord.client.recipes.queue.state import state_of
 from coord.client.recipes.runner.sync import Runner
-from coord.errors import PermissionDenied
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.quoting import quote
 
@@ -32,9 +30,10 @@ def _queues(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     with settings.client() as client:
         found = {name: client.queue(name).counts() for name in map(os.fsencode, line.words)}
-        for name in () if found else Runner(client._driver).run(catalog.read()).names(catalog.QUEUE):
-            with suppress(PermissionDenied):
-                found[name] = client.queue(name).counts()
+        if not found:
+            driver = client._driver
+            state = state_of(driver, driver.clock, driver.rotation.random, driver.credentials.user)
+            found = Runner(driver).run(counts_of_all(state))
     named = [(name.decode("utf-8", "backslashreplace"), counts) for name, counts in found.items()]
     rows, items = [_row(*one) for one in named], [{"name": name, **asdict(counts)} for name, counts in named]
     show(printer.report(Report("queues", _HEADER, rows, {}, [] if rows else ["No queue was found."], items)))

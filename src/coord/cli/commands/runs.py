@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Final
 
 from attrs import asdict
@@ -16,11 +15,9 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import go_duration
 from coord.cli.stdio import show, show_message
-from coord.client.recipes import catalog
 from coord.client.recipes.once.records import FAILED, SUCCEEDED, RunRecord
-from coord.client.recipes.once.status import JobStatus, status_of
+from coord.client.recipes.once.status import JobStatus, status_of, status_of_all
 from coord.client.recipes.runner.sync import Runner
-from coord.errors import PermissionDenied
 from coord.moments import local_time
 from coord.printable import printable
 
@@ -42,12 +39,11 @@ def _runs(line: Parsed, settings: Settings) -> None:
 
 
 def _all_jobs(runner: Runner) -> Iterator[tuple[str, JobStatus]]:
-    for name in map(os.fsdecode, runner.run(catalog.read()).names(catalog.JOB)):
-        try:
-            with suppress(PermissionDenied):
-                yield name, runner.run(status_of(name))
-        except ValueError as error:
-            show_message(printable(f"Warning: {error}"))
+    for name, job in runner.run(status_of_all()).items():
+        if isinstance(job, ValueError):
+            show_message(printable(f"Warning: {job}"))
+        else:
+            yield os.fsdecode(name), job
 
 
 def _row(name: str, run: RunRecord, is_overdue: bool) -> list[str]:

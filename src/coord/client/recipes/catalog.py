@@ -16,6 +16,7 @@ from attrs import Factory, field, frozen
 from coord.client import listings, op, requests
 from coord.client.fence import Fence
 from coord.client.recipes.runner.steps import Steps, call
+from coord.client.recipes.runner.together import together
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import RangeResponse
 from coord.client.txn import create_revision
@@ -41,7 +42,7 @@ _JOB_MARKER: Final = MARKER + b"job"
 _JOB_FOLDER: Final = b"/once/"
 _QUEUE_KEY: Final = re.compile(rb"(records/)?[0-9a-f]{16}\Z|held/|waiting/|set-aside/")
 """What follows the prefix of a queue in its own keys. A program may keep others there."""
-_PAGE: Final = 200
+_PAGE: Final = 1000
 _Read = Callable[[Request[Any]], Steps[Any]]
 """Reads, in the way that the caller has through an outage."""
 
@@ -113,7 +114,8 @@ def index_job(name: str, user: str, ask: _Read) -> Steps[None]:
 
 def read(declared_until: int | None = None) -> Steps[Catalog]:
     """Return the catalog. With `declared_until`, it lacks what was declared after that revision."""
-    found = [*(yield from _markers()), *(yield from _indexed_jobs())]
+    found = yield from _markers()
+    found += yield from _indexed_jobs({entry.name for _, entry, _ in found if entry.kind == JOB})
     return Catalog({key: entry for key, entry, at in found if declared_until is None or at <= declared_until})
 
 
@@ -168,18 +170,20 @@ def _declared_by(key: bytes) -> Iterator[Entry]:
         yield Entry(key.removesuffix(_QUEUE_MARKER).removesuffix(b"/"), QUEUE)
 
 
-def _indexed_jobs() -> Steps[list[tuple[bytes, Entry, int]]]:
-    """Return the jobs in the index of 0.4. Anybody may have keys below that prefix, so a job must have its runs too."""
+def _indexed_jobs(declared: set[bytes]) -> Steps[list[tuple[bytes, Entry, int]]]:
+    """Return the jobs in the index of 0.4. Anybody may have keys below that prefix, so a job needs a marker or runs."""
     found: list[tuple[bytes, Entry, int]] = []
     start = JOB_INDEX
     options: RangeOptions = {"range_end": prefix_end(JOB_INDEX), "limit": _PAGE}
     with suppress(PermissionDenied, Unimplemented):
         while page := (yield from call(requests.range_page(start, options, 0))).answer.kvs:
-            for kv in page:
-                entry = Entry(kv.key.removeprefix(JOB_INDEX), JOB)
-                with suppress(PermissionDenied):
-                    if not kv.value and (yield from call(_count(entry.prefix + b"runs"))).answer.count:
-                        found.append((kv.key, entry, kv.create_revision))
+            names = {kv.key.removeprefix(JOB_INDEX): kv for kv in page if not kv.value}
+            runs = yield from together(
+                {name: call(_count(name + _JOB_FOLDER + b"runs")) for name in names if name not in declared}
+            )
+            for name, kv in names.items():
+                if name in declared or (name in runs and runs[name].answer.count):
+                    found.append((kv.key, Entry(name, JOB), kv.create_revision))
             start = page[-1].key + b"\0"
     return found
 

@@ -18,8 +18,18 @@ export function keyOf(name) {
   return Uint8Array.from(name, (character) => character.charCodeAt(0));
 }
 
-export function unlessDenied(error) {
+function unlessDenied(error) {
   if (error.code !== "PermissionDenied") throw error;
+}
+
+/** Resolves to what `read` gives for each name that the user may read. All ask at once, to share their round trips. */
+export async function readEach(names, read) {
+  const ask = (name) => read(name).catch(unlessDenied), found = [];
+  for (const [place, { status, value }] of (await Promise.allSettled(names.map(ask))).entries()) {
+    // A user's limit may let only some through in time. One after another, all get through.
+    found.push(status === "fulfilled" ? value : await ask(names[place]));
+  }
+  return found.filter(Boolean);
 }
 
 /** Resolves to `{names, more}`: the first queues whose names begin with `search`. */

@@ -1,6 +1,6 @@
 // The items of each queue. client/recipes/queue/layout.py defines their keys, and inspect.py counts alike.
 
-import { keyOf, nameOf, queues, unlessDenied } from "../page/catalog.js";
+import { keyOf, nameOf, queues, readEach } from "../page/catalog.js";
 import { h } from "../page/dom.js";
 import { number, printable, seconds } from "../page/format.js";
 import { live } from "../page/live.js";
@@ -20,9 +20,8 @@ export function queuesCard(search) {
 }
 
 async function load(search) {
-  const { names, more } = await queues(search), rows = [];
-  for (const name of names) rows.push(await countsOf(name).catch(unlessDenied));
-  return { rows: rows.filter(Boolean), more };
+  const { names, more } = await queues(search);
+  return { rows: await readEach(names, countsOf), more };
 }
 
 async function countsOf(name) {

@@ -1,6 +1,6 @@
 // The last runs of the jobs of `coord once`. client/recipes/once/records.py defines their keys.
 
-import { jobs, keyOf, nameOf, unlessDenied } from "../page/catalog.js";
+import { jobs, keyOf, nameOf, readEach } from "../page/catalog.js";
 import { h } from "../page/dom.js";
 import { duration, lenient, printable } from "../page/format.js";
 import { live } from "../page/live.js";
@@ -21,11 +21,9 @@ export function runsCard(search) {
 }
 
 async function load(search) {
-  const { names, more } = await jobs(search), rows = [];
-  for (const name of [...new Set([search, ...names])].filter(Boolean)) {
-    rows.push(...((await runsOf(name).catch(unlessDenied)) ?? []).slice(0, name === search ? RUNS_MAX : 1));
-  }
-  return { rows, more };
+  const { names, more } = await jobs(search);
+  const shown = async (name) => (await runsOf(name)).slice(0, name === search ? RUNS_MAX : 1);
+  return { rows: (await readEach([...new Set([search, ...names])].filter(Boolean), shown)).flat(), more };
 }
 
 async function runsOf(name) {

@@ -1,4 +1,4 @@
-"""Schedules: the period that a time falls into, and when the next one begins. They read the time zone, but no clock."""
+"""Schedules: the period that a time falls into, and when the next one begins. Pure."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from attrs import frozen
 
+from coord.client.recipes.once.zones import Zone, offset_s
 from coord.durations import duration_ns
 
 _HOUR_S: Final = 3600
@@ -39,9 +40,20 @@ class Every:
     """
 
     seconds: int
+    zone: Zone
 
     def __str__(self) -> str:
         return f"every {self.seconds}s"
+
+    @property
+    def title(self) -> str:
+        """It and its zone."""
+        return f"'{self}' in {self.zone.name}"
+
+    @property
+    def names_hours(self) -> bool:
+        """True if its periods begin at certain local times."""
+        return self._is_local
 
     @property
     def can_match_cron(self) -> bool:
@@ -59,7 +71,7 @@ class Every:
         start = self._start(unix_s) + self.seconds
         if not self._is_local:
             return start
-        local = datetime.fromtimestamp(start, UTC).replace(tzinfo=None)
+        local = datetime.fromtimestamp(start, UTC).replace(tzinfo=self.zone.info)
         return first if (first := local.timestamp()) > unix_s else local.replace(fold=1).timestamp()
 
     def length_s(self, _unix_s: float) -> float:
@@ -75,7 +87,7 @@ class Every:
         return self.seconds > _HOUR_S
 
     def _start(self, unix_s: float) -> int:
-        seconds = int(unix_s) + (time.localtime(unix_s).tm_gmtoff if self._is_local else 0)
+        seconds = int(unix_s) + (offset_s(self.zone.info, unix_s) if self._is_local else 0)
         return seconds - (seconds - _FIRST_MONDAY_S) % self.seconds
 
 
@@ -84,9 +96,25 @@ class Cron:
     """Periods that last from one firing of a crontab's line to the next, in local time."""
 
     expression: str
+    zone: Zone
 
     def __str__(self) -> str:
         return f"cron {self.expression}"
+
+    @property
+    def title(self) -> str:
+        """It and its zone."""
+        return f"'{self.expression}' in {self.zone.name}"
+
+    @property
+    def names_hours(self) -> bool:
+        """True if its periods begin at certain local times."""
+        return self.expression.split()[-4] != "*"
+
+    @property
+    def has_seconds(self) -> bool:
+        """True if it has a sixth field, which the library takes for seconds, in front."""
+        return len(self.expression.split()) > 5
 
     def period_at(self, unix_s: float) -> str:
         """Return the last firing, as text. It is in UTC, because local time repeats an hour."""
@@ -102,8 +130,8 @@ class Cron:
 
     def length_s(self, unix_s: float) -> float:
         """Return the length of the shortest of the three periods around a time."""
-        start, end = start_of(self.period_at(unix_s)), self.next_start(unix_s)
-        return min(start - start_of(self.period_at(start - 1)), end - start, self.next_start(end) - end)
+        start, end = firing_at(self, unix_s), self.next_start(unix_s)
+        return min(start - firing_at(self, start - 1), end - start, self.next_start(end) - end)
 
     def overdue_at(self, unix_s: float) -> float:
         """Return when the run of the next firing is late: after its period, or after an hour."""
@@ -115,7 +143,7 @@ class Cron:
 
         expression = _UNTIL_SUNDAY.sub(r"\1-7", self.expression)
         try:
-            for one in CronSim(expression, datetime.fromtimestamp(unix_s, _LocalZone()), reverse=reverse):
+            for one in CronSim(expression, datetime.fromtimestamp(unix_s, self.zone.info), reverse=reverse):
                 yield one.timestamp()
         except CronSimError as error:
             why = str(error).lower()
@@ -127,41 +155,35 @@ class Cron:
 Schedule = Every | Cron
 
 
-class _LocalZone(tzinfo):
-    """The zone of the C library, which cron follows too. `zoneinfo` does not know which one that is."""
-
-    def utcoffset(self, local: datetime | None) -> timedelta | None:
-        if local is None:
-            return None
-        return timedelta(seconds=local.replace(tzinfo=UTC).timestamp() - local.replace(tzinfo=None).timestamp())
-
-    def fromutc(self, utc: datetime) -> datetime:
-        return datetime.fromtimestamp(utc.replace(tzinfo=UTC).timestamp()).replace(tzinfo=self)
-
-    def dst(self, _: datetime | None) -> None:
-        return None
-
-    def tzname(self, _: datetime | None) -> None:
-        return None
-
-
-def schedule_of(every: float | str | timedelta | None, cron: str | None) -> Schedule:
+def schedule_of(every: float | str | timedelta | None, cron: str | None, zone: Zone) -> Schedule:
     """Return the schedule that a caller has given. Raises `ValueError`."""
     if every is not None and cron is None:
-        return Every(_period_s(every))
+        return Every(_period_s(every), zone)
     if every is not None or cron is None:
         raise ValueError("give either every= or cron=")
     if type(cron) is not str or len(cron) > _EXPRESSION_CHARACTERS_MAX:
         raise ValueError(f"a schedule is the five fields of a crontab's line, such as '0 3 * * 1-5', not {cron!r:.40}")
     expression = " ".join(cron.split())
-    schedule = Cron(_NICKNAMES.get(expression, expression))
+    schedule = Cron(_NICKNAMES.get(expression, expression), zone)
     schedule.next_start(0)
     return schedule
 
 
-def start_of(period: str) -> int:
+def parse_schedule(text: str, zone: Zone) -> Schedule:
+    """Return the schedule that `str` has made a text of. Raises `ValueError`."""
+    kind, _, rest = text.partition(" ")
+    return schedule_of(rest, None, zone) if kind == "every" else schedule_of(None, rest, zone)
+
+
+def start_of(period: str, zone: Zone) -> int:
     """Return the Unix time at which a period began. Raises `ValueError` if the text names none."""
-    return int(datetime.fromisoformat(period).timestamp())
+    start = datetime.fromisoformat(period)
+    return int(start.replace(tzinfo=start.tzinfo or zone.info).timestamp())
+
+
+def firing_at(schedule: Schedule, unix_s: float) -> int:
+    """Return the Unix time at which the period of a time began."""
+    return start_of(schedule.period_at(unix_s), schedule.zone)
 
 
 def _period_s(every: float | str | timedelta) -> int:

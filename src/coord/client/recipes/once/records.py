@@ -11,7 +11,7 @@ from attrs import asdict, evolve, fields, frozen
 
 from coord.client import op, requests
 from coord.client.recipes.lock.steps import is_contender
-from coord.client.recipes.once.periods import Schedule
+from coord.client.recipes.once.periods import Schedule, start_of
 from coord.client.recipes.runner.steps import Steps, call
 from coord.client.recipes.work.steps import checked_name, ranges_of
 from coord.client.txn import Key
@@ -25,6 +25,7 @@ SUCCEEDED: Final = "succeeded"
 FAILED: Final = "failed"
 LOST: Final = "lost"
 _PERIOD_END: Final = "period_end_s"
+_SCHEDULE: Final = "schedule"
 
 
 @frozen
@@ -60,6 +61,8 @@ class Due:
     """The job is overdue if no run has begun by then."""
     written_ms: int
     """`began_ms` of the run that wrote it. A newer run is one of 0.4, which leaves this key alone."""
+    zone: str = ""
+    """The name of the schedule's time zone. 0.5 does not store it."""
 
     def encode(self) -> bytes:
         """Return the value of the key `SCHEDULE`."""
@@ -70,7 +73,8 @@ def decode_due(found: Sequence[KeyValue]) -> Due | None:
     """Return what the key `SCHEDULE` holds, or None if it is missing or holds something else."""
     with suppress(IndexError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
         row = json.loads(found[0].value)
-        return Due(str(row["schedule"]), int(row["next_ms"]), int(row["overdue_ms"]), int(row["written_ms"]))
+        times_ms = int(row["next_ms"]), int(row["overdue_ms"]), int(row["written_ms"])
+        return Due(str(row["schedule"]), *times_ms, str(row.get("zone", "")))
     return None
 
 
@@ -79,10 +83,20 @@ def prefix_of(name: Key) -> bytes:
     return checked_name(name, "the name of a job").encode() + b"/once/"
 
 
-def encode(runs: Sequence[RunRecord], period_end_s: int | None = None) -> bytes:
-    """Return the value that holds some records. The mark of a period also says when that ends."""
-    end = {} if period_end_s is None else {_PERIOD_END: period_end_s}
-    return json.dumps([asdict(run) | end for run in runs], separators=(",", ":")).encode()
+def encode(runs: Sequence[RunRecord], schedule: Schedule | None = None) -> bytes:
+    """Return the value that holds some records. The mark of a period also has its end and its schedule."""
+    more = {_PERIOD_END: end_of(runs[0].id, schedule), _SCHEDULE: schedule.title} if schedule else {}
+    return json.dumps([asdict(run) | more for run in runs], separators=(",", ":")).encode()
+
+
+def end_of(period: str, schedule: Schedule) -> int:
+    """Return the Unix time at which a period ends."""
+    return int(schedule.next_start(start_of(period, schedule.zone)))
+
+
+def is_by(mark: KeyValue, schedule: Schedule) -> bool:
+    """Return whether a run with this schedule is known to have written a mark. `decode` must have accepted that."""
+    return any(row.get(_SCHEDULE) == schedule.title for row in json.loads(mark.value))
 
 
 def period_end_of(mark: KeyValue, schedule: Schedule) -> int:
@@ -110,8 +124,13 @@ def ended(run: RunRecord) -> RunRecord:
 
 def last_runs(name: Key, timeout: float | None) -> Steps[list[RunRecord]]:
     """Return the last runs of a job, the newest first."""
+    return (yield from runs_and_due(name, timeout))[0]
+
+
+def runs_and_due(name: Key, timeout: float | None) -> Steps[tuple[list[RunRecord], Due | None]]:
+    """Return them, and when the next one is due."""
     prefix = prefix_of(name)
-    gets = [op.get(prefix + RUNS), op.get(prefix + LOCK, prefix=True, keys_only=True)]
-    runs, contenders = ranges_of((yield from call(requests.txn([], gets, []), timeout)).answer)
+    gets = [op.get(prefix + RUNS), op.get(prefix + LOCK, prefix=True, keys_only=True), op.get(prefix + SCHEDULE)]
+    runs, contenders, due = ranges_of((yield from call(requests.txn([], gets, []), timeout)).answer)
     fences = {kv.create_revision for kv in contenders.kvs if is_contender(prefix + LOCK, kv)}
-    return [run if run.fence in fences else ended(run) for run in decode(runs.kvs)]
+    return [run if run.fence in fences else ended(run) for run in decode(runs.kvs)], decode_due(due.kvs)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
+
 from attrs import frozen
 
-from coord.client import requests
+from coord.client.recipes import catalog
 from coord.client.recipes.once import records
 from coord.client.recipes.once.records import FAILED, LOST, RUNNING, Due, RunRecord
-from coord.client.recipes.runner.steps import Steps, call
+from coord.client.recipes.runner.steps import Steps
+from coord.client.recipes.runner.together import together
 from coord.client.txn import Key
 
 
@@ -33,6 +36,18 @@ class JobStatus:
 
 def status_of(name: Key) -> Steps[JobStatus]:
     """Return the status of a job. Raises `ValueError` if its name or its records are wrong."""
-    runs = yield from records.last_runs(name, None)
-    found = yield from call(requests.range_(records.prefix_of(name) + records.SCHEDULE, {}, 0))
-    return JobStatus(runs, records.decode_due(found.answer.kvs))
+    return JobStatus(*(yield from records.runs_and_due(name, None)))
+
+
+def status_or_error(name: bytes) -> Steps[JobStatus | ValueError]:
+    """Return the status of a job, or what is wrong with it. One broken job must not hide the others."""
+    try:
+        return (yield from status_of(os.fsdecode(name)))
+    except ValueError as error:
+        return error
+
+
+def status_of_all() -> Steps[dict[bytes, JobStatus | ValueError]]:
+    """Return that for each job that the user may read."""
+    names = (yield from catalog.read()).names(catalog.JOB)
+    return (yield from together({name: status_or_error(name) for name in names}))

@@ -7,24 +7,28 @@ keeps enough of them to refuse a caller that comes so late.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from typing import Final
+from weakref import WeakKeyDictionary
 
-from attrs import define, evolve, field, frozen
+from attrs import define, evolve, field
 
 from coord.client import locks, op, overview, requests
 from coord.client.clock import Clock
 from coord.client.name import client_name
 from coord.client.recipes import catalog
 from coord.client.recipes.lease.deadline import LeaseDeadline
-from coord.client.recipes.once import forgotten, records
+from coord.client.recipes.once import forgotten, records, versions
 from coord.client.recipes.once.clock_skew import Skew, skew_of
 from coord.client.recipes.once.completion import Completion
-from coord.client.recipes.once.periods import Schedule, schedule_of, start_of
+from coord.client.recipes.once.periods import Cron, Schedule, firing_at, schedule_of, start_of
 from coord.client.recipes.once.records import FAILED, RUNNING, SUCCEEDED, Due, RunRecord
+from coord.client.recipes.once.versions import ON_TIME_S, Versions
+from coord.client.recipes.once.zones import Zone, host_zone, zone_of
 from coord.client.recipes.outages import WAIT_LOG, is_outage
 from coord.client.recipes.runner.steps import Answer, Pause, Steps
 from coord.client.recipes.work.steps import Work, checked_name, ranges_of
@@ -33,7 +37,7 @@ from coord.client.responses import RangeResponse
 from coord.client.txn import Key, Operation, mod_revision
 from coord.errors import CoordError, FenceLost, PermissionDenied, ResourceExhausted, RunFailed, Unimplemented
 from coord.protocol.locks import LockKind
-from coord.types import SortOrder, SortTarget
+from coord.types import KeyValue, SortOrder, SortTarget
 
 RUNS_KEPT: Final = 20
 PERIODS_KEPT: Final = 100
@@ -49,15 +53,18 @@ _WAIT_S_MIN: Final = 20
 _WAIT_S_FOR_ID: Final = 24 * 3600
 _SKEW_AGE_S_MAX: Final = 5
 _BUSY_PAUSE_S: Final = 0.2
+_WARNINGS_KEPT: Final = 256
+_WARNED: Final[WeakKeyDictionary[LeaseDeadline, deque[str]]] = WeakKeyDictionary()
+"""The last warnings of each session. A program may call its job every second."""
 
 
 class AlreadyDone(Exception):
-    """A run for this period or id has succeeded."""
+    """There is nothing to run: this period or id has succeeded, or belongs to another schedule."""
 
 
-@frozen
+@define(eq=False)
 class Job:
-    """What a caller asks for. `schedule` is None if the caller gave the id."""
+    """What a caller asks for. `schedule` is None if the caller gave the id. The job's zone may change both."""
 
     name: str
     id: str
@@ -66,6 +73,18 @@ class Job:
     unix_time: Clock
     default_wait_s: int
     """How long it waits if it has set no limit."""
+    called_s: float = 0.0
+    has_given_zone: bool = False
+    is_supervised: bool = False
+    """A supervisor also calls as it starts, so the time of its call says nothing about a firing."""
+    again_at_s: float = 0.0
+    """Set if it has left its firing to a newer schedule. A call from then on runs it, unless that schedule has."""
+
+    def follow(self, zone: Zone) -> None:
+        """Take the period of the call's time in another zone."""
+        if self.schedule is not None:
+            self.schedule = evolve(self.schedule, zone=zone)
+            self.id = self.schedule.period_at(self.called_s)
 
     @property
     def prefix(self) -> bytes:
@@ -82,6 +101,17 @@ class Job:
         """The key of the mark for this period or id."""
         return self.marks + self.id.encode()
 
+    @property
+    def title(self) -> str:
+        """Its schedule and zone, or its id."""
+        return self.schedule.title if self.schedule else self.id
+
+    def fits_no_firing(self, last: RunRecord) -> bool:
+        """Return whether cron may fire by another zone or line. Then several of its calls fall into one period."""
+        if self.is_supervised or not isinstance(self.schedule, Cron):
+            return False
+        return self.called_s >= max(firing_at(self.schedule, self.called_s), last.began_ms // 1000) + ON_TIME_S
+
     def is_early(self, ahead_s: float) -> bool:
         """Return whether its period has not begun, if the caller's clock is so far ahead."""
         if self.schedule is None or ahead_s <= 0:
@@ -96,19 +126,22 @@ def job_of(
     at_most_once: bool,
     unix_time: Clock,
     cron: str | None = None,
+    timezone: str | None = None,
 ) -> Job:
     """Check a caller's arguments, and fix the period before any wait. Raises `ValueError`."""
     name = checked_name(name, "the name of a job")
     if [every, run_id, cron].count(None) != 2:
         raise ValueError("give either every= or id=, or cron= alone")
     if run_id is not None:
+        if timezone is not None:
+            raise ValueError("a job with an id has no time zone: leave the zone out, or give a schedule")
         return Job(name, checked_name(run_id, "an id"), None, at_most_once, unix_time, _WAIT_S_FOR_ID)
-    schedule = schedule_of(every, cron)
     until_s = now_s = unix_time()
+    schedule = schedule_of(every, cron, host_zone(now_s) if timezone is None else zone_of(timezone))
     for _ in range(_WAIT_PERIODS):
         until_s = schedule.next_start(until_s)
     wait_s = max(round(until_s - now_s), _WAIT_S_MIN)
-    return Job(name, schedule.period_at(now_s), schedule, at_most_once, unix_time, wait_s)
+    return Job(name, schedule.period_at(now_s), schedule, at_most_once, unix_time, wait_s, now_s, timezone is not None)
 
 
 @define(eq=False, kw_only=True)
@@ -121,27 +154,29 @@ class Caller(Work):
     _runs: list[RunRecord] = field(factory=list, init=False)
     """The last runs, with its own in front."""
     _began_at: float = field(default=0.0, init=False)
+    _versions: Versions = field(factory=Versions, init=False)
 
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
         """Return True once its run has begun. Raises `AlreadyDone` or `RunFailed` if there is nothing to run."""
         yield from catalog.declare_job(self.job.prefix, partial(self._ask, tries_once))
+        if isinstance(self.job.schedule, Cron) and self.job.schedule.has_seconds:
+            self._warn(f"has six fields in {self.job.schedule.expression!r}: the first gives seconds, not minutes")
+        yield from self._read_versions(tries_once)
         skew = yield from self._skew(tries_once)
         compared_s = self.job.unix_time()
         if self.job.at_most_once and skew.is_certain and self.job.is_early(skew.ahead_s):
             raise self._too_early(skew)
-        # A late caller need not wait for the run of another period or id.
-        yield from self._read_mark(skew, tries_once)
+        # A late caller need not wait for the run of another period or id. A new schedule needs the lock to be stored.
+        if self.job.schedule is None or self._versions.has(self.job.schedule):
+            yield from self._read_mark(skew, tries_once)
         if not (yield from super().enter(tries_once=tries_once, on_node=on_node)):
             return False
         if abs(self.job.unix_time() - compared_s) > _SKEW_AGE_S_MAX:  # the clock may have been set during the wait
             skew = yield from self._skew(tries_once)
-        last, revision = yield from self._read_mark(skew, tries_once)
-        if last is not None and self.job.at_most_once:
-            raise RunFailed(
-                f"{self.name} began for {last.id} on {last.client} and has not succeeded "
-                f"({last.error or 'its end is unknown'}): it runs at most once, so check its work by hand"
-            )
+        # The first callers of a job may come at once, from different zones. The first to get the lock decides.
+        yield from self._read_versions(tries_once)
         try:
+            revision = yield from self._check_due(skew, tries_once)
             yield from self._begin(revision, skew, tries_once)
         except FenceLost:
             raise self._key_deleted() from None
@@ -189,21 +224,107 @@ class Caller(Work):
                     return (yield from self._call(request, tries_once)).answer
             yield Pause(_BUSY_PAUSE_S)
 
+    def _warn(self, text: str) -> None:
+        warned = _WARNED.setdefault(self.lease_deadline, deque(maxlen=_WARNINGS_KEPT))
+        if (line := f"{self.name} {text}") not in warned:
+            warned.append(line)
+            WAIT_LOG.warning("%s", line)
+
+    def _read_versions(self, tries_once: bool) -> Steps[None]:
+        """Read the job's schedules, and follow its zone."""
+        job = self.job
+        if job.schedule is not None:
+            gets = [op.get(job.prefix + versions.KEY), op.get(job.prefix + records.SCHEDULE)]
+            stored, due = yield from self._read(gets, tries_once)
+            self._versions = versions.decode(stored.kvs, records.decode_due(due.kvs), host_zone(job.called_s))
+            if not job.has_given_zone:
+                job.follow(self._versions.zone_for(job.schedule))
+                self.value = job.id.encode()
+
+    def _check_due(self, skew: Skew, tries_once: bool) -> Steps[int]:
+        """Return the revision of its mark, if it has to run. Raises `AlreadyDone` or `RunFailed` otherwise."""
+        job, known = self.job, self._versions
+        try:
+            last, revision = yield from self._read_mark(skew, tries_once)
+            self._refuse_repeat(last)
+            if job.schedule is not None and (why := (yield from self._why_skipped(job.schedule, skew, tries_once))):
+                self._warn(f"skips {job.id} of {job.title}: {why}")
+                raise AlreadyDone
+        except AlreadyDone:
+            if job.schedule is not None and known.others(job.schedule):
+                yield from self._note_skip(job.schedule, skew, tries_once)
+            raise
+        return revision
+
     def _read_mark(self, skew: Skew, tries_once: bool) -> Steps[tuple[RunRecord | None, int]]:
         """Return the mark and its revision. Raises `AlreadyDone`."""
-        found = (yield from self._call(requests.range_(self.job.mark, {}, 0), tries_once)).answer.kvs
+        job = self.job
+        found = (yield from self._call(requests.range_(job.mark, {}, 0), tries_once)).answer.kvs
         last = next(iter(records.decode(found)), None)
-        if last is not None and last.status == SUCCEEDED:
-            # A run under a wrong date must not take the place of the real one.
-            is_void = last.is_early and skew.repeats_early_runs
-            if is_void and self.job.at_most_once:
-                raise RunFailed(
-                    f"{self.name} ran for {last.id} too early, on {last.client}, whose clock was ahead: "
-                    "it runs at most once, so check its work by hand"
+        if last is not None and self._has_succeeded(last, skew):
+            if job.fits_no_firing(last):
+                self._warn(
+                    f"has run for {job.id} already, and this call fits no firing of {job.title}: "
+                    "if cron made the call, give the schedule and the time zone by which cron fires"
                 )
-            if not is_void:
-                raise AlreadyDone
+            raise AlreadyDone
         return last, found[0].mod_revision if found else 0
+
+    def _has_succeeded(self, last: RunRecord, skew: Skew) -> bool:
+        # A run under a wrong date must not take the place of the real one.
+        is_void = last.is_early and skew.repeats_early_runs
+        if last.status == SUCCEEDED and is_void and self.job.at_most_once:
+            raise RunFailed(
+                f"{self.name} ran for {last.id} too early, on {last.client}, whose clock was ahead: "
+                "it runs at most once, so check its work by hand"
+            )
+        return last.status == SUCCEEDED and not is_void
+
+    def _refuse_repeat(self, last: RunRecord | None) -> None:
+        if last is not None and self.job.at_most_once:
+            raise RunFailed(
+                f"{self.name} began for {last.id} on {last.client} and has not succeeded "
+                f"({last.error or 'its end is unknown'}): it runs at most once, so check its work by hand"
+            )
+
+    def _why_skipped(self, schedule: Schedule, skew: Skew, tries_once: bool) -> Steps[str]:
+        """Return why another schedule of the job takes this firing away. Return an empty text if none does."""
+        job, known = self.job, self._versions
+        own, firing_s = known.version_of(schedule, job.called_s), start_of(job.id, schedule.zone)
+        waits_until_s, why = 0.0, ""
+        for other in known.others(schedule):
+            if (theirs_s := own.counterpart(firing_s, other)) is None:
+                continue
+            period = other.schedule.period_at(theirs_s)
+            gets = [op.get(job.marks + period.encode()), op.get(job.prefix + forgotten.PERIODS)]
+            mark, spans = yield from self._read(gets, tries_once)
+            if last := _run_of_other(mark.kvs, schedule):
+                if self._has_succeeded(last, skew):
+                    return f"it has run for {period} of {other.schedule.title} in its place"
+                self._refuse_repeat(last)
+            elif forgotten.has_period(forgotten.spans_in(spans.kvs), records.end_of(period, other.schedule), 0):
+                return f"it may have run for {period} of {other.schedule.title} in its place"
+            elif period != job.id and (until_s := other.goes_first_until(theirs_s, own)) > job.unix_time():
+                waits_until_s = max(waits_until_s, until_s)
+                why = f"its schedule has changed to {other.schedule.title}, which begins with {period}"
+        job.again_at_s = waits_until_s
+        if not why and known.is_over(own, firing_s, job.called_s, job.unix_time(), is_supervised=job.is_supervised):
+            begins = schedule.period_at(schedule.next_start(job.called_s))
+            return f"its last run had another schedule or zone, and a changed one begins with {begins}"
+        return why
+
+    def _note_skip(self, schedule: Schedule, skew: Skew, tries_once: bool) -> Steps[None]:
+        """Store that a schedule has a caller. Else it would never reach its next firing."""
+        job, due = self.job, self._versions.due
+        known = self._versions.after_call(schedule, job.called_s, has_run=False)
+        if known.version_of(schedule, 0) in self._versions.every:
+            return
+        writes = [op.put(job.prefix + versions.KEY, known.encode())]
+        if due is not None:
+            overdue_ms = int(schedule.overdue_at(job.unix_time() - skew.ahead_s + skew.behind_s) * 1000)
+            due = evolve(due, overdue_ms=max(due.overdue_ms, overdue_ms))
+            writes.append(op.put(job.prefix + records.SCHEDULE, due.encode()))
+        yield from self._call(requests.txn([], writes, [], fence=self.guard), tries_once)
 
     def _begin(self, mark_revision: int, skew: Skew, tries_once: bool) -> Steps[None]:
         job = self.job
@@ -229,9 +350,12 @@ class Caller(Work):
         writes += self._puts()
         if job.schedule is not None:
             cluster_s = now_s - skew.ahead_s + skew.behind_s
-            next_s, overdue_s = job.schedule.next_start(cluster_s), job.schedule.overdue_at(cluster_s)
-            due = Due(str(job.schedule), int(next_s * 1000), int(overdue_s * 1000), own.began_ms)
+            known = self._versions.after_call(job.schedule, job.called_s, has_run=True)
+            next_s, overdue_s = job.schedule.next_start(cluster_s), known.overdue_at(job.schedule, cluster_s)
+            zone = job.schedule.zone.name
+            due = Due(str(job.schedule), int(next_s * 1000), int(overdue_s * 1000), own.began_ms, zone)
             writes.append(op.put(job.prefix + records.SCHEDULE, due.encode()))
+            writes.append(op.put(job.prefix + versions.KEY, known.encode()))
         # Without the compare, a late copy of this write could replace the record of the success.
         is_first = mod_revision(job.mark) < mark_revision + 1
         self.withdraw()  # in case it is cancelled before the answer
@@ -247,11 +371,11 @@ class Caller(Work):
         job, key = self.job, self.job.prefix + forgotten.PERIODS
         all_marks = op.get(job.marks, prefix=True, limit=2 * (PERIODS_KEPT + EARLY_PERIODS_KEPT))
         marks, stored = yield from self._read([all_marks, op.get(key)], tries_once)
-        starts, ends = {job.mark: start_of(job.id)}, {job.mark: _end_of(job.id, schedule)}
+        starts, ends = {job.mark: start_of(job.id, schedule.zone)}, {job.mark: records.end_of(job.id, schedule)}
         for kv in marks.kvs:
             with suppress(ValueError, OverflowError, OSError):
                 period = kv.key.removeprefix(job.marks).decode()
-                starts[kv.key], ends[kv.key] = start_of(period), records.period_end_of(kv, schedule)
+                starts[kv.key], ends[kv.key] = start_of(period, schedule.zone), records.period_end_of(kv, schedule)
         # If one member alone disagrees with this clock, the earlier time counts: it forgets less.
         now_s = job.unix_time() - skew.ahead_s + skew.behind_s * skew.is_certain
         by_end = sorted(ends, key=ends.__getitem__)
@@ -303,12 +427,14 @@ class Caller(Work):
 
     def _puts(self) -> list[Operation]:
         job, runs = self.job, self._runs
-        mark = records.encode(runs[:1], _end_of(job.id, job.schedule) if job.schedule else None)
+        mark = records.encode(runs[:1], job.schedule)
         return [op.put(job.mark, mark), op.put(job.prefix + records.RUNS, records.encode(runs))]
 
 
-def _end_of(period: str, schedule: Schedule) -> int:
-    return int(schedule.next_start(start_of(period)))
+def _run_of_other(found: list[KeyValue], schedule: Schedule) -> RunRecord | None:
+    """09:00 in London is 11:00 in Athens. So the mark of a counterpart may be that of an earlier firing of its own."""
+    last = next(iter(records.decode(found)), None)
+    return None if last is None or records.is_by(found[0], schedule) else last
 
 
 def class_name(error: BaseException) -> str:

@@ -10,6 +10,7 @@ from typing import Final
 from attrs import frozen
 
 from coord.client import history, op, requests
+from coord.client.recipes import catalog
 from coord.client.recipes.outages import WAIT_LOG
 from coord.client.recipes.queue.head import oldest_of, returned_of
 from coord.client.recipes.queue.layout import (
@@ -35,6 +36,7 @@ from coord.client.recipes.queue.layout import (
 )
 from coord.client.recipes.queue.state import QueueState, ask_once
 from coord.client.recipes.runner.steps import Steps
+from coord.client.recipes.runner.together import together
 from coord.client.recipes.work.steps import ranges_of
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse, TxnResponse
@@ -74,6 +76,14 @@ class SetAsideItem:
 def counts(state: QueueState, prefix: bytes) -> Steps[QueueCounts]:
     """Count a queue by the leader's clock."""
     return (yield from counts_at(prefix, (yield from state.now_s(prefix, ask_once))))
+
+
+def counts_of_all(state: QueueState) -> Steps[dict[bytes, QueueCounts]]:
+    """Count each queue that the user may read."""
+    names = (yield from catalog.read()).names(catalog.QUEUE)
+    if names:
+        yield from state.now_s(names[0] + b"/", ask_once)  # or each count would ask for the clock
+    return (yield from together({name: counts(state, name + b"/") for name in names}))
 
 
 def counts_at(prefix: bytes, now_s: float) -> Steps[QueueCounts]:

@@ -5,12 +5,23 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
 
 from coord.client.core.calls import Subscription
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.recipes.outages import PAUSE_S, LimitWait
-from coord.client.recipes.runner.steps import AwaitChange, CallCluster, Outcome, Pause, Reply, Steps, StepsTimeout
+from coord.client.recipes.runner.steps import (
+    AwaitChange,
+    CallAll,
+    CallCluster,
+    Outcome,
+    Pause,
+    Reply,
+    Steps,
+    StepsTimeout,
+)
+from coord.client.recipes.runner.steps import call as call_step
 from coord.errors import ApiError, ConnectionFailed, CoordError, ResourceExhausted
 
 
@@ -33,7 +44,7 @@ async def run(
         at_limit = None
         while True:
             try:
-                result = None
+                result: object = None
                 if isinstance(step, CallCluster):
                     request, timeout, began = step.request, step.timeout, driver.now()
                     if is_shielded and (timeout := deadline - began) <= 0:
@@ -52,6 +63,8 @@ async def run(
                     result = Reply(request.parse(call.header(), call.reply[2]), call.sends == 1)
                     if request.lock_wait is None:
                         driver.core.note_round_trip(driver.now() - began)
+                elif isinstance(step, CallAll):
+                    result = await _call_all(driver, step)
                 else:
                     await _wait(driver, step)
             except CoordError as error:
@@ -83,6 +96,21 @@ async def _wait(driver: Driver, step: AwaitChange | Pause) -> None:
     else:
         with driver.loop.within(step.timeout_s):
             await _await_change(driver, step)
+
+
+async def _call_all(driver: Driver, step: CallAll) -> list[Reply[Any] | CoordError]:
+    results: dict[int, Reply[Any] | CoordError] = {}
+
+    async def ask(place: int) -> None:
+        try:
+            results[place] = await run(driver, call_step(step.requests[place]))
+        except CoordError as error:
+            results[place] = error
+
+    async with driver.loop.nursery() as nursery:
+        for place in range(len(step.requests)):
+            nursery.start_soon(ask, place)
+    return [results[place] for place in range(len(step.requests))]
 
 
 async def _await_change(driver: Driver, step: AwaitChange) -> None:

@@ -7,7 +7,7 @@ to run steps, so a recipe is written once, and can be tested without a client.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 from attrs import define, frozen
@@ -33,6 +33,13 @@ class CallCluster:
     request: Request[Any]
     timeout: float | None = None
     """In seconds; None means the client's."""
+
+
+@frozen
+class CallAll:
+    """Send reads at once. The step results in a list with the `Reply` or the `CoordError` of each."""
+
+    requests: Sequence[Request[Any]]
 
 
 @frozen
@@ -65,7 +72,7 @@ class Reply(Generic[Answer]):
     """S20: if False, the answer may be a recorded one, which describes the past."""
 
 
-Steps = Generator[CallCluster | AwaitChange | Pause, Any, Outcome]
+Steps = Generator[CallCluster | CallAll | AwaitChange | Pause, Any, Outcome]
 
 
 def call(request: Request[Answer], timeout: float | None = None) -> Steps[Reply[Answer]]:

@@ -19,7 +19,7 @@ from coord.client.recipes.lease.keepalive import KeepAlive
 from coord.client.recipes.lock.aio import KeyWatchers, Lock, LockContext
 from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
 from coord.client.recipes.once.aio import Run, withdraw_if_cancelled
-from coord.client.recipes.once.steps import AlreadyDone, caller_of, class_name, job_of
+from coord.client.recipes.once.steps import AlreadyDone, Job, caller_of, class_name, job_of
 from coord.client.recipes.partitions.aio import Partition, work_on_share
 from coord.client.recipes.partitions.steps import worker_of
 from coord.client.recipes.registration.aio import Registration
@@ -170,6 +170,7 @@ class Session(LeaseHolder):
         *,
         every: float | str | timedelta | None = None,
         cron: str | None = None,
+        timezone: str | None = None,
         id: Key | None = None,  # noqa: A002
         at_most_once: bool = False,
         wait: float | None = None,
@@ -177,7 +178,9 @@ class Session(LeaseHolder):
         """Run `work(run)` in one caller of many, once for each period or id. Return whether this caller has run it.
 
         - `every`: the period, in seconds or as text such as `"1h"`. This host's clock says which period it is.
-        - `cron`: a schedule in local time, such as `"0 3 * * 1-5"`. A period lasts from one firing to the next.
+        - `cron`: a schedule such as `"0 3 * * 1-5"`. A period lasts from one firing to the next.
+        - `timezone`: the zone of the schedule, such as `"Europe/Berlin"`. The job stores it. By default it is the one
+          that the job has, and for a new job this host's.
         - `id`: a text in place of a period, such as the version of a migration.
         - `at_most_once`: never repeat a run that began. If that has not succeeded, raise `RunFailed`.
         - `wait`: as for `lock`, but by default ten periods, or a day for an id.
@@ -189,7 +192,9 @@ class Session(LeaseHolder):
         `RunFailed`.
         """
         require_async(work)
-        job = job_of(name, every, id, at_most_once, time.time, cron)
+        return await self._once(job_of(name, every, id, at_most_once, time.time, cron, timezone), work, wait)
+
+    async def _once(self, job: Job, work: Callable[[Run], Awaitable[object]], wait: float | None) -> bool:
         caller, wait = caller_of(self.lease_deadline, job, class_name), job.default_wait_s if wait is None else wait
         try:
             async with WorkContext(self, self._key_watchers, Run, caller, wait) as run:

@@ -165,6 +165,7 @@ class BlockingSession(BlockingLeaseHolder):
         *,
         every: float | str | timedelta | None = None,
         cron: str | None = None,
+        timezone: str | None = None,
         id: Key | None = None,  # noqa: A002
         at_most_once: bool = False,
         wait: float | None = None,
@@ -172,7 +173,9 @@ class BlockingSession(BlockingLeaseHolder):
         """Run `work(run)` in one caller of many, once for each period or id. Return whether this caller has run it.
 
         - `every`: the period, in seconds or as text such as `"1h"`. This host's clock says which period it is.
-        - `cron`: a schedule in local time, such as `"0 3 * * 1-5"`. A period lasts from one firing to the next.
+        - `cron`: a schedule such as `"0 3 * * 1-5"`. A period lasts from one firing to the next.
+        - `timezone`: the zone of the schedule, such as `"Europe/Berlin"`. The job stores it. By default it is the one
+          that the job has, and for a new job this host's.
         - `id`: a text in place of a period, such as the version of a migration.
         - `at_most_once`: never repeat a run that began. If that has not succeeded, raise `RunFailed`.
         - `wait`: as for `lock`, but by default ten periods, or a day for an id.
@@ -184,7 +187,7 @@ class BlockingSession(BlockingLeaseHolder):
         `RunFailed`.
         """
         work_kinds.require_plain(work)
-        job = once_steps.job_of(name, every, id, at_most_once, time.time, cron)
+        job = once_steps.job_of(name, every, id, at_most_once, time.time, cron, timezone)
         caller = once_steps.caller_of(self.lease_deadline, job, once_steps.class_name)
         wait = job.default_wait_s if wait is None else wait
         try:

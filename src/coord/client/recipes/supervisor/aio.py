@@ -76,6 +76,7 @@ class Supervisor:
         *,
         every: float | str | timedelta | None = None,
         cron: str | None = None,
+        timezone: str | None = None,
         at_most_once: bool = False,
         time_limit: float | None = None,
     ) -> None:
@@ -85,7 +86,7 @@ class Supervisor:
         its period lasts. The pause before that grows from 1 s to 10 minutes.
         """
         self._slots.add_only(
-            "job", name, routines.caller(name, self._logged(work), every, cron, at_most_once, time_limit)
+            "job", name, routines.caller(name, self._logged(work), every, cron, timezone, at_most_once, time_limit)
         )
 
     async def run(self) -> None:

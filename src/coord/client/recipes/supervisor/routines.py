@@ -16,7 +16,8 @@ from coord.client.log import LOG
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.once.late import record_late
 from coord.client.recipes.once.periods import schedule_of
-from coord.client.recipes.once.steps import Caller
+from coord.client.recipes.once.steps import Caller, job_of
+from coord.client.recipes.once.zones import host_zone, zone_of
 from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.partitions.aio import Partition
 from coord.client.recipes.partitions.steps import worker_of
@@ -152,18 +153,22 @@ def caller(
     work: Handler,
     every: float | str | timedelta | None,
     cron: str | None,
+    timezone: str | None,
     at_most_once: bool,
     time_limit: float | None,
 ) -> Routine:
     """Return the routine that calls a job in each period, until it has succeeded there."""
     checked_name(name, "the name of a job")
-    schedule = schedule_of(every, cron)
+    schedule = schedule_of(every, cron, host_zone(time.time()) if timezone is None else zone_of(timezone))
     durations = Durations(time_limit)
+    again_at = 0.0
 
     async def call(slot: Slot, session: Session) -> None:
-        perform = partial(slot.perform, work, durations)
+        nonlocal schedule, again_at
+        job = job_of(name, every, None, at_most_once, time.time, cron, timezone)
+        job.is_supervised = True
         try:
-            await session.once(name, perform, every=every, cron=cron, at_most_once=at_most_once)
+            await session._once(job, partial(slot.perform, work, durations), None)
         except (RunFailed, LockTimeout) as error:
             if slot.has_failed:
                 raise
@@ -171,6 +176,9 @@ def caller(
         except (LockLost, SessionLost):
             if not await _record_late(slot, schedule.next_start(time.time()) - time.time()):
                 raise
+        finally:
+            schedule = job.schedule or schedule  # in the job's zone
+            again_at = job.again_at_s
 
     async def call_in_each_period(slot: Slot) -> None:
         while True:
@@ -181,7 +189,8 @@ def caller(
                     await slot.driver.loop.sleep(min(min(due_at, ends_at) - now + _LATE_S, _SLEEP_S_MAX))
                 else:
                     is_done, pause_s = await slot.attempt(partial(call, slot)), _longer(pause_s, _JOB_PAUSE_S_MAX)
-                    due_at = ends_at if is_done else time.time() + pause_s
+                    ends_at = schedule.next_start(began_at)
+                    due_at = (again_at or ends_at) if is_done else time.time() + pause_s
 
     return call_in_each_period
 

@@ -96,6 +96,7 @@ class BlockingSupervisor:
         *,
         every: float | str | timedelta | None = None,
         cron: str | None = None,
+        timezone: str | None = None,
         at_most_once: bool = False,
         time_limit: float | None = None,
     ) -> None:
@@ -105,7 +106,9 @@ class BlockingSupervisor:
         its period lasts. The pause before that grows from 1 s to 10 minutes.
         """
         handler = self._in_thread(work, self._blocking_run)
-        self._slots.add_only("job", name, routines.caller(name, handler, every, cron, at_most_once, time_limit))
+        self._slots.add_only(
+            "job", name, routines.caller(name, handler, every, cron, timezone, at_most_once, time_limit)
+        )
 
     def run(self) -> None:
         """Run the work, and return after `stop`. It leaves signals alone.

@@ -1,0 +1,134 @@
+"""Time zones in a form that a job can store, and that a host without the zone's file can follow."""
+
+from __future__ import annotations
+
+import os
+import re
+import struct
+import time
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta, tzinfo
+from io import BytesIO
+from pathlib import Path
+from typing import Final
+
+from attrs import field, frozen
+
+_NAME: Final = re.compile(r"[A-Z][\w+-]{0,30}(/[\w+-]{1,30}){0,2}", re.ASCII)
+"""It begins with a capital letter. That leaves out `localtime`, which is another zone on each host."""
+_RULE: Final = re.compile(r"([A-Za-z]{3,10}|<[\w+-]{3,10}>)[+-]?\d[\w<>+:,./-]{0,100}", re.ASCII)
+_HALF_YEAR_S: Final = 183 * 86400
+_EMPTY_TZIF: Final = 2 * (b"TZif2" + bytes(15) + struct.pack(">6l", 0, 0, 0, 0, 1, 4) + bytes(6) + b"UTC\0")
+"""A zone's file without transitions (RFC 8536). Only behind this does `zoneinfo` read a rule."""
+
+
+@frozen
+class Zone:
+    """A time zone."""
+
+    name: str
+    """Such as `Europe/Berlin`. A zone without a name goes by its rule."""
+    rule: str = field(eq=False)
+    """Its offsets as POSIX writes them in `TZ`, such as `CET-1CEST,M3.5.0,M10.5.0/3`."""
+    info: tzinfo = field(eq=False)
+
+
+def zone_of(timezone: str) -> Zone:
+    """Return the zone that a caller has given. Raises `ValueError`."""
+    # As a rule, `UTC+2` is two hours west, and nearly everybody means east.
+    is_clear = isinstance(timezone, str) and not re.match(r"(?i)(UTC|GMT)[+-]", timezone)
+    if is_clear and (zone := _by_name(timezone) or _by_rule(timezone, timezone)):
+        return zone
+    raise ValueError(
+        f"this host knows no time zone {timezone!r:.60}: give a name such as 'Europe/Berlin' or 'UTC', "
+        "or install the package tzdata"
+    )
+
+
+def stored_zone(name: str, rule: str, host: Zone) -> Zone:
+    """Return the zone that a job has stored. Raises `ValueError`."""
+    if zone := host if name == host.name else _by_name(name) or _by_rule(name, rule):
+        return zone
+    raise ValueError("no time zone")
+
+
+def host_zone(now_s: float) -> Zone:
+    """Return the zone of the C library, which cron follows too."""
+    setting = os.environ.get("TZ", "/etc/localtime").removeprefix(":")
+    if setting.startswith("/"):
+        zone = _by_name(os.path.realpath(setting).rpartition("/zoneinfo/")[2]) or _in_file(Path(setting))
+    else:
+        zone = _by_name(setting) or _by_rule(setting, setting)
+    # The C library ignores a setting that it cannot follow, or that came after its start.
+    offsets_s = {at: time.localtime(at).tm_gmtoff for at in (int(now_s), int(now_s) + _HALF_YEAR_S)}
+    if zone is None or any(offset_s(zone.info, at) != one for at, one in offsets_s.items()):
+        east_s = offsets_s[int(now_s)]
+        rule = f"LOCAL{'-' if east_s > 0 else '+'}{timedelta(seconds=abs(east_s))}" if east_s else "UTC0"
+        zone = _zone(rule, rule, LOCAL)
+    return Zone(zone.name, zone.rule, LOCAL)
+
+
+def offset_s(info: tzinfo, unix_s: float) -> int:
+    """Return how far local time is ahead of UTC."""
+    return int(datetime.fromtimestamp(int(unix_s), info).replace(tzinfo=UTC).timestamp()) - int(unix_s)
+
+
+def _by_name(name: str) -> Zone | None:
+    import zoneinfo  # few programs need it, and all commands load this module
+    from importlib.util import find_spec
+
+    if name == "UTC":
+        return _zone(name, "UTC0", UTC)
+    if not _NAME.fullmatch(name):
+        return None
+    package = find_spec("tzdata")
+    folders = [*zoneinfo.TZPATH, *([Path(package.origin).with_name("zoneinfo")] if package and package.origin else [])]
+    return next(filter(None, (_in_file(Path(folder, name), name) for folder in folders)), None)
+
+
+def _in_file(path: Path, name: str = "") -> Zone | None:
+    with suppress(OSError):
+        return _parse(path.read_bytes(), name) if path.is_file() else None
+    return None
+
+
+def _by_rule(name: str, rule: str) -> Zone | None:
+    return _parse(b"%s\n%s\n" % (_EMPTY_TZIF, rule.encode()), name) if _RULE.fullmatch(rule) else None
+
+
+def _parse(tzif: bytes, name: str) -> Zone | None:
+    from zoneinfo import ZoneInfo
+
+    with suppress(ValueError, IndexError, struct.error):
+        rule = tzif.split(b"\n")[-2].decode()
+        if tzif.endswith(b"\n") and _RULE.fullmatch(rule):
+            info = ZoneInfo.from_file(BytesIO(tzif))
+            for at in (0, _HALF_YEAR_S):
+                datetime.fromtimestamp(at, info).utcoffset()  # refuses an offset of a day or more
+            return _zone(name or rule, rule, info)
+    return None
+
+
+def _zone(name: str, rule: str, info: tzinfo) -> Zone:
+    return Zone("UTC" if rule == "UTC0" else name, rule, info)
+
+
+class _LocalZone(tzinfo):
+    """Asks the C library, as 0.5 does. So callers of both releases on one host agree on every period."""
+
+    def utcoffset(self, local: datetime | None) -> timedelta | None:
+        if local is None:
+            return None
+        return timedelta(seconds=local.replace(tzinfo=UTC).timestamp() - local.replace(tzinfo=None).timestamp())
+
+    def fromutc(self, utc: datetime) -> datetime:
+        return datetime.fromtimestamp(utc.replace(tzinfo=UTC).timestamp()).replace(tzinfo=self)
+
+    def dst(self, _: datetime | None) -> None:
+        return None
+
+    def tzname(self, _: datetime | None) -> None:
+        return None
+
+
+LOCAL: Final = _LocalZone()

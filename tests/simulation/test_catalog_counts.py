@@ -1,0 +1,172 @@
+"""Lists of queues and jobs take few round trips, and their gauges read only what has changed (S47)."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+import trio
+from attrs import evolve
+
+from coord.client import requests
+from coord.client.recipes.once.status import status_of_all
+from coord.client.recipes.queue.inspect import counts_of_all
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner.steps import Reply, call
+from coord.client.recipes.runner.together import together
+from coord.errors import DeadlineExceeded, LockLost, PermissionDenied
+from coord.mvcc.key_index import KeyIndex
+from coord.observe.metrics import Metrics
+from coord.server import catalog_gauges, metrics
+from simulators.nodes.scenarios import play
+from tests.simulation.test_jobs import succeed
+
+
+def counting(steps, trips):
+    result = None
+    try:
+        while True:
+            trips.append(step := steps.send(result))
+            result = yield step
+    except StopIteration as end:
+        return end.value
+
+
+def test_a_list_takes_a_few_round_trips_however_many_names_it_has():
+    async def scenario(cluster):
+        async with cluster.client() as client, client.session() as session:
+            await session.once("job", succeed, id="a")
+            runs = (await client.get("job/once/runs")).value
+            for number in range(30):
+                await client.put_many({f"q{number}~coord-queue": b"", f"q{number}/{1:016x}": b""})
+                await client.put_many({f"once/old{number}": b"", f"old{number}/once/runs": runs})
+            for steps, count in ((counts_of_all(client.queue("q")._state), 30), (status_of_all(), 31)):
+                found = await run(client._driver, counting(steps, trips := []))
+                assert (len(found), list(found), len(trips) <= 7) == (count, sorted(found), True)
+
+    play(scenario, size=1)
+
+
+def play_together(count, answer):
+    """Return the outcomes, and how many reads each round had."""
+    steps = together({key: call(requests.range_(b"%d" % key, {}, 0)) for key in range(count)}, reads_max=10)
+    widths, results = [], None
+    try:
+        while True:
+            widths.append(len(steps.send(results).requests))
+            results = [answer(len(widths), place) for place in range(widths[-1])]
+    except StopIteration as end:
+        return end.value, widths
+
+
+def test_a_limit_slows_a_list_and_an_outage_fails_it():
+    late, reply = DeadlineExceeded("late"), Reply(None, True)
+    found, widths = play_together(45, lambda trip, place: late if trip == 1 and place >= 2 else reply)
+    assert (list(found), widths) == (list(range(45)), [10, 2, 3, 4, 6, 8, 10, 10])
+    with pytest.raises(DeadlineExceeded):
+        play_together(45, lambda *_: late)
+
+
+def test_a_list_leaves_out_what_the_user_may_not_read():
+    found, _ = play_together(3, lambda _, place: PermissionDenied("no") if place == 1 else Reply(None, True))
+    assert list(found) == [0, 2]
+
+
+def with_gauges(scenario):
+    """`count` updates the gauges, and returns how many queues and jobs it has read."""
+
+    def test(monkeypatch):
+        clock, read = SimpleNamespace(time=lambda: 6000 + trio.current_time()), []
+        for module in ("server.catalog_gauges", "client.recipes.session.aio"):
+            monkeypatch.setattr(f"coord.{module}.time", clock)
+        monkeypatch.setattr(catalog_gauges, "_AT_ONCE", 2)
+        monkeypatch.setattr(catalog_gauges, "together", lambda recipes: read.extend(recipes) or together(recipes))
+
+        async def main(cluster):
+            node = cluster.node(await cluster.leader())
+            node.env = evolve(node.env, wall_clock=clock.time)
+            node.leases.wall_clock = clock.time
+            counter = catalog_gauges.CatalogCounter(Metrics(), node)
+
+            async def count():
+                read.clear()
+                assert await counter.update()
+                return len(read)
+
+            async with cluster.client() as client, client.session() as session:
+                await scenario(client, session, counter.metrics, count)
+
+        play(main, size=1)
+
+    return test
+
+
+@with_gauges
+async def test_the_gauges_follow_each_step_of_an_item_and_read_no_other_queue(client, session, gauges, count):
+    def items():
+        return {state: number for state, number in gauges.queue_items.items() if number}
+
+    for name in "abcde":
+        await client.queue(name).put(b"")
+    assert (await count(), gauges.queues, items()) == (5, 5, {"waiting": 5})
+    age_s = gauges.queue_oldest_item_age_seconds
+    await trio.sleep(20)
+    assert (await count(), gauges.queue_oldest_item_age_seconds - age_s) == (0, pytest.approx(20, abs=1))
+    with suppress(KeyError):
+        async with client.queue("b").claim(session, attempts=1):
+            assert (await count(), items()) == (1, {"waiting": 4, "running": 1})
+            raise KeyError
+    await client.queue("c").get()
+    await client.queue("d").put(b"", delay=10)
+    assert (await count(), items()) == (3, {"waiting": 3, "delayed": 1, "set_aside": 1})
+    assert await count() == 0
+    await trio.sleep(11)
+    assert (await count(), items()) == (1, {"waiting": 4, "set_aside": 1})
+    await client.delete("e", prefix=True)
+    assert (await count(), gauges.queues) == (0, 4)
+    await client.compact(await client.put("other", b"") - 1)
+    assert await count() == 0
+    await client.queue("a").get()
+    await client.compact(await client.put("other", b""))
+    await trio.sleep(1)
+    assert (await count(), items()) == (4, {"waiting": 2, "set_aside": 1})
+
+
+@with_gauges
+async def test_the_gauges_follow_a_job_and_read_no_other(client, session, gauges, count):
+    async def lose(held):
+        assert (await count(), gauges.jobs_failing) == (1, 0)
+        with trio.CancelScope(shield=True):
+            await client.delete(held.key)
+            assert (await count(), gauges.jobs_failing) == (1, 1)
+
+    for name in "ab":
+        await session.once(name, succeed, every=10)
+    assert (await count(), gauges.jobs, gauges.jobs_failing, gauges.jobs_overdue) == (2, 2, 0, 0)
+    await trio.sleep(21)
+    assert (await count(), gauges.jobs_overdue) == (0, 2)
+    await client.delete("a/once/schedule")
+    assert (await count(), gauges.jobs_overdue) == (1, 1)
+    with suppress(LockLost):
+        await session.once("a", lose, id="1")
+    await count()
+    await client.put("b/once/runs", b"damaged")
+    assert (await count(), gauges.jobs, gauges.jobs_failing) == (1, 2, 2)
+
+
+def test_the_index_finds_a_change_in_the_middle_of_a_long_queue():
+    index = KeyIndex()
+    for number in range(2000):
+        index.put(b"q/%04d" % number, 1)
+    index.put(b"r", 2)
+    assert not index.may_have_other_keys(b"q/", b"q0", 1)
+    index.delete(b"q/1000", 3)
+    assert [index.may_have_other_keys(b"q/", b"q0", revision) for revision in (2, 3)] == [True, False]
+    for number in range(0, 2000, 100):
+        index.put(b"q/%04d+" % number, 4)
+    assert index.may_have_other_keys(b"q/0001", b"q0", 3)
+
+
+def test_counting_stays_fresh_within_a_tenth_of_the_time():
+    assert [metrics._pause_after(took_s) for took_s in (0, 0.2, 2, 10)] == [5, 10, 30, 90]
