@@ -17,6 +17,14 @@ pytestmark = pytest.mark.slow
 PROGRAM = Path(__file__).with_name("worker_program.py")
 TIMEOUT_S = 60.0
 ZONE = "CET-1CEST,M3.5.0,M10.5.0/3"
+DYING_WORKER = """
+import os, sys, coord
+
+with coord.connect_sync(sys.argv[1], timeout=60) as client, client.session(600) as session:
+    with client.queue("q").claim(session) as item:
+        print(item.attempt, session.lease, flush=True)
+        os._exit(0)
+"""
 
 
 @pytest.mark.parametrize("release", EACH_EARLIER[3:])
@@ -51,6 +59,35 @@ def test_each_piece_of_work_is_done_once_by_programs_of_two_releases(node, tmp_p
         attempts = {(key.split()[0].endswith("0"), attempt) for key, attempt in values("done/").items()}
         assert attempts == {(False, "1"), (True, "2")}
         assert set(Counter(run for run, _ in notes("ran/")).values()) == {1}
+
+
+@pytest.mark.parametrize("release", EACH_EARLIER[3:])
+def test_an_earlier_worker_takes_an_item_that_has_outlasted_a_stop(node, tmp_path, release):
+    earlier = unpack(EARLIER[release], tmp_path / "earlier")
+    node.start()
+    attempts = []
+
+    def supervise():
+        def work(item):
+            attempts.append(item.attempt)
+            if item.attempt == 1:
+                raise OSError
+            supervisor.stop()
+            item.lost.wait()
+
+        supervisor = client.supervisor(ttl=60, grace=0.01)
+        supervisor.queue("q", work, retry_delays=[0])
+        supervisor.run()
+
+    with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
+        client.queue("q").put(b"a")
+        supervise()
+        until(lambda: any(b'"overruns":1' in kv.value for kv in client.range("q/", prefix=True)), TIMEOUT_S)
+        command = [*earlier.wrapper, sys.executable, "-c", DYING_WORKER, node.endpoint]
+        attempt, lease = map(int, subprocess.check_output(command, timeout=TIMEOUT_S).split())
+        client.lease_revoke(lease)
+        supervise()
+    assert (attempt, attempts) == (3 if release == "0.4" else 2, [1, 2, 3])  # 0.4 counts each claim
 
 
 @pytest.mark.parametrize(

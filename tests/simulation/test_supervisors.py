@@ -14,8 +14,13 @@ MORE = long_run(range(1000, 1000 + COVERAGE_SEEDS))
 
 @pytest.mark.slow
 def test_nothing_is_recorded_across_a_restore():
-    report = run(1)
-    assert report.found == []
+    """Odd seeds restore. Any change of the client changes which of them have such a run."""
+    for seed in range(3, 41, 2):
+        report = run(seed)
+        assert report.found == []
+        if report.happened["complete across a restore"]:
+            return
+    pytest.fail("no run was complete across a restore")
 
 
 @pytest.mark.sim

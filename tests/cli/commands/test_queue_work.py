@@ -1,4 +1,4 @@
-"""`coord queue put` and `coord queue work`, as a team with a namespace runs them."""
+"""`coord queue put`, `coord queue work` and `coord once --time-limit`, as a team with a namespace runs them."""
 
 from __future__ import annotations
 
@@ -228,3 +228,20 @@ def test_the_worker_outlasts_a_broken_profile_and_goes_on_as_another_user(team, 
     team.queue.put(b"touch second")
     team.read("second")
     assert worker.poll() is None
+
+
+def test_once_ends_its_command_at_the_time_limit_and_the_next_caller_runs_it(team):
+    def once(limit, *command):
+        words = [sys.executable, "-m", "coord", "once", team.name, "--id=a", "--ttl=20", f"--time-limit={limit}", "--"]
+        done = subprocess.run([*words, *command], env=team.environ, capture_output=True, timeout=WAIT_S, check=False)
+        return done.returncode, (done.stdout + done.stderr).decode()
+
+    assert once("0.2s", "sleep", "600") == (
+        124,
+        "Error: the command has failed: it has passed its time limit of 0.2 s\n",
+    )
+    assert once("1h", "echo", "ran") == (0, "ran\n")
+    runs = [(run.status, run.error) for run in team.client.runs(team.name)]
+    assert runs == [("succeeded", ""), ("failed", "TimeLimitExceeded")]
+    status, _, said = run_here(["once", "j", "--id=a", "--time-limit=0s", "--", "true"], team.environ)
+    assert (status, b"must be longer than 0s" in said) == (128, True)

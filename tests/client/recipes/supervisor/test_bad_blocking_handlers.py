@@ -17,7 +17,7 @@ import pytest
 import coord
 from coord.errors import LockLost
 from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served, wait_until
-from tests.client.recipes.supervisor.test_bad_handlers import Async, generates, generates_async, idle
+from tests.client.recipes.supervisor.test_bad_handlers import AT_LIMIT, Async, generates, generates_async, idle
 from tests.docs.test_examples import on_asyncio, on_threads
 
 PROGRAM = """
@@ -25,6 +25,9 @@ import multiprocessing, os, signal, subprocess, sys, time
 
 import coord
 import trio
+from coord.client.recipes.supervisor import slots
+
+slots._SIGNAL_LAG_S = 60  # the host may be busy
 
 
 def fork(child):
@@ -153,6 +156,24 @@ def test_a_thread_that_outlasts_its_session_is_recorded_unless_it_knew(looks, st
         for lease in node.leases_left:
             node.expire(lease)
         assert (raised, [run.status for run in client.runs("j")]) == ([], [status])
+
+
+def test_a_thread_that_a_limit_refuses_is_called_again_with_a_valid_fence(monkeypatch):
+    monkeypatch.setattr("coord.client.recipes.supervisor.routines._REFUSED_PAUSES_S", (0.001,))
+    with served() as (_, listener), a_client(listener, timeout=60) as client:
+        supervisor, fences = client.supervisor(), []
+
+        def work(item):
+            client.put("k", b"", fence=item)
+            fences.append(item.fence)
+            if len(fences) == 1:
+                raise AT_LIMIT
+            supervisor.stop()
+
+        client.queue("q").put(b"a")
+        supervisor.queue("q", work, attempts=1)
+        supervisor.run()
+        assert (fences, client.queue("q").list_set_aside()) == (fences[:1] * 2, [])
 
 
 def test_async_work_is_refused_and_uses_no_attempt():

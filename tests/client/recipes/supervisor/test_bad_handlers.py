@@ -12,10 +12,15 @@ from itertools import pairwise
 import pytest
 import trio
 
-from coord.errors import CoordError, FenceLost, LockLost
+from coord.client.recipes.once.records import RunRecord
+from coord.client.recipes.once.retries import Retries
+from coord.client.recipes.queue.inspect import QueueCounts
+from coord.errors import CoordError, FenceLost, LockLost, QuotaExceeded, ResourceExhausted
+from coord.protocol.user_limits import limit_text
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.supervisor import test_supervisor
 from tests.client.recipes.supervisor.test_supervisor import MIDNIGHT, idle, running
+from tests.node.clients.test_limiter import play
 
 set_date = test_supervisor.set_date
 
@@ -156,8 +161,11 @@ def test_an_item_that_outlasts_stop_after_stop_is_set_aside(grace, time_limit, a
 # -- pauses
 
 
-@pytest.mark.parametrize("kind", ["queue", "partitions", "job"])
-def test_work_that_costs_the_session_each_time_repeats_ever_later(kind, set_date):
+@pytest.mark.parametrize(
+    ("kind", "expected"),
+    [("queue", [0, 5, 20, 60]), ("partitions", [1, 2, 4, 8, 16, 30]), ("job", [1, 3, 5, 9, 17, 33])],
+)
+def test_work_that_costs_the_session_each_time_repeats_ever_later(kind, expected, set_date):
     async def scenario(node, network, opened):
         set_date(MIDNIGHT)
         began, ended = [], []
@@ -181,9 +189,93 @@ def test_work_that_costs_the_session_each_time_repeats_ever_later(kind, set_date
         async with running(supervisor):
             await trio.sleep(90)
         waited = [later - at for at, later in zip(ended, began[1:], strict=False)]
-        assert waited[:6] == pytest.approx([1, 2, 4, 8, 16, 32 if kind == "job" else 30], abs=0.6)
+        assert waited[:6] == pytest.approx(expected, abs=0.6)
 
     run_scenario(scenario)
+
+
+@pytest.mark.parametrize(
+    ("kind", "expected"), [("queue", [0, 7, 7, 11, 11]), ("job", [0, 2, 4, 8, 16, 32, 64, 128, 256, 512, 600])]
+)
+def test_work_that_kills_each_process_repeats_ever_later(kind, expected, set_date):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT)
+        began = []
+
+        async def work(supervisor, held):
+            began.append(trio.current_time())
+            await trio.sleep(100)
+            held._contender.lease_deadline.lose("its process has died")
+            lose_sessions(node)
+            supervisor.stop(0)
+            await idle(held)
+
+        await opened[0].queue("q").put(b"a")
+        for _ in range(len(expected) + 1):
+            supervisor = opened[0].supervisor(ttl=300)
+            if kind == "queue":
+                supervisor.queue("q", partial(work, supervisor), attempts=9, retry_delays=[99, 7, 7, 11])
+            else:
+                supervisor.job("j", partial(work, supervisor), every="1d")
+            await supervisor.run()
+        assert [pause - 100 for pause in pauses(began)] == expected
+
+    run_scenario(scenario)
+
+
+def test_an_item_that_is_handed_back_after_crashes_is_free_at_once_and_waits_after_the_next_crash(set_date):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT)
+        began, ended = [], []
+
+        async def work(item):
+            began.append(trio.current_time())
+            try:
+                if len(began) == 3:
+                    await item.hand_back()
+                item._contender.lease_deadline.lose("the work has blocked the event loop")
+                lose_sessions(node)
+                await idle(item)
+            finally:
+                ended.append(trio.current_time())
+
+        await opened[0].queue("q").put(b"a")
+        supervisor = opened[0].supervisor()
+        supervisor.queue("q", work, attempts=4)
+        async with running(supervisor):
+            await trio.sleep(60)
+        assert [round(later - at) for at, later in zip(ended, began[1:], strict=False)] == [0, 5, 0, 20]
+        assert [item.attempts for item in await opened[0].queue("q").list_set_aside()] == [4]
+
+    run_scenario(scenario)
+
+
+def test_supervisors_that_try_a_job_in_turn_share_its_pause(set_date):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT)
+        began = []
+
+        async def work(_):
+            began.append(trio.current_time())
+            await trio.sleep(3)
+            raise OSError
+
+        supervisors = [client.supervisor() for client in opened]
+        for supervisor in supervisors:
+            supervisor.job("j", work, every="1h")
+        async with running(*supervisors):
+            await trio.sleep(60)
+        assert [pause - 3 for pause in pauses(began)] == [0, 2, 4, 8, 16]
+
+    run_scenario(scenario, 3)
+
+
+@pytest.mark.parametrize(
+    ("status", "began_s", "due_at_s"), [("failed", 10, 15), ("failed", 9999, 102), ("lost", 10, 102)]
+)
+def test_a_pause_counts_from_the_end_of_a_run_and_a_wrong_clock_adds_nothing(status, began_s, due_at_s):
+    runs, retries = [RunRecord("id", "", 7, began_s * 1000, 3000, status, "", False)] * 2, Retries()
+    assert [retries.due_at_s(runs, now_s) for now_s in (100, 101)] == [due_at_s] * 2
 
 
 def test_an_item_that_is_always_handed_back_comes_ever_later(set_date):
@@ -204,6 +296,89 @@ def test_an_item_that_is_always_handed_back_comes_ever_later(set_date):
         assert waited == pytest.approx([0, 0, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 6.4], abs=0.05)
 
     run_scenario(scenario)
+
+
+# -- limits
+
+AT_LIMIT = ResourceExhausted(limit_text("ann", "requests", 1))
+
+
+def caused_by(cause=None):
+    error = OSError()
+    error.__cause__ = cause or error
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "expected"),
+    [
+        (AT_LIMIT, [1, 2, 4, 8, 16, 32, 1, 1]),
+        (caused_by(AT_LIMIT), [1, 2, 4, 8, 16, 32, 1, 1]),
+        (ExceptionGroup("", [AT_LIMIT, AT_LIMIT]), [1, 2, 4, 8, 16, 32, 1, 1]),
+        (QuotaExceeded("coord: quota exceeded"), [1, 2, 4, 8, 16, 32, 32, 32]),
+        (ExceptionGroup("", [AT_LIMIT, OSError()]), []),
+        (ResourceExhausted("of another kind"), []),
+        (caused_by(), []),
+    ],
+)
+def test_work_that_a_limit_refuses_pauses_and_uses_no_attempt(error, expected, set_date):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT)
+        queue, began = opened[0].queue("q"), []
+
+        async def work(_):
+            began.append(trio.current_time())
+            if len(began) < 9:
+                raise error
+
+        await queue.put(b"a")
+        supervisor = opened[0].supervisor(ttl=300)
+        supervisor.queue("q", work, attempts=1)
+        async with running(supervisor):
+            await trio.sleep(200)
+        assert pauses(began) == expected
+        assert await queue.counts() == QueueCounts(0, 0, 0, 0 if expected else 1, None)
+
+    run_scenario(scenario)
+
+
+def test_a_stop_does_not_wait_for_the_pause_at_a_limit(set_date):
+    async def scenario(node, network, opened):
+        set_date(MIDNIGHT)
+
+        async def work(_):
+            raise AT_LIMIT
+
+        queue, supervisor = opened[0].queue("q"), opened[0].supervisor()
+        await queue.put(b"a")
+        supervisor.queue("q", work)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(supervisor.run)
+            await trio.sleep(20)
+            supervisor.stop()
+        async with opened[0].session() as session, queue.claim(session, wait=0) as item:
+            assert (item.attempt, round(time.time() - MIDNIGHT)) == (1, 20)
+
+    run_scenario(scenario)
+
+
+@pytest.mark.slow
+def test_work_gets_its_write_through_although_each_claim_uses_up_the_rate():
+    async def scenario(team):
+        async def work(item):
+            await team.ann.put(b"done/%d" % item.fence, b"", fence=item)
+
+        queue, supervisor = team.root.queue("q"), team.ann.supervisor()
+        for _ in range(3):
+            await queue.put(bytes(5000))
+        team.owe(0)
+        supervisor.queue("q", work, attempts=1)
+        async with running(supervisor):
+            await trio.sleep(40)
+        assert (await team.use())["write_bytes"][2], "none was refused"
+        assert len([kv async for kv in team.root.range("done/", prefix=True)]) == 3
+
+    play(scenario, write_bytes_per_s=1024)
 
 
 # -- runs that lose their session

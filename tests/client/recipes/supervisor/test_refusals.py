@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
@@ -11,8 +12,9 @@ import trio
 from coord.client import requests
 from coord.client.recipes.supervisor.refusals import Refusals
 from coord.codec import encode
-from coord.errors import ConnectionFailed, InvalidArgument, PermissionDenied, SessionLost
+from coord.errors import ConnectionFailed, InvalidArgument, PermissionDenied, SessionLost, Unavailable
 from coord.protocol.ops import Op
+from tests.client.recipes.async_rig import run_scenario
 from tests.client.test_auth_changes import hashed, set_password
 from tests.client.test_following import scene  # noqa: F401  # a fixture
 from tests.node.cluster_rig import until
@@ -132,6 +134,25 @@ def test_with_the_profile_of_its_start_a_missing_permission_ends_it(scene):  # n
                 await supervisor.run()
 
     scene(scenario, "n1")
+
+
+def test_the_pause_grows_only_while_it_is_refused(monkeypatch):
+    async def scenario(node, network, opened):
+        errors, tried_at = [PermissionDenied("no")] * 6 + [Unavailable("away"), PermissionDenied("no"), KeyError()], []
+
+        async def refuse(*_):
+            tried_at.append(trio.current_time())
+            raise errors.pop(0)
+
+        monkeypatch.setattr("coord.client.recipes.supervisor.slots.Slots.live_session", refuse)
+        opened[0]._driver.core.is_profile_replaced = True
+        supervisor = opened[0].supervisor()
+        supervisor.queue("q", trio.sleep)
+        with pytest.raises(KeyError):
+            await supervisor.run()
+        assert [later - at for at, later in pairwise(tried_at)] == pytest.approx([1, 2, 4, 8, 16, 16, 0.5, 1], abs=0.01)
+
+    run_scenario(scenario)
 
 
 def test_only_refusals_leave_an_error_and_one_is_logged_each_minute(caplog):

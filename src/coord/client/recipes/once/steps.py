@@ -27,6 +27,7 @@ from coord.client.recipes.once.clock_skew import Skew, skew_of
 from coord.client.recipes.once.completion import Completion
 from coord.client.recipes.once.periods import Cron, Schedule, firing_at, schedule_of, start_of
 from coord.client.recipes.once.records import FAILED, RUNNING, SUCCEEDED, Due, RunRecord
+from coord.client.recipes.once.retries import Retries
 from coord.client.recipes.once.versions import ON_TIME_S, Versions
 from coord.client.recipes.once.zones import Zone, host_zone, zone_of
 from coord.client.recipes.outages import WAIT_LOG, is_outage
@@ -79,6 +80,8 @@ class Job:
     """A supervisor also calls as it starts, so the time of its call says nothing about a firing."""
     again_at_s: float = 0.0
     """Set if it has left its firing to a newer schedule. A call from then on runs it, unless that schedule has."""
+    retries: Retries | None = None
+    """A supervisor's. A call that comes too soon after a failure runs nothing, and sets `again_at_s` too."""
 
     def follow(self, zone: Zone) -> None:
         """Take the period of the call's time in another zone."""
@@ -334,6 +337,11 @@ class Caller(Work):
             writes = yield from self._forget_periods(job.schedule, bool(mark_revision), skew, tries_once)
         (runs,) = yield from self._read([op.get(job.prefix + records.RUNS)], tries_once)
         earlier = [records.ended(run) for run in records.decode(runs.kvs)]
+        if job.retries is not None:
+            now_s = job.unix_time()
+            if (due_s := job.retries.due_at_s([run for run in earlier if run.id == job.id], now_s)) > now_s:
+                job.again_at_s = due_s
+                raise AlreadyDone
         holder = (
             yield from self._ask(tries_once, requests.lease_time_to_live(self.lease_deadline.lease, False))
         ).holder

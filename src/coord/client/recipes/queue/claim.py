@@ -164,6 +164,20 @@ class Consumer(Work):
         """True if a failure is noted, which uses an attempt."""
         return bool(self._error)
 
+    @property
+    def stops(self) -> int:
+        """How many claims in a row have handed its item back before."""
+        assert self._item is not None
+        return self._item.record.stops
+
+    @property
+    def missed_delay_s(self) -> float:
+        """The delay that the item's lost worker could not store. After the first attempt, a takeover is prompt."""
+        assert self._item is not None
+        record = self._item.record
+        is_missed = self._item.is_held and record.is_lost and not record.stops and record.attempts > 1
+        return self._delay_after(record.attempts) if is_missed else 0.0
+
     def record(self) -> Steps[None]:
         """Write a success, through any outage. Raises `SessionLost` or `FenceLost`."""
         if self.unrecorded is None:
@@ -352,7 +366,7 @@ class Consumer(Work):
         held_key = prefix + HELD_ITEM + item_id
         when = [mod_revision(kv.key) == kv.mod_revision, create_revision(prefix + item.owner) == 0]
         # S50: the record says what holds if this worker never writes again.
-        record = evolve(_as_held(item), attempts=item.record.attempts + 1, error=LOST, is_lost=True)
+        record = evolve(_as_held(item), attempts=item.record.attempts + 1, error=LOST, is_lost=True, stops=0)
         then = [op.put(prefix + item.owner, self._worker, lease=self.lease_deadline.lease)]
         if self._keeps_record(item):
             then += [op.put(prefix + HELD_RECORD + item_id, record.encode()), op.delete(prefix + RECORDS + item_id)]
@@ -369,7 +383,10 @@ class Consumer(Work):
     def _hold(self, item: Stored, fence: int) -> None:
         self._item, self._is_in_line = item, False
         self.create_revision, self.value, self.attempt = fence, item.kv.value, item.record.attempts + 1
-        self.retry_delay_s = self.retry_delays_s[min(self.attempt, len(self.retry_delays_s)) - 1]
+        self.retry_delay_s = self._delay_after(self.attempt)
+
+    def _delay_after(self, attempt: int) -> float:
+        return self.retry_delays_s[min(attempt, len(self.retry_delays_s)) - 1]
 
     @property
     def _held_key(self) -> bytes:

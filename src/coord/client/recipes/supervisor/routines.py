@@ -5,20 +5,21 @@ from __future__ import annotations
 import math
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from datetime import timedelta
 from functools import partial
 from typing import Final, cast
 
 from attrs import define
 
+from coord.client.core.retry import is_at_limit
 from coord.client.log import LOG
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.once.late import record_late
 from coord.client.recipes.once.periods import schedule_of
+from coord.client.recipes.once.retries import Retries
 from coord.client.recipes.once.steps import Caller, job_of
 from coord.client.recipes.once.zones import host_zone, zone_of
-from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.partitions.aio import Partition
 from coord.client.recipes.partitions.steps import worker_of
 from coord.client.recipes.queue.aio import Item, Queue
@@ -30,13 +31,14 @@ from coord.client.recipes.supervisor.slots import Routine, Slot
 from coord.client.recipes.supervisor.timer import Durations
 from coord.client.recipes.work.steps import checked_name
 from coord.client.txn import Key, integer, key_bytes
-from coord.errors import CoordError, LockLost, LockTimeout, RunFailed, SessionLost
+from coord.errors import CoordError, LockLost, LockTimeout, QuotaExceeded, RunFailed, SessionLost
 from coord.types import LeaseId
 
 CONCURRENCY_MAX: Final = 1000
 _FIRST_PAUSE_S: Final = 1.0
 _PAUSE_S_MAX: Final = 30.0
-_JOB_PAUSE_S_MAX: Final = 600.0
+_REFUSED_PAUSES_S: Final = (1, 2, 4, 8, 16, 32)
+"""Together they pay for an item of 1 MiB at 16 KiB a second."""
 _LATE_RECORD_S_MIN: Final = 10.0
 _SLEEP_S_MAX: Final = 10.0
 """One long sleep would miss a period if the clock is set, or the host is suspended."""
@@ -46,7 +48,7 @@ _LATE_S: Final = 0.01
 
 @define(eq=False)
 class _Backoff:
-    """When work may begin again. It outlives sessions, because work can be the cause of their loss."""
+    """When work on a name may begin again. It outlives sessions, because work can be the cause of their loss."""
 
     pause_s: float = 0.0
     due_at: float = -math.inf
@@ -55,9 +57,9 @@ class _Backoff:
         while (loop := slot.driver.loop).now() < self.due_at:
             await loop.sleep(self.due_at - loop.now() + _LATE_S)
 
-    def pause(self, slot: Slot, pause_s: float) -> None:
-        self.pause_s = pause_s
-        self.due_at = max(self.due_at, slot.driver.loop.now() + pause_s)
+    def pause(self, slot: Slot, *, had_recovered: bool) -> None:
+        self.pause_s = _FIRST_PAUSE_S if had_recovered else min(max(2 * self.pause_s, _FIRST_PAUSE_S), _PAUSE_S_MAX)
+        self.due_at = slot.driver.loop.now() + self.pause_s
 
 
 def consumers(
@@ -67,29 +69,21 @@ def consumers(
     name, delays_s = key_bytes(name), checked_retries(attempts, retry_delays)
     if not 1 <= integer(concurrency) <= CONCURRENCY_MAX:
         raise ValueError(f"concurrency is 1 to {CONCURRENCY_MAX}, not {concurrency}")
-    durations, backoff = Durations(time_limit), _Backoff()
-
-    def note_end(slot: Slot, item: Item) -> None:
-        is_last = item.attempt >= attempts
-        if item._contender.lease_deadline.is_lost:
-            if not is_last:
-                # Without a session it cannot store the item's delay, so all slots of the queue wait instead.
-                backoff.pause(slot, min(_FIRST_PAUSE_S * 2 ** min(item.attempt - 1, 10), _PAUSE_S_MAX))
-        elif is_last and item._consumer.has_failed:
-            LOG.error("%s has used its last attempt, and is set aside", item.name)
+    durations = Durations(time_limit)
 
     async def consume(slot: Slot) -> None:
         queue = Queue(slot.driver, name, slot.driver.core.rotation.random)
 
         async def handle_item(session: Session) -> None:
-            await backoff.wait(slot)
             try:
                 async with queue.claim(session, attempts=attempts, retry_delays=delays_s) as item:
-                    await backoff.wait(slot)  # this slot may have noticed the loss before the one that has caused it
+                    if delay_s := item._consumer.missed_delay_s:
+                        LOG.warning("%s has lost its worker, and waits for %g s", item.name, delay_s)
+                        await item.hand_back(delay=delay_s)
                     await _work_on_item(slot, work, durations, item)
             finally:
-                if isinstance(slot.held, Item):
-                    note_end(slot, slot.held)
+                if isinstance(held := slot.held, Item) and held.attempt >= attempts and held._consumer.has_failed:
+                    LOG.error("%s has used its last attempt, and is set aside", held.name)
 
         while True:
             await slot.attempt(handle_item)
@@ -99,7 +93,7 @@ def consumers(
 
 async def _work_on_item(slot: Slot, work: Handler, durations: Durations, item: Item) -> None:
     try:
-        await slot.perform(work, durations, item)
+        await _perform_through_limits(slot, work, durations, item)
     except NotRun:
         await item.hand_back()
     except Exception as error:
@@ -113,6 +107,38 @@ async def _work_on_item(slot: Slot, work: Handler, durations: Durations, item: I
         if durations.limit_s is None and slot.held is item and not item._is_over and slot.has_overrun:
             item._consumer.note_overrun()
         raise
+
+
+async def _perform_through_limits(slot: Slot, work: Handler, durations: Durations, item: Item) -> None:
+    """S53: work that a limit or a quota has refused uses no attempt.
+
+    At a limit the item stays held, because a claim writes it again, and could use up the rate each time before the work
+    writes. At a quota it goes back at once, because the work on other items may make room.
+    """
+    pauses_s = iter(_REFUSED_PAUSES_S)
+    while True:
+        try:
+            await slot.perform(work, durations, item)
+            return
+        except Exception as error:
+            is_full = _is_caused_by(error, lambda one: isinstance(one, QuotaExceeded))
+            if item._is_over or not (is_full or _is_caused_by(error, is_at_limit)):
+                raise
+        slot.has_failed = False
+        LOG.warning("the work on %s has met a %s, so it uses no attempt", item.name, "quota" if is_full else "limit")
+        if is_full or (pause_s := next(pauses_s, None)) is None:
+            await item.hand_back(delay=_REFUSED_PAUSES_S[min(item._consumer.stops, len(_REFUSED_PAUSES_S) - 1)])
+        elif await slot.stops_within(pause_s):
+            await item.hand_back()
+
+
+def _is_caused_by(error: BaseException | None, is_cause: Callable[[BaseException], bool], depth: int = 8) -> bool:
+    """Work may raise an error of its own `from` the cause. `depth` ends a circle of causes."""
+    if error is None or not depth:
+        return False
+    if isinstance(error, BaseExceptionGroup):
+        return all(_is_caused_by(one, is_cause, depth - 1) for one in error.exceptions)
+    return is_cause(error) or _is_caused_by(error.__cause__, is_cause, depth - 1)
 
 
 def member(group: Key, names: Iterable[Key], work: Handler) -> Routine:
@@ -145,7 +171,7 @@ async def _own(slot: Slot, work: Handler, backoff: _Backoff, partition: Partitio
             if has_failed or lease.is_lost:
                 # Work that lasts long only because it blocks the event loop has not recovered.
                 had_recovered = min(lease.clock(), lease.expires_at) - began_at > _PAUSE_S_MAX
-                backoff.pause(slot, _longer(0.0 if had_recovered else backoff.pause_s, _PAUSE_S_MAX))
+                backoff.pause(slot, had_recovered=had_recovered)
 
 
 def caller(
@@ -161,12 +187,14 @@ def caller(
     checked_name(name, "the name of a job")
     schedule = schedule_of(every, cron, host_zone(time.time()) if timezone is None else zone_of(timezone))
     durations = Durations(time_limit)
+    retries = Retries()
     again_at = 0.0
 
     async def call(slot: Slot, session: Session) -> None:
         nonlocal schedule, again_at
         job = job_of(name, every, None, at_most_once, time.time, cron, timezone)
         job.is_supervised = True
+        job.retries = retries
         try:
             await session._once(job, partial(slot.perform, work, durations), None)
         except (RunFailed, LockTimeout) as error:
@@ -183,14 +211,14 @@ def caller(
     async def call_in_each_period(slot: Slot) -> None:
         while True:
             began_at = due_at = time.time()
-            ends_at, pause_s = schedule.next_start(began_at), 0.0
+            ends_at = schedule.next_start(began_at)
             while began_at <= (now := time.time()) < ends_at:
                 if now < due_at:
                     await slot.driver.loop.sleep(min(min(due_at, ends_at) - now + _LATE_S, _SLEEP_S_MAX))
                 else:
-                    is_done, pause_s = await slot.attempt(partial(call, slot)), _longer(pause_s, _JOB_PAUSE_S_MAX)
+                    is_done = await slot.attempt(partial(call, slot))
                     ends_at = schedule.next_start(began_at)
-                    due_at = (again_at or ends_at) if is_done else time.time() + pause_s
+                    due_at = (again_at or ends_at) if is_done else time.time() + _FIRST_PAUSE_S
 
     return call_in_each_period
 
@@ -205,13 +233,9 @@ async def _record_late(slot: Slot, period_left_s: float) -> bool:
                 is_recorded = await run(slot.driver, record_late(cast("Caller", held._contender)))
             except CoordError as error:
                 slot.outlast(error)
-                await slot.driver.loop.sleep(PAUSE_S)
+                await slot.driver.loop.sleep(slot.pause_s)
             else:
                 outcome = "its work was complete, and is recorded" if is_recorded else "it may run again"
                 LOG.warning("%s; %s", held.loss_error(), outcome)
                 return is_recorded
     return False
-
-
-def _longer(pause_s: float, limit_s: float) -> float:
-    return min(max(2 * pause_s, _FIRST_PAUSE_S), limit_s)

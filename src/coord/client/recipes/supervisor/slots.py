@@ -24,6 +24,8 @@ _SIGNAL_LAG_S: Final = 1.0
 """How much later than its children a supervisor may learn of a signal to all of them."""
 _SIGNAL_WAIT_SHARE: Final = 0.25
 """A slot waits for that at most this share of the time since its last wait, so that many failures slow it little."""
+_REFUSED_PAUSE_S_MAX: Final = 16.0
+"""A wrong password costs a node a hash each time. A mended profile should be noticed soon."""
 _KILLED: Final = (-signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
 
 Routine = Callable[["Slot"], Awaitable[None]]
@@ -148,10 +150,11 @@ class Slots:
                 self._outage = None
         return self.session
 
-    def outlast(self, error: Exception) -> None:
-        """Log a loss or an outage, once for all slots. Raise any other error."""
+    def outlast(self, error: Exception) -> bool:
+        """Log a loss, an outage or a refusal, once for all slots. Return True for a refusal. Raise any other error."""
         if (rest := self._refusals.without(self.session.driver, error)) is not None:
             self._outage = raise_unless_transient("the supervisor", rest, self._outage)
+        return rest is None
 
     async def _serve(self, slot: Slot, routine: Routine) -> None:
         try:
@@ -176,6 +179,8 @@ class Slot:
         """What it works on, until the outcome is recorded."""
         self.has_failed = False
         """True if the program's work has raised in this attempt."""
+        self.pause_s = PAUSE_S
+        """How long to wait after the last error that it has outlasted."""
         self._began_at = 0.0
         self._waited_until = -math.inf
 
@@ -199,12 +204,13 @@ class Slot:
             self.has_failed = False
             self.check()
             if is_done or has_begun:
+                self.pause_s = PAUSE_S
                 return is_done
-            await self.driver.loop.sleep(PAUSE_S)
+            await self.driver.loop.sleep(self.pause_s)
 
     def outlast(self, error: Exception) -> None:
-        """Log a loss or an outage. Raise any other error."""
-        self._slots.outlast(error)
+        """Log a loss, an outage or a refusal, and set `pause_s`. Raise any other error."""
+        self.pause_s = min(2 * self.pause_s, _REFUSED_PAUSE_S_MAX) if self._slots.outlast(error) else PAUSE_S
 
     async def perform(self, work: Handler, durations: Durations, held: HeldWork) -> None:
         """Do work that a stop lets finish."""
@@ -239,7 +245,12 @@ class Slot:
             if not self._slots.takes_signals:
                 return False
             wait_s = min(wait_s, (loop.now() - self._waited_until) * _SIGNAL_WAIT_SHARE)
-        with loop.within(wait_s):
-            await self._slots.wait_stopping()
+        is_stopping = await self.stops_within(wait_s)
         self._waited_until = loop.now()
+        return is_stopping
+
+    async def stops_within(self, wait_s: float) -> bool:
+        """Wait at most so long for a stop, and return whether one has come."""
+        with self.driver.loop.within(wait_s):
+            await self._slots.wait_stopping()
         return self._slots.is_stopping
