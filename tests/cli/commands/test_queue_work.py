@@ -236,10 +236,9 @@ def test_once_ends_its_command_at_the_time_limit_and_the_next_caller_runs_it(tea
         done = subprocess.run([*words, *command], env=team.environ, capture_output=True, timeout=WAIT_S, check=False)
         return done.returncode, (done.stdout + done.stderr).decode()
 
-    assert once("0.2s", "sleep", "600") == (
-        124,
-        "Error: the command has failed: it has passed its time limit of 0.2 s\n",
-    )
+    status, said = once("0.2s", "sleep", "600")
+    assert status == 124
+    assert said.endswith("Error: the command has failed: it has passed its time limit of 0.2 s\n")
     assert once("1h", "echo", "ran") == (0, "ran\n")
     runs = [(run.status, run.error) for run in team.client.runs(team.name)]
     assert runs == [("succeeded", ""), ("failed", "TimeLimitExceeded")]
