@@ -31,7 +31,7 @@ TICK: Final = "tick"
 """The job with a period of one second."""
 MOVED: Final = "moved"
 """The job whose callers differ in schedule and zone, as in a deploy. All fire within 2 s of each tenth second."""
-SCHEDULES: Final = (("0/10 * * * * *", None), ("2/10 * * * * *", "UTC"), ("0/10 * * * * *", "EAST-0:00:02"))
+SCHEDULES: Final = (("0/10 * * * * *", None), ("1/10 * * * * *", "UTC"), ("0/10 * * * * *", "WEST+0:00:02"))
 DELAYS_S: Final = (0.0, 0.0, 0.0, 3.0)
 
 

@@ -9,6 +9,7 @@ import pytest
 
 import coord
 from bench.launcher import until
+from tests.dates import distant_month, lasting_period
 
 from .releases import EACH_EARLIER, EARLIER, TODAY, unpack
 from .worker_program import SHARDS
@@ -90,13 +91,12 @@ def test_an_earlier_worker_takes_an_item_that_has_outlasted_a_stop(node, tmp_pat
     assert (attempt, attempts) == (3 if release == "0.4" else 2, [1, 2, 3])  # 0.4 counts each claim
 
 
-@pytest.mark.parametrize(
-    ("release", "flag"),
-    [pytest.param("0.4", "--every=366d", marks=pytest.mark.nightly), ("0.5", "--cron=0 0 29 2 *")],
-)
-def test_callers_of_two_releases_agree_on_a_period(node, tmp_path, release, flag):
+@pytest.mark.parametrize("release", [pytest.param("0.4", marks=pytest.mark.nightly), "0.5"])
+def test_callers_of_two_releases_agree_on_a_period(node, tmp_path, release):
     earlier = unpack(EARLIER[release], tmp_path / "earlier")
     node.start()
+    month = distant_month()
+    flag = f"--every={lasting_period()}" if release == "0.4" else f"--cron=0 0 15 {month} *"
 
     def call(caller, name, *flags):
         line = [sys.executable, "-m", "coord", "once", name, f"--endpoints={node.endpoint}", "--ttl=60", *flags]
@@ -106,4 +106,4 @@ def test_callers_of_two_releases_agree_on_a_period(node, tmp_path, release, flag
     assert [call(earlier, "a", flag), call(TODAY, "a", flag)] == [True, False]
     assert [call(TODAY, "b", flag, f"--timezone={ZONE}"), call(earlier, "b", flag)] == [True, False]
     if release != "0.4":  # which stores no schedule
-        assert not call(TODAY, "a", "--cron=0 1 29 2 *")
+        assert not call(TODAY, "a", f"--cron=0 1 15 {month} *")

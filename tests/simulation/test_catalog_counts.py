@@ -11,7 +11,7 @@ from attrs import evolve
 
 from coord.client import requests
 from coord.client.recipes.once.status import status_of_all
-from coord.client.recipes.queue.inspect import counts_of_all
+from coord.client.recipes.queue.inspect import QueueCounts, counts_of_all
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import Reply, call
 from coord.client.recipes.runner.together import together
@@ -23,27 +23,20 @@ from simulators.nodes.scenarios import play
 from tests.simulation.test_jobs import succeed
 
 
-def counting(steps, trips):
-    result = None
-    try:
-        while True:
-            trips.append(step := steps.send(result))
-            result = yield step
-    except StopIteration as end:
-        return end.value
-
-
 def test_a_list_takes_a_few_round_trips_however_many_names_it_has():
     async def scenario(cluster):
-        async with cluster.client() as client, client.session() as session:
+        async with cluster.client("far") as client, client.session() as session:
             await session.once("job", succeed, id="a")
             runs = (await client.get("job/once/runs")).value
             for number in range(30):
                 await client.put_many({f"q{number}~coord-queue": b"", f"q{number}/{1:016x}": b""})
                 await client.put_many({f"once/old{number}": b"", f"old{number}/once/runs": runs})
+            cluster.slow("far", await cluster.leader(), 0.1)
             for steps, count in ((counts_of_all(client.queue("q")._state), 30), (status_of_all(), 31)):
-                found = await run(client._driver, counting(steps, trips := []))
-                assert (len(found), list(found), len(trips) <= 7) == (count, sorted(found), True)
+                began_at = trio.current_time()
+                found = await run(client._driver, steps)
+                assert (len(found), list(found)) == (count, sorted(found))
+                assert 2 <= (trio.current_time() - began_at) // 0.1 <= 7
 
     play(scenario, size=1)
 
@@ -153,6 +146,26 @@ async def test_the_gauges_follow_a_job_and_read_no_other(client, session, gauges
     await count()
     await client.put("b/once/runs", b"damaged")
     assert (await count(), gauges.jobs, gauges.jobs_failing) == (1, 2, 2)
+
+
+@with_gauges
+async def test_a_count_of_ten_thousand_queues_reads_only_their_names_and_the_change(client, session, gauges, count):
+    def unread(*_):
+        yield from ()
+        return QueueCounts(0, 0, 0, 0, None)
+
+    for start in range(0, 10_000, 100):
+        await client.put_many({f"q{number}~coord-queue": b"" for number in range(start, start + 100)})
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(catalog_gauges, "_AT_ONCE", 500)
+        with pytest.MonkeyPatch.context() as first_count:
+            first_count.setattr(catalog_gauges, "counts_at", unread)
+            assert await count() == gauges.queues == 10_000
+        asked, reply_of = [], catalog_gauges.reply_of_own_node
+        patch.setattr(catalog_gauges, "reply_of_own_node", lambda *call: asked.append(call) or reply_of(*call))
+        await client.queue("q5000").put(b"")
+        assert (await count(), gauges.queue_items["waiting"]) == (1, 1)
+    assert len(asked) < 20
 
 
 def test_the_index_finds_a_change_in_the_middle_of_a_long_queue():

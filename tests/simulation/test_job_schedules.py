@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import time
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -22,6 +23,7 @@ from tests.simulation.test_jobs import Dates, fail
 BERLIN = "CET-1CEST,M3.5.0,M10.5.0/3"
 ATHENS = "XXX-2"
 THREE, FOUR = "0 3 * * *", "0 4 * * *"
+NINE, SEVENTEEN = "0 9 * * *", "0 17 * * *"
 
 
 @pytest.fixture(autouse=True)
@@ -62,6 +64,14 @@ class Job:
         self.caplog.clear()
         options["cron" if " " in schedule else "every"] = schedule
         return await self.session.once("job", work or self.work, **options) or " ".join(self.caplog.messages)
+
+    async def call_as_0_5(self, when, cron):
+        """Run the job, and leave only what 0.5 stores."""
+        await self.client.delete("job/once/schedule", prefix=True)
+        assert await self.call(when, cron) is True
+        await self.client.delete("job/once/schedules")
+        for mark in (await self.client.range_response("job/once/period/", prefix=True)).kvs:
+            await self.client.put(mark.key, re.sub(rb',"schedule":"[^"]*"', b"", mark.value))
 
     async def supervise(self, moments, *crons, **options):
         """Start a supervisor for each schedule at the first moment, and let the date jump to the others."""
@@ -145,14 +155,14 @@ async def test_an_hourly_job_goes_on_in_another_zone(job):
 @with_a_job
 async def test_a_changed_schedule_begins_at_its_next_firing(job):
     await job.call("1 3:00", THREE)
-    assert "has run for 2027-03-01T03:00:00Z" in await job.call("1 12:00", "0 6 * * *")
-    assert [await job.is_overdue(when) for when in ("2 6:59", "2 7:01")] == [False, True]
-    await job.call("2 6:05", "0 6 * * *")
+    assert "has run for 2027-03-01T03:00:00Z" in await job.call("1 12:00", "0 5 * * *")
+    assert [await job.is_overdue(when) for when in ("2 5:59", "2 6:01")] == [False, True]
+    await job.call("2 5:05", "0 5 * * *")
     assert "begins with 2027-03-02T13:00:00Z" in await job.call("2 12:01", "1h")
     await job.call("2 13:30", "1h")
     assert "in its place" in await job.call("2 13:40", "1d")
     await job.call("3 9:00", "1d")
-    assert job.ran == ["01 03:00", "02 06:00", "02 13:00", "03"]
+    assert job.ran == ["01 03:00", "02 05:00", "02 13:00", "03"]
 
 
 @with_a_job
@@ -194,15 +204,82 @@ async def test_old_and_new_crontabs_run_once_a_day_through_a_deploy_and_its_roll
             await job.call(f"{day} {hour}:00", cron, at_most_once=True)
     await job.call("4 4:00", FOUR)
     await job.call("5 3:00", THREE)
-    assert job.ran == ["01 03:00", "02 04:00", "03 03:00", "04 04:00", "05 03:00"]
+    assert job.ran == ["01 03:00", "02 03:00", "03 03:00", "04 04:00", "05 03:00"]
 
 
 @with_a_job
-async def test_schedules_that_are_half_a_period_apart_run_once_in_each(job):
-    for hour in (1, 2, 3, 4):
-        for minute in ("00", "30"):
-            await job.call(f"1 {hour}:{minute}", f"{minute} * * * *")
+async def test_supervisors_that_are_half_a_period_apart_run_once_in_each(job):
+    moments = [f"1 {hour}:{minute}" for hour in (2, 3, 4) for minute in ("00", "30")]
+    await job.supervise(["1 1:45", *moments], "0 * * * *", "30 * * * *")
     assert job.ran == ["01 01:00", "01 02:30", "01 03:00", "01 04:00"]
+
+
+@with_a_job
+async def test_two_lines_of_a_crontab_both_run_from_three_hours_apart(job):
+    for day in (1, 2, 3):
+        for hour in (9, 12, 14, 17):
+            await job.call(f"{day} {hour}:00", f"0 {hour} * * *", at_most_once=True)
+    assert job.ran == [f"0{day} {hour}:00" for day in (1, 2, 3) for hour in ("09", 12, 17)]
+
+
+@with_a_job
+async def test_two_lines_whose_calls_come_late_both_run_and_may_be_retried(job):
+    for day in (1, 2):
+        await job.call(f"{day} 9:05", NINE)
+        await job.call(f"{day} 17:05", SEVENTEEN)
+    with pytest.raises(KeyError):
+        await job.call("3 9:05", NINE, work=fail)
+    await job.call("3 17:05", SEVENTEEN)
+    await job.call("3 18:00", NINE)
+    assert job.ran == ["01 09:00", "02 09:00", "02 17:00", "03 17:00", "03 09:00"]
+
+
+@with_a_job
+async def test_a_job_runs_by_the_day_and_by_the_minute(job):
+    for day in (1, 2, 4):
+        for minute, every in (("00", "1m"), ("00", "1d"), ("01", "1m")):
+            await job.call(f"{day} 3:{minute}", every)
+    assert job.ran == ["01 03:00", "01 03:01", "02 03:00", "02", "02 03:01", "04 03:00", "04", "04 03:01"]
+
+
+@with_a_job
+async def test_close_lines_that_an_older_release_has_both_run_go_on(job):
+    await job.call_as_0_5("1 3:00", THREE)
+    await job.call_as_0_5("1 4:00", FOUR)
+    for day in (2, 3):
+        for hour in (3, 4, 5):
+            await job.call(f"{day} {hour}:05", f"0 {hour} * * *")
+    assert job.ran == [f"0{day} 0{hour}:00" for day in (1, 2, 3) for hour in (3, 4)]
+
+
+@with_a_job
+async def test_a_mark_of_an_older_release_for_another_schedule_hides_no_change(job):
+    await job.call_as_0_5("1 3:00", "0 3,15 * * *")
+    await job.call_as_0_5("1 15:00", "0 3,15 * * *")
+    assert "in its place" in await job.call("1 16:00", "0 3,16 * * *")
+
+
+@with_a_job
+async def test_a_rollback_before_the_first_firing_of_a_crontab_loses_no_run(job):
+    for when, cron in (("1 3:00", THREE), ("1 12:00", FOUR), ("2 3:00", THREE)):
+        await job.call(when, cron)
+    assert job.ran == ["01 03:00", "02 03:00"]
+
+
+@with_a_job
+async def test_a_rollback_between_two_distant_hours_loses_no_day_and_repeats_none(job):
+    await job.supervise(["1 9:30"], NINE)
+    await job.supervise(["1 18:00", "2 17:00", "3 17:00"], SEVENTEEN)
+    await job.supervise(["4 12:00", "5 9:00"], NINE)
+    await job.supervise(["5 18:00"], SEVENTEEN)
+    assert job.ran == ["01 09:00", "02 17:00", "03 17:00", "04 09:00", "05 09:00"]
+
+
+@with_a_job
+async def test_a_move_to_a_distant_hour_that_has_passed_begins_at_its_next_firing(job):
+    await job.supervise(["1 17:30"], SEVENTEEN)
+    await job.supervise(["2 12:00", "3 9:00"], NINE)
+    assert job.ran == ["01 17:00", "03 09:00"]
 
 
 @with_a_job
@@ -235,7 +312,8 @@ async def test_a_rollback_to_a_long_period_repeats_nothing(job):
 async def test_a_rollback_waits_for_the_next_firing_if_the_job_has_run_since_the_last(job):
     await job.call("1 3:00", THREE)
     await job.call("2 8:00", "0 * * * *")
-    assert "begins with" in await job.call("2 8:30", THREE)
+    await job.supervise(["2 8:30"], THREE)
+    assert job.ran == ["01 03:00", "02 08:00"]
 
 
 @with_a_job
@@ -265,10 +343,10 @@ async def test_an_old_caller_without_a_zone_keeps_that_of_its_schedule(job):
 
 @with_a_job
 async def test_a_job_keeps_few_schedules_and_always_that_of_its_last_run(job):
-    for hour in range(3, 10):
-        await job.call("1 12:00", f"0 {hour} * * *")
+    for hour in range(3, 14):
+        await job.call("1 14:30", f"0 {hour} * * *")
     stored = json.loads((await job.client.get("job/once/schedules")).value)
-    assert [one["schedule"].split()[2] for one in stored] == ["9", "8", "7", "3"]
+    assert [one["schedule"].split()[2] for one in stored] == ["13", "12", "11", "10", "9", "8", "7", "3"]
     assert job.ran == ["01 03:00"]
 
 

@@ -15,6 +15,7 @@ import pytest
 import coord
 from bench.launcher import until
 from tests.cli.runners import clean_environ, node, run_here
+from tests.dates import distant_month
 
 pytestmark = pytest.mark.slow
 
@@ -242,11 +243,14 @@ def test_a_user_with_one_prefix_is_refused_nothing(tmp_path) -> None:
 
 
 def test_once_takes_a_time_zone_and_says_why_it_skips(shop, say) -> None:
-    def once(minute: int, flags: str = "", status: int = 0) -> str:
-        return say(f"once shop/report --cron '0 {minute} 0 29 2 *' {flags} -- true", status=status)
+    month = distant_month()
 
-    assert "no time zone 'Berlin'" in once(0, "--timezone Berlin", status=1)
+    def once(minute: int, flags: str = "", status: int = 0) -> str:
+        return say(f"once shop/report --cron '0 {minute} 0 15 {month} *' {flags} -- true", status=status)
+
+    assert "no time zone 'Berlin'" in once(0, "--timezone Berlin", status=128)
     with shop.session() as session:
-        assert session.once("shop/report", lambda _: None, cron="0 0 29 2 *", timezone="XXX-2")
+        assert session.once("shop/report", lambda _: None, cron=f"0 0 15 {month} *", timezone="XXX-2")
     assert re.search(r"Warning: .*six fields.*\nWarning: .* skips .*T22:05:00Z .* in XXX-2: it has run for", once(5))
-    assert [run.id[-15:] for run in shop.runs("shop/report")] == ["02-28T22:00:00Z"]
+    assert re.search(r"skips .*T21:05:00Z .* in XXX-3: ", once(5, "--timezone XXX-3"))
+    assert [run.id[-12:] for run in shop.runs("shop/report")] == ["14T22:00:00Z"]

@@ -99,6 +99,11 @@ def is_by(mark: KeyValue, schedule: Schedule) -> bool:
     return any(row.get(_SCHEDULE) == schedule.title for row in json.loads(mark.value))
 
 
+def is_by_older_release(mark: KeyValue, end_s: int) -> bool:
+    """Return whether 0.5 has written a mark, for a period with this end. `decode` must have accepted that."""
+    return any(_SCHEDULE not in row and row.get(_PERIOD_END) == end_s for row in json.loads(mark.value))
+
+
 def period_end_of(mark: KeyValue, schedule: Schedule) -> int:
     """Return when a mark's period ends. 0.4 does not store that, so `schedule` stands in. Raises `ValueError`."""
     (run,) = decode([mark])

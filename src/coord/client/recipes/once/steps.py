@@ -243,6 +243,16 @@ class Caller(Work):
             if not job.has_given_zone:
                 job.follow(self._versions.zone_for(job.schedule))
                 self.value = job.id.encode()
+            if not self._versions.has(job.schedule):
+                yield from self._find_in_older_marks(job.schedule, tries_once)
+
+    def _find_in_older_marks(self, schedule: Schedule, tries_once: bool) -> Steps[None]:
+        """0.5 stores only the schedule of the last run. A second one is no change if it ran in the period before."""
+        firing_s = start_of(self.job.id, schedule.zone)
+        before = schedule.period_at(firing_s - 1)
+        (mark,) = yield from self._read([op.get(self.job.marks + before.encode())], tries_once)
+        if records.decode(mark.kvs) and records.is_by_older_release(mark.kvs[0], firing_s):
+            self._versions = self._versions.with_older(schedule, firing_s)
 
     def _check_due(self, skew: Skew, tries_once: bool) -> Steps[int]:
         """Return the revision of its mark, if it has to run. Raises `AlreadyDone` or `RunFailed` otherwise."""
@@ -250,7 +260,7 @@ class Caller(Work):
         try:
             last, revision = yield from self._read_mark(skew, tries_once)
             self._refuse_repeat(last)
-            if job.schedule is not None and (why := (yield from self._why_skipped(job.schedule, skew, tries_once))):
+            if job.schedule and (why := (yield from self._why_skipped(job.schedule, last is None, skew, tries_once))):
                 self._warn(f"skips {job.id} of {job.title}: {why}")
                 raise AlreadyDone
         except AlreadyDone:
@@ -290,13 +300,13 @@ class Caller(Work):
                 f"({last.error or 'its end is unknown'}): it runs at most once, so check its work by hand"
             )
 
-    def _why_skipped(self, schedule: Schedule, skew: Skew, tries_once: bool) -> Steps[str]:
+    def _why_skipped(self, schedule: Schedule, is_first_try: bool, skew: Skew, tries_once: bool) -> Steps[str]:
         """Return why another schedule of the job takes this firing away. Return an empty text if none does."""
         job, known = self.job, self._versions
         own, firing_s = known.version_of(schedule, job.called_s), start_of(job.id, schedule.zone)
         waits_until_s, why = 0.0, ""
         for other in known.others(schedule):
-            if (theirs_s := own.counterpart(firing_s, other)) is None:
+            if (theirs_s := own.counterpart(firing_s, other, is_supervised=job.is_supervised)) is None:
                 continue
             period = other.schedule.period_at(theirs_s)
             gets = [op.get(job.marks + period.encode()), op.get(job.prefix + forgotten.PERIODS)]
@@ -310,11 +320,15 @@ class Caller(Work):
             elif period != job.id and (until_s := other.goes_first_until(theirs_s, own)) > job.unix_time():
                 waits_until_s = max(waits_until_s, until_s)
                 why = f"its schedule has changed to {other.schedule.title}, which begins with {period}"
-        job.again_at_s = waits_until_s
-        if not why and known.is_over(own, firing_s, job.called_s, job.unix_time(), is_supervised=job.is_supervised):
+        # Only a supervisor calls again, so only it can run the firing after all if the deploy is rolled back.
+        if why and job.is_supervised:
+            job.again_at_s = waits_until_s
+            return why
+        now_s = job.unix_time()
+        if is_first_try and known.is_over(own, firing_s, job.called_s, now_s, is_supervised=job.is_supervised):
             begins = schedule.period_at(schedule.next_start(job.called_s))
             return f"its last run had another schedule or zone, and a changed one begins with {begins}"
-        return why
+        return ""
 
     def _note_skip(self, schedule: Schedule, skew: Skew, tries_once: bool) -> Steps[None]:
         """Store that a schedule has a caller. Else it would never reach its next firing."""

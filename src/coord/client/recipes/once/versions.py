@@ -3,6 +3,9 @@
 During a deploy, callers with the old and the new schedule alternate. Nothing tells an old caller that is about to go
 from one that a rollback has brought back. So no schedule is ever retired. Instead, a firing has a *counterpart* in
 another schedule, as 03:00 has in 04:00 of the same day, and only one of the two runs.
+
+A job may also have two schedules for good, such as 09:00 and 17:00, or daily and by the minute. Their callers alternate
+just as well. So only the firings themselves tell that from a deploy: they are far apart, or come at another rate.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from coord.client.recipes.once.periods import Schedule, firing_at, parse_schedule
+from coord.client.recipes.once.periods import Cron, Schedule, firing_at, parse_schedule
 from coord.client.recipes.once.records import Due
 from coord.client.recipes.once.zones import Zone, stored_zone
 from coord.types import KeyValue
@@ -24,7 +27,9 @@ KEY: Final = b"schedules"
 """Callers of 0.5 replace all that the key `schedule` holds."""
 ON_TIME_S: Final = 60
 """cron's resolution. A call that comes so long after a firing was not started by it."""
-_KEPT: Final = 4
+_KEPT: Final = 8
+_NEAR_PERIODS: Final = 1 / 8
+"""Three hours of a day."""
 
 
 @frozen
@@ -33,27 +38,38 @@ class Version:
 
     schedule: Schedule
     since_s: float
-    """When its first caller came."""
+    """When its first caller came, or 0 if that was one of an older release."""
     next_s: float = 0.0
     """The firing after its last call."""
     has_run: bool = False
 
-    def counterpart(self, firing_s: float, other: Version) -> float | None:
+    def counterpart(self, firing_s: float, other: Version, *, is_supervised: bool = False) -> float | None:
         """Return the firing of another version that stands for the same work as one of this version."""
         own, theirs = self.schedule, other.schedule
-        if str(own) == str(theirs) and own.names_hours:
+        is_changed = str(own) != str(theirs)
+        if not is_changed and own.names_hours:
             local = datetime.fromtimestamp(firing_s, own.zone.info)
             return firing_at(theirs, local.replace(tzinfo=theirs.zone.info).timestamp())
-        is_newer = self._order > other._order
+        if own.period_at(firing_s) == theirs.period_at(firing_s):
+            return firing_s
+        # A supervisor takes one schedule for a name, so it has no second line.
+        may_be_two_lines = is_changed and isinstance(own, Cron) and isinstance(theirs, Cron) and not is_supervised
         for found_s in (firing_at(theirs, firing_s), theirs.next_start(firing_s)):
-            old_s, new_s = (found_s, firing_s) if is_newer else (firing_s, found_s)
-            # Within this distance, a firing has at most one counterpart, and is the counterpart of that.
-            half_s = min(own.length_s(firing_s), theirs.length_s(found_s)) / 2
+            old_s, new_s = (found_s, firing_s) if self._order > other._order else (firing_s, found_s)
+            length_s = min(own.length_s(firing_s), theirs.length_s(found_s))
+            # Within half a period, a firing has at most one counterpart, and is the counterpart of that.
+            is_nearest = -length_s / 2 < new_s - old_s <= length_s / 2
+            is_far = may_be_two_lines and abs(new_s - old_s) >= length_s * _NEAR_PERIODS
             # A changed schedule begins at its next firing, whatever has run before the change.
-            spans_change = str(own) != str(theirs) and old_s <= max(self.since_s, other.since_s) < new_s
-            if -half_s < new_s - old_s <= half_s and not spans_change:
+            spans_change = is_changed and old_s <= max(self.since_s, other.since_s) < new_s
+            if is_nearest and not (is_far or spans_change or self.runs_beside(firing_s, other, found_s)):
                 return found_s
         return None
+
+    def runs_beside(self, firing_s: float, other: Version, theirs_s: float) -> bool:
+        """Return whether two versions share no work: they have different rates, or an older release has run both."""
+        shorter_s, longer_s = sorted((self.schedule.length_s(firing_s), other.schedule.length_s(theirs_s)))
+        return longer_s >= 2 * shorter_s or self.since_s == other.since_s == 0
 
     def goes_first_until(self, firing_s: float, other: Version) -> float:
         """Return until when an older version leaves a firing to this one. Only the first firing is left to it."""
@@ -109,14 +125,21 @@ class Versions:
         is_on_time = called_s < firing_s + ON_TIME_S
         if own.next_s == firing_s and (is_on_time or not has_run_since):
             return False
-        # The first call that cron makes for a new line is at its first firing.
-        if is_on_time and not (has_run_since or is_supervised):
-            return False
+        if not is_supervised:
+            # The first call that cron makes for a new line is at its first firing.
+            is_first_firing = is_on_time and not has_run_since
+            if is_first_firing or (own.since_s < firing_s and own.runs_beside(firing_s, last, firing_s)):
+                return False
         if (theirs_s := own.counterpart(firing_s, last)) is None:
-            return True
+            # A rollback at noon from 17:00 to 09:00 would leave that day without a run.
+            return not own.has_run or began_s >= firing_s - own.schedule.length_s(firing_s) / 2
         # The other version still owes this work, and its callers may be gone. Its run has failed, or a deploy at 03:30
         # has moved the job from 04:00 to 03:00.
         return began_s >= last.schedule.next_start(theirs_s) or (has_run_since and began_s < theirs_s)
+
+    def with_older(self, schedule: Schedule, next_s: float) -> Versions:
+        """Add a schedule that an older release has run."""
+        return evolve(self, every=[*self.every[: _KEPT - 1], Version(schedule, 0.0, next_s, has_run=True)])
 
     def after_call(self, schedule: Schedule, called_s: float, *, has_run: bool) -> Versions:
         """Return what a call leaves behind."""
@@ -158,10 +181,11 @@ def decode(found: Sequence[KeyValue], due: Due | None, host: Zone) -> Versions:
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
         key = found[0].key.decode()
         raise ValueError(f"the key {key!r} holds no schedules: delete it, or choose another name") from None
+    known = Versions(every, due)
     if due is not None and all(str(one.schedule) != due.schedule for one in every):
         with suppress(ValueError):
-            every[_KEPT - 1 :] = [Version(parse_schedule(due.schedule, host), 0.0, due.next_ms / 1000, has_run=True)]
-    return Versions(every, due)
+            return known.with_older(parse_schedule(due.schedule, host), due.next_ms / 1000)
+    return known
 
 
 def _unix_s(stored: float) -> float:
