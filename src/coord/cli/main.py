@@ -24,6 +24,7 @@ _START_OBJECTS: Final = 100_000
 """More than the imports of a client command make."""
 COMMANDS: Final = {
     "alarm": ("coord.cli.commands.alarm:alarm", "List or disarm alarms."),
+    "apply": ("coord.cli.commands.apply:apply", "Make users, quotas and limits match a file."),
     "auth": ("coord.cli.commands.auth:auth", "Enable or disable authentication."),
     "ca": ("coord.cli.commands.ca:ca", "Replace the CA of a cluster from 'coord init'."),
     "cert": ("coord.cli.commands.cert:cert", "Make certificates for TLS, and check them."),

@@ -1,12 +1,14 @@
-"""`--save-profile` of `coord user add` and `passwd`: a user or a new password, and the profile, in one command."""
+"""Saves the profile of a user together with the user or its password: for `coord user add`, `passwd` and `apply`."""
 
 from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Sequence
 from contextlib import suppress
+from http import HTTPStatus
+from http.client import HTTPException
 from pathlib import Path
+from typing import Final
 
 from attrs import evolve
 
@@ -14,62 +16,95 @@ from coord.atomic_file import write_atomically
 from coord.cli.commands.quota import add_quota
 from coord.cli.current_profile import cas_of, changes, current_profile, settings_for
 from coord.cli.global_flags import Settings
+from coord.cli.public_pages import get_page
 from coord.cli.recent_logins import recent_logins
+from coord.cli.stdio import show, show_message
 from coord.client.profile import Profile, read_profile, render_profile
-from coord.client.responses import AuthResponse
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.errors import InvalidArgument
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 from coord.tools.profile_file import update_profile
+from coord.tools.users.declaration import User
+from coord.tools.users.plan import Change, additions, removals
+from coord.tools.users.state import State, StoredUser, permissions_of
+
+_STANDARD_OUTPUT: Final = ("-", "/dev/stdout")
+
+
+def is_printed(file: str) -> bool:
+    """Return True if `--save-profile` names standard output."""
+    return file in _STANDARD_OUTPUT
 
 
 def add_user(
-    client: BlockingClient,
-    settings: Settings,
-    name: str,
-    password: str,
-    grants: Sequence[tuple[str, str]],
-    file: str,
-    namespace: str = "",
-    quota: tuple[str, int] | None = None,
-    write_bytes_per_s: int | None = None,
-) -> AuthResponse:
-    """Add a user, and a role of its name with `grants`: each is a kind of permission and a prefix.
+    client: BlockingClient, settings: Settings, user: User, file: str, quota: tuple[str, int] | None
+) -> list[Change]:
+    """Add a user with its role. Return the changes that would take away what it has besides, from an earlier run.
 
     The profile is written before the user. It has the password, so the same command can finish an interrupted one.
     The `quota`, a prefix and its bytes, comes before both: the cluster may refuse it.
     """
-    if grants and name in ("root", "backup"):
+    name = user.name
+    if user.grants and not user.has_own_role:
         raise bad_arguments(f"the role {name} is built in", "choose another name for this user")
     has_user, has_role = name in client.user_list().names, name in client.role_list().names
-    is_resumed = bool(file) and Path(file).exists()
-    if is_resumed and not has_user:
+    path = Path(file) if file and not is_printed(file) else None
+    if path and path.exists() and not has_user:
         # It may be for another cluster, or have the leaked password for which the user was deleted.
         raise CommandError(f"{file} exists, but this cluster has no user {name}", hint="delete it, or name another")
-    saved = _saved(file, name, password) if is_resumed else None
-    if saved:
-        _check_namespace(saved, namespace)
-        password = saved.password
-    if has_user and not (saved and _can_log_in(settings, name, password)):
+    if saved := _saved(file, name, user.password) if path and path.exists() else None:
+        _check_namespace(saved, user.namespace)
+        user = evolve(user, password=saved.password)
+    if has_user and not (saved and _can_log_in(settings, name, user.password)):
         raise CommandError(f"the user {name} exists already", hint=f"choose another, or 'coord user delete {name}'")
-    if grants and has_role and not has_user:
+    if user.grants and has_role and not has_user:
         # It may allow more than was asked for, and its other users would get the new permissions.
         raise CommandError(f"the role {name} exists already", hint=f"choose another, or 'coord role delete {name}'")
-    if file and not is_resumed and not os.access(Path(file).parent, os.W_OK):
-        raise CommandError(f"the directory of {file} is missing, or you may not write to it", hint="name another file")
+    if path and not saved:
+        _check_folder(path)
     if quota is not None:
         add_quota(client, *quota)
     if file:
-        password = password or secrets.token_hex(24)
-        _save(Path(file), saved, _current(settings, saved, namespace), name, password)
-    response = AuthResponse(client.auth_status().header) if has_user else client.user_add(name, password)
-    if write_bytes_per_s is not None:
-        client.user_limit(name, write_bytes_per_s=write_bytes_per_s)
-    if grants and not has_role:
-        client.role_add(name)
-    for allows, prefix in grants:
-        client.role_grant(name, allows, prefix, prefix=True)
-    return client.user_grant(name, name) if grants else response
+        user = evolve(user, password=user.password or secrets.token_hex(24))
+        _save(path, saved, _current(settings, saved, user.namespace), name, user.password)
+    state = State(
+        {name: StoredUser(frozenset(client.user_get(name).names))} if has_user else {},
+        {name: permissions_of(client, name)} if has_user and has_role else {},
+    )
+    for change in additions(user, state):
+        change.make(client)
+    if file and not saved:
+        warn_if_certificate_is_missing(settings)
+    return list(removals(user, state))
+
+
+def profile_change(settings: Settings, user: User, path: Path) -> Change | None:
+    """Return the change that makes the profile of a declared user current, or None if it is."""
+    saved = _saved(str(path), user.name) if path.exists() else None
+    if saved:
+        _check_namespace(saved, user.namespace)
+    current = _current(settings, saved, user.namespace)
+    if saved:
+        values = changes(saved, current) | {"password": user.password}
+        if all(getattr(saved, key) == value for key, value in values.items()):
+            return None
+    _check_folder(path)
+    return Change(f"profile {path}", "write", lambda _: _save(path, saved, current, user.name, user.password))
+
+
+def warn_if_certificate_is_missing(settings: Settings) -> None:
+    """Warn if the nodes take no client without a certificate. That of this command must not go into a profile."""
+    if not settings.profile.cert or settings.tls is None:
+        return
+    without = evolve(settings, tls=evolve(settings.profile, cert="", key="").tls(verify=settings.tls.verify))
+    for endpoint in settings.endpoints:
+        with suppress(OSError, HTTPException):
+            if get_page(without, endpoint, "/version")[0] == HTTPStatus.FORBIDDEN:
+                show_message(
+                    "Warning: the nodes take no client without a certificate, and a new profile has none: "
+                    "add cert and key to it, or set client-cert-optional on the nodes"
+                )
+            return
 
 
 def renew_password(
@@ -80,6 +115,12 @@ def renew_password(
     A program must not read the password before it is valid, and a crash must not lose it. So it waits in another file.
     """
     client.user_get(name)
+    if is_printed(file):
+        password = given or secrets.token_hex(24)
+        current = _current(settings, None, namespace)
+        client.user_password(name, password, keep_old=True)
+        _save(None, None, current, name, password)
+        return True
     path = Path(file).resolve()
     pending = path.with_name(f".{path.name}.new")
     saved = _saved(file, name) if path.exists() else None
@@ -120,10 +161,19 @@ def _current(settings: Settings, saved: Profile | None, namespace: str) -> Profi
     return current_profile(settings, saved.endpoints)
 
 
-def _save(path: Path, saved: Profile | None, current: Profile, name: str, password: str) -> None:
+def _check_folder(path: Path) -> None:
+    if not os.access(path.parent, os.W_OK):
+        raise CommandError(f"the directory of {path} is missing, or you may not write to it", hint="name another file")
+
+
+def _save(path: Path | None, saved: Profile | None, current: Profile, name: str, password: str) -> None:
+    """Write a profile. Without a path, print it."""
+    text = render_profile(evolve(current, user=name, password=password))
     with file_errors():
-        if saved is None:
-            write_atomically(path, render_profile(evolve(current, user=name, password=password)), 0o600)
+        if path is None:
+            show(text.encode())
+        elif saved is None:
+            write_atomically(path, text, 0o600)
         else:
             update_profile(path, changes(saved, current) | {"password": password})
 

@@ -15,7 +15,7 @@ from attrs import frozen
 from coord.config.options import ENVIRONMENT_PREFIX, Option
 from coord.config.quantities import duration_ms, duration_text
 from coord.config.serve import OPTIONS, ServeConfig, check
-from coord.config.text import decode_text, repetition_hint, typography_hint
+from coord.config.text import STRINGS_AND_COMMENTS, decode_text, repetition_hint, typography_hint
 from coord.errors import ConfigError
 from coord.limits import KIB
 from coord.printable import join_lines
@@ -33,9 +33,6 @@ _NUMBERS_IN_ETCD: Final = {
 _FILE_BYTES_MAX: Final = 256 * KIB
 _NESTING_MARKS_MAX: Final = 200
 _PROBLEMS_MAX: Final = 50
-_STRINGS_AND_COMMENTS: Final = re.compile(
-    r"""(?s)"{3}(?:\\.|.)*?"{3,5}|'{3}.*?'{3,5}|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?|#[^\n]*+"""
-)
 _YAML_LINE: Final = re.compile(r"""^[ {]*+["']?[a-z][\w-]*+["']? *+:""", re.MULTILINE)
 _CLIENT_VARIABLES: Final = frozenset(
     ENVIRONMENT_PREFIX + name
@@ -183,7 +180,7 @@ def _hint(text: str) -> str:
 def _parse_toml(text: str) -> dict[str, Any]:
     """Read TOML. Raises `ValueError`."""
     # Python's parser recurses into lists and tables, and takes quadratic memory for the parts of a dotted name.
-    if sum(map(_STRINGS_AND_COMMENTS.sub("", text).count, "[{.")) <= _NESTING_MARKS_MAX:
+    if sum(map(STRINGS_AND_COMMENTS.sub("", text).count, "[{.")) <= _NESTING_MARKS_MAX:
         with suppress(RecursionError):
             return tomllib.loads(text)
     raise ValueError('it has too many lists, tables or dotted names; each setting is a line such as name = "n1"')

@@ -20,6 +20,9 @@ _TYPOGRAPHIC: Final = {
     "\u2018": "a plain '",
     "\u2019": "a plain '",
 }
+STRINGS_AND_COMMENTS: Final = re.compile(
+    r"""(?s)"{3}(?:\\.|.)*?"{3,5}|'{3}.*?'{3,5}|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?|#[^\n]*+"""
+)
 _ASSIGNMENT: Final = re.compile(r"""\s*["']?([\w-]+)["']?\s*=""")
 
 

@@ -52,7 +52,14 @@ _RANGE: Final = Method.RANGE
 _VIEW_KEYS: Final = 100
 _WITHOUT_LOGIN: Final = frozenset(int(method) for method in Method if SHAPES[method].privilege is Privilege.ANYBODY)
 """Methods of requests that need no user."""
-_AUTH_READS: Final = (Method.AUTH_STATUS, Method.USER_LIST, Method.USER_GET, Method.ROLE_LIST, Method.ROLE_GET)
+_AUTH_READS: Final = (
+    Method.AUTH_STATUS,
+    Method.USER_LIST,
+    Method.USER_GET,
+    Method.USER_DETAILS,
+    Method.ROLE_LIST,
+    Method.ROLE_GET,
+)
 _CHECKED_BY_THEMSELVES: Final = frozenset(
     map(int, (_RANGE, Method.RANGE_PAGE, Method.TXN, Method.CANCEL, *CLUSTER_CHANGES))
 )
@@ -433,4 +440,6 @@ def _read_auth(auth: AuthStore, method: int, name: str) -> bytes:
         return encode(sorted(auth.users))
     if method == Method.ROLE_LIST:
         return encode(sorted(auth.roles))
+    if method == Method.USER_DETAILS:
+        return encode(auth.details_of(name))
     return encode(auth.roles_of(name) if method == Method.USER_GET else auth.permissions(name))

@@ -207,7 +207,7 @@ def _check_auth(op: int, arguments: Any) -> None:
     check_request(op, arguments)
     for field, value in zip(SHAPES[op].fields, arguments, strict=False):
         if field.name in ("user", "role"):
-            _check_name(field.name, value)
+            check_name(field.name, value)
         elif field.name == "hash" and value and not is_hash(value):
             raise InvalidArgument("coord: a password must be hashed before it is sent")
         elif field.name == "type" and value > max(PermissionType):
@@ -226,7 +226,8 @@ def check_fingerprint(key: bytes) -> None:
         raise InvalidArgument(f"coord: the fingerprint of a key has {FINGERPRINT_BYTES} bytes")
 
 
-def _check_name(what: str, name: str) -> None:
+def check_name(what: str, name: str) -> None:
+    """Raise `InvalidArgument` unless this can be the name of a user or a role."""
     if not name:
         raise InvalidArgument(f"etcdserver: {what} name is empty")
     if len(name.encode()) > USER_NAME_BYTES_MAX or not name.isprintable():

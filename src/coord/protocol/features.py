@@ -313,6 +313,7 @@ ROUND_TRIPS: Final = Feature(
     "round-trips", 1, ("coord.cddl member-overview", "coord.cddl member-report-result", "peer.cddl campaign-now")
 )
 RECEIVING_NOTICES: Final = Feature("receiving-notices", 1, ("coord.cddl receiving-notice", "coord.cddl server-message"))
+USER_DETAILS: Final = Feature("user-details", 1, ("coord.cddl result", "coord.cddl user-details-result"))
 REVISION_FLOORS: Final = Feature("revision-floors", 5, ("coord.cddl floor-header",))
 LASTING_KEYS: Final = Feature("allowance-of-lasting-keys", 5)
 
@@ -374,6 +375,7 @@ FEATURES: Final = (
     ROUND_TRIPS,
     RECEIVING_NOTICES,
     LASTING_KEYS,
+    USER_DETAILS,
 )
 
 

@@ -33,14 +33,19 @@ _DIGITS: Final = bytes.maketrans(
 """From the digits of base64 to those of bcrypt."""
 
 
-def hash_password(password: str, salt: bytes) -> str:
-    """Return the hash of a password. `salt` is random. Raises `InvalidArgument` for a password that does not fit."""
+def check_password(password: str) -> None:
+    """Raise `InvalidArgument` for a password that bcrypt cannot take."""
     secret = password.encode()
     if len(secret) > PASSWORD_BYTES_MAX:
         raise InvalidArgument(f"coord: a password has at most {PASSWORD_BYTES_MAX} bytes, not {len(secret)}")
     if b"\0" in secret:
         raise InvalidArgument("coord: a password has no zero bytes")
-    return bcrypt.hashpw(secret, _HEAD + b64encode(salt).rstrip(b"=").translate(_DIGITS)).decode()
+
+
+def hash_password(password: str, salt: bytes) -> str:
+    """Return the hash of a password. `salt` is random. Raises `InvalidArgument` for a password that does not fit."""
+    check_password(password)
+    return bcrypt.hashpw(password.encode(), _HEAD + b64encode(salt).rstrip(b"=").translate(_DIGITS)).decode()
 
 
 def is_hash(text: str) -> bool:

@@ -15,13 +15,16 @@ from coord.cli.output.printer import text_lines
 from coord.cli.passwords import ask_password, clean_password, read_password
 from coord.cli.recent_logins import recent_logins
 from coord.cli.stdio import show, show_message
-from coord.cli.user_profile import add_user, renew_password
+from coord.cli.user_profile import add_user, is_printed, renew_password
 from coord.client.responses import AuthResponse
 from coord.client.sync.client import BlockingClient
 from coord.errors import Unimplemented
+from coord.protocol.user_limits import Limits
 from coord.tools.errors import bad_arguments
+from coord.tools.users.declaration import User
+from coord.types import PermissionType
 
-_GRANTS = {"prefix": "readwrite", "read-prefix": "read"}
+_GRANTS = {"prefix": PermissionType.READWRITE, "read-prefix": PermissionType.READ}
 
 
 def _words(line: Parsed, name: str, count: int) -> tuple[str, ...]:
@@ -52,12 +55,12 @@ def _add(line: Parsed, settings: Settings) -> None:
     if bool(password) + bool(line.text("new-user-password")) + line.on("no-password") > 1:
         raise bad_arguments("<name>:<password>, --new-user-password and --no-password exclude each other")
     file = line.text("save-profile")
-    grants = [(allows, prefix) for flag, allows in _GRANTS.items() for prefix in line.texts(flag)]
     # The flag names the new user's namespace. This command itself takes whole keys.
     namespace, settings = line.text("namespace"), settings.whole_cluster
     if namespace[-1:].isalnum():
         raise bad_arguments(f"the namespace {namespace} would include those that begin so", f"write {namespace}/")
-    grants = [("readwrite", namespace)] * bool(namespace) + grants
+    grants = {namespace: PermissionType.READWRITE} if namespace else {}
+    grants |= {prefix: allows for flag, allows in _GRANTS.items() for prefix in line.texts(flag)}
     for flag in ("save-profile", "namespace", *_GRANTS):
         if flag in line.given and not (line.given[flag] and all(line.given[flag])):
             raise bad_arguments(f"--{flag} is empty", "for example: --namespace app/ --save-profile app.toml")
@@ -80,13 +83,29 @@ def _add(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("empty password")
     if not name:
         raise bad_arguments("empty user name is not allowed")
-    text = f"User {name} created" + f", with its profile in {file}" * bool(file)
     if file or grants or write_bytes:
-        settings.change_auth(
-            lambda client: add_user(client, settings, name, password, grants, file, namespace, quota, write_bytes), text
+        _add_with_rights(
+            settings,
+            User(name, password, grants, Limits(write_bytes=write_bytes or 0), namespace=namespace),
+            file,
+            quota,
         )
     else:
-        settings.change_auth(lambda client: client.user_add(name, password), text)
+        settings.change_auth(lambda client: client.user_add(name, password), f"User {name} created")
+
+
+def _add_with_rights(settings: Settings, user: User, file: str, quota: tuple[str, int] | None) -> None:
+    printer = settings.printer("auth_change")
+    with settings.client() as client:
+        left = add_user(client, settings, user, file, quota)
+        response = AuthResponse(client.auth_status().header)
+    text = f"User {user.name} exists, and has more rights than this line gives" if left else f"User {user.name} created"
+    if is_printed(file):
+        show_message(text)
+    else:
+        show(printer.auth_change(text + f", with its profile in {file}" * bool(file), response))
+    for change in left:
+        show_message(f"To match this line, change the {change.subject}: {change.text}. 'coord apply' does that")
 
 
 def _password(line: Parsed, settings: Settings) -> None:
@@ -112,14 +131,19 @@ def _password_with_profile(line: Parsed, settings: Settings, name: str) -> None:
     password, printer = "" if line.on("interactive") else new_password(line, name), settings.printer("auth_change")
     namespace, settings = line.text("namespace"), settings.whole_cluster
     # Only a profile knows its namespace, so a new file may lack it.
-    may_lack_namespace = not namespace and not Path(file).exists()
+    may_lack_namespace = not namespace and (is_printed(file) or not Path(file).exists())
     with settings.client() as client:
         is_new = renew_password(client, settings, name, password, file, namespace)
         response = AuthResponse(client.auth_status().header)
     text = f"Password updated, with the profile in {file}" if is_new else f"{file} has the newest password already"
-    show(printer.auth_change(f"{text}. The old one is valid until 'coord user passwd {name} --end-old'", response))
+    validity = f"The old one is valid until 'coord user passwd {name} --end-old'"
+    if is_printed(file):
+        show_message(f"Password updated. {validity}")
+    else:
+        show(printer.auth_change(f"{text}. {validity}", response))
     if may_lack_namespace:
-        show_message(f"{file} is new, and has no namespace. If the old profile has one, copy that line into it")
+        new = "The profile" if is_printed(file) else file
+        show_message(f"{new} is new, and has no namespace. If the old profile has one, copy that line into it")
 
 
 def _delete(line: Parsed, settings: Settings) -> None:
@@ -216,7 +240,13 @@ user = Group(
                 Flag("read-prefix", "Let it read these keys, by the same role.", (), list_value, "PREFIX,…"),
                 Flag("quota", "Limit the bytes below its namespace or prefix, such as 100Mi.", "", text_value, "SIZE"),
                 Flag("write-bytes", "Limit the bytes that it writes a second, such as 16Ki.", "", text_value, "SIZE"),
-                Flag("save-profile", "Write its profile. The password is random unless given.", "", text_value, "FILE"),
+                Flag(
+                    "save-profile",
+                    "Write its profile; - prints it. The password is random unless given.",
+                    "",
+                    text_value,
+                    "FILE",
+                ),
             ),
         ),
         Command(
@@ -256,7 +286,11 @@ user = Group(
                 Flag("keep-old", "Both passwords are valid, until you end the old one."),
                 Flag("end-old", "End the old password, and set no new one."),
                 Flag(
-                    "save-profile", "Write its profile, with a random password. Keeps the old.", "", text_value, "FILE"
+                    "save-profile",
+                    "Write its profile, with a random password; - prints it. Keeps the old.",
+                    "",
+                    text_value,
+                    "FILE",
                 ),
             ),
         ),

@@ -248,7 +248,7 @@ WITHOUT_KEYS: Final = frozenset(
         # A quota above the namespace limits it too, so quotas keep their whole prefixes.
         *(Op.QUOTA_SET, Method.QUOTA_LIST),
         *(Op.USER_LIMIT, Method.LIMIT_USE, Method.MEMBER_LIMIT_USE, Method.USER_LEASES),
-        *(Method.CLIENT_CLOSE, Method.MEMBER_CLIENT_CLOSE),
+        *(Method.CLIENT_CLOSE, Method.MEMBER_CLIENT_CLOSE, Method.USER_DETAILS),
         # These describe the whole cluster. A key in a backup or in a log line stays whole.
         *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS),
     )

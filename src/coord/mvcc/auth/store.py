@@ -609,6 +609,11 @@ class AuthStore:
         """Return the roles of a user. Raises `ApiError`."""
         return list(self._user(name).roles)
 
+    def details_of(self, name: str) -> list[Any]:
+        """Return coord.cddl's `user-details-result`. Raises `ApiError`."""
+        user = self._user(name)
+        return [list(user.roles), user.password, bool(user.old_generation), list(user.limits)]
+
 
 _CHANGES: Final[dict[int, Callable[..., bool]]] = {
     Op.USER_ADD: AuthStore._add_user,

@@ -1,0 +1,161 @@
+"""`coord apply`: makes users, quotas, limits and authentication match a file."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from attrs import evolve
+
+from coord.cli.command import Command
+from coord.cli.flags import Flag, Parsed
+from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.output.printer import Printer, Report
+from coord.cli.stdio import show, show_message
+from coord.cli.user_profile import profile_change, warn_if_certificate_is_missing
+from coord.errors import Kind, Unimplemented
+from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments, file_errors
+from coord.tools.users.declaration import FILE_BYTES_MAX, ROOT, Declaration, entry_of, parse_declaration
+from coord.tools.users.plan import Change, plan
+from coord.tools.users.state import State, read_state
+
+EXIT_DIFFERENT: Final = 6
+"""No failure of a command has this status."""
+
+
+def _apply(line: Parsed, settings: Settings) -> None:
+    if len(line.words) != 1 or not line.words[0]:
+        raise bad_arguments("apply takes one file", "for example: coord apply users.toml")
+    (file,) = line.words
+    printer = settings.printer("report")
+    with file_errors():
+        data = sys.stdin.buffer.read(FILE_BYTES_MAX + 1) if file == "-" else _read(Path(file))
+    try:
+        declared = parse_declaration(data, Path(file).parent, _read)
+        settings, state = _log_in(settings.whole_cluster, declared)
+        changes = plan(declared, state, prune=line.on("prune"), caller=settings.user, insecure=line.on("insecure"))
+    except ValueError as error:
+        raise CommandError(f"{file}: {error}", status=EXIT_INPUT, hint="nothing was changed") from None
+    profiles = list(_profile_changes(settings, declared))
+
+    if line.on("check"):
+        show(printer.report(_report(changes + profiles, settings, "to make")))
+        if changes or profiles:
+            raise CommandError("", status=EXIT_DIFFERENT)
+        return
+    # The profiles come last, because a program must not read a password before it is valid.
+    _make(changes + profiles, settings, printer)
+    if profiles:
+        warn_if_certificate_is_missing(settings)
+    if declared.authentication is None and not state.authentication:
+        show_message("Warning: authentication is off, so everybody may do everything: write authentication = true")
+
+
+def _make(changes: list[Change], settings: Settings, printer: Printer) -> None:
+    """Make the changes, and print those that were made, also if one fails."""
+    made: list[Change] = []
+    try:
+        with settings.client(exactly_once=True) as client:
+            for change in changes:
+                with _named(str(change)), cluster_errors():
+                    change.make(client)
+                made.append(change)
+    finally:
+        if made or not changes:
+            show(printer.report(_report(made, settings, "made")))
+
+
+@contextmanager
+def _named(what: str) -> Iterator[None]:
+    try:
+        yield
+    except CommandError as error:
+        error.text = f"{what}: {error.text}"
+        raise
+
+
+def _read(path: Path) -> bytes:
+    with path.open("rb") as file:
+        return file.read(FILE_BYTES_MAX + 1)
+
+
+def _log_in(settings: Settings, declared: Declaration) -> tuple[Settings, State]:
+    """Return the settings that let this command in, and the cluster's state.
+
+    An earlier run may have enabled authentication, or changed root's password. The same line must work again.
+    """
+    try:
+        return settings, _state(settings)
+    except CommandError as error:
+        root = declared.users.get(ROOT)
+        if error.kind not in (Kind.NO_LOGIN, Kind.WRONG_PASSWORD) or not (root and root.password):
+            raise
+    as_root = evolve(settings, user=ROOT, password=root.password)
+    return as_root, _state(as_root)
+
+
+def _state(settings: Settings) -> State:
+    with settings.client() as client:
+        try:
+            return read_state(client)
+        except Unimplemented:
+            raise CommandError("this node is older than 0.6", hint="upgrade it, or use 'coord user'") from None
+
+
+def _profile_changes(settings: Settings, declared: Declaration) -> Iterator[Change]:
+    for user in declared.users.values():
+        with _named(entry_of(user.name, "save-profile")):
+            change = user.profile and profile_change(settings, user, user.profile)
+        if change:
+            yield change
+
+
+def _report(changes: list[Change], settings: Settings, stage: str) -> Report:
+    rows = [(change.subject, change.text) for change in changes]
+    count = f"{len(rows)} change{'s' * (len(rows) != 1)} {stage}." if rows else "The cluster matches the file."
+    if settings.format == "simple":
+        return Report("changes", (), (), {}, [*map(str, changes), count])
+    return Report("changes", ("subject", "change"), rows, {"changed": bool(rows)}, [count])
+
+
+apply = Command(
+    "apply",
+    _apply,
+    usage="FILE [flags]",
+    text=f"""
+    Make users, their rights, quotas and limits match a TOML file, and print what has changed.
+
+    A right that the file lacks is revoked. Users that it does not name stay. Keys are never deleted. Repeat the
+    command to finish an interrupted run. The file - is standard input. If the cluster refuses your login, the command
+    logs in with root's password from the file.
+
+    A user takes password-file, keep-old-password, namespace, prefix, read-prefix, roles, quota, quota-keys, requests,
+    write-bytes, leases, watches, connections and save-profile:
+
+      authentication = true
+
+      [users.root]
+      password-file = "root.password"
+
+      [users.shop]
+      password-file = "shop.password"
+      namespace = "shop/"
+      quota = "100Mi"
+      write-bytes = "16Ki"
+      save-profile = "shop.toml"
+
+    With --check, the exit status is 0 if the cluster matches the file, and {EXIT_DIFFERENT} if it differs.
+    """,
+    examples="""
+    coord apply users.toml
+    coord apply users.toml --check --prune
+    """,
+    flags=(
+        Flag("check", "Only show the difference."),
+        Flag("prune", "Delete the users that the file does not name, except for root."),
+        Flag("insecure", "Enable authentication also if members speak without TLS."),
+    ),
+)

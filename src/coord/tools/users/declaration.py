@@ -1,0 +1,275 @@
+"""Reads the file of `coord apply`. Each error names its entry, and none repeats a password."""
+
+from __future__ import annotations
+
+import difflib
+import re
+import tomllib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from attrs import field, frozen
+
+from coord.client.profile import NAMESPACE_BYTES_MAX, render_value
+from coord.config.text import STRINGS_AND_COMMENTS, decode_text, typography_hint
+from coord.errors import InvalidArgument
+from coord.limits import MIB, QUOTA_LIMIT_MAX
+from coord.protocol.check import check_name
+from coord.protocol.passwords import check_password
+from coord.protocol.user_limits import LIMIT_MAX, NO_LIMITS, Limits
+from coord.sizes import size_bytes
+from coord.types import PermissionType
+
+ROOT: Final = "root"
+BUILTIN_ROLES: Final = (ROOT, "backup")
+FILE_BYTES_MAX: Final = 4 * MIB
+_LINE_DOTS_MAX: Final = 100
+_LIMITS: Final = tuple(name.replace("_", "-") for name in Limits._fields)
+_GRANTS: Final = {
+    "namespace": PermissionType.READWRITE,
+    "prefix": PermissionType.READWRITE,
+    "read-prefix": PermissionType.READ,
+}
+_SETTINGS: Final = (
+    "password-file",
+    "keep-old-password",
+    *_GRANTS,
+    "roles",
+    "quota",
+    "quota-keys",
+    *_LIMITS,
+    "save-profile",
+)
+
+
+class QuotaLimits(NamedTuple):
+    """None is no limit."""
+
+    bytes_max: int | None = None
+    keys_max: int | None = None
+
+
+NO_QUOTA: Final = QuotaLimits()
+
+
+@frozen
+class User:
+    """A user as it shall be."""
+
+    name: str
+    password: str = field(default="", repr=False)
+    """If this is empty, a new user has none, and any other keeps its own."""
+    grants: Mapping[str, PermissionType] = field(factory=dict)
+    """By prefix, what the role of its name allows."""
+    limits: Limits = NO_LIMITS
+    roles: frozenset[str] = frozenset()
+    """Its other roles."""
+    keeps_old_password: bool = False
+    namespace: str = ""
+    profile: Path | None = None
+
+    @property
+    def has_own_role(self) -> bool:
+        """True if `grants` decides about the role of its name. Otherwise that role is built in, or made by hand."""
+        return self.name not in (*BUILTIN_ROLES, *self.roles)
+
+
+@frozen
+class Declaration:
+    """A cluster's users as they shall be. If `authentication` is None, it stays as it is."""
+
+    users: Mapping[str, User]
+    quotas: Mapping[bytes, QuotaLimits]
+    """That of each user's own prefix, also if it shall have none."""
+    authentication: bool | None = None
+
+
+def entry_of(user: str, setting: str = "") -> str:
+    """Return the name of a user's table in the file, or of one of its settings."""
+    key = user if re.fullmatch(r"[\w-]+", user, re.ASCII) else render_value(user)
+    return f"users.{key}.{setting}" if setting else f"users.{key}"
+
+
+def parse_declaration(data: bytes, folder: Path, read: Callable[[Path], bytes]) -> Declaration:
+    """Return what a file declares. Its paths start at `folder`, and `read` reads one. Raises `ValueError`."""
+    document = _document(data)
+    _refuse_unknown(document, ("authentication", "users"), "")
+    authentication = document.get("authentication")
+    if not isinstance(authentication, bool | None):
+        raise ValueError("authentication: write true or false, without quotes")
+    tables = document.get("users", {})
+    if not isinstance(tables, dict) or not all(isinstance(table, dict) for table in tables.values()):
+        raise ValueError("users: give each user a table, which begins with a line such as [users.shop]")
+    if not document:
+        raise ValueError("it declares nothing: give each user a table, which begins with a line such as [users.shop]")
+    users: dict[str, User] = {}
+    quotas: dict[bytes, QuotaLimits] = {}
+    for name, table in tables.items():
+        entry = _Entry(name, table, folder, read)
+        user = entry.user()
+        with entry.named("save-profile"):
+            if user.profile and any(user.profile == other.profile for other in users.values()):
+                raise ValueError("another user has the same file: give each its own")
+        users[name] = user
+        entry.add_quota(user, quotas)
+    return Declaration(users, quotas, authentication)
+
+
+def _document(data: bytes) -> dict[str, Any]:
+    if len(data) > FILE_BYTES_MAX:
+        raise ValueError(f"it has more than {FILE_BYTES_MAX // MIB} MiB: name a TOML file with users")
+    text = decode_text(data)
+    # Python's parser recurses into lists and tables, and takes quadratic memory for the parts of a dotted name.
+    if all(line.count(".") <= _LINE_DOTS_MAX for line in STRINGS_AND_COMMENTS.sub("", text).split("\n")):
+        try:
+            with suppress(RecursionError):
+                return tomllib.loads(text)
+        except ValueError as error:
+            raise ValueError(f"it is no TOML: {error}{typography_hint(text)}") from None
+    raise ValueError("its lists or tables are nested too deeply: 'coord apply --help' shows a file")
+
+
+def _refuse_unknown(table: Mapping[str, Any], known: Iterable[str], place: str) -> None:
+    for key, value in table.items():
+        if key in known:
+            continue
+        if key == "password":
+            advice = "put the password into a file, and name that with password-file"
+        elif close := difflib.get_close_matches(key.lower().replace("_", "-"), list(known), 1):
+            advice = f"is {close[0]} meant?"
+        elif place and isinstance(value, dict):
+            advice = 'a user has no tables, and a name with a dot needs quotes, as in [users."a.b"]'
+        else:
+            advice = f"the settings here are {', '.join(known)}"
+        raise ValueError(f"{place}{key} is no setting: {advice}")
+
+
+@frozen
+class _Entry:
+    """The table of one user."""
+
+    name: str
+    table: Mapping[str, Any]
+    folder: Path
+    read: Callable[[Path], bytes]
+
+    @contextmanager
+    def named(self, setting: str = "") -> Iterator[None]:
+        """Put the name of an entry before each error."""
+        try:
+            yield
+        except (ValueError, InvalidArgument) as error:
+            text = error.text.partition(": ")[2] if isinstance(error, InvalidArgument) else error
+            raise ValueError(f"{entry_of(self.name, setting)}: {text}") from None
+
+    def user(self) -> User:
+        if "authentication" in self.table:
+            raise ValueError(f"authentication stands in the table {entry_of(self.name)}: move it to the first line")
+        _refuse_unknown(self.table, _SETTINGS, f"{entry_of(self.name)}.")
+        with self.named():
+            check_name("user", self.name)
+        limits = Limits(*(self._number(setting, LIMIT_MAX) or 0 for setting in _LIMITS))
+        roles = frozenset(self._texts("roles")) | ({ROOT} if self.name == ROOT else set())
+        keeps_old = self.table.get("keep-old-password", False)
+        user = User(
+            self.name,
+            self._password(),
+            self._grants(),
+            limits,
+            roles,
+            keeps_old_password=keeps_old,
+            namespace="".join(self._texts("namespace")),
+            profile=self._path("save-profile"),
+        )
+        with self.named():
+            if not isinstance(keeps_old, bool):
+                raise ValueError("keep-old-password takes true or false, without quotes")
+            if (user.profile or keeps_old) and not user.password:
+                raise ValueError(f"{'save-profile' if user.profile else 'keep-old-password'} needs password-file")
+            if self.name == ROOT and any(limits):
+                raise ValueError("the user root has no limits: take them out")
+            if user.grants and self.name in BUILTIN_ROLES:
+                raise ValueError(f"the role {self.name} is built in, so this user can have no prefixes: rename it")
+            if user.grants and not user.has_own_role:
+                raise ValueError(f"its prefixes make the role {self.name}: take that out of its roles")
+        return user
+
+    def add_quota(self, user: User, quotas: dict[bytes, QuotaLimits]) -> None:
+        """Add the quota of the user's namespace, or else of its only prefix. Users may share that."""
+        quota = QuotaLimits(self._number("quota", QUOTA_LIMIT_MAX), self._number("quota-keys", QUOTA_LIMIT_MAX))
+        own = [user.namespace] if user.namespace else self._texts("prefix")
+        with self.named():
+            if len(own) != 1:
+                if quota != NO_QUOTA:
+                    raise ValueError("a quota needs a namespace, or exactly one prefix")
+                return
+            prefix = own[0].encode()
+            if quotas.setdefault(prefix, NO_QUOTA) not in (NO_QUOTA, quota) and quota != NO_QUOTA:
+                raise ValueError(f"another user gives {own[0]} another quota: keep one of them")
+            if quota != NO_QUOTA:
+                quotas[prefix] = quota
+
+    def _grants(self) -> dict[str, PermissionType]:
+        grants: dict[str, PermissionType] = {}
+        for setting, allows in _GRANTS.items():
+            prefixes = self._texts(setting)
+            with self.named(setting):
+                if setting == "namespace" and len(prefixes) > 1:
+                    raise ValueError("a user has one namespace: give further keys with prefix")
+                for prefix in prefixes:
+                    if len(prefix.encode()) > NAMESPACE_BYTES_MAX:
+                        raise ValueError(f"a prefix has at most {NAMESPACE_BYTES_MAX} bytes")
+                    if setting == "namespace" and prefix[-1].isalnum():
+                        raise ValueError(f"{prefix} would include the namespaces that begin so: write {prefix}/")
+                    if grants.setdefault(prefix, allows) != allows:
+                        raise ValueError(f"the user may also write {prefix}: keep one of them")
+        return grants
+
+    def _texts(self, setting: str) -> list[str]:
+        """One text may hold several with commas between them, as the flags of `coord user add` do."""
+        value = self.table.get(setting, [])
+        texts = [part.strip() for part in value.split(",")] if isinstance(value, str) else value
+        with self.named(setting):
+            if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
+                raise ValueError("write a text in quotes, or a list of those")
+            if not all(text and text.isprintable() and text == text.strip() for text in texts):
+                raise ValueError("write printable text that is not empty, and has no space at either end")
+        return texts
+
+    def _number(self, setting: str, most: int) -> int | None:
+        if (value := self.table.get(setting, "none")) == "none":
+            return None
+        is_size = setting in ("quota", "write-bytes")
+        with suppress(ValueError):
+            text = str(value).strip() if type(value) in (int, str) else ""
+            if (is_size or text.isdigit()) and 1 <= (number := size_bytes(text)) <= most:
+                return number
+        with self.named(setting):
+            what = 'a size such as "100Mi"' if is_size else "a whole number"
+            raise ValueError(f"write {what} from 1 to {most}, or leave it out for no limit")
+
+    def _path(self, setting: str) -> Path | None:
+        if (text := self.table.get(setting)) is None:
+            return None
+        with self.named(setting):
+            if not isinstance(text, str) or text in ("", "-") or not text.isprintable():
+                raise ValueError("write the path of a file, in quotes")
+        return self.folder / (Path.home() / text[2:] if text.startswith("~/") else text)
+
+    def _password(self) -> str:
+        if (path := self._path("password-file")) is None:
+            return ""
+        with self.named("password-file"):
+            try:
+                password = decode_text(self.read(path)).rstrip("\n")
+            except OSError as error:
+                # The path stays out, because somebody may have written the password itself there.
+                raise ValueError(
+                    f"{error.strerror}: name a file; a relative path starts at the directory of the TOML file"
+                ) from None
+            if not password or "\n" in password:
+                raise ValueError("the file must have the password as its only line")
+            check_password(password)
+        return password

@@ -1,0 +1,62 @@
+"""Reads the users, roles and quotas that a cluster has."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from attrs import field, frozen
+
+from coord.client.requests import Request
+from coord.client.sync.client import BlockingClient
+from coord.protocol.ops import Method
+from coord.protocol.user_limits import NO_LIMITS, Limits
+from coord.tools.users.declaration import QuotaLimits
+from coord.types import PermissionType
+
+Permissions = Mapping[tuple[bytes, bytes], PermissionType]
+"""By key and end of the range."""
+
+
+@frozen
+class StoredUser:
+    """coord.cddl's `user-details-result`."""
+
+    roles: frozenset[str] = frozenset()
+    password_hash: str = field(default="", repr=False)
+    has_old_password: bool = False
+    limits: Limits = NO_LIMITS
+
+
+@frozen
+class State:
+    """What a cluster has. `roles` lacks the built-in ones."""
+
+    users: Mapping[str, StoredUser]
+    roles: Mapping[str, Permissions]
+    quotas: Mapping[bytes, QuotaLimits] = field(factory=dict)
+    authentication: bool = False
+
+
+def read_state(client: BlockingClient) -> State:
+    """Return all of it. This needs the role root, and raises `Unimplemented` at a node before 0.6."""
+    return State(
+        {name: _user(client, name) for name in client.user_list().names},
+        {name: permissions_of(client, name) for name in client.role_list().names},
+        {one.prefix: QuotaLimits(one.bytes_max, one.keys_max) for one in client.quota_list().quotas},
+        client.auth_status().enabled,
+    )
+
+
+def permissions_of(client: BlockingClient, role: str) -> Permissions:
+    """Return what a role allows."""
+    return {(one.key, one.range_end): one.type for one in client.role_get(role).permissions}
+
+
+def _user(client: BlockingClient, name: str) -> StoredUser:
+    # A login could not compare a password. It takes any while authentication is off, and a wrong one would make the
+    # user's programs on this host wait.
+    def parse(_: object, wire: Any) -> StoredUser:
+        return StoredUser(frozenset(wire[0]), wire[1], wire[2], Limits(*wire[3][: len(Limits._fields)]))
+
+    return client._driver.send(Request(False, Method.USER_DETAILS, [name], parse), None)
