@@ -389,11 +389,22 @@ def test_client_commands_load_neither_trio_nor_the_server(command: str) -> None:
 
 @pytest.mark.parametrize(
     ("prefix", "name"),
-    [("i", "import"), ("serv", "serve"), ("servi", "services"), ("ini", "init"), ("in", None), ("r", None)],
+    [("i", "import"), ("serv", "serve"), ("servi", "services"), ("ini", "init"), ("in", None), ("ap", "apply")],
 )
 def test_a_new_command_takes_no_abbreviation_from_an_older_one(prefix, name):
     found = root.get_command(click.Context(root), prefix)
     assert (found and found.name) == name
+
+
+def test_every_abbreviation_of_a_release_still_works():
+    for line in Path(__file__).with_name("abbreviations.txt").read_text().splitlines()[1:]:
+        words, _, shortest = line.partition(": ")
+        *groups, name = words.split()
+        group = root.get_command(click.Context(root), groups[0]) if groups else root
+        for length in range(len(shortest), len(name) + 1):
+            found = group.get_command(click.Context(group), name[:length])
+            # `queue put` is a command now. It still puts items back if its arguments say so.
+            assert (found and found.name == name) or (words, name[:length]) == ("queue put-back", "put"), name[:length]
 
 
 @pytest.mark.parametrize("command", CLASSES_MAX)

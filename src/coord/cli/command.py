@@ -86,7 +86,8 @@ class Group(click.Group):
     """Commands under one name. `commands` are given at once, and `lazy` ones are imported when they are used.
 
     `lazy` maps a name to `module:attribute` and its line in the list of commands. A unique prefix also names a command.
-    Scripts may use such a prefix, so the commands in `newer` get only those that fit no other.
+    Scripts may use such a prefix, so it goes to the oldest commands that it fits. `newer` has the commands that each
+    later release has added.
     """
 
     def __init__(
@@ -96,7 +97,7 @@ class Group(click.Group):
         text: str,
         commands: Sequence[Command] = (),
         lazy: Mapping[str, tuple[str, str]] | None = None,
-        newer: Sequence[str] = (),
+        newer: Sequence[tuple[str, ...]] = (),
         flags: Sequence[Flag] = (),
         epilog: str = "",
     ) -> None:
@@ -119,7 +120,8 @@ class Group(click.Group):
         """Return the command with this name or unique prefix, and import it if needed."""
         names = self.list_commands(ctx)
         found = [cmd_name] if cmd_name in names else [name for name in names if name.startswith(cmd_name)]
-        found = [name for name in found if name not in self.newer] or found
+        for release in reversed(self.newer):
+            found = [name for name in found if name not in release] or found
         if len(found) != 1 or not cmd_name:
             return None
         if found[0] in self.commands:

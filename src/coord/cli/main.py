@@ -89,22 +89,14 @@ root = Group(
     locks, leader election, service discovery and configuration.
     """,
     lazy=COMMANDS,
-    newer=(
-        "ca",
-        "dns",
-        "init",
-        "invite",
-        "join",
-        "leave",
-        "once",
-        "profile",
-        "queue",
-        "queues",
-        "render",
-        "renumber",
-        "runs",
-        "services",
-    ),
+    newer=[
+        ("auth", "cert", "export", "import", "mirror", "recover", "role", "snapshot", "upgrade", "user"),
+        ("clients", "diff", "du", "etcd", "explain", "history", "locks", "revert", "top"),
+        ("dns", "init", "invite", "join", "once", "render", "runs", "services"),
+        ("quota",),  # in 0.5, `q` meant this, and not the queues of the same release
+        ("ca", "leave", "profile", "queue", "queues", "renumber"),
+        ("apply",),
+    ],
     epilog="""
 Try it:
   coord dev                         # three nodes in this terminal, with keys to kill and pause them

@@ -91,7 +91,7 @@ queue = Group(
         "put": ("coord.cli.commands.queue_work:put", "Put an item at the end of a queue."),
         "work": ("coord.cli.commands.queue_work:work", "Run a command for each item of a queue."),
     },
-    newer=("put",),
+    newer=[("put",)],
     commands=(
         Command(
             "set-aside",

@@ -209,7 +209,7 @@ INTERACTIVE = Flag("interactive", "Ask for the password. With =false, it is a li
 user = Group(
     "user",
     text="Add, change and delete users. They take effect after 'coord auth enable'.",
-    newer=("limit",),
+    newer=[("limit",)],
     commands=(
         Command(
             "add",
