@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from coord.config import ServeConfig, load
-from coord.config.text import decode_text
 from coord.errors import ConfigError
+from coord.text_file import decode_text
 
 TEXT = 'name = "n1 "\nelection-timeout = "2s "\ninitial-cluster-token = "Zürich"  \nlog-level = "INFO"\n'
 

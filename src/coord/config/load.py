@@ -15,11 +15,11 @@ from attrs import frozen
 from coord.config.options import ENVIRONMENT_PREFIX, Option
 from coord.config.quantities import duration_ms, duration_text
 from coord.config.serve import OPTIONS, ServeConfig, check
-from coord.config.text import STRINGS_AND_COMMENTS, decode_text, repetition_hint, typography_hint
 from coord.errors import ConfigError
 from coord.limits import KIB
 from coord.printable import join_lines
 from coord.redaction import hide_login, refuse_secret
+from coord.text_file import STRINGS_AND_COMMENTS, decode_text, repetition_hint, typography_hint
 
 _BY_NAME: Final = {option.name: option for option in OPTIONS}
 _HOUR_MS: Final = 3_600_000

@@ -252,7 +252,7 @@ def test_only_root_sees_the_hash_of_a_password(host, root):
         state._user(shop, "shop")
 
 
-def test_a_repeated_user_add_names_the_rights_that_stay(root):
+def test_a_repeated_user_add_names_the_permissions_that_stay(root):
     line = "user", "add", "shop", "--save-profile=shop.toml"
     for _ in range(2):
         assert root.run(*line, "--prefix=shop/,billing/") == "User shop created, with its profile in shop.toml\n"

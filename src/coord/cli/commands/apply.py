@@ -126,11 +126,11 @@ apply = Command(
     _apply,
     usage="FILE [flags]",
     text=f"""
-    Make users, their rights, quotas and limits match a TOML file, and print what has changed.
+    Make users, their permissions, quotas and limits match a TOML file, and print what has changed.
 
-    A right that the file lacks is revoked. Users that it does not name stay. Keys are never deleted. Repeat the
-    command to finish an interrupted run. The file - is standard input. If the cluster refuses your login, the command
-    logs in with root's password from the file.
+    A permission that the file lacks is revoked. Users that it does not name stay. Keys are never deleted.
+    Repeat the command to finish an interrupted run. The file - is standard input. If the cluster refuses your login,
+    the command logs in with root's password from the file.
 
     A user takes password-file, keep-old-password, namespace, prefix, read-prefix, roles, quota, quota-keys, requests,
     write-bytes, leases, watches, connections and save-profile:

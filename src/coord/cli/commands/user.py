@@ -84,7 +84,7 @@ def _add(line: Parsed, settings: Settings) -> None:
     if not name:
         raise bad_arguments("empty user name is not allowed")
     if file or grants or write_bytes:
-        _add_with_rights(
+        _add_with_permissions(
             settings,
             User(name, password, grants, Limits(write_bytes=write_bytes or 0), namespace=namespace),
             file,
@@ -94,12 +94,12 @@ def _add(line: Parsed, settings: Settings) -> None:
         settings.change_auth(lambda client: client.user_add(name, password), f"User {name} created")
 
 
-def _add_with_rights(settings: Settings, user: User, file: str, quota: tuple[str, int] | None) -> None:
+def _add_with_permissions(settings: Settings, user: User, file: str, quota: tuple[str, int] | None) -> None:
     printer = settings.printer("auth_change")
     with settings.client() as client:
         left = add_user(client, settings, user, file, quota)
         response = AuthResponse(client.auth_status().header)
-    text = f"User {user.name} exists, and has more rights than this line gives" if left else f"User {user.name} created"
+    text = f"User {user.name} " + ("exists, and has more permissions than this line gives" if left else "created")
     if is_printed(file):
         show_message(text)
     else:

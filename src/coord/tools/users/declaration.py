@@ -13,13 +13,13 @@ from typing import Any, Final, NamedTuple
 from attrs import field, frozen
 
 from coord.client.profile import NAMESPACE_BYTES_MAX, render_value
-from coord.config.text import STRINGS_AND_COMMENTS, decode_text, typography_hint
 from coord.errors import InvalidArgument
 from coord.limits import MIB, QUOTA_LIMIT_MAX
 from coord.protocol.check import check_name
 from coord.protocol.passwords import check_password
 from coord.protocol.user_limits import LIMIT_MAX, NO_LIMITS, Limits
 from coord.sizes import size_bytes
+from coord.text_file import STRINGS_AND_COMMENTS, decode_text, typography_hint
 from coord.types import PermissionType
 
 ROOT: Final = "root"

@@ -1,7 +1,7 @@
 """Finds the changes that make a cluster match its declared users.
 
-Each change is one request. Their order lets a new plan find all that is left if a run ends after any of them. Rights
-are given before any is taken, so a program keeps those that it has both before and afterwards.
+Each change is one request. Their order lets a new plan find all that is left if a run ends after any of them. All
+permissions are granted before any is revoked, so a program keeps those that it has both before and afterwards.
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ def _check_root(declared: Declaration, state: State, pruned: list[str], caller: 
         raise ValueError("authentication: to enable it, the file needs a table [users.root] with a password-file")
     is_demoted = caller in declared.users and ROOT not in declared.users[caller].roles
     if state.authentication and (is_demoted or caller in pruned):
-        raise ValueError(f"{entry_of(caller)}: this user runs the command, and would lose that right: log in as root")
+        raise ValueError(f"{entry_of(caller)}: this user runs the command, and would lock itself out: log in as root")
 
 
 def _role_grants(user: User, state: State, roles: Collection[str]) -> Iterator[Change]:
