@@ -9,7 +9,7 @@ import json
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, cast
 
 import pytest
@@ -23,10 +23,12 @@ from coord.client.requests import Request
 from coord.client.sync.client import BlockingClient
 from coord.client.txn import Operation, nested
 from coord.codec import encode
+from coord.errors import QuotaExceeded, ResourceExhausted
 from coord.limits import MAX_REQUEST_BYTES_DEFAULT
 from coord.protocol.entries import encode_import_step, encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op
+from coord.protocol.user_limits import limit_text
 from coord.tools.errors import CommandError
 from coord.tools.importer import json_lines
 from coord.tools.importer.batch import batch
@@ -199,6 +201,43 @@ def test_a_killed_import_leaves_nothing_or_all(
     assert set(found) == {nothing, whole}
     assert cluster.largest_bytes < MAX_REQUEST_BYTES_DEFAULT
     assert (left == 1) == (count == 4096)
+
+
+@define
+class LimitedCluster(Cluster):
+    """Refuses each write of an import at first."""
+
+    refusal: Exception = field(factory=lambda: ResourceExhausted(limit_text("ann", "write_bytes", 1)))
+    _refused: set[bytes] = field(factory=set)
+
+    def write(self, op: int, *arguments: Any) -> Any:
+        is_poll = op == Op.IMPORT_COMMIT and not arguments[1]
+        if op == Op.LEASE_GRANT or is_poll or (request := encode(list(arguments))) in self._refused:
+            return super().write(op, *arguments)
+        self._refused.add(request)
+        raise self.refusal
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_an_import_waits_at_a_limit_but_not_at_a_quota(
+    count: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("coord.tools.importer.batch.PAUSE_S", 0)
+    assert run_import(cluster := LimitedCluster(100), count, bytes(400_000), has_more=False)
+    assert cluster.run_to_end()[0] == count
+    assert "the import waits for the cluster: coord: too many requests" in caplog.text
+    with pytest.raises(QuotaExceeded):
+        run_import(LimitedCluster(100, refusal=QuotaExceeded("full")), count, bytes(400_000), has_more=False)
+
+
+def test_an_interrupt_ends_an_import_that_waits_at_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coord.tools.importer.batch.PAUSE_S", 3600)
+    cluster = LimitedCluster(100)
+    with suppress(KeyboardInterrupt), batch(cast(BlockingClient, cluster)) as changes:
+        changes.put((b"key", b"", 0))
+        changes.store()
+        raise KeyboardInterrupt
+    assert cluster.run_to_end()[0] == 0
 
 
 @pytest.mark.parametrize(

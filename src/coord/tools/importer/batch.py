@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 
 from attrs import define, field
 
+from coord.client.core.retry import is_at_limit
 from coord.client.op import put, txn
+from coord.client.recipes.outages import PAUSE_S, report_wait
 from coord.client.requests import Request
 from coord.client.sync.client import BlockingClient
 from coord.errors import CoordError, NotFound
@@ -49,6 +52,7 @@ class Batch:
     _client: BlockingClient
     _pool: Executor
     _stack: ExitStack
+    _has_ended: threading.Event
     _puts: list[Item] = field(factory=list)
     _others: list[list[Any]] = field(factory=list)
     """In a part, they are applied before the puts."""
@@ -57,6 +61,7 @@ class Batch:
     """What the stored parts belong to, once there are any."""
     _parts: int = 0
     _sent: deque[Future[Any]] = field(factory=deque)
+    _refusal: CoordError | None = None
 
     def put(self, item: Item) -> None:
         """Put a key."""
@@ -88,7 +93,8 @@ class Batch:
             self._commit_stored()
         elif self._puts:
             puts = [put(key, value) for key, value, _ in self._puts]
-            self._client.txn(then=[txn(then=puts[at : at + _NESTED]) for at in range(0, len(puts), _NESTED)])
+            nested = [txn(then=puts[at : at + _NESTED]) for at in range(0, len(puts), _NESTED)]
+            self._through_limit(lambda: self._client.txn(then=nested))
 
     def lease(self) -> int:
         """Return the lease of the parts, for `resolve_batch`. After this call, even a few changes are stored first."""
@@ -103,12 +109,24 @@ class Batch:
             if len(self._sent) == _SENT_AT_ONCE:
                 self._sent.popleft().result()
             part = [lease, self._parts, puts, self._others]
-            self._sent.append(self._pool.submit(_call, self._client, Op.IMPORT_PART, part))
+            self._sent.append(self._pool.submit(self._through_limit, _call, self._client, Op.IMPORT_PART, part))
             self._parts, self._others = self._parts + 1, []
         self._puts, self._size_bytes = [], 0
 
+    def _through_limit(self, call: Callable[..., object], *arguments: object) -> None:
+        """S53: a command that ended at a limit would begin from nothing again, and never get further."""
+        while True:
+            try:
+                call(*arguments)
+                return
+            except CoordError as error:
+                if not is_at_limit(error) or self._has_ended.wait(PAUSE_S):
+                    raise
+                report_wait("the import", error, self._refusal)
+                self._refusal = error
+
     def _commit_stored(self) -> None:
-        _call(self._client, Op.IMPORT_COMMIT, [self._lease, self._parts])
+        self._through_limit(_call, self._client, Op.IMPORT_COMMIT, [self._lease, self._parts])
         try:
             _wait(self._client, self._lease)
         except CoordError as error:
@@ -149,6 +167,9 @@ def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:
 def batch(client: BlockingClient) -> Iterator[Batch]:
     """Collect changes, and make them if the block ends without an error."""
     with ExitStack() as stack, ThreadPoolExecutor(_SENT_AT_ONCE) as pool:
-        changes = Batch(client, pool, stack)
-        yield changes
-        changes.commit()
+        changes = Batch(client, pool, stack, has_ended := threading.Event())
+        try:
+            yield changes
+            changes.commit()
+        finally:
+            has_ended.set()  # the pool waits for its threads

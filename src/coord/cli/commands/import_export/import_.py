@@ -15,6 +15,8 @@ from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdio import report_ignored, show
+from coord.cli.waiting import showing_warnings
+from coord.client.recipes.outages import WAIT_LOG
 from coord.errors import NodeError
 from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments
 from coord.tools.importer.batch import batch
@@ -34,6 +36,7 @@ _RUNNING_ETCD_FLAGS: Final = (
 )
 
 
+@showing_warnings(WAIT_LOG)
 def _import(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
         raise bad_arguments("import takes one file or URL", "coord import cfg.jsonl, or - for standard input")
