@@ -49,26 +49,26 @@ def quota_of_keys(shop: Shop) -> None:
 
 
 def at_limit(shop: Shop, name: str, limit: int) -> None:
-    with a_minute_with(shop, f"user limit shop --{name.replace('_', '-')} {limit}", "user limit shop --clear"):
+    with a_minute_with(shop, f"user limit shop --{name.replace('_', '-')} {limit}"):
         # The new worker needs a connection, a session and watches.
         shop.hosts[0].worker.stop()
         shop.hosts[0].worker.start()
 
         def is_met() -> bool:
-            (use,) = json.loads(shop.cluster.coord("user limit shop -w json"))["limits"]
-            return use["delayed"] + use["refused"] > 0
+            uses = json.loads(shop.cluster.coord("user limit shop -w json"))["limits"]
+            return any(use["delayed"] + use["refused"] for use in uses if use["name"] == name)
 
         shop.wait_until(is_met, "the shop meets its limit")
 
 
 def at_quota(shop: Shop, name: str, limit: int) -> None:
-    with a_minute_with(shop, f"quota set shop/ --{name} {limit}", "quota remove shop/"), shop.stuck_inserts():
+    with a_minute_with(shop, f"quota set shop/ --{name} {limit}"), shop.stuck_inserts():
         shop.wait_until(lambda: shop.customers.failures, "the quota refuses an order")
         time.sleep(LIMITED_S / 2)
 
 
 @contextmanager
-def a_minute_with(shop: Shop, limit: str, removal: str) -> Iterator[None]:
+def a_minute_with(shop: Shop, limit: str) -> Iterator[None]:
     """Set a limit by one command, run the block, and check that work goes on in the minute's last third."""
     counts = "SELECT count(*) FROM orders WHERE shipped UNION ALL SELECT count(*) FROM reports"
     with no_repeated_report(shop):
@@ -81,6 +81,6 @@ def a_minute_with(shop: Shop, limit: str, removal: str) -> Iterator[None]:
         shipped, reports = (now - then for now, then in zip(shop.sql(counts), before, strict=True))
         assert shipped, "no order was shipped at the limit"
         assert reports, "no report was written at the limit"
-        shop.cluster.coord(removal)
+        shop.limit()
         refused = shop.excuse(503)
     print(f"   {refused} orders were refused, and {shipped} were shipped in the last {LIMITED_S // 3} s", flush=True)

@@ -25,6 +25,7 @@ PROCFILE = dict(re.findall(r"^(\w+): (.*)", (EXAMPLE / "Procfile").read_text(), 
 WAREHOUSES = ["north", "south", "east", "west"]
 QUANTITY_MAX = 50
 """Not the default, so that a page shows whether its process knows the settings."""
+QUOTA, WRITE_BYTES = re.search(r"--quota (\S+) --write-bytes (\S+)", (ROOT / "README.md").read_text()).groups()
 _TRIGGERS = """
 CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql
     AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NEW; END';
@@ -68,6 +69,8 @@ class Shop(ExitStack):
         """Set it all up as the manual does, and let customers come."""
         self.cluster.found(environ=self._release)
         self.cluster.coord(f"user add shop --namespace shop/ --save-profile {self.profile}")
+        if not self._release:
+            self.limit()
         self.create_database()
         self.client = self.enter_context(coord.connect_sync(profile=self.profile, timeout=WAIT_S))
         self.coord(f"put settings/quantity_max {QUANTITY_MAX}")
@@ -108,6 +111,12 @@ class Shop(ExitStack):
     def coord(self, words: str) -> str:
         """Run a command as the shop's user, and return its output."""
         return output_of(f"coord {words}", self.directory, self.environ)
+
+    def limit(self) -> None:
+        """Give the shop the quota and the limit of the README, and no others. Nodes of 0.4 have neither."""
+        self.cluster.coord(f"quota set shop/ --bytes {QUOTA}")
+        others = " ".join(f"--{name} none" for name in ("requests", "leases", "watches", "connections"))
+        self.cluster.coord(f"user limit shop --write-bytes {WRITE_BYTES} {others}")
 
     def start_database(self) -> None:
         def answers() -> object:

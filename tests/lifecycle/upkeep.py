@@ -25,6 +25,7 @@ def upgrade(shop: Shop) -> None:
             member.wait_for("node.service.ready")
         shop.cluster.coord("upgrade finish")
         shop.cluster.coord("cert require")
+        shop.limit()
 
 
 def hosts(shop: Shop) -> None:
