@@ -594,7 +594,7 @@ def test_new_watches_count_as_requests_and_those_that_resume_only_wait() -> None
     play(scenario, requests_per_s=5)
 
 
-def test_a_connection_above_the_limit_only_renews_and_releases_and_an_idle_one_is_closed() -> None:
+def test_a_connection_above_the_limit_can_renew_and_release_and_an_idle_one_is_closed() -> None:
     async def scenario(team: Team) -> None:
         lease = (await team.ann.lease_grant(60)).id
         async with team.connect() as second:
@@ -613,6 +613,23 @@ def test_a_connection_above_the_limit_only_renews_and_releases_and_an_idle_one_i
             await third.get("k")
 
     play(scenario, connections=2)
+
+
+def test_a_lowered_limit_of_connections_spares_those_with_a_session_or_a_watch() -> None:
+    async def scenario(team: Team) -> None:
+        async with team.connect() as worker, team.connect() as web, team.connect() as leaked, team.etcd() as etcd:
+            async with worker.session(), web.watch("k"):
+                async with leaked.watch("k"):
+                    await etcd.request(Method.RANGE, [b"k"], 1)
+                await team.root.user_limit("ann", connections=1)
+                await team.ann.get("k")
+                await trio.sleep(10)
+                assert [(await timed(one.put, "k", b""))[0] for one in (worker, web)] == [True, True]
+                assert [one.counters.connections_lost > 0 for one in (worker, web, leaked)] == [False, False, True]
+                assert etcd.is_lost
+            assert [(await timed(one.put, "k", b""))[0] for one in (worker, web)] == [False, False]
+
+    play(scenario)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""What a connection does: its traffic in the last seconds, and its leases.
+"""What a connection does: its traffic in the last seconds, its leases and its watches.
 
 The connection adds to plain numbers for each frame. Rates need no clock there, because the node ends a period for all
 connections with traffic at once.
@@ -29,6 +29,7 @@ class Activity:
     """The period before."""
     leases: dict[int, None] = field(factory=dict)
     """Those that it has asked for or renewed. Some may have ended."""
+    watches: int = 0
     is_open: bool = False
     """True while the client listener has the connection."""
     on_traffic: Callable[[Activity], None] | None = None

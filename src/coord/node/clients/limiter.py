@@ -120,7 +120,7 @@ class Account:
     connections: set[Activity] = field(factory=set)
     """Those within the limit."""
     excess: dict[Activity, float] = field(factory=dict)
-    """The others, with the time when each was found."""
+    """Those that are not served, with the time when each was found."""
     taken: list[int] = field(factory=lambda: [0, 0])
     """Requests and written bytes since `rates` was renewed."""
     rates: list[float] = field(factory=lambda: [0.0, 0.0])
@@ -377,7 +377,7 @@ class Limiter(Part):
     def _take(self, account: Account, request: _Request, *, is_late: bool = False) -> str:
         """Return the name of the limit that a request has to wait for. If there is none, take its tokens."""
         connection, limits = _connection_of(request.sink), account.limits
-        if isinstance(connection, Activity) and connection.is_open and not account.admits(connection):
+        if isinstance(connection, Activity) and connection.is_open and not self._serves(account, connection):
             return "connections"
         if request.code == Op.LEASE_GRANT and not is_late:
             if 0 < limits.leases <= len(self.machine.auth.leases.by_user.get(account.name, ())):
@@ -391,6 +391,16 @@ class Limiter(Part):
                 is_crowded |= account.waiting_bytes >= USER_WAITING_BYTES_MAX // 2
                 return "" if is_late or is_crowded or account.take_spare() else "requests"
         return account.take(request)
+
+    def _serves(self, account: Account, connection: Activity) -> bool:
+        """Return True if a connection is within the limit, or keeps a lease or a watch, which no limit may end.
+
+        To keep such a connection open, but refuse its requests, would save nothing. A worker would then hold its
+        partitions and its place in the line of a queue, and others would wait for it in vain.
+        """
+        return (
+            account.admits(connection) or connection.watches > 0 or any(map(self.machine.lease_ttl, connection.leases))
+        )
 
     def _admit(self, account: Account, request: _Request) -> bool:
         if not (missing := self._take(account, request)):
@@ -479,13 +489,13 @@ class Limiter(Part):
             self._count_connections(account, clients.get(name, []), now)
 
     def _count_connections(self, account: Account, clients: list[ConnectedClient], now: float) -> None:
-        """Give the places to those that have one, then to the oldest. Close the others, unless they keep a lease."""
+        """Give the places to those that have one, then to the oldest. Close those that are not served."""
         placed, found_at = account.connections, account.excess
         account.connections, account.excess = set(), {}
         for client in sorted(clients, key=lambda one: one.activity not in placed):
-            if not account.admits(activity := client.activity):
+            if not self._serves(account, activity := client.activity):
                 since = account.excess[activity] = found_at.get(activity, now)
-                if now - since >= _EXCESS_S and not any(map(self.machine.lease_ttl, activity.leases)):
+                if now - since >= _EXCESS_S:
                     self.note(account.name, "connections", is_refused=True)
                     who = {"client": client.name or None, "user": account.name, "peer": client.peer}
                     self.log("client.limit.refused", **who, limit="connections", allowed=account.limits.connections)

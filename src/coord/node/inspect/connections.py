@@ -108,7 +108,7 @@ class Connections(Part):
     def _visible(self, login: Login) -> Steps[list[Connection]]:
         """Return the connections of this member that a user may see. Raises `ApiError` if there is no such user."""
         sees_all, budget, found = self._sees_all(login), SliceBudget(), list[Connection]()
-        watches, behind = yield from self._watches(budget)
+        behind = yield from self._lags(budget)
         for client, opened_at in self.connected.opened():
             users, activity = users_of(client), client.activity
             if sees_all or login.name in users:
@@ -118,7 +118,7 @@ class Connections(Part):
                 reading = behind[activity], client.unsent_bytes, int(self.connected.clock() - opened_at)
                 found.append(
                     Connection(
-                        *who, self.options.name, window_ms, *activity.traffic, watches[activity], leases, *reading
+                        *who, self.options.name, window_ms, *activity.traffic, activity.watches, leases, *reading
                     )
                 )
             if budget.should_yield(2):
@@ -128,18 +128,17 @@ class Connections(Part):
     def _sees_all(self, login: Login) -> bool:
         return not self.machine.auth.is_enabled or self.machine.auth.is_root(login.name)
 
-    def _watches(self, budget: SliceBudget) -> Steps[tuple[Counter[Activity], Counter[Activity]]]:
-        """Return the watches of each connection, and how many revisions the slowest of them lags."""
-        watches, behind = Counter[Activity](), Counter[Activity]()
+    def _lags(self, budget: SliceBudget) -> Steps[Counter[Activity]]:
+        """Return how many revisions the slowest watch of each connection lags."""
+        behind = Counter[Activity]()
         for watch_set in self.watches.watch_sets():
             if isinstance(sink := watch_set.sink, ClientSink):
-                watches[sink.activity] += len(watch_set.watches)
                 following = self.machine.revision + 1
                 lag = following - self.watches.unsynced.lowest(sink, following)
                 behind[sink.activity] = max(behind[sink.activity], lag)
             if budget.should_yield(1 + (len(watch_set.watches) >> 6)):
                 yield
-        return watches, behind
+        return behind
 
     def _leases(self, activity: Activity, budget: SliceBudget) -> Steps[int]:
         leases, count, at_once = list(activity.leases), 0, slicing.slice_keys()

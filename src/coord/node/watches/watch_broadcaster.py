@@ -31,6 +31,7 @@ from coord.limits import (
 )
 from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.slicing import SliceBudget, Steps
+from coord.node.clients.sink import ClientSink
 from coord.node.context import Part
 from coord.node.ports import Sink
 from coord.node.slow_requests import client_of
@@ -431,6 +432,8 @@ class WatchBroadcaster(Part):
 
     def _count(self, watch_set: WatchSet, change: int) -> None:
         self.watch_count += change
+        if isinstance(watch_set.sink, ClientSink):
+            watch_set.sink.activity.watches += change
         self.by_user[watch_set.user] += change
         if not self.by_user[watch_set.user]:
             del self.by_user[watch_set.user]
