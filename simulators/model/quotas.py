@@ -24,7 +24,7 @@ class _Quota:
 
 @define
 class Quotas:
-    """The quotas by prefix. Three constants are those of coord, because the simulator makes them small."""
+    """The quotas by prefix. Four constants are those of coord, because the simulator makes them small."""
 
     by_prefix: dict[bytes, _Quota] = field(factory=dict)
 
@@ -49,7 +49,7 @@ class Quotas:
     def charge(self, before: State, after: State, *, is_worker: bool, is_import: bool, may_last: bool) -> None:
         """Take what a write borrows of the allowances, or give it back. Raises `Refused`, and then changes nothing."""
         borrowed = []
-        share = 1 if may_last or _lasting_keys(after) <= _lasting_keys(before) else 1 / 4
+        share = 1 if may_last or _lasting_bytes(after) - _lasting_bytes(before) <= real.QUOTA_MOVE_BYTES else 1 / 4
         for prefix, quota in self.by_prefix.items():
             old, new = use_of(before, prefix, quota.cursor), use_of(after, prefix, quota.cursor)
             added = [one - other for one, other in zip(use_of(after, prefix), use_of(before, prefix), strict=True)]
@@ -87,8 +87,8 @@ class Quotas:
         ]
 
 
-def _lasting_keys(state: State) -> int:
-    return sum(not pair[4] for pair in state.values())
+def _lasting_bytes(state: State) -> int:
+    return use_of({key: pair for key, pair in state.items() if not pair[4]}, b"")[0]
 
 
 def use_of(state: State, prefix: bytes, cursor: bytes | None = None) -> Amounts:

@@ -14,7 +14,7 @@ from attrs import define, field, frozen
 from coord.codec import decode
 from coord.mvcc.auth.store import SYSTEM
 from coord.protocol.entries import decode_entry, read_writes
-from coord.protocol.features import LASTING_KEYS, LEASE_HOLDERS, QUOTAS, REVERTS, SESSION_OWNERS, USER_LIMITS, USERS
+from coord.protocol.features import LASTING_BYTES, LEASE_HOLDERS, QUOTAS, REVERTS, SESSION_OWNERS, USER_LIMITS, USERS
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_COUNT, NOOP_VERSION, EntryKind, Op, Resolved
 from coord.protocol.write_batches import writes_of
 from coord.testing.checks.ledger import Ledger, LogDivergence
@@ -118,7 +118,7 @@ class ReplayModel(Model):
         return self._write_unchecked(op, guard, arguments)
 
     def _charge(self, *, is_worker: bool, is_fenced: bool) -> None:
-        may_last = is_fenced or not LASTING_KEYS.is_on(self.version)
+        may_last = is_fenced or not LASTING_BYTES.is_on(self.version)
         self.quotas.charge(self.now, self._draft, is_worker=is_worker, is_import=self._is_import, may_last=may_last)
 
     def _check_leases(self, op: int, arguments: list[Any]) -> None:

@@ -28,6 +28,7 @@ SMALL_QUOTAS: Final = {
     "COUNT_KEYS": (1, 2, 5),
     "QUOTA_ALLOWANCE_BYTES_MIN": (40, 200),
     "QUOTA_ALLOWANCE_KEYS_MIN": (1, 3),
+    "QUOTA_MOVE_BYTES": (0, 8),
 }
 
 

@@ -487,7 +487,9 @@ QUOTA_ALLOWANCE_BYTES_MIN: Final = 256 * KIB
 QUOTA_ALLOWANCE_KEYS_MIN: Final = 1_000
 """Workers may exceed the quota of a prefix by `ALLOWANCE_RATIO`, or at least by so much. Apply uses all three."""
 QUOTA_LASTING_RATIO: Final = 0.25
-"""A write without a fence may add keys without a lease only within this share of the allowance. Apply uses it."""
+QUOTA_MOVE_BYTES: Final = 64
+"""A write without a fence that adds more bytes without a lease than a move does gets only that share of the allowance.
+Apply uses both."""
 QUOTAS_MAX: Final = 4_096
 QUOTA_PREFIX_BYTES_MAX: Final = 128
 """A refusal names the prefix, and must fit into `ANSWER_BYTES_KEPT`."""

@@ -13,7 +13,10 @@ import pytest
 
 import coord
 from coord.cli.main import main
+from coord.cli.signals import Interrupted
 from coord.client.name import VARIABLE, client_name
+from coord.errors import ResourceExhausted, Unavailable
+from coord.protocol.user_limits import limit_text
 from coord.testing.local_node import local_node
 from coord.types import program_of
 
@@ -57,3 +60,27 @@ def test_a_lock_of_etcd_is_listed_and_broken_only_after_a_yes(
         assert client.leases() == [7]
         assert command("locks break job", b"y\n")[0] == 0
         assert client.leases() == []
+
+
+@pytest.mark.slow
+def test_a_watch_of_the_locks_outlasts_an_outage_and_a_limit(
+    capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def locks(client: coord.BlockingClient, prefix: bytes) -> object:
+        if failure := failures.pop(0):
+            raise failure
+        return ask(client, prefix)
+
+    refusal = ResourceExhausted(limit_text("ann", "requests", 1))
+    failures = [None, Unavailable("no leader"), None, refusal, refusal, None, Interrupted()]
+    ask = coord.BlockingClient.locks
+    monkeypatch.setattr(coord.BlockingClient, "locks", locks)
+    monkeypatch.setattr("coord.cli.commands.locks._POLL_S", 0)
+    monkeypatch.setattr("coord.cli.commands.locks.exit_when_reader_closes", lambda: None)
+    with local_node() as endpoint:
+        assert main(["locks", "--watch", "--endpoints", endpoint, "--command-timeout=60s"]) == 0
+    out, err = capfd.readouterr()
+    assert out.count("Nobody holds a lock") == 3
+    assert err.splitlines() == [
+        f"{why}: these are the last known locks" for why in ("the cluster does not answer", refusal)
+    ]

@@ -6,7 +6,7 @@ import pytest
 
 from coord.codec import decode
 from coord.errors import ApiError, Kind, QuotaExceeded
-from coord.limits import ANSWER_BYTES_KEPT, QUOTA_LIMIT_MAX, QUOTA_PREFIX_BYTES_MAX
+from coord.limits import ANSWER_BYTES_KEPT, QUOTA_LIMIT_MAX, QUOTA_MOVE_BYTES, QUOTA_PREFIX_BYTES_MAX
 from coord.mvcc import quotas
 from coord.mvcc.state_hash import digest_steps
 from coord.protocol.entries import encode_count_step, encode_import_step, encode_version
@@ -270,7 +270,7 @@ def test_the_hash_check_covers_quotas():
 
 
 @pytest.mark.parametrize(("version", "claims"), [(4, 10), (5, 2)])
-def test_writes_without_a_fence_add_lasting_keys_only_within_a_quarter_of_the_allowance(version, claims, monkeypatch):
+def test_writes_without_a_fence_add_lasting_bytes_only_within_a_quarter_of_the_allowance(version, claims, monkeypatch):
     def claim(number):
         return rig.txn([], [[PUT, [b"s/owner", b"", 5]], [PUT, [b"s/record%d" % number, bytes(90)]]]).ok
 
@@ -284,6 +284,8 @@ def test_writes_without_a_fence_add_lasting_keys_only_within_a_quarter_of_the_al
     if version == 5:
         assert is_refused(rig.txn([], [[DELETE, [b"s/owner"]], [PUT, [b"s/gone", bytes(90)]]]))
         assert is_refused(rig.txn([], [[PUT, [b"s/other", b"", 5]], [PUT, [b"s/owner", bytes(90)]]]))
-        assert rig.txn([], [[DELETE, [b"s/item"]], [PUT, [b"s/held", bytes(194)]], [PUT, [b"s/lock", b"", 5]]]).ok
+        for added in (QUOTA_MOVE_BYTES + 1, QUOTA_MOVE_BYTES):
+            move = [[DELETE, [b"s/item"]], [PUT, [b"s/held", bytes(94 + added)]], [PUT, [b"s/lock", bytes(90), 5]]]
+            assert rig.txn([], move).ok == (added == QUOTA_MOVE_BYTES)
         guard = [b"s/lock", rig.range(b"s/lock")[0][0][1]]
         assert rig.entry([0, PUT, guard, [b"s/mark", bytes(90)]])[0].ok

@@ -23,6 +23,7 @@ from coord.limits import (
     QUOTA_ALLOWANCE_BYTES_MIN,
     QUOTA_ALLOWANCE_KEYS_MIN,
     QUOTA_LASTING_RATIO,
+    QUOTA_MOVE_BYTES,
     QUOTAS_MAX,
 )
 from coord.mvcc.admission import is_of_worker
@@ -31,7 +32,7 @@ from coord.mvcc.backend import Backend, Table
 from coord.mvcc.key_index import KeyIndex, sizes_of
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.mvcc.writer import Growth, Writer
-from coord.protocol.features import LASTING_KEYS
+from coord.protocol.features import LASTING_BYTES
 from coord.protocol.intervals import prefix_interval
 
 COUNT_KEYS = 4_096
@@ -271,13 +272,13 @@ class Quotas:
 def _share_of_allowance(writer: Writer, write: list[Any], version: int) -> Steps[float]:
     """Return how much of the allowance may be taken after a write.
 
-    A claim adds the record of its item, which stays if the work fails. With all of the allowance, such records would
+    A claim adds to the record of its item, which stays if the work fails. With all of the allowance, such records would
     leave none for locks, for jobs, and for the claims that could drain the queue.
     """
     if not is_of_worker(write):
         return 0.0
     is_fenced = write[2] is not None
-    if LASTING_KEYS.is_on(version) and not is_fenced and (yield from writer.adds_lasting_keys()):
+    if LASTING_BYTES.is_on(version) and not is_fenced and (yield from writer.lasting_growth()) > QUOTA_MOVE_BYTES:
         return QUOTA_LASTING_RATIO
     return 1.0
 

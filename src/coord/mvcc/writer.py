@@ -10,7 +10,7 @@ from typing import Any
 from coord.errors import NodeError
 from coord.mvcc.apply_result import Changes, PutRun
 from coord.mvcc.backend import Backend, Position
-from coord.mvcc.key_index import LEASE, MOD, VERSION, KeyIndex, State, size_of, unpack_state
+from coord.mvcc.key_index import LEASE, MOD, KeyIndex, State, size_of, unpack_state
 from coord.mvcc.leases import LeaseTable
 from coord.mvcc.records import VALUE, decode_record, encode_record, encode_tombstone
 from coord.mvcc.slicing import SliceBudget, Steps
@@ -134,18 +134,18 @@ class Writer:
                 yield
         return added > bytes_max
 
-    def adds_lasting_keys(self) -> Steps[bool]:
-        """Return True if there are more keys without a lease after the open draft than before it."""
+    def lasting_growth(self) -> Steps[int]:
+        """Return how many bytes the open draft adds to the keys without a lease, and their values."""
         draft = self.draft
         added = 0
         for place in range(0, len(draft), 4):
-            packed = draft[place + 3]
+            key, packed = draft[place], draft[place + 3]
             before = None if packed is None else unpack_state(packed)
             if before is None or before[MOD] <= self.revision:
-                added += _is_lasting(self.index.state(draft[place])) - _is_lasting(before)
+                added += _lasting(self.index.state(key), self.index.size(key)) - _lasting(before, size_of(packed))
             if self.budget.should_yield(1):
                 yield
-        return added > 0
+        return added
 
     def put_each(self, keys: Sequence[bytes], values: Sequence[bytes]) -> PutRun:
         """Put keys without a lease, with one revision each. For many, this is faster than `put` and `commit`.
@@ -218,5 +218,5 @@ class Writer:
             self.leases.move(key, state[LEASE], 0 if old is None else old[LEASE])
 
 
-def _is_lasting(state: State | None) -> bool:
-    return state is not None and state[VERSION] > 0 and not state[LEASE]
+def _lasting(state: State | None, size_bytes: int) -> int:
+    return 0 if state is None or state[LEASE] else size_bytes

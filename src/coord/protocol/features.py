@@ -315,7 +315,7 @@ ROUND_TRIPS: Final = Feature(
 RECEIVING_NOTICES: Final = Feature("receiving-notices", 1, ("coord.cddl receiving-notice", "coord.cddl server-message"))
 USER_DETAILS: Final = Feature("user-details", 1, ("coord.cddl result", "coord.cddl user-details-result"))
 REVISION_FLOORS: Final = Feature("revision-floors", 5, ("coord.cddl floor-header",))
-LASTING_KEYS: Final = Feature("allowance-of-lasting-keys", 5)
+LASTING_BYTES: Final = Feature("allowance-of-lasting-bytes", 5)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -374,7 +374,7 @@ FEATURES: Final = (
     REVISION_FLOORS,
     ROUND_TRIPS,
     RECEIVING_NOTICES,
-    LASTING_KEYS,
+    LASTING_BYTES,
     USER_DETAILS,
 )
 

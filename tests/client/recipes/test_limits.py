@@ -178,6 +178,17 @@ async def hand_back(p):
         assert item.attempt == 1, "a deploy at a limit uses no attempt"
 
 
+async def failed_item(p):
+    queue = p.client.queue("s/mail")
+    await queue.put(b"item")
+    with suppress(ZeroDivisionError):
+        async with queue.claim(p.session, retry_delays=[1]):
+            await p.meet_limit()
+            raise ZeroDivisionError
+    async with p.other.session() as rival, p.other.queue("s/mail").claim(rival) as item:
+        assert item.attempt == 2
+
+
 async def job(p):
     async def work(_):
         runs.append(1)
@@ -192,6 +203,13 @@ async def job(p):
 async def end_of_job(p):
     await p.session.once("s/job", lambda _: p.meet_limit(), id="1")
     assert [run.status for run in await p.other.runs("s/job")] == ["succeeded"]
+
+
+async def stop_after_job(p):
+    with trio.move_on_after(2):
+        await p.session.once("s/job", lambda _: p.meet_limit(), id="1")
+    await p.session.close()
+    assert [run.status for run in await p.other.runs("s/job")] == ["succeeded"], "a deploy at a limit repeats no run"
 
 
 async def partitions(p):
@@ -288,7 +306,7 @@ async def render_without_thread(reads, _):
 
 WAITING = (
     lock, lock_of_client, held_lock, election, proclaim, barrier, double_barrier, leave_double_barrier, get, claim,
-    hand_back, job, end_of_job, partitions, registration, supervisor, dns, render,
+    hand_back, failed_item, job, end_of_job, stop_after_job, partitions, registration, supervisor, dns, render,
 )  # fmt: skip
 """These wait through an outage of any length."""
 TIMED = (session, observe, hold_barrier, put, discovery, settings)

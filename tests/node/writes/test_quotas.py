@@ -183,3 +183,35 @@ def test_an_item_that_kills_its_worker_is_set_aside_also_without_room_for_its_re
         assert [item.value for item in await queue.list_set_aside()] == [b"kills"]
 
     play(scene)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failed_before", [False, True])
+def test_records_that_grow_by_an_error_lock_no_team_out(failed_before, monkeypatch):
+    monkeypatch.setattr("coord.mvcc.quotas.QUOTA_ALLOWANCE_BYTES_MIN", 3_000)
+
+    async def fail(queue, session, error, delay_s):
+        with suppress(OSError):
+            async with queue.claim(session, attempts=1 + failed_before, retry_delays=[delay_s], wait=30):
+                raise OSError(error)
+
+    async def scene(cluster, client):
+        queue = client.queue("s/mail")
+        async with client.session() as session:
+            for number in range(20):
+                await queue.put(b"%d" % number, delay=0 if failed_before else 5)
+                if failed_before:
+                    await fail(queue, session, "a short error", 5)
+            await client.quota_set("s/", bytes_max=1)
+            for _ in range(20):
+                await fail(queue, session, "a long error " * 30, 0)
+            aside = await queue.list_set_aside()
+            assert all("a long error" in item.error for item in aside)
+            async with session.lock("s/lock", wait=1):
+                for _ in range(20 - len(aside)):
+                    async with queue.claim(session, wait=30):
+                        pass
+        assert len(aside) == 20 if failed_before else 0 < len(aside) < 10
+        assert not (await client.range_response("s/mail/records/", prefix=True)).kvs
+
+    play(scene)

@@ -18,7 +18,7 @@ from coord.cli.stdin import read_line
 from coord.cli.stdio import exit_when_reader_closes, show, show_message
 from coord.client.locks import LockRequest, LocksResponse
 from coord.client.sync.client import BlockingClient
-from coord.errors import ConnectionFailed, DeadlineExceeded, FenceLost, Unavailable
+from coord.errors import ConnectionFailed, DeadlineExceeded, FenceLost, ResourceExhausted, Unavailable
 from coord.printable import printable
 from coord.tools.errors import CommandError, bad_arguments
 
@@ -65,11 +65,12 @@ def _follow(client: BlockingClient, prefix: bytes, settings: Settings) -> None:
             while True:
                 try:
                     response = client.locks(prefix)
-                except (Unavailable, DeadlineExceeded, ConnectionFailed):
+                except (Unavailable, DeadlineExceeded, ConnectionFailed, ResourceExhausted) as error:
                     if before is None:
                         raise
                     if not is_stale:
-                        show_message("the cluster does not answer: these are the last known locks")
+                        why = error if isinstance(error, ResourceExhausted) else "the cluster does not answer"
+                        show_message(f"{why}: these are the last known locks")
                     is_stale = True
                 else:
                     state = [

@@ -189,13 +189,12 @@ class Caller(Work):
         """Let `leave` free the period or id of a job that runs at most once. Its work must not have begun."""
         if self.job.at_most_once:
             # Without the key, no late write can put the mark again. A full store still takes deletes.
-            deletes = [op.delete(self.job.mark), op.delete(self.key)]
-            self.unrecorded = requests.txn([], deletes, [], fence=self.guard)
+            self.unrecorded = [op.delete(self.job.mark), op.delete(self.key)]
 
     def note_outcome(self, error: BaseException | None) -> None:
         """Complete the record of its run, unless that is withdrawn."""
         if self.unrecorded is None:
-            self.unrecorded = requests.txn([], self.outcome_writes(error), [], fence=self.guard)
+            self.unrecorded = self.outcome_writes(error)
 
     def outcome_writes(self, error: BaseException | None) -> list[Operation]:
         """Return the writes that record the end of its run."""

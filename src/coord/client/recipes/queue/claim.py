@@ -147,8 +147,7 @@ class Consumer(Work):
     def note_outcome(self, error: BaseException | None) -> None:
         """Delete the item after a success. `leave` records any other end."""
         if error is None:
-            deletes = [*delete_with_record(self.prefix, self._held_key), op.delete(self.owner_key)]
-            self.unrecorded = requests.txn([], deletes, [], fence=self.guard)
+            self.unrecorded = [*delete_with_record(self.prefix, self._held_key), op.delete(self.owner_key)]
         else:
             self._error = _failure_text(error) or self._error
 
@@ -305,8 +304,9 @@ class Consumer(Work):
 
     def _offer_of(self, items: list[Stored]) -> list[Stored]:
         """Return the items of one take, which gets the first that is still free. A take that fails costs an entry."""
+        error_bytes = ERROR_BYTES_MAX if any(one.has_record for one in items) else 0
         count = min(
-            _OFFER_GROWTH_BYTES_MAX // (3 * len(self.prefix) + 240 + max(len(one.record.error) for one in items)),
+            _OFFER_GROWTH_BYTES_MAX // (3 * len(self.prefix) + 240 + error_bytes),
             _OFFER_BYTES_MAX // (1 + max(len(one.kv.value) for one in items)),
         )
         plain = takewhile(lambda one: one.record.attempts < self.attempts and not self._is_suspect(one), items[:count])
@@ -369,7 +369,8 @@ class Consumer(Work):
         record = evolve(_as_held(item), attempts=item.record.attempts + 1, error=LOST, is_lost=True, stops=0)
         then = [op.put(prefix + item.owner, self._worker, lease=self.lease_deadline.lease)]
         if self._keeps_record(item):
-            then += [op.put(prefix + HELD_RECORD + item_id, record.encode()), op.delete(prefix + RECORDS + item_id)]
+            then.append(op.put(prefix + HELD_RECORD + item_id, record.encode() + self._room_for_error(item)))
+        then.append(op.delete(prefix + RECORDS + item_id))
         if item.is_held:
             then.append(op.put(held_key, ignore_value=True))
         else:
@@ -378,7 +379,12 @@ class Consumer(Work):
         return when, then + [op.delete(self.key)] * self._is_in_line
 
     def _keeps_record(self, item: Stored) -> bool:
-        return item.has_record or not self._is_full
+        """At a full quota, a record stays only if it says more than a delay that is over."""
+        return not self._is_full or (item.has_record and (item.is_held or item.record.attempts > 0))
+
+    def _room_for_error(self, item: Stored) -> bytes:
+        """S53: no quota can refuse the end of a claim, so the take must show it that a record is about to grow."""
+        return b" " * (ERROR_BYTES_MAX - len(LOST)) if item.has_record and not self._is_full else b""
 
     def _hold(self, item: Stored, fence: int) -> None:
         self._item, self._is_in_line = item, False
@@ -397,7 +403,7 @@ class Consumer(Work):
 
     def _end(self, item: Stored) -> Steps[None]:
         if self.unrecorded is not None:
-            yield from ask_once(self.unrecorded)
+            yield from ask_once(self._fenced(self.unrecorded))
             return
         if not self._keeps_record(item):
             yield from self._end_without_record()
@@ -405,10 +411,9 @@ class Consumer(Work):
         prefix, record, delay_s = self.prefix, _as_held(item), self.hand_back_delay_s
         record = evolve(record, overruns=record.overruns + self._has_overrun)
         if self._error:
-            record, delay_s = (
-                evolve(record, attempts=self.attempt, error=self._error, is_lost=False, stops=0),
-                self.retry_delay_s,
-            )
+            error = _cut(self._error, len(record.error.encode())) if self._is_full and record.error else self._error
+            record = evolve(record, attempts=self.attempt, error=error, is_lost=False, stops=0)
+            delay_s = self.retry_delay_s
         elif (record := evolve(record, stops=record.stops + 1)).stops >= STOPS_MAX:
             delay_s = delay_s or _STOPPED_DELAY_S * 2 ** min(record.stops - STOPS_MAX, _STOPPED_DOUBLINGS_MAX)
         try:
@@ -518,7 +523,11 @@ def _failure_text(error: BaseException) -> str:
         return ""
     text = "".join(format_exception_only(error))[:ERROR_BYTES_MAX]
     text = "".join(one if one.isprintable() else " " for one in text)
-    return text.encode()[:ERROR_BYTES_MAX].decode(errors="ignore").strip()
+    return _cut(text, ERROR_BYTES_MAX)
+
+
+def _cut(text: str, size_bytes: int) -> str:
+    return text.encode()[:size_bytes].decode(errors="ignore").strip()
 
 
 def checked_retries(attempts: int, retry_delays: Iterable[float]) -> tuple[float, ...]:

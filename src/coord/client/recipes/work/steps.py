@@ -7,13 +7,14 @@ from typing import Final, Self
 
 from attrs import define, evolve, field
 
+from coord.client import op, requests
 from coord.client.fence import KeyFence
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost
 from coord.client.recipes.lock.steps import Contender
 from coord.client.recipes.runner.steps import Steps, call
 from coord.client.requests import Request
 from coord.client.responses import RangeResponse, TxnResponse
-from coord.client.txn import Key, key_bytes
+from coord.client.txn import Key, Operation, key_bytes
 from coord.errors import FenceLost
 
 NAME_BYTES_MAX: Final = 256
@@ -43,8 +44,8 @@ def ranges_of(response: TxnResponse) -> list[RangeResponse]:
 class Work(Contender):
     """A contender for a piece of work."""
 
-    unrecorded: Request[TxnResponse] | None = field(default=None, init=False)
-    """The write of the outcome, until the cluster has it. It does no harm if it is applied twice."""
+    unrecorded: list[Operation] | None = field(default=None, init=False)
+    """The writes of the outcome, until the cluster has them. They do no harm if they are applied twice."""
 
     def clone(self, lease_deadline: LeaseDeadline) -> Self:
         """Return a new contender like this one, under the current lease of its session."""
@@ -62,13 +63,17 @@ class Work(Contender):
     def record(self) -> Steps[None]:
         """Write the outcome, through any outage. Raises `SessionLost` or `FenceLost`."""
         if self.unrecorded is not None:
-            yield from call_until_lost(self, self.unrecorded)
+            yield from call_until_lost(self, self._fenced(self.unrecorded))
             self.unrecorded = None
 
     def leave(self) -> Steps[object]:
-        """Remove the key. The outcome goes first, or a cancellation would make the next owner repeat finished work."""
+        """Remove the key with the outcome, or a cancellation would make the next owner repeat finished work."""
         if self.unrecorded is not None:
             with suppress(FenceLost):
-                yield from call(self.unrecorded)
+                # S53: with this delete it is a release, which waits at no limit.
+                yield from call(self._fenced([*self.unrecorded, op.delete(self.key)]))
             self.unrecorded = None
         return (yield from super().leave())
+
+    def _fenced(self, writes: list[Operation]) -> Request[TxnResponse]:
+        return requests.txn([], writes, [], fence=self.guard)
