@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from datetime import datetime
 
 import coord
-from coord.client.recipes.once.periods import start_of
 from tests.lifecycle.shop import EXAMPLE, Shop
 from tests.lifecycle.steps import no_failed_work, no_repeated_report, start_worker
 
@@ -75,7 +74,8 @@ def schedule(shop: Shop) -> None:
         began_at, before = time.time(), set(shop.sql("SELECT period FROM reports"))
         with deployed(shop, JOB, JOB.replace("10s", "7s") + INVOICES.format((hour - 2) % 24)):
             shop.settle()
-            starts = [start_of(one) for one in set(shop.sql("SELECT period FROM reports")) - before]
+            periods = set(shop.sql("SELECT period FROM reports")) - before
+    starts = [datetime.fromisoformat(period).timestamp() for period in periods]
     assert any(start % 10 for start in starts), "the new schedule has not begun"
     assert all(start >= began_at for start in starts if start % 10), "the new schedule has begun in the past"
     assert invoices(shop) == 1, "the daily job has run again"
