@@ -16,6 +16,7 @@ from typing import Final, cast
 from attrs import define, evolve, field
 
 from coord.client import op, requests
+from coord.client.core.retry import is_at_limit
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_with_lease
 from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, is_outage, report_wait
@@ -37,7 +38,7 @@ from coord.client.recipes.queue.layout import (
     put_with_record,
 )
 from coord.client.recipes.queue.state import Ask, QueueState, Suspect, ask_once
-from coord.client.recipes.runner.steps import Answer, AwaitChange, Pause, Steps
+from coord.client.recipes.runner.steps import Answer, AwaitChange, Pause, Reply, Steps
 from coord.client.recipes.work.steps import Work
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import TxnResponse
@@ -321,8 +322,7 @@ class Consumer(Work):
         self._offered = offer
         request = requests.txn(*self._take_of(offer[0]), orelse)
         try:
-            # This write must not be repeated: it would take a second item.
-            reply = yield from call_with_lease(self.lease_deadline, request, waits_out_outage=not self._tries_once)
+            reply = yield from self._send_take(request)
         except CoordError as error:
             yield from self._after_error(error)
             return None
@@ -333,6 +333,21 @@ class Consumer(Work):
                 return position
             answer = next((one for one in answer.responses if isinstance(one, TxnResponse)), answer)
         return None
+
+    def _send_take(self, request: Request[TxnResponse]) -> Steps[Reply[TxnResponse]]:
+        """Repeat a take only after a limit has refused it. Otherwise it could take a second item.
+
+        S53: it keeps its place at the limit only if it stays the same. A new offer would begin at the end each time.
+        """
+        while True:
+            try:
+                return (yield from call_with_lease(self.lease_deadline, request, waits_out_outage=not self._tries_once))
+            except CoordError as error:
+                if self._tries_once or not is_at_limit(error):
+                    raise
+                report_wait(self.name, error, self.outage)
+                self.outage = error
+            yield Pause(PAUSE_S)
 
     def _after_error(self, error: CoordError) -> Steps[None]:
         if isinstance(error, OutcomeUnknown | AnswerGone):

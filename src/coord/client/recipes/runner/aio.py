@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from coord.client.core.calls import Subscription
+from coord.client.core.retry import is_at_limit
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.recipes.outages import PAUSE_S, LimitWait
@@ -42,6 +43,7 @@ async def run(
     try:
         step = next(steps)
         at_limit = None
+        queued_s = 0.0
         while True:
             try:
                 result: object = None
@@ -66,20 +68,23 @@ async def run(
                 elif isinstance(step, CallAll):
                     result = await _call_all(driver, step)
                 else:
-                    await _wait(driver, step)
+                    await _wait(driver, step, queued_s)
             except CoordError as error:
                 if is_shielded and driver.now() >= deadline:
                     raise StepsTimeout from error
+                # S53: the wait in the queue of a limit counts as a pause. During another one, later writes would pass.
+                queued_s = driver.now() - began if is_at_limit(error) else 0.0
                 # Steps that choose a timeout have their own way through an outage.
                 if isinstance(step, CallCluster) and timeout is None:
                     at_limit = at_limit or LimitWait(began + driver.timeout)
                     if at_limit.goes_on(error, driver.now()):
                         when_sent = None
-                        await driver.loop.sleep(PAUSE_S)
+                        await _wait(driver, Pause(PAUSE_S), queued_s)
                         continue
                 step = steps.throw(error)
             else:
                 step = steps.send(result)
+                queued_s = 0.0
             when_sent = at_limit = None
     except StopIteration as end:
         outcome: Outcome = end.value
@@ -88,9 +93,9 @@ async def run(
         steps.close()
 
 
-async def _wait(driver: Driver, step: AwaitChange | Pause) -> None:
+async def _wait(driver: Driver, step: AwaitChange | Pause, paused_s: float) -> None:
     if isinstance(step, Pause):
-        await driver.loop.sleep(step.seconds)
+        await driver.loop.sleep(max(step.seconds - paused_s, 0.0))
     elif step.timeout_s == math.inf:
         await _await_change(driver, step)
     else:
