@@ -424,7 +424,10 @@ def test_a_rendering_with_a_refused_watch_reports_that_once():
 
 
 @pytest.mark.slow
-def test_a_stream_of_small_items_starves_no_worker():
+@pytest.mark.parametrize(("workers", "share"), [(1, 0.45), (4, 0.8)])
+def test_a_stream_of_small_items_starves_no_worker(workers, share):
+    """Each writer gets the same number of turns. So one worker does half of what two producers put, and four do all."""
+
     async def scenario(team):
         async def produce():
             while True:
@@ -437,12 +440,13 @@ def test_a_stream_of_small_items_starves_no_worker():
         counts = {"put": 0, "done": 0}
         team.owe(0)
         running = team.ann.supervisor()
-        running.queue("mail", work, concurrency=4)
+        running.queue("mail", work, concurrency=workers)
         with trio.move_on_after(20):
             async with trio.open_nursery() as nursery:
                 for task in (produce, produce, running.run):
                     nursery.start_soon(task)
-        assert 5 * counts["done"] > counts["put"] > 10
+        assert counts["done"] >= share * counts["put"]
+        assert counts["put"] + counts["done"] >= 40, "takes that lose a race use none of the rate"
 
     play(scenario, write_bytes_per_s=2048)
 

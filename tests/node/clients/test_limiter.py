@@ -430,6 +430,21 @@ def test_a_refused_write_that_comes_again_soon_has_its_old_place(pause_s: float,
     play(scenario, write_bytes_per_s=1000)
 
 
+def test_a_transaction_that_loses_its_race_while_it_waits_costs_no_bytes() -> None:
+    async def scenario(team: Team) -> None:
+        async def take(_: int) -> None:
+            await team.ann.txn(when=[coord.value("k") == b""], then=[coord.op.put("k", bytes(200))])
+
+        team.owe(100)
+        async with flood(10, take) as outcomes:
+            pass
+        assert all(is_done for is_done, _ in outcomes.values())
+        assert min(took_s for _, took_s in outcomes.values()) < 0.2
+        assert sorted(took_s for _, took_s in outcomes.values())[1] > 0.4, "the winner has paid"
+
+    play(scenario, write_bytes_per_s=1000)
+
+
 def test_the_places_of_refused_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.node.clients.limiter.USER_WAITING_MAX", 3)
 

@@ -38,7 +38,7 @@ from coord.node.clients.activity import Activity
 from coord.node.clients.connected import ConnectedClients, users_of
 from coord.node.clients.sink import ClientSink
 from coord.node.clients.token_bucket import TokenBucket
-from coord.node.clients.write_costs import deletes_of, puts_of, taken_deletes_of, written_bytes
+from coord.node.clients.write_costs import deletes_of, puts_of, taken_operations_of, written_bytes
 from coord.node.context import Part
 from coord.node.ports import ConnectedClient, Sink
 from coord.node.request import size_of
@@ -144,13 +144,13 @@ class Account:
             return "requests"
         self.requests.tokens -= 1
         self.taken[0] += 1
-        self.take_bytes(request)
+        self.take_bytes(request.written_bytes)
         return ""
 
-    def take_bytes(self, request: _Request) -> None:
+    def take_bytes(self, size_bytes: int) -> None:
         """Count the bytes of a write that passes. Later writes wait until they are paid for."""
-        self.write_bytes.tokens -= request.written_bytes
-        self.taken[1] += request.written_bytes
+        self.write_bytes.tokens -= size_bytes
+        self.taken[1] += size_bytes
 
     def enqueue(self, request: _Request, now: float) -> None:
         """Let a request wait: at the end, or at the place that it had before a refusal."""
@@ -285,6 +285,7 @@ class Limiter(Part):
                 missing = "" if is_release else self._take(account, request, is_late=is_late)
                 if not missing:
                     passed.append(request)
+                    self._refund(account, request)
                 elif is_late:
                     late.append((request, missing))
                     account.keep_place(request)
@@ -330,17 +331,27 @@ class Limiter(Part):
         machine, request.judged_at = self.machine, self.machine.applied_index
         if request.code == Op.LEASE_REVOKE:
             return request.arguments[0] in machine.auth.leases
-        deleted = self._deleted_by(account.name, request)
+        deleted = [one for taken in self._operations_of(account.name, request) for one in deletes_of(*taken)]
         if not request.written_bytes:
             return any(machine.index.keys.slice(start, end, 1) for start, end in deleted)
         key, fence = request.write[2]
         state = machine.index.state(key)
         if is_release := interval(key, b"") in deleted and state is not None and state[CREATE] == fence:
-            account.take_bytes(request)
+            account.take_bytes(request.written_bytes)
         return is_release
 
-    def _deleted_by(self, user: str, request: _Request) -> list[Interval]:
-        """Return what a write would delete now. If one slice of work does not show which branch runs, any may."""
+    def _refund(self, account: Account, request: _Request) -> None:
+        """Give back the bytes of a transaction that has lost its race while it waited.
+
+        Several workers may wait to take the same item. To charge them all would use most of the rate for nothing.
+        """
+        if request.written_bytes and request.code == Op.TXN:
+            taken = self._operations_of(account.name, request)
+            if not any(written_bytes(*one, self.machine.value_bytes) for one in taken):
+                account.take_bytes(-request.written_bytes)
+
+    def _operations_of(self, user: str, request: _Request) -> list[tuple[int, list[Any]]]:
+        """Return what a write would do now. If one slice of work does not show which branch runs, any may."""
         machine = self.machine
         try:
             if machine.auth.merge_slice(user):
@@ -349,10 +360,10 @@ class Limiter(Part):
                 if request.code == Op.TXN:
                     next(machine.read_branch(request.arguments))
         except StopIteration as stop:
-            return [*taken_deletes_of(stop.value[0])]
+            return [*taken_operations_of(stop.value[0])]
         except ApiError:
             return []
-        return deletes_of(request.code, request.arguments)
+        return [(request.code, request.arguments)]
 
     def _refuse_overtaken(self, account: Account, sink: Sink, deleted: list[Interval]) -> None:
         """Refuse the waiting puts of a connection that a delete was meant to follow.

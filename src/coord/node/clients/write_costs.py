@@ -30,10 +30,10 @@ def deletes_of(op: int, arguments: list[Any]) -> list[Interval]:
     return [interval(inner[0], inner[1] if len(inner) > 1 else b"") for inner in found]
 
 
-def taken_deletes_of(plan: Plan) -> Iterator[Interval]:
-    """Yield the keys that a transaction deletes once its compares are evaluated."""
+def taken_operations_of(plan: Plan) -> Iterator[tuple[int, list[Any]]]:
+    """Yield what a transaction does once its compares are evaluated."""
     for op, inner in plan[1]:
-        yield from taken_deletes_of(inner) if op == _TXN else deletes_of(op, inner)
+        yield from taken_operations_of(inner) if op == _TXN else [(op, inner)]
 
 
 def written_bytes(op: int, arguments: list[Any], value_bytes: Callable[[bytes], int]) -> int:
