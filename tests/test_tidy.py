@@ -160,6 +160,7 @@ FROZEN_TEXTS = ("new leases, users, roles and rights",)
 """Texts that are recorded at apply keep their words, because all releases must record the same (S15)."""
 
 CLASSIFIERS = {
+    "client.core.retry.is_at_limit": "one of the refusals for too many requests",
     "client.recipes.lease.deadline._is_session_of_other_user": "one of the refusals of a permission",
     "errors.kind_of": "the errors of coord and etcd",
     "etcd.status._text_of": "coord's errors, for the clients of etcd",

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from coord.client.core.calls import Subscription
+from coord.client.core.calls import Call, Subscription
 from coord.client.core.retry import is_at_limit
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
@@ -23,6 +23,7 @@ from coord.client.recipes.runner.steps import (
     StepsTimeout,
 )
 from coord.client.recipes.runner.steps import call as call_step
+from coord.client.requests import Request
 from coord.errors import ApiError, ConnectionFailed, CoordError, ResourceExhausted
 
 
@@ -51,17 +52,7 @@ async def run(
                     request, timeout, began = step.request, step.timeout, driver.now()
                     if is_shielded and (timeout := deadline - began) <= 0:
                         raise StepsTimeout
-                    call = await driver.call(
-                        request.is_write,
-                        request.code,
-                        request.arguments,
-                        timeout,
-                        request.fence,
-                        request.attempt_timeout_s,
-                        is_shielded=is_shielded,
-                        when_sent=when_sent,
-                        lock_wait=request.lock_wait,
-                    )
+                    call = await _send(driver, request, timeout, when_sent, is_shielded=is_shielded)
                     result = Reply(request.parse(call.header(), call.reply[2]), call.sends == 1)
                     if request.lock_wait is None:
                         driver.core.note_round_trip(driver.now() - began)
@@ -91,6 +82,27 @@ async def run(
         return outcome
     finally:
         steps.close()
+
+
+def _send(
+    driver: Driver,
+    request: Request[Any],
+    timeout: float | None,
+    when_sent: Callable[[], object] | None,
+    *,
+    is_shielded: bool,
+) -> Awaitable[Call]:
+    return driver.call(
+        request.is_write,
+        request.code,
+        request.arguments,
+        timeout,
+        request.fence,
+        request.attempt_timeout_s,
+        is_shielded=is_shielded,
+        when_sent=when_sent,
+        lock_wait=request.lock_wait,
+    )
 
 
 async def _wait(driver: Driver, step: AwaitChange | Pause, paused_s: float) -> None:
