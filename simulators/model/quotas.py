@@ -49,7 +49,8 @@ class Quotas:
     def charge(self, before: State, after: State, *, is_worker: bool, is_import: bool, may_last: bool) -> None:
         """Take what a write borrows of the allowances, or give it back. Raises `Refused`, and then changes nothing."""
         borrowed = []
-        share = 1 if may_last or _lasting_bytes(after) - _lasting_bytes(before) <= real.QUOTA_MOVE_BYTES else 1 / 4
+        is_move = _lasting_bytes(after) - _lasting_bytes(before) <= vars(real)["QUOTA_MOVE_BYTES"]
+        share = 1 if may_last or is_move else 1 / 4
         for prefix, quota in self.by_prefix.items():
             old, new = use_of(before, prefix, quota.cursor), use_of(after, prefix, quota.cursor)
             added = [one - other for one, other in zip(use_of(after, prefix), use_of(before, prefix), strict=True)]
