@@ -18,6 +18,7 @@ import coord
 from coord.errors import LockLost
 from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served, wait_until
 from tests.client.recipes.supervisor.test_bad_handlers import AT_LIMIT, Async, generates, generates_async, idle
+from tests.dates import lasting_period
 from tests.docs.test_examples import on_asyncio, on_threads
 
 PROGRAM = """
@@ -146,7 +147,7 @@ def test_a_thread_that_outlasts_its_session_is_recorded_unless_it_knew(looks, st
             may_end.wait()
             looks(run)
 
-        supervisor.job("j", work, every="300d")
+        supervisor.job("j", work, every=lasting_period())
         thread, raised = in_thread(supervisor.run)
         runs.get(timeout=60)
         clock.advance(client, 100)

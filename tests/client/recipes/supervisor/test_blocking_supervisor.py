@@ -15,6 +15,7 @@ import trio
 import coord
 from coord.errors import ClientClosed, LockLost
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
+from tests.dates import lasting_period
 from tests.docs.test_examples import on_asyncio, on_threads
 
 PROGRAM = """
@@ -54,7 +55,7 @@ def test_work_gets_blocking_objects_with_a_fence_and_keeps_its_thread(caplog):
 
         for add, kind, count in (
             (lambda one: one.queue("q", work), coord.BlockingItem, 2),
-            (lambda one: one.job("j", work, every="300d"), coord.BlockingRun, 1),
+            (lambda one: one.job("j", work, every=lasting_period()), coord.BlockingRun, 1),
             (lambda one: one.partitions("g", ["a"], work), coord.BlockingPartition, 1),
         ):
             client.queue("q").put(b"a")
@@ -147,7 +148,7 @@ def test_work_that_returns_because_it_is_lost_is_no_success():
     with served() as (_, listener), a_client(listener) as client:
         runs = SimpleQueue()
         supervisor = client.supervisor()
-        supervisor.job("j", lambda run: (runs.put(run), run.lost.wait()), every="300d")
+        supervisor.job("j", lambda run: (runs.put(run), run.lost.wait()), every=lasting_period())
         thread, _ = in_thread(supervisor.run)
         runs.get(timeout=5)
         supervisor.stop(0)
