@@ -148,6 +148,7 @@ async def test_the_gauges_follow_a_job_and_read_no_other(client, session, gauges
     assert (await count(), gauges.jobs, gauges.jobs_failing) == (1, 2, 2)
 
 
+@pytest.mark.slow
 @with_gauges
 async def test_a_count_of_ten_thousand_queues_reads_only_their_names_and_the_change(client, session, gauges, count):
     def unread(*_):

@@ -269,7 +269,9 @@ async def test_a_rollback_before_the_first_firing_of_a_crontab_loses_no_run(job)
 @with_a_job
 async def test_a_rollback_between_two_distant_hours_loses_no_day_and_repeats_none(job):
     await job.supervise(["1 9:30"], NINE)
-    await job.supervise(["1 18:00", "2 17:00", "3 17:00"], SEVENTEEN)
+    await job.supervise(["1 18:00", "2 17:00"], SEVENTEEN)
+    await job.supervise(["2 18:00"], NINE)
+    await job.supervise(["3 17:00"], SEVENTEEN)
     await job.supervise(["4 12:00", "5 9:00"], NINE)
     await job.supervise(["5 18:00"], SEVENTEEN)
     assert job.ran == ["01 09:00", "02 17:00", "03 17:00", "04 09:00", "05 09:00"]

@@ -71,6 +71,8 @@ def test_the_c_library_decides_which_zone_a_host_has(monkeypatch, real, east_s):
 def test_a_zones_file_goes_before_its_stored_rule():
     assert zone_of("Test/Berlin").rule == BERLIN
     assert offsets(stored_zone("Test/Berlin", "XXX9", zone_of("UTC"))) == (3600, 7200)
+    with pytest.raises(ValueError, match="no time zone"):
+        stored_zone("Lost/City", "", zone_of("UTC"))
 
 
 @pytest.mark.parametrize(
