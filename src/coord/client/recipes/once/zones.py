@@ -33,11 +33,11 @@ class Zone:
     info: tzinfo = field(eq=False)
 
 
-def zone_of(timezone: str) -> Zone:
+def zone_of(timezone: object) -> Zone:
     """Return the zone that a caller has given. Raises `ValueError`."""
     # As a rule, `UTC+2` is two hours west, and nearly everybody means east.
-    is_clear = isinstance(timezone, str) and not re.match(r"(?i)(UTC|GMT)[+-]", timezone)
-    if is_clear and (zone := _by_name(timezone) or _by_rule(timezone, timezone)):
+    name = timezone if isinstance(timezone, str) and not re.match(r"(?i)(UTC|GMT)[+-]", timezone) else ""
+    if zone := _by_name(name) or _by_rule(name, name):
         return zone
     raise ValueError(
         f"this host knows no time zone {timezone!r:.60}: give a name such as 'Europe/Berlin' or 'UTC', "
@@ -82,8 +82,10 @@ def _by_name(name: str) -> Zone | None:
     if not _NAME.fullmatch(name):
         return None
     package = find_spec("tzdata")
-    folders = [*zoneinfo.TZPATH, *([Path(package.origin).with_name("zoneinfo")] if package and package.origin else [])]
-    return next(filter(None, (_in_file(Path(folder, name), name) for folder in folders)), None)
+    folders = [Path(folder) for folder in zoneinfo.TZPATH]
+    if package and package.origin:
+        folders.append(Path(package.origin).with_name("zoneinfo"))
+    return next(filter(None, (_in_file(folder / name, name) for folder in folders)), None)
 
 
 def _in_file(path: Path, name: str = "") -> Zone | None:
