@@ -18,9 +18,11 @@ from coord.client.recipes.outages import is_outage
 from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, SequenceClosed, Unavailable
 from coord.limits import CLIENT_WINDOW, USER_WAIT_S_MAX, USER_WAITING_MAX
 from coord.mvcc.auth.store import Login
+from coord.node.clients.limiter import Account, _Request
 from coord.node.clients.write_costs import VERSION_BYTES, written_bytes
 from coord.observe.metrics import Metrics, render
 from coord.protocol.ops import Method, Op
+from coord.protocol.user_limits import NO_LIMITS
 from coord.server.metrics import _collect_limits
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.sim.network import HTTP2
@@ -418,6 +420,7 @@ def test_writes_pass_in_order_whatever_their_size_and_releases_pass_them(is_etcd
 @pytest.mark.parametrize(("pause_s", "keeps_place"), [(0.5, True), (11, False)])
 def test_a_refused_write_that_comes_again_soon_has_its_old_place(pause_s: float, keeps_place: bool) -> None:
     async def scenario(team: Team) -> None:
+        await trio.sleep(10)  # the age of a place counts, not that of the node
         team.owe(1_000)
         assert not (await timed(team.ann.put, "first", bytes(100)))[0]
         await trio.sleep(pause_s)
@@ -443,6 +446,15 @@ def test_a_transaction_that_loses_its_race_while_it_waits_costs_no_bytes() -> No
         assert sorted(took_s for _, took_s in outcomes.values())[1] > 0.4, "the winner has paid"
 
     play(scenario, write_bytes_per_s=1000)
+
+
+def test_a_new_request_takes_no_token_for_which_another_waits() -> None:
+    account = Account("ann")
+    request = _Request(None, 1, 0, Method.RANGE, [])
+    account.fill(NO_LIMITS._replace(requests=1), now=0)
+    assert [account.take(request), account.take(request)] == ["", "requests"]
+    account.fill(account.limits, now=1)
+    assert account.take(request) == "requests"
 
 
 def test_the_places_of_refused_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
