@@ -59,7 +59,7 @@ def is_on_page(error):
 def test_quotas(run):
     run(re.search(r"^h1# (coord user add .*)", PAGE, re.MULTILINE)[1])
     assert re.search(r"shop +write-bytes +0 B/s +16\.0 KiB/s", run("user limit shop"))
-    run("user add shop --namespace=shop/ --write-bytes=none --save-profile=shop.toml")
+    run("user limit shop --write-bytes=none")
     assert "--write-bytes takes a size" in run("user add b:secret --write-bytes=fast", fails=True)
     assert "root has no limits" in run("user add root:secret --write-bytes=1Ki", fails=True)
     assert run(QUOTAS).count("0 B of 100.0 MiB") == 2
