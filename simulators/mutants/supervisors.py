@@ -8,7 +8,7 @@ from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 
 def _mutant(name: str, finds: str, module: str, old: str, new: str) -> Mutant:
-    return Mutant(name, "recipes", (Patch(f"coord.client.recipes.{module}", old, new),), 40, 1, finds)
+    return Mutant(name, "recipes", (Patch(f"coord.client.recipes.{module}", old, new),), 150, 1, finds)
 
 
 MUTANTS: Final = (
