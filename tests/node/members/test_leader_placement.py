@@ -195,7 +195,8 @@ def test_a_refusal_from_far_away_still_proves_a_death(monkeypatch: pytest.Monkey
         await cluster.start(*NAMES)
         await cluster.joined()
         await cluster.kill(await cluster.leader())
-        await trio.sleep(0.5)
+        # The break takes one way, and the refusal the slow dial and a round trip. No timeout has passed by then.
+        await trio.sleep(0.125 + 0.32 + 0.25 + 0.05)
         assert not any(node.raft.leader_id for node in cluster.nodes.values())
 
     monkeypatch.setattr(Endpoint, "dial", dial_far)
