@@ -39,8 +39,12 @@ type load struct {
 	errors int
 }
 
+// A count alone does not tell why requests have failed.
+var firstError sync.Once
+
 func (l *load) done(began time.Time, err error) {
 	if err != nil {
+		firstError.Do(func() { fmt.Fprintln(os.Stderr, "etcdload: the first error:", err) })
 		l.errors++
 		return
 	}

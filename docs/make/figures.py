@@ -55,8 +55,9 @@ _HEADLINES: Final = {
     "gets, 1 000 callers": ("get-10-1000", "grpc-get-10-1000"),
     "puts, one caller": ("put-1-1", "grpc-put-1-1"),
     "gets, one caller": ("get-1-1", "grpc-get-1-1"),
-    "lock and unlock": ("lock", ""),
+    "lock and unlock": ("lock", "grpc-lock-any"),
     "the same on a slow disk": ("lock-slow-disk", ""),
+    "a fenced transaction under two locks": ("transfer", ""),
     "a lock that 20 take in turn": ("handoff", ""),
     "a list of 10 000 objects of Kubernetes": ("", "k8s-list"),
 }

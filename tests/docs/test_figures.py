@@ -86,7 +86,7 @@ def test_the_comparison_has_etcd_first_and_is_bold_where_coord_is_behind(compari
 def test_the_headlines_have_ratios_pauses_and_memory(comparison: dict[str, Any]) -> None:
     head, *lines, pauses, memory = block("headlines", comparison)
     assert "etcd 3.7.0" in head
-    assert {"| puts, one caller | 2.00 | **0.50** |", "| lock and unlock | 3.00 |  |"} <= set(lines)
+    assert {"| puts, one caller | 2.00 | **0.50** |", "| lock and unlock | 3.00 | 3.00 |"} <= set(lines)
     assert pauses == (
         "Writes pause for 80 ms when the leader is killed, and for 600 ms when it hangs. "
         "With etcd they pause for 1 200 ms and 1 500 ms."
