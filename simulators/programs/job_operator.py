@@ -93,8 +93,10 @@ class Operator:
     async def _import(self, client: Client, _: int, pairs: list[KeyValue]) -> bool:
         """Import an earlier export, which has no keys with a lease."""
         spared = await self._spared(client)
-        now = {kv.key: kv.value async for kv in client.range("", prefix=True)}
-        changed = [kv for kv in pairs if not kv.lease and now.get(kv.key) != kv.value]
+        kvs = [kv async for kv in client.range("", prefix=True)]
+        now = {kv.key: kv.value for kv in kvs}
+        leased = {kv.key for kv in kvs if kv.lease}
+        changed = [kv for kv in pairs if not kv.lease and kv.key not in leased and now.get(kv.key) != kv.value]
         await client.txn(then=[op.put(kv.key, kv.value) for kv in changed[:128] if not spared.owner_of(kv.key)])
         return bool(changed)
 

@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, cast
+from unittest.mock import Mock, call
 
 import pytest
 from attrs import define, field
@@ -19,7 +20,9 @@ from coord.cli.commands.import_export.import_ import import_
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
 from coord.cli.stdio import report_ignored
+from coord.client.recipes.catalog import Catalog
 from coord.client.requests import Request
+from coord.client.responses import RangeResponse
 from coord.client.sync.client import BlockingClient
 from coord.client.txn import Operation, nested
 from coord.codec import encode
@@ -32,6 +35,8 @@ from coord.protocol.user_limits import limit_text
 from coord.tools.errors import CommandError
 from coord.tools.importer import json_lines
 from coord.tools.importer.batch import batch
+from coord.tools.importer.keys import import_keys
+from coord.types import KeyValue
 from tests.mvcc.rig import Rig
 
 
@@ -252,3 +257,13 @@ def test_a_file_and_a_running_cluster_are_not_mixed_up(words: list[str], message
     with pytest.raises(CommandError) as caught:
         import_.run(parse(words, import_.flags), settings_of(parse([], []), {}))
     assert message in f"{caught.value.text} {caught.value.hint}"
+
+
+def test_an_import_takes_no_lease_from_a_key() -> None:
+    """The export of a standby has the key of a lock without its lease."""
+    present = [KeyValue(b"lock/1f", 2, 2, 1, 0x1F, b"now"), KeyValue(b"cfg", 3, 3, 1, 0, b"now")]
+    client = Mock(**{"txn.return_value.responses": [Mock(RangeResponse, kvs=present)]})
+    changes = Mock()
+    result = import_keys(client, changes, [(b"lock/1f", b"copy", 0), (b"cfg", b"copy", 0)], False, Catalog())
+    assert changes.put.call_args_list == [call((b"cfg", b"copy", 0))]
+    assert (result.changes, result.left_out) == (1, 1)

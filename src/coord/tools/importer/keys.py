@@ -79,6 +79,11 @@ def import_keys(
         if found is not None and found.value == value and (not lease or found.lease == lease):
             result.same += 1
             continue
+        # S51: the export of a standby has owners' keys without their leases. If such a copy replaced the key of an
+        # owner that still runs, the next contender would take the key for a copy, and pass it.
+        if found is not None and found.lease and not lease:
+            result.left_out += 1
+            continue
         if owner := spared.owner_of(key):
             result.left_alone.add(owner)
             continue

@@ -64,7 +64,7 @@ def _import(line: Parsed, settings: Settings) -> None:
             with settings.client(exactly_once=True) as client, batch(client) as changes:
                 items = ((key, value, 0) for key, value in found.items())
                 result = import_keys(client, changes, items, is_dry_run, spared(client, line))
-            result.left_out = leased
+            result.left_out += leased
     except NodeError as error:
         raise CommandError(str(error)) from error
     except OSError as error:
@@ -104,7 +104,7 @@ import_ = Command(
     usage="<file or URL> [flags]",
     text="""
     Put the keys and values that 'coord export' has printed, or all that is in a snapshot file of etcd. Other keys stay.
-    Queues and jobs that the cluster has already are left alone.
+    Queues and jobs that the cluster has already are left alone. No key loses its lease.
 
     An import that is interrupted leaves nothing or all. Up to 4096 keys are one transaction, if they have at most
     1 MiB. A larger import, of up to 1 GiB, is stored in the cluster first. Then the cluster writes it part by part,
