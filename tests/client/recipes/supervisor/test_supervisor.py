@@ -406,7 +406,7 @@ def test_work_on_a_partition_begins_again_after_a_failure_and_disturbs_no_other(
             await trio.sleep(100 if len(began["a"]) == 8 else 0)
             raise OSError
 
-        supervisor = opened[0].supervisor()
+        supervisor = opened[0].supervisor(ttl=300)
         supervisor.partitions("g", ["a", "b"], work)
         async with running(supervisor):
             await trio.sleep(300)
