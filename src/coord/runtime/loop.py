@@ -151,6 +151,11 @@ class Loop:
     """True if a task must leave its scopes in reverse order."""
     finish: Callable[[Awaitable[object]], Awaitable[object]] = lambda work: work
     """Awaits a program's work. If that swallows a cancellation of its caller, this raises it again."""
+    is_cancelled: Callable[[], bool] = lambda: True
+    """Returns whether a cancellation that the task has got is meant to end it, and forgets any other.
+
+    Under Trio, each is. Under asyncio, a program's work can cancel its own task, or await a cancelled one.
+    """
 
     def within(self, seconds: float, *, shield: bool = False) -> Scope:
         """Return a scope that is cancelled after `seconds`."""

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from coord.runtime.loop import Loop
 from coord.runtime.on_asyncio.files import AsyncioPoller, notify_closing, wait_readable, wait_writable
-from coord.runtime.on_asyncio.nursery import Nursery
+from coord.runtime.on_asyncio.nursery import Nursery, is_cancelled
 from coord.runtime.on_asyncio.scopes import Scope, current_task, is_cancel_pending, wait, wake
 from coord.runtime.primitives import (
     ABORT_FAILED,
@@ -76,9 +76,12 @@ async def finish(work: Awaitable[object]) -> None:
         if isinstance(given, CancelledError):
             error = given  # anyio knows its own by the text
 
-    await reporting_resumes(work, note)
+    try:
+        await reporting_resumes(work, note)
+    finally:
+        is_still_cancelled = is_cancelled()
     # A timeout of the work's own takes its cancellation off the count.
-    if min(reached, task.cancelling()) > before:
+    if is_still_cancelled and min(reached, task.cancelling()) > before:
         raise error
 
 
@@ -128,6 +131,7 @@ ASYNCIO: Final[Loop] = Loop(
     busy=BusyError,
     nests_scopes=False,
     finish=finish,
+    is_cancelled=is_cancelled,
 )
 
 

@@ -7,20 +7,26 @@ from asyncio import CancelledError, Task
 from collections.abc import Awaitable, Callable, Coroutine
 from inspect import CORO_CREATED, getcoroutinestate, iscoroutine
 from types import TracebackType
-from typing import Any, Self, cast
+from typing import Any, Final, Self, cast
 
-from coord.runtime.on_asyncio.scopes import Scope, current_task, wait, wake
+from coord.runtime.on_asyncio.scopes import Scope, current_task, delivered_to, wait, wake
 from coord.runtime.primitives import abort_at_once
 
 
 class _NurseryScope(Scope):
     """The scope of a nursery. It also cancels its tasks."""
 
-    __slots__ = ("tasks",)
+    __slots__ = ("_has_cancelled_tasks", "tasks")
 
     def __init__(self) -> None:
         super().__init__()
         self.tasks: set[Task[Any]] = set()
+        self._has_cancelled_tasks = False
+
+    @property
+    def ends_tasks(self) -> bool:
+        """True if its tasks are cancelled, or will be. `asyncio.run` cancels them together with the block's task."""
+        return self._has_cancelled_tasks or self._task.cancelling() > self._cancelling
 
     def cancel(self) -> None:
         """Cancel the block and its tasks."""
@@ -40,11 +46,29 @@ class _NurseryScope(Scope):
 
     def cancel_tasks(self) -> None:
         """Cancel the tasks. A new one first runs up to its first wait, or its `finally` would never run."""
+        self._has_cancelled_tasks = True
         for task in self.tasks:
             if _has_started(task):
                 task.cancel()
             else:
                 task.get_loop().call_soon(task.cancel)
+
+
+_scope_of: Final[dict[Task[Any], _NurseryScope]] = {}
+"""That of the nursery which has started a task."""
+
+
+def is_cancelled() -> bool:
+    """See `Loop.is_cancelled`.
+
+    A program's work runs in a task of a nursery, and can raise the count of its cancellations. It may cancel the task
+    as a timeout. Before Python 3.13, a `TaskGroup` whose child fails does so too, and leaves the count raised.
+    """
+    task = current_task()
+    if (scope := _scope_of.get(task)) is not None and not scope.ends_tasks:
+        while task.cancelling() > delivered_to(task):
+            task.uncancel()
+    return task.cancelling() > 0
 
 
 def _has_started(task: Task[Any]) -> bool:
@@ -71,6 +95,7 @@ class Nursery:
         loop = asyncio.get_running_loop()
         task = loop.create_task(cast("Coroutine[Any, Any, object]", function(*args)))
         self.cancel_scope.tasks.add(task)
+        _scope_of[task] = self.cancel_scope
         task.add_done_callback(self._ended)
         if self.cancel_scope.cancel_called:
             # The new task runs up to its first wait before it is cancelled.
@@ -78,6 +103,7 @@ class Nursery:
 
     def _ended(self, task: Task[Any]) -> None:
         self.cancel_scope.tasks.discard(task)
+        del _scope_of[task]
         if not task.cancelled() and (error := task.exception()) is not None:
             self._errors.append(error)
             self.cancel_scope.cancel()

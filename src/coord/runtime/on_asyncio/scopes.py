@@ -116,6 +116,16 @@ def is_cancel_pending() -> bool:
     return scope is not None and scope.is_due
 
 
+def delivered_to(task: Task[Any]) -> int:
+    """Return how many of the cancellations in a task's count come from its scopes."""
+    count = 0
+    scope = _innermost.get(task)
+    while scope is not None:
+        count += scope.cancel_called and not scope.is_due
+        scope = scope.outer
+    return count
+
+
 def _redeliver(task: Task[Any]) -> None:
     """Deliver the cancellations of coord's scopes that were held back from a task."""
     scope = _innermost.get(task)

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
+from contextlib import suppress
 from queue import SimpleQueue
 
 import pytest
@@ -180,6 +181,76 @@ def test_under_asyncio_work_fails_by_any_exception_of_its_own(error):
 
     with served() as (_, listener):
         assert asyncio.run(main(listener.endpoint)) == [b"bad"]
+
+
+async def catches_the_error_of_a_task_group():
+    async def fail():
+        await asyncio.sleep(0)
+        raise OSError
+
+    with suppress(ExceptionGroup):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(fail())
+
+
+async def cancels_its_task():
+    asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+    await asyncio.sleep(60)
+
+
+async def leaves_a_cancellation_behind():
+    asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+
+
+@pytest.mark.parametrize(
+    ("first", "set_aside"),
+    [(catches_the_error_of_a_task_group, []), (cancels_its_task, [b"first"]), (leaves_a_cancellation_behind, [])],
+)
+def test_under_asyncio_a_cancellation_by_the_work_ends_no_slot(first, set_aside):
+    async def main(endpoint):
+        async with coord.connect(endpoint) as client, asyncio.timeout(60):
+            supervisor = client.supervisor()
+            once = [first]
+
+            async def work(item):
+                if item.value == b"last":
+                    supervisor.stop()
+                elif once:
+                    await once.pop()()
+                else:
+                    assert first is leaves_a_cancellation_behind, "only that one interrupts the record"
+
+            for value in (b"first", b"last"):
+                await client.queue("q").put(value)
+            supervisor.queue("q", work, attempts=1)
+            await supervisor.run()
+            return [item.value for item in await client.queue("q").list_set_aside()]
+
+    with served() as (_, listener):
+        assert asyncio.run(main(listener.endpoint)) == set_aside
+
+
+def test_under_asyncio_a_cancellation_of_all_tasks_uses_no_attempt():
+    async def main(endpoint):
+        async with coord.connect(endpoint) as client:
+            supervisor = client.supervisor()
+            running = asyncio.Queue()
+
+            async def work(item):
+                running.put_nowait(asyncio.current_task())
+                await asyncio.sleep(60)
+
+            await client.queue("q").put(b"item")
+            supervisor.queue("q", work, attempts=1)
+            whole = asyncio.create_task(supervisor.run())
+            # The work hears of it first.
+            for task in (await running.get(), whole):
+                task.cancel()
+            await asyncio.wait([whole])
+            return await client.queue("q").list_set_aside()
+
+    with served() as (_, listener):
+        assert asyncio.run(main(listener.endpoint)) == []
 
 
 def test_closing_the_client_ends_it_and_main_needs_the_main_thread():

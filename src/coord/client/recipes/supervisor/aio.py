@@ -158,7 +158,6 @@ def _ends_task(loop: Loop, error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return any(_ends_task(loop, one) for one in error.exceptions)
     if isinstance(error, loop.cancelled):
-        # asyncio also raises this in a task that only awaits a cancelled one. Trio has no such count.
-        return bool(getattr(loop.task(), "cancelling", lambda: True)())
+        return loop.is_cancelled()
     # A signal handler raises these in whatever task is running.
     return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit)

@@ -159,13 +159,30 @@ class Slots:
     async def _serve(self, slot: Slot, routine: Routine) -> None:
         try:
             with suppress(_Stopped), self.until_grace_ends(slot.scope):
-                slot.check()
-                await routine(slot)
+                await self._through_stray_cancellations(slot, routine)
         except Exception as error:
             if not slot.has_failed:
                 self.fail(error)
         if slot.held is not None and slot.scope.cancelled_caught:
             LOG.warning("the work on %s did not finish within the grace period, and is handed over", slot.held.name)
+
+    async def _through_stray_cancellations(self, slot: Slot, routine: Routine) -> None:
+        """Work can leave a timer behind that cancels its task later. The slot must not end unnoticed by that."""
+        pause_s = 0.0
+        while True:
+            try:
+                if pause_s:
+                    await self.loop.sleep(pause_s)
+                slot.check()
+                await routine(slot)
+                return
+            except self.loop.cancelled:
+                if self.loop.is_cancelled():
+                    raise
+            LOG.error("the program has cancelled a task of the supervisor, which goes on: to end it, call stop()")
+            slot.held = None
+            slot.has_failed = False
+            pause_s = min(2 * pause_s or PAUSE_S, _REFUSED_PAUSE_S_MAX)
 
 
 class Slot:
