@@ -78,18 +78,22 @@ def add_user(
     return list(removals(user, state))
 
 
-def profile_change(settings: Settings, user: User, path: Path) -> Change | None:
-    """Return the change that makes the profile of a declared user current, or None if it is."""
-    saved = _saved(str(path), user.name) if path.exists() else None
-    if saved:
-        _check_namespace(saved, user.namespace)
-    current = _current(settings, saved, user.namespace)
-    if saved:
-        values = changes(saved, current) | {"password": user.password}
-        if all(getattr(saved, key) == value for key, value in values.items()):
-            return None
+def check_profile(user: User, path: Path) -> Profile | None:
+    """Return the saved profile of a declared user, if there is one. Raises `CommandError` if it cannot go there."""
+    if path.exists():
+        return _saved(str(path), user.name)
     _check_folder(path)
-    return Change(f"profile {path}", "write", lambda _: _save(path, saved, current, user.name, user.password))
+    return None
+
+
+def profile_change(settings: Settings, user: User, path: Path, saved: Profile | None) -> Change | None:
+    """Return the change that makes the profile of a declared user current, or None if it is."""
+    current = _current(settings, saved, user.namespace)
+    if saved is None:
+        return Change(f"profile {path}", "write", lambda _: _save(path, None, current, user.name, user.password))
+    values = changes(saved, current) | {"password": user.password, "namespace": user.namespace}
+    differing = {key: value for key, value in values.items() if value != (getattr(saved, key) or "")}
+    return Change(f"profile {path}", "write", lambda _: update_profile(path, differing)) if differing else None
 
 
 def warn_if_certificate_is_missing(settings: Settings) -> None:
@@ -149,7 +153,7 @@ def _check_namespace(saved: Profile, namespace: str) -> None:
     """Programs that run with a profile must not be moved to other keys."""
     if (saved.namespace or "") != namespace:
         has = f"the namespace {saved.namespace}" if saved.namespace else "no namespace"
-        raise CommandError(f"{saved.path} exists, and has {has}", hint="repeat that, or name another file")
+        raise CommandError(f"{saved.path} exists, and has {has}", hint="give the same, or delete the file")
 
 
 def _current(settings: Settings, saved: Profile | None, namespace: str) -> Profile:

@@ -133,6 +133,14 @@ def test_what_is_taken_out_of_the_file_goes(host, root):
     assert "shop/cache/" in root.run("quota", "list")
 
 
+def test_a_profile_follows_the_namespace(root):
+    text = SHOP + "save-profile = 'shop.toml'\n"
+    root.apply(text + "namespace = 'a/'")
+    for line, namespace in (("namespace = 'b/'", "b/"), ("", None)):
+        assert root.changes(text + line)[-1] == "profile shop.toml: write"
+        assert read_profile("shop.toml").namespace == namespace
+
+
 def test_other_users_stay_unless_they_are_pruned(root):
     root.apply("users.a = {prefix = 'a/', quota = 9}\nusers.b = {prefix = 'b/', quota = 9}")
     root.run("put", "a/1", "1")
@@ -154,9 +162,9 @@ def test_a_file_that_does_not_fit_the_cluster_changes_nothing(host, root):
         ):
             assert root.apply("users.new = {}\n" + text, status=3) == ""
             assert re.search(message, root.errors)
-        root.apply(SHOP + "save-profile = 'missing/shop.toml'", status=1)
+        root.apply(SHOP + "save-profile = 'missing/shop.toml'", status=3)
         assert "users.shop.save-profile: the directory" in root.errors
-        root.apply(SHOP + "save-profile = 'root.password'", status=1)
+        root.apply(SHOP + "save-profile = 'root.password'", status=3)
         assert "not this user's profile" in root.errors
         for text in (SHOP, "users.root = {}"):
             root.apply(text, "--prune", "--user=shop:shop sesame", status=3)

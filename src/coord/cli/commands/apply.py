@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +14,7 @@ from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import Printer, Report
 from coord.cli.stdio import show, show_message
-from coord.cli.user_profile import profile_change, warn_if_certificate_is_missing
+from coord.cli.user_profile import check_profile, profile_change, warn_if_certificate_is_missing
 from coord.errors import Kind, Unimplemented
 from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments, file_errors
 from coord.tools.users.declaration import FILE_BYTES_MAX, ROOT, Declaration, entry_of, parse_declaration
@@ -37,9 +36,9 @@ def _apply(line: Parsed, settings: Settings) -> None:
         declared = parse_declaration(data, Path(file).parent, _read)
         settings, state = _log_in(settings.whole_cluster, declared)
         changes = plan(declared, state, prune=line.on("prune"), caller=settings.user, insecure=line.on("insecure"))
+        profiles = list(_profile_changes(settings, declared))
     except ValueError as error:
         raise CommandError(f"{file}: {error}", status=EXIT_INPUT, hint="nothing was changed") from None
-    profiles = list(_profile_changes(settings, declared))
 
     if line.on("check"):
         show(printer.report(_report(changes + profiles, settings, "to make")))
@@ -60,21 +59,16 @@ def _make(changes: list[Change], settings: Settings, printer: Printer) -> None:
     try:
         with settings.client(exactly_once=True) as client:
             for change in changes:
-                with _named(str(change)), cluster_errors():
-                    change.make(client)
+                try:
+                    with file_errors(), cluster_errors():
+                        change.make(client)
+                except CommandError as error:
+                    error.text = f"{change}: {error.text}"
+                    raise
                 made.append(change)
     finally:
         if made or not changes:
             show(printer.report(_report(made, settings, "made")))
-
-
-@contextmanager
-def _named(what: str) -> Iterator[None]:
-    try:
-        yield
-    except CommandError as error:
-        error.text = f"{what}: {error.text}"
-        raise
 
 
 def _read(path: Path) -> bytes:
@@ -107,10 +101,13 @@ def _state(settings: Settings) -> State:
 
 def _profile_changes(settings: Settings, declared: Declaration) -> Iterator[Change]:
     for user in declared.users.values():
-        with _named(entry_of(user.name, "save-profile")):
-            change = user.profile and profile_change(settings, user, user.profile)
-        if change:
-            yield change
+        if user.profile:
+            try:
+                saved = check_profile(user, user.profile)
+            except CommandError as error:
+                raise ValueError(f"{entry_of(user.name, 'save-profile')}: {error.text}: {error.hint}") from None
+            if change := profile_change(settings, user, user.profile, saved):
+                yield change
 
 
 def _report(changes: list[Change], settings: Settings, stage: str) -> Report:
