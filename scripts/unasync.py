@@ -45,7 +45,7 @@ def unasync(source: str) -> str:
     module = ast.parse(words.sub(lambda word: NAMES[word[0]], source))
     del module.body[0]  # its docstring
     code = HEADER + ast.unparse(_Unasync().visit(module))
-    for command in ("check --select I --fix-only", "format"):
+    for command in ("check --select I,UP034 --fix-only", "format"):
         ruff = [sys.executable, "-m", "ruff", *command.split(), "--stdin-filename", str(TARGET)]
         code = subprocess.run(ruff, input=code, stdout=subprocess.PIPE, encoding="utf-8", cwd=ROOT, check=True).stdout
     return code

@@ -16,11 +16,15 @@ MUTANTS: Final = (
         "read a job's mark only before its lock",
         "after its recorded success",
         "once.steps",
-        "if not is_void:",
-        "if not is_void and not self.create_revision:",
+        "SUCCEEDED and not is_void",
+        "SUCCEEDED and not is_void and not self.create_revision",
     ),
     _mutant(
-        "take a run that began for a success", "nobody finished", "once.steps", " and last.status == SUCCEEDED", ""
+        "take a run that began for a success",
+        "nobody finished",
+        "once.steps",
+        "return last.status == SUCCEEDED and",
+        "return",
     ),
     _mutant(
         "repeat a run in spite of at_most_once",

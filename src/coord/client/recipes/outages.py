@@ -6,8 +6,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from attrs import define
-
 from coord import errors
 from coord.client.core.client_core import ClientCore
 from coord.client.core.retry import is_at_limit
@@ -42,12 +40,12 @@ def report_wait(name: str, error: BaseException, before: BaseException | None) -
         WAIT_LOG.warning("%s waits for the cluster: %s", name, error)
 
 
-@define
 class LimitWait:
     """Lets a call with a timeout wait at a limit of its user for as long as it would wait in an outage (S53)."""
 
-    deadline: float
-    _refusal: BaseException | None = None
+    def __init__(self, deadline: float) -> None:
+        self.deadline = deadline
+        self._refusal: BaseException | None = None
 
     def goes_on(self, error: BaseException, now: float) -> bool:
         """Return whether the call is to be made again after `PAUSE_S`."""

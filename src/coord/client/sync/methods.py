@@ -140,7 +140,7 @@ class BlockingMethods:
             calls = self._driver.call_all(Op.TXN, txns, timeout, fences)
             for call in calls:
                 call.error = call.error or fence_txn.error_of_put(fences.others, call.reply[2])
-        if fences is not None and not any(call.error for call in calls):
+        if fences is not None and (not any(call.error for call in calls)):
             fences.note_acknowledged()
         return requests.put_many_revisions(arguments, [call.error or Revision(call.reply[1]) for call in calls])
 

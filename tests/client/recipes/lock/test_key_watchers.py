@@ -19,7 +19,7 @@ class Owned:
     """An ownership, which may be lost already."""
 
     def __init__(self, *, is_lost: bool = False) -> None:
-        self.is_lost = is_lost
+        self._is_over = is_lost
         self.is_watched = False
 
     async def watch_key(self) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from attrs import define, frozen
 
@@ -35,8 +35,7 @@ class CallCluster:
     """In seconds; None means the client's."""
 
 
-@frozen
-class CallAll:
+class CallAll(NamedTuple):
     """Send reads at once. The step results in a list with the `Reply` or the `CoordError` of each."""
 
     requests: Sequence[Request[Any]]
