@@ -166,7 +166,7 @@ def test_the_team_that_cuts_the_history_is_named_with_the_command_that_limits_it
         # The quiet team has more of the history, and more of the newest revisions.
         for _ in range(14):
             await root.put(b"quiet/state", bytes(16 * KIB))
-        assert not shown()
+        assert shown() == ['coord_mvcc_history_cut{user=""} 0']
         while root.node.machine.compact_revision <= 0:
             await root.put(key, bytes(16 * KIB))
             await root.write_many([[0, int(Op.PUT), None, [b"quiet/state", b""]]] * 20)
@@ -182,7 +182,7 @@ def test_the_team_that_cuts_the_history_is_named_with_the_command_that_limits_it
             re.search(f"9. % of the newest bytes were in the keys of the users? {' and '.join(named)}", row[3])
         ) == bool(named)
         root.node.quota._compacted_early_at -= 3_600
-        assert not shown()
+        assert shown() == ['coord_mvcc_history_cut{user=""} 0']
 
     def shown():
         collect(metrics := Metrics(), nodes[0], nodes[0].env.log)
