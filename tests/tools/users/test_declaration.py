@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.protocol.user_limits import Limits
+from coord.protocol.user_limits import LIMIT_MAX, Limits
 from coord.tools.users.declaration import FILE_BYTES_MAX, NO_QUOTA, User, parse_declaration
 from coord.types import PermissionType
 
@@ -68,6 +68,11 @@ def test_a_password_is_read_as_people_save_it(file):
     assert parse(f"users.a.password-file = '{file}'").users["a"].password == "open sesame "
 
 
+def test_a_prefix_needs_no_slash_and_a_limit_may_be_the_highest():
+    user = parse(f"users.a = {{prefix = 'app', leases = {LIMIT_MAX}}}").users["a"]
+    assert (list(user.grants), user.limits.leases) == (["app"], LIMIT_MAX)
+
+
 def test_a_path_may_begin_at_home():
     user = parse("users.a = {password-file = 'good', save-profile = '~/a.toml'}").users["a"]
     assert user.profile == Path.home() / "a.toml"
@@ -121,6 +126,8 @@ def test_users_share_the_quota_of_a_prefix():
         ("[users.a]\nnamespace = ''", "users.a.namespace: .* not empty"),
         ("[users.a]\nprefix = ['a/ ']", "users.a.prefix: .* no space"),
         ('[users.a]\nprefix = "a\\u001b/"', "users.a.prefix: write printable"),
+        ("[users.a]\nwrite-bytes = 1.5", "users.a.write-bytes: write a size"),
+        ('[users.a]\npassword-file = "a\\u0000"', "users.a.password-file: write the path"),
         ("[users.a]\nprefix = [1]", "users.a.prefix: write a text"),
         ("[users.a]\nroles = 1", "users.a.roles: write a text"),
         (f"[users.a]\nprefix = '{'a' * 129}'", "users.a.prefix: a prefix has at most 128"),
