@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from textwrap import dedent
 from typing import Final
 
@@ -34,16 +34,14 @@ Without a flag its environment variable counts.
 """
 
 
-def _commands(name: str, command: click.Command) -> Iterator[tuple[str, Command | Group]]:
+def _commands(name: str, command: click.Command | None) -> Iterator[tuple[str, Command | Group]]:
     """Yield each command with its full name, groups before what is in them."""
     assert isinstance(command, Command | Group)
     yield name, command
     if isinstance(command, Group):
         context = click.Context(command)
         for word in command.list_commands(context):
-            inner = command.get_command(context, word)
-            assert inner is not None
-            yield from _commands(f"{name} {word}", inner)
+            yield from _commands(f"{name} {word}", command.get_command(context, word))
 
 
 def _flags(flags: Sequence[Flag], variables: bool = False) -> str:
@@ -66,7 +64,7 @@ def _text(text: str) -> list[str]:
 
 
 def _section(name: str, command: Command | Group) -> str:
-    parts = [f"{'##' if name.count(' ') == 1 else '###'} {name}"]
+    parts = [f"{'###' if name.count(' ') == 1 else '####'} {name}"]
     if isinstance(command, Command):
         parts.append(fence(f"{name} {command.usage}"))
     parts += _text(command.help or "")
@@ -79,16 +77,28 @@ def _section(name: str, command: Command | Group) -> str:
     return "\n\n".join(parts)
 
 
+def _link(name: str, label: str) -> str:
+    return f"[`{label}`](#{name.replace(' ', '-')})"
+
+
+def _task(heading: str, words: Collection[str]) -> str:
+    """Return the part of the page for one heading of the help."""
+    context = click.Context(root)
+    found = [one for word in words for one in _commands(f"coord {word}", root.get_command(context, word))]
+    rows = [
+        (_link(name, name), prose((command.help or "").partition("\n\n")[0]))
+        for name, command in found
+        if isinstance(command, Command)
+    ]
+    sections = [_section(name, command) for name, command in found]
+    return "\n\n".join([f"## {heading}", table(("command", "does"), rows), *sections])
+
+
 def page() -> str:
     """Return the text of the page."""
-    found = list(_commands("coord", root))[1:]
-    overview = table(
-        ("command", "does"),
-        [
-            (f"[`{name}`](#{name.replace(' ', '-')})", prose((command.help or "").partition("\n\n")[0]))
-            for name, command in found
-            if isinstance(command, Command)
-        ],
-    )
-    sections = [_section(name, command) for name, command in found]
-    return "\n\n".join([OPENING.rstrip(), overview, GLOBAL.rstrip(), _flags(GLOBAL_FLAGS, True), *sections]) + "\n"
+    rows = [
+        (heading, ", ".join(_link(f"coord {word}", word) for word in words)) for heading, words in root.sections.items()
+    ]
+    overview = table(("task", "commands"), rows)
+    tasks = [_task(heading, words) for heading, words in root.sections.items()]
+    return "\n\n".join([OPENING.rstrip(), overview, GLOBAL.rstrip(), _flags(GLOBAL_FLAGS, True), *tasks]) + "\n"

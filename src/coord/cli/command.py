@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from importlib import import_module
 from textwrap import dedent, indent
 from typing import Any, Final
@@ -13,6 +13,7 @@ import click
 from coord.cli.flags import HELP, Flag, Parsed, list_value, parse, refuse_secrets, repeated
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings, settings_of
 from coord.cli.stdio import report_ignored
+from coord.cli.suggestions import suggest
 from coord.redaction import hide_login
 from coord.tools.errors import CommandError
 from coord.tools.quoting import quote
@@ -87,7 +88,7 @@ class Group(click.Group):
 
     `lazy` maps a name to `module:attribute` and its line in the list of commands. A unique prefix also names a command.
     Scripts may use such a prefix, so it goes to the oldest commands that it fits. `newer` has the commands that each
-    later release has added.
+    later release has added. `sections` has the headings of the help, each with its commands in order.
     """
 
     def __init__(
@@ -97,6 +98,7 @@ class Group(click.Group):
         text: str,
         commands: Sequence[Command] = (),
         lazy: Mapping[str, tuple[str, str]] | None = None,
+        sections: Mapping[str, Collection[str]] | None = None,
         newer: Sequence[tuple[str, ...]] = (),
         flags: Sequence[Flag] = (),
         epilog: str = "",
@@ -104,6 +106,7 @@ class Group(click.Group):
         about = dedent(text).strip()
         super().__init__(name, help=about, commands=list(commands), short_help=about.split("\n\n")[0])
         self.lazy = dict(lazy or {})
+        self.sections = sections or {"Commands": sorted({*self.commands, *self.lazy})}
         self.newer = newer
         self.flags = tuple(flags)
         self.epilog = dedent(epilog).strip()
@@ -148,9 +151,17 @@ class Group(click.Group):
         if command is None and not ctx.resilient_parsing:
             raise CommandError(
                 hide_login(f"unknown command {quote(args[0])} for {quote(ctx.command_path)}", args[0]),
-                hint=f"Run '{ctx.command_path} --help' for usage.",
+                hint=self.hint_for(ctx, args[0]),
             )
         return (command.name if command else None), command, args[1:]
+
+    def hint_for(self, ctx: click.Context, word: str) -> str:
+        """Return what to tell somebody who has given `word`, which names no command of this group."""
+        group = ctx.command_path.partition(" ")[2]
+        if not (meant := suggest(word, group, self.list_commands(ctx))):
+            return f"Run '{ctx.command_path} --help' for usage."
+        *others, last = [f"'coord {line}'" for line in meant]
+        return f"Did you mean {', '.join(others)}{' or ' if others else ''}{last}?"
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command that was named; without one show the help."""
@@ -165,10 +176,13 @@ class Group(click.Group):
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write usage, meaning, commands and flags."""
         formatter.write(f"Usage: {ctx.command_path} <command> [flags]\n\n")
-        formatter.write(indent(self.help or "", "  ") + "\n\nCommands:\n")
-        for name in self.list_commands(ctx):
-            short = self.lazy[name][1] if name in self.lazy else self.commands[name].short_help
-            formatter.write(f"  {name:<14}{short}\n")
+        formatter.write(indent(self.help or "", "  ") + "\n")
+        width = max(len(name) for name in self.list_commands(ctx)) + 2
+        for heading, names in self.sections.items():
+            formatter.write(f"\n{heading}:\n")
+            for name in names:
+                short = self.lazy[name][1] if name in self.lazy else self.commands[name].short_help
+                formatter.write(f"  {name:<{width}}{short}\n")
         if self.epilog:
             formatter.write("\n" + self.epilog + "\n")
         _write_flags(formatter, "Flags", (*self.flags, *GLOBAL_FLAGS, HELP))

@@ -19,7 +19,8 @@ def _help(line: Parsed, settings: Settings) -> None:
         command = group.get_command(context, word) if isinstance(group, Group) else None
         if command is None:
             topic = quote(" ".join(line.words), "'")
-            raise CommandError(f"unknown help topic {topic}", hint="Run 'coord --help' for all commands.")
+            hint = group.hint_for(context, word) if isinstance(group, Group) else "Run 'coord --help' for all commands."
+            raise CommandError(f"unknown help topic {topic}", hint=hint)
         context = click.Context(command, parent=context, info_name=command.name)
     show(context.get_help().encode() + b"\n")
 

@@ -1,0 +1,102 @@
+"""Guesses what somebody meant by a word that names no command. A guess is only shown, and never run."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+from typing import Final
+
+ELSEWHERE: Final = {
+    ("status", "info", "cluster", "leader"): ("endpoint status", "top"),
+    ("health", "ping"): ("endpoint health",),
+    ("backup", "save"): ("snapshot save",),
+    ("restore",): ("snapshot restore", "init --from FILE"),
+    ("delete", "remove", "rm"): ("del",),
+    ("ls", "list", "keys"): ("get --prefix --keys-only PREFIX", "du"),
+    ("set", "write", "create"): ("put",),
+    ("cat", "read"): ("get",),
+    ("start",): ("serve", "dev"),
+    ("logs",): ("explain",),
+    ("unlock",): ("locks",),
+    ("cron",): ("once",),
+    ("defrag",): ("compaction",),
+    ("make-mirror",): ("mirror",),
+    ("downgrade",): ("upgrade lower",),
+    ("add",): ("put", "member add", "user add", "role add"),
+    ("grant", "ttl"): ("lease grant",),
+    ("revoke",): ("lease revoke",),
+    ("promote",): ("member promote",),
+    ("passwd", "password"): ("user passwd",),
+    ("verify",): ("snapshot verify",),
+    ("member status",): ("endpoint status --cluster",),
+    ("member health",): ("endpoint health --cluster",),
+    ("queue list", "queue ls", "queue status"): ("queues",),
+}
+"""What people call a task, and the command lines that do it. To search the groups instead, a typo would have to
+load them all, which takes ten times as long as a command."""
+_ALIKE: Final = (
+    ("list", "ls", "status", "show", "get", "info"),
+    ("delete", "remove", "revoke", "unregister", "disarm", "rm", "del", "clear"),
+    ("add", "grant", "set", "put", "save", "create", "new"),
+    ("save", "backup"),
+    ("verify", "check"),
+    ("timetolive", "ttl"),
+    ("keep-alive", "refresh", "rotate", "renew"),
+    ("passwd", "password"),
+    ("lower", "downgrade"),
+)
+"""Verbs that people take for each other. Each stands for the first of its row that a group has."""
+_BEGINNING_LETTERS_MIN: Final = 3
+_LETTERS_PER_TYPO: Final = 6
+_TYPOS_MAX: Final = 2
+
+
+def suggest(word: str, group: str, names: Sequence[str]) -> list[str]:
+    """Return the command lines, without `coord`, that `word` may mean in a `group` that has the commands `names`.
+
+    The top group has the empty name.
+    """
+    word = word.lower()
+    meanings = _meanings(group, names)
+    begun = [name for name in names if word and name.startswith(word)]
+    found = [word] if word in meanings else begun or _closest(word, list(meanings))
+    return list(dict.fromkeys(line for known in found for line in meanings[known]))
+
+
+def _meanings(group: str, names: Sequence[str]) -> dict[str, Sequence[str]]:
+    """Return each word that means something in `group`, with its command lines. Later sources are surer."""
+    own: dict[str, Sequence[str]] = {name: [f"{group} {name}".lstrip()] for name in names}
+    meanings: dict[str, Sequence[str]] = {}
+    for verbs in _ALIKE if group else ():
+        if present := [own[verb] for verb in verbs if verb in own]:
+            meanings |= dict.fromkeys(verbs, present[0])
+    for phrases, meant in ELSEWHERE.items():
+        meanings |= {phrase.rpartition(" ")[2]: meant for phrase in phrases if phrase.rpartition(" ")[0] == group}
+    return meanings | own
+
+
+def _closest(word: str, known: Sequence[str]) -> list[str]:
+    """Return the known words that `word` begins, or else those that the fewest typos turn into it."""
+    if len(word) >= _BEGINNING_LETTERS_MIN and (begun := [one for one in known if one.startswith(word)]):
+        return begun
+    typos = {one: _typos(word, one) for one in known if abs(len(one) - len(word)) <= _TYPOS_MAX}
+    allowed = min(1 + len(word) // _LETTERS_PER_TYPO, _TYPOS_MAX)
+    fewest = min([allowed, *typos.values()])
+    return [one for one, count in typos.items() if count == fewest]
+
+
+def _typos(typed: str, meant: str) -> int:
+    """Count letters that are missing, extra, wrong or swapped. To difflib, `dle` is as near to `dev` as to `del`."""
+
+    @cache
+    def count(left: str, right: str) -> int:
+        if not left or not right:
+            return len(left + right)
+        if left[0] == right[0]:
+            return count(left[1:], right[1:])
+        rests = [(left[1:], right), (left, right[1:]), (left[1:], right[1:])]
+        if left[:2] == right[1::-1]:
+            rests.append((left[2:], right[2:]))
+        return 1 + min(count(*rest) for rest in rests)
+
+    return count(typed, meant)
