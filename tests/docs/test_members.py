@@ -1,4 +1,4 @@
-"""The commands on the page about members, run against local nodes that stand for the page's hosts."""
+"""The commands that change members by hand, run against local nodes that stand for the pages' hosts."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 pytestmark = pytest.mark.slow
 
 PAGE = Path(__file__).parents[2] / "docs" / "members.md"
+BY_HAND = PAGE.with_name("by-hand.md")
 MEMBER = re.compile(r"^([0-9a-f]+), (\w+), (\w*), (.*), (.*), (\w+)$", re.MULTILINE)
 ID = re.compile(r"\b[0-9a-f]{16}\b")
 SETTING = re.compile(r"^COORD_\w+=\"(.*)\"$", re.MULTILINE)
@@ -33,7 +34,7 @@ class Hosts:
 
     def __init__(self, shell: Shell) -> None:
         self.shell = shell
-        before, *parts = SECTION.split(PAGE.read_text(encoding="utf-8"))
+        before, *parts = SECTION.split(PAGE.read_text(encoding="utf-8") + BY_HAND.read_text(encoding="utf-8"))
         self.blocks = {title: BLOCK.findall(body) for title, body in zip(parts[::2], parts[1::2], strict=True)}
         self.names = {member[0]: member[2] for member in MEMBER.findall(before)}
         """The member's name for each ID in the page's list."""
@@ -82,13 +83,13 @@ def test_the_commands_of_the_page_work_as_described(hosts: Hosts) -> None:
     assert sorted(hosts.members()) == ["n1", "n2", "n3", "n4", "n5"]
 
     shell.run("kill -9 $(cat n3.pid); rm -r n3")
-    hosts.join("n3", hosts.run("Replace a dead member"))
+    hosts.join("n3", hosts.run("Replace a member"))
 
     # A node whose data directory was emptied exits, and its error names the commands to run.
     refused = shell.run("stop n3; rm -r n3; join_n3; wait $(cat n3.pid); tail -n 1 n3.log")
     assert '"event":"node.process.failed"' in refused
     assert "coord member remove" in refused
-    hosts.join("n3", hosts.run("Replace a dead member"))
+    hosts.join("n3", hosts.run("Replace a member"))
     assert shell.run("coord endpoint health --cluster").count("is healthy") == 5
     hashes = {line.split(", ")[1] for line in shell.run("coord endpoint hashkv --cluster").splitlines()}
     assert len(hashes) == 1
@@ -96,7 +97,7 @@ def test_the_commands_of_the_page_work_as_described(hosts: Hosts) -> None:
     assert hosts.run("Move the leader").startswith("Leadership transferred from ")
 
     shell.run("stop n3")
-    hosts.run("Change an address by hand")
+    hosts.run("Change a member's address")
     shell.run("node n3 127.0.0.13; until coord member list | grep -q 127.0.0.13:7379; do sleep 0.5; done")
     assert shell.run("coord endpoint health --cluster").count("is healthy") == 5
 

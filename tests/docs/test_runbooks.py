@@ -1,4 +1,4 @@
-"""An operator follows operations.md, tls.md, users.md and backups.md, one after the other, on three hosts."""
+"""An operator sets three hosts up by by-hand.md, and follows the other pages for operators on them."""
 
 from __future__ import annotations
 
@@ -22,6 +22,13 @@ NOT_RUN = {
     "Practise a restore",
     "Get keys back from a backup",
     "Go back to any moment",
+    # See test_members.py and test_renumber.py.
+    "Add a member",
+    "Replace a member",
+    "Remove members",
+    "Change a member's address",
+    "Change an address",
+    "Move the leader",
 }
 RESTART = "Restart or stop a node"
 
@@ -53,24 +60,28 @@ def on_all(hosts: list[Host], block: str) -> list[str]:
         return list(pool.map(lambda host: host.run(block), hosts))
 
 
-def operate(page: Page, hosts: list[Host]) -> None:
-    first, _, last = hosts
-    install, start = page["Set up by hand"]
+def set_up(page: Page, hosts: list[Host]) -> None:
+    first = hosts[0]
+    install, start = page["Set up three hosts"]
     on_all(hosts, install)
     for host in hosts:
         host.settings.write_text(host.local(host.settings.read_text()))
     on_all(hosts, start)
     first.run("export COORD_COMMAND_TIMEOUT=30s COORD_DIAL_TIMEOUT=30s")
-    (check,), (connect,), (restart,) = page["Check health"], page["Connect clients"], page[RESTART]
+    check, connect = page["Connect"]
     assert first.run(check).count("is healthy") == 3
     # The tests of clients run etcdctl.
-    assert first.run(connect.replace("etcdctl", "coord")) == "OK\ngreeting\nhello\n"
-    last.run(restart)
-    assert "has_leader 1" in first.run(page["Watch metrics and logs"][0])
+    said = first.run(connect.replace("etcdctl", "coord"))
+    assert said.startswith("OK\ngreeting\nhello\n")
+    assert "has_leader 1" in said
+
+
+def operate(page: Page, hosts: list[Host]) -> None:
+    first, _, last = hosts
+    last.run(*page[RESTART])
     assert "0 keys were written" in first.run(*page["Copy keys as text"])
     (make_space,) = page["Handle a full store or disk"]
     assert "compacted revision" in first.run(make_space)
-    assert first.run(*page["Replace a dead member"]).count("is healthy") == 3
     last.run(*page["Keep the data elsewhere"])
     assert not any((last.root / "var/lib/coord").iterdir())
 
@@ -90,20 +101,20 @@ def secure(page: Page, hosts: list[Host]) -> None:
     assert all("config.url.unserved" not in host.log for host in hosts)
 
 
-def add_users(page: Page, host: Host) -> None:
-    assert "Authentication Enabled" in host.run(*page["Enable authentication"])
+def add_users(by_hand: Page, page: Page, host: Host) -> None:
+    assert "Authentication Enabled" in host.run(*by_hand["Enable authentication"])
     assert "Old password ended" in host.run(*page["Passwords and tokens"])
     assert host.run("COORD_USER= coord endpoint health").count("is healthy") == 3
 
 
-def back_up(page: Page, hosts: list[Host]) -> None:
+def back_up(by_hand: Page, page: Page, hosts: list[Host]) -> None:
     first, *others = hosts
     assert "Snapshot saved" in first.run(*page["Make a backup"])
     for host in hosts:
-        host.run(*page["Let nodes make backups"])
+        host.run(*by_hand["Let nodes make backups"])
     first.run("coord del greeting")
     # The second block is for hosts from `coord init`: see tests/systemd.
-    (stop, _), (restore, recover, join) = page["Restore a backup"], page["A cluster made by hand"]
+    (stop, _), (restore, recover, join) = page["Restore a backup"], by_hand["Restore or recover"]
 
     def empty(host: Host) -> None:
         host.run(stop.replace("/var/lib/coord/", "/srv/coord/") if host is hosts[-1] else stop)
@@ -130,11 +141,13 @@ def back_up(page: Page, hosts: list[Host]) -> None:
 
 @pytest.mark.slow
 def test_the_runbooks_work_one_after_the_other(hosts: list[Host]) -> None:
-    pages = [Page(f"{name}.md") for name in ("operations", "tls", "users", "backups")]
-    operations, tls, users, backups = pages
+    pages = [Page(f"{name}.md") for name in ("by-hand", "operations", "members", "tls", "users", "backups")]
+    by_hand, operations, members, _, users, backups = pages
+    set_up(by_hand, hosts)
+    assert hosts[0].run(*members["Replace a dead member"]).count("is healthy") == 3
     operate(operations, hosts)
-    secure(tls, hosts)
-    add_users(users, hosts[0])
+    secure(by_hand, hosts)
+    add_users(by_hand, users, hosts[0])
     hosts[1].run(*operations[RESTART])
-    back_up(backups, hosts)
-    assert [page.left for page in pages] == [set()] * 4, "a section with commands was not run"
+    back_up(by_hand, backups, hosts)
+    assert [page.left for page in pages] == [set()] * len(pages), "a section with commands was not run"

@@ -116,7 +116,7 @@ def test_a_running_cluster_moves_to_tls_and_back_while_clients_write(cluster: Pr
 
 
 def test_a_new_cluster_speaks_only_tls(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    """One command makes all certificates, and each node has the same lines as in docs/tls.md."""
+    """One command makes all certificates, and each node has the same lines as in docs/by-hand.md."""
     cluster, made = make_cluster(), tmp_path / "made"
     hosts = ",".join(f"{name}=127.0.0.1" for name in cluster.nodes)
     subprocess.run([sys.executable, "-m", "coord", "cert", "cluster", hosts, f"--dir={made}"], check=True, timeout=60)
