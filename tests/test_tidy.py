@@ -63,6 +63,8 @@ OF_CLIENTS = {
 RUNNING_NODES = {
     "cli.commands.serve",
     "cli.commands.etcd",
+    "cli.commands.kubernetes",
+    "tools.kubernetes.pod",
     "cli.commands.setup",
     "tools.setup.checks",
     "tools.setup.copies",
@@ -169,6 +171,7 @@ CLASSIFIERS = {
     "runtime.on_asyncio.scopes": "anyio's cancellations",
     "store.lmdb.env.translate": "the errors of LMDB",
     "testing.async_fixtures": "the errors of libraries that need asyncio",
+    "tools.kubernetes.advice": "the advice for hosts, also in the refusals of other members",
     "tools.logs.journal": "the messages of systemd",
     "tools.setup.renumber._lacks_quorum": "the page /readyz",
     "tools.setup.keys.is_key_refused": "the refusal of a handshake",

@@ -27,7 +27,7 @@ MUTANTS: Final = (
         "S1",
         "most_disks_are_lost",
         "an empty member",
-        "await self._find_cluster(listen)",
+        "await self._find_cluster(listen, guard)",
         "pass",
     ),
     _mutant(
@@ -37,6 +37,24 @@ MUTANTS: Final = (
         "an empty member",
         "if self.flags.auto_rejoin:",
         "if False:",
+    ),
+    _mutant(
+        "let the others found a cluster beside this member's backups",
+        "S1",
+        "all_disks_are_lost_beside_backups",
+        "beside the backups",
+        "if hello.bootstrap_id and not hello.cluster_id and (why := self.guard.why_not()):",
+        "if False:",
+        at="members.auto_rejoin",
+    ),
+    _mutant(
+        "found a cluster beside its own backups",
+        "S1",
+        "all_disks_are_lost_beside_backups",
+        "beside the backups",
+        "elif why := why_not_found():",
+        "elif False:",
+        at="members.bootstrap",
     ),
     _mutant(
         "remember the members from before a recovery",

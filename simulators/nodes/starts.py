@@ -11,6 +11,7 @@ import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from itertools import product
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -48,6 +49,20 @@ async def most_disks_are_lost_in_an_outage(site: Site) -> None:
         host.wipe()
         host.settings.auto_rejoin = True
     await _expect_no_clients(site, hosts, "an empty member that has not heard all others")
+
+
+async def all_disks_are_lost_beside_backups(site: Site) -> None:
+    """Only the backups tell of the cluster. With `--auto-rejoin`, those of one member are enough."""
+    names = await site.found(site.randomness.choice((1, 3)))
+    await site.kill(*names)
+    hosts = [site.machines[name].host for name in names]
+    for auto_rejoin in (True, False):
+        for host in hosts:
+            host.wipe()
+            host.settings.auto_rejoin = auto_rejoin
+        for host in hosts[: 1 if auto_rejoin else None]:
+            host.backup = Path("/backups/daily.snapshot")
+        await _expect_no_clients(site, hosts, "an empty member beside the backups of its cluster")
 
 
 async def single_voter_is_cloned(site: Site) -> None:
@@ -152,6 +167,7 @@ async def _expect_no_clients(site: Site, hosts: Sequence[SimHost], who: str) -> 
 STORIES: Final[Sequence[Callable[[Site], Awaitable[None]]]] = (
     most_disks_are_lost,
     most_disks_are_lost_in_an_outage,
+    all_disks_are_lost_beside_backups,
     single_voter_is_cloned,
     power_fails_after_a_write,
     empty_members_start_first,

@@ -60,6 +60,7 @@ TASKS: Final = {
         "dev": ("coord.cli.commands.dev:dev", "Run a cluster on this machine, in one terminal."),
         "serve": ("coord.cli.commands.serve:serve", "Run a node."),
         "etcd": ("coord.cli.commands.etcd:etcd", "Run a node with etcd's flags, variables or YAML file."),
+        "kubernetes": ("coord.cli.commands.kubernetes:kubernetes", "Run a pod or a Job of the Helm chart."),
     },
     "Hosts and members": {
         "init": ("coord.cli.commands.setup:init", "Found a secure cluster on this host."),
@@ -117,7 +118,7 @@ root = Group(
         ("dns", "init", "invite", "join", "once", "render", "runs", "services"),
         ("quota",),  # in 0.5, `q` meant this, and not the queues of the same release
         ("ca", "leave", "profile", "queue", "queues", "renumber"),
-        ("apply",),
+        ("apply", "kubernetes"),
     ],
     epilog="""
 Try it:

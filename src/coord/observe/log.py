@@ -56,6 +56,7 @@ class Log:
 
     `context` is called for every line. The node sets it as soon as it knows its identity. `seq` grows by one a line,
     and orders lines with equal timestamps. `recent` keeps the lines from `info` upwards as JSON, whatever is written.
+    `advise` may change the fields of a line, so that its advice fits the place where the node runs.
     """
 
     def __init__(
@@ -74,11 +75,12 @@ class Log:
         self._has_priorities = priorities
         self._console = ConsoleRenderer(colors=colors, sort_keys=False, timestamp_key="ts") if console else None
         # The fields travel in a dict of their own, so that no name of theirs can clash with one of structlog's.
-        admit: list[Processor] = [self._limit_rate, _show_fields, self._fold_condition]
+        admit: list[Processor] = [self._limit_rate, self._advise, _show_fields, self._fold_condition]
         finish: list[Processor] = [self._add_context, self._render]
         writer = SimpleNamespace(msg=self._write)
         self._events = structlog.BoundLogger(writer, [*admit, *finish], {})
         self._ends = structlog.BoundLogger(writer, finish, {})
+        self.advise: Callable[[str, dict[str, Any]], dict[str, Any]] = lambda event, fields: fields
         self._reported_lost = 0
         self._second = -1
         self._second_text = ""
@@ -159,6 +161,10 @@ class Log:
                 raise structlog.DropEvent
             self._limits[event] = (second, written + 1 if at == second else 1, 0)
             record["fields"]["suppressed"] = suppressed or None
+        return record
+
+    def _advise(self, _: object, __: str, record: EventDict) -> EventDict:
+        record["fields"] = self.advise(record["event"], record["fields"])
         return record
 
     def _fold_condition(self, _: object, __: str, record: EventDict) -> EventDict:

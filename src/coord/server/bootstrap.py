@@ -9,17 +9,20 @@ from __future__ import annotations
 import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from functools import partial
 
 import trio
 from attrs import define
 
 from coord.config import ServeConfig
 from coord.node.identity.stopped_member import StoppedMember
+from coord.node.members.founding import FoundingGuard
 from coord.node.members.start import Start, Waiting
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.observe.log import Log
 from coord.server.metrics_listener import MetricsListener, answer_while_starting
 from coord.server.peer_listener import PeerListener
+from coord.server.platform import Platform
 from coord.server.tls.settings import NodeTls
 from coord.transport.http import HttpRequest, HttpResponse
 
@@ -38,17 +41,25 @@ class WaitingProcess:
     tls: NodeTls
     log: Log
     metrics_listener: MetricsListener
+    platform: Platform
 
     async def run(self) -> bool:
-        """Wait until this member may read its data. Return False if it was asked to stop meanwhile."""
+        """Wait until this member may read its data. Return False if the process must end instead."""
         self.metrics_listener.pages = self._pages
         with trio.CancelScope() as waiting:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._stop_on_signal, waiting)
                 nursery.start_soon(self.metrics_listener.serve)
-                await self.start.wait_for_cluster(self._listen)
+                why_not = partial(self.platform.why_not_found, self.start.flags.member_id)
+                guard = FoundingGuard(why_not, partial(self._restore, waiting))
+                await self.start.wait_for_cluster(self._listen, guard)
                 nursery.cancel_scope.cancel()
         return not waiting.cancel_called
+
+    async def _restore(self, scope: trio.CancelScope) -> None:
+        if await self.platform.try_restore(self.log):
+            self.log("node.shutdown.started", reason="the next start takes the restored data")
+            scope.cancel()
 
     async def _stop_on_signal(self, scope: trio.CancelScope) -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
@@ -68,6 +79,7 @@ class WaitingProcess:
 
         def pages(request: HttpRequest) -> HttpResponse:
             why = f"{member.why}. {member.remedy}" if isinstance(member, StoppedMember) else f"{empty}: {member.why}"
+            why = self.platform.advise("", {"reason": why})["reason"]
             return answer_while_starting(request, why, self.start.life_cycle.state)
 
         config, tls, monitors = self.config, self.tls, self.metrics_listener

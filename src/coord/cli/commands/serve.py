@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -21,6 +22,13 @@ from coord.printable import join_lines
 from coord.protocol.ca_state import CaState
 from coord.tools.errors import CommandError, bad_arguments
 
+if TYPE_CHECKING:
+    from coord.server.platform import Platform
+
+OPTION_FLAGS = [
+    Flag(option.name, option.help, option.default, text_value if option.metavar else bool_text, option.metavar)
+    for option in OPTIONS
+]
 _FALLBACK = Flag(
     "fallback-client-urls",
     "For an image's default command: listen here without TLS, unless listen-client-urls, a config file or a "
@@ -79,7 +87,12 @@ def load_settings(given: Mapping[str, object], environ: Mapping[str, str]) -> Se
     return load(flags, environ, read_file)
 
 
-def run_node(config: ServeConfig, ignored: Sequence[str], load_again: Callable[[], ServeConfig] | None = None) -> None:
+def run_node(
+    config: ServeConfig,
+    ignored: Sequence[str],
+    load_again: Callable[[], ServeConfig] | None = None,
+    platform: Platform | None = None,
+) -> None:
     """Run a node until it stops. `ignored` says what on the command line has no effect. Raises `CommandError`."""
     # A reload must not end a node that starts, waits or stops. The import takes most of a second.
     signal.signal(signal.SIGHUP, lambda *_: None)
@@ -89,7 +102,8 @@ def run_node(config: ServeConfig, ignored: Sequence[str], load_again: Callable[[
     if lines := why_refused(config):
         raise CommandError(join_lines(lines))
     ca = (Path(config.peer_trusted_ca_file), Path(config.ca_key_file)) if config.ca_key_file else None
-    status = run(config, partial(make_certificate, ca=ca, host=config.host_files), ignored, load_again, make_successor)
+    make = partial(make_certificate, ca=ca, host=config.host_files)
+    status = run(config, make, ignored, load_again, make_successor, platform)
     if status:
         # The log has the reason.
         raise CommandError("", status=status)
@@ -139,19 +153,7 @@ serve = _ServeCommand(
     coord serve --data-dir=/var/lib/coord --auto-compaction-retention=1h
     coord serve --config-file=/etc/coord/coord.toml
     """,
-    flags=[
-        *(
-            Flag(
-                option.name,
-                option.help,
-                option.default,
-                text_value if option.metavar else bool_text,
-                option.metavar,
-            )
-            for option in OPTIONS
-        ),
-        _FALLBACK,
-    ],
+    flags=[*OPTION_FLAGS, _FALLBACK],
     has_global_flags=False,
     has_log=True,
 )

@@ -5,6 +5,7 @@ It cannot tell its first start from one after a lost disk. So it takes no id and
 - If there is a cluster, its leader dials this node's peer URL and finds it empty. The leader publishes this data
   directory, under a new id if the member had another one (`conf_change.replace`). Then the node takes that id.
 - If every initial member answers as empty, and no other member of a cluster has called, the node founds the cluster.
+  A member with backups of its own prevents that (`founding.py`).
 
 docs/internals/auto_rejoin.md says why this is safe.
 """
@@ -21,6 +22,7 @@ from coord.errors import DecodeError
 from coord.limits import PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX
 from coord.node.identity.hello_check import check_flags
 from coord.node.members.bootstrap import RETRY_S, Flags, hello_of, join
+from coord.node.members.founding import FoundingGuard
 from coord.node.peers.certificates import check_certificate_names
 from coord.node.peers.probe import Answer, Dial, probe_all
 from coord.node.peers.timeouts import PeerTimeouts
@@ -92,6 +94,7 @@ class EmptyMember:
     log: Log
     timeouts: PeerTimeouts
     release: Release = OWN
+    guard: FoundingGuard = field(factory=FoundingGuard)
     why: str = "it asks the other members whether there is a cluster"
     """What it waits for, and what the operator can do."""
     _later_urls: dict[str, None] = field(factory=dict)
@@ -131,6 +134,9 @@ class EmptyMember:
         initial = {*self.flags.other_urls, *self.flags.peer_urls}
         if hello.cluster_id and initial.isdisjoint(hello.peer_urls):
             self._later_urls |= dict.fromkeys(hello.peer_urls[: PEER_LINKS_MAX - len(self._later_urls)])
+        # Only a node that wants to found sends the hash of its flags without a cluster. It needs every answer.
+        if hello.bootstrap_id and not hello.cluster_id and (why := self.guard.why_not()):
+            return Refusal(RefusalCode.NOT_READY, f"{self.flags.name} is empty, but {why}")
         return answer_as_empty(hello, self._hello(self.flags), self.flags, self._later_urls)
 
     def _hello(self, flags: Flags) -> Hello:
@@ -148,6 +154,8 @@ class EmptyMember:
                 return True
         if flags.is_existing or self._later_urls or any(map(_is_of_a_cluster, answers.values())):
             self._wait(_why_not_joined(answers.values(), self._later_urls), answers)
+        elif may_found and (why := self.guard.why_not()):
+            await self._wait_beside_backups(why, answers)
         elif may_found:
             answers = await probe_all(self.dial, flags.other_urls, self._hello(flags), self.timeouts.dial_s)
             missing = [
@@ -163,6 +171,16 @@ class EmptyMember:
             if missing:
                 self._wait(_why_not_founded(missing), answers)
         return False
+
+    async def _wait_beside_backups(self, why: str, answers: Mapping[str, Answer]) -> None:
+        # Somebody who restores while a member with data is only down would lose all writes since the backup.
+        empty = {one.empty.id for one in answers.values() if isinstance(one, Welcome) and one.empty is not None}
+        silent = [member.name for member in self.flags.members if member.id not in (*empty, self.flags.member_id)]
+        if silent:
+            self._wait(f"{', '.join(sorted(silent))} may still have the cluster: start all members", answers)
+        else:
+            self._wait(f"all members are empty, and {why}", answers)
+            await self.guard.on_all_empty()
 
     def _wait(self, why: str, answers: Mapping[str, Answer]) -> None:
         now = trio.current_time()

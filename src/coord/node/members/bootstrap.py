@@ -251,10 +251,10 @@ class _ProbeHandler:
         """Not called."""
 
 
-def try_decide_alone(directory: DataDirectory, flags: Flags) -> bool:
-    """Found the cluster at once if the flags name no other member. Return False if the peers must be asked."""
+def try_decide_alone(directory: DataDirectory, flags: Flags, why_not_found: Callable[[], str] = str) -> bool:
+    """Found the cluster at once if the flags name no other member. Return False if the member must ask or wait."""
     is_alone = not (flags.is_existing or flags.auto_rejoin or flags.other_urls)
-    if directory.identity.join_mode is JoinMode.UNDECIDED and is_alone:
+    if directory.identity.join_mode is JoinMode.UNDECIDED and is_alone and not why_not_found():
         directory.decide(JoinMode.BOOTSTRAPPED)
     return directory.identity.join_mode is not JoinMode.UNDECIDED
 
@@ -270,17 +270,19 @@ async def found_or_join(
     on_wait: Callable[[str], None] = lambda _: None,
     release: Release = OWN,
     keys: MemberKeys | None = None,
+    why_not_found: Callable[[], str] = str,
 ) -> None:
     """Ask the peers, and make durable how this member enters the cluster and who it is.
 
     The others have the time of a probe to answer. A member that joins an existing cluster asks until one does, and
-    calls `on_wait` before each new try. Raises `DataDirError` with the remedy if this data directory is refused.
+    calls `on_wait` before each new try. So does one that must not found a cluster (`founding.py`). Raises
+    `DataDirError` with the remedy if this data directory is refused.
     """
-    if try_decide_alone(directory, flags):
+    if try_decide_alone(directory, flags, why_not_found):
         return
     handler = _ProbeHandler(flags, directory, release)
     peers = Peers(network, handler, log, clock, randomness, timeouts, Keyring.without_state(keys))
-    is_logged = False
+    logged_for = None
     while True:
         answers = await peers.probe(flags.other_urls, timeouts.probe_s)
         welcomes = [answer for answer in answers if isinstance(answer, Welcome) and answer.cluster_id]
@@ -292,14 +294,19 @@ async def found_or_join(
         if welcomes:
             join(directory, welcomes[0], log)
             return
-        if not flags.is_existing and all(refusal.code is not RefusalCode.UNKNOWN_KEY for refusal in refusals):
+        would_found = not flags.is_existing and all(one.code is not RefusalCode.UNKNOWN_KEY for one in refusals)
+        if not would_found:
+            reasons = sorted({refusal.text for refusal in refusals}) or ["nobody answers"]
+            why = f"asks {', '.join(flags.other_urls) or 'its peers'}: {'; '.join(reasons)}"
+        elif why := why_not_found():
+            reasons = [why]
+        else:
             directory.decide(JoinMode.BOOTSTRAPPED)
             return
-        reasons = sorted({refusal.text for refusal in refusals}) or ["nobody answers"]
-        if not is_logged:
+        if would_found is not logged_for:
             log("node.arrival.waiting", urls=flags.other_urls, reasons=reasons)
-            is_logged = True
-        on_wait(f"it has no data, and asks {', '.join(flags.other_urls) or 'its peers'}: {'; '.join(reasons)}")
+            logged_for = would_found
+        on_wait(f"it has no data, and {why}")
         await trio.sleep(RETRY_S)
 
 

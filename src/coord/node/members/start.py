@@ -34,6 +34,7 @@ from coord.node.members.bootstrap import (
     options_of,
     try_decide_alone,
 )
+from coord.node.members.founding import FoundingGuard
 from coord.node.members.states import LifeCycle, State
 from coord.node.node import Node
 from coord.node.options import Environment
@@ -69,12 +70,12 @@ class Start:
     on_wait: Callable[[str], None] = lambda why: None
     life_cycle: LifeCycle = Factory(lambda start: LifeCycle(start.log), takes_self=True)
 
-    async def wait_for_cluster(self, listen: Listen) -> None:
+    async def wait_for_cluster(self, listen: Listen, guard: FoundingGuard) -> None:
         """Return when this member may read its data. Raises `DataDirError` if the others refuse it."""
         if self.directory.lineage.stopped:
             await self._stay_stopped(listen)
-        elif not try_decide_alone(self.directory, self.flags):
-            await self._find_cluster(listen)
+        elif not try_decide_alone(self.directory, self.flags, guard.why_not):
+            await self._find_cluster(listen, guard)
         self.life_cycle.enter(State.STARTING)
 
     def build(
@@ -111,16 +112,18 @@ class Start:
         async with listen(stopped):
             await stopped.run(self.on_wait)
 
-    async def _find_cluster(self, listen: Listen) -> None:
+    async def _find_cluster(self, listen: Listen, guard: FoundingGuard) -> None:
         self.life_cycle.enter(State.EMPTY)
         if self.flags.auto_rejoin:
             dial = partial(dial_known, self.network.dial, Keyring.without_state(self.keys))
-            empty = EmptyMember(self.directory, self.flags, dial, self.log, self.timeouts, self.release)
+            empty = EmptyMember(self.directory, self.flags, dial, self.log, self.timeouts, self.release, guard)
             async with listen(empty):
                 await empty.run(self.on_wait)
         else:
             surroundings = self.network, self.log, self.randomness, trio.current_time, self.timeouts
-            await found_or_join(self.directory, self.flags, *surroundings, self.on_wait, self.release, self.keys)
+            await found_or_join(
+                self.directory, self.flags, *surroundings, self.on_wait, self.release, self.keys, guard.why_not
+            )
 
     async def _pass_guards(self, node: Node) -> None:
         # A node with an empty log has decided nothing yet, so it cannot be a copy of a member.

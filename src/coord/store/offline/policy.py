@@ -83,6 +83,8 @@ INIT_FROM: Final = Policy(requires_keys=True, skipped=3)
 """`coord init --from`."""
 RECOVER_HOST: Final = Policy(keeps_others=False, counts_own=True)
 """`coord recover` on a host from `init`. S52: the lost hosts have the CA's key, which could claim a kept member."""
+IN_POD: Final = Policy(requires_keys=False)
+"""The chart's value `restore`. A pod has a new key at each start."""
 ETCD_RUNBOOK: Final = Policy(reads_clock=False, keeps_others=False)
 """`coord etcd` on a restored directory, or with `--force-new-cluster`. Members that restore separately must agree."""
 

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from attrs import define, frozen
+from attrs import define, evolve, frozen
 
 from coord.disk import Disk, remove_if_there
 from coord.errors import DamageError, DiskError, NodeError
@@ -20,6 +20,7 @@ from coord.store.snapshot.file import PART_SUFFIX, SUFFIX, Pause, read_snapshot,
 
 _TIME: Final = "%Y%m%dT%H%M%SZ"
 _PLAIN_NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
+_CLUSTER: Final = re.compile(r"coord-([0-9a-f]{16})-")
 
 
 @frozen(order=True)
@@ -148,3 +149,11 @@ def find_last(disk: Disk, series: Series) -> Backup | None:
     check_directory(disk, series.directory)
     found = series.among(disk.list(series.directory))
     return found[-1] if found else None
+
+
+def find_last_of_any_cluster(disk: Disk, series: Series) -> Backup | None:
+    """Return the member's newest backup, whatever cluster it is of. Raises `DiskError`."""
+    check_directory(disk, series.directory)
+    names = disk.list(series.directory)
+    clusters = {int(match[1], 16) for name in names if (match := _CLUSTER.match(name))}
+    return max((one for cluster in clusters for one in evolve(series, cluster_id=cluster).among(names)), default=None)

@@ -26,6 +26,7 @@ from coord.node.members.bootstrap import (
     options_of,
     try_decide_alone,
 )
+from coord.node.members.founding import FoundingGuard, why_not_beside
 from coord.node.members.start import Start, Waiting
 from coord.node.node import Node
 from coord.node.options import Environment
@@ -138,6 +139,8 @@ class SimHost:
     """The release of its next process. An old one does not start on a directory that needs a newer one."""
     member_keys: MemberKeys | None = None
     """Its file with the keys of the members, which outlasts the disk."""
+    backup: Path | None = None
+    """A backup of this member on another disk."""
     _empty_at: float = 0.0
     """When a node last began without a log on this disk."""
     _start: Start = field(init=False)
@@ -289,7 +292,7 @@ class SimHost:
         self.open_directory()
         # Older releases lack the setting.
         flags = evolve(settings.flags, auto_rejoin=settings.auto_rejoin and self.release is OWN)
-        await evolve(self._start, flags=flags).wait_for_cluster(self._listen)
+        await evolve(self._start, flags=flags).wait_for_cluster(self._listen, FoundingGuard(self._why_not_found))
         node = self.recover_node(workers)
         if not node.raft.log.last_index:
             self._empty_at = trio.current_time()
@@ -308,6 +311,9 @@ class SimHost:
             if at is not None:
                 nursery.start_soon(self._accept, self.listener.serve_link, clients)
             task_status.started(node)
+
+    def _why_not_found(self) -> str:
+        return "" if self.backup is None else why_not_beside(self.backup)
 
     def _start_beside(self, nursery: trio.Nursery, node: Node) -> None:
         if self.settings.beside is not None:

@@ -94,7 +94,11 @@ def entry_of(user: str, setting: str = "") -> str:
 
 def parse_declaration(data: bytes, folder: Path, read: Callable[[Path], bytes]) -> Declaration:
     """Return what a file declares. Its paths start at `folder`, and `read` reads one. Raises `ValueError`."""
-    document = _document(data)
+    return declaration_of(_document(data), folder, read)
+
+
+def declaration_of(document: Mapping[str, Any], folder: Path, read: Callable[[Path], bytes]) -> Declaration:
+    """Return what the tables of a file declare. See `parse_declaration`."""
     _refuse_unknown(document, ("authentication", "users"), "")
     authentication = document.get("authentication")
     if not isinstance(authentication, bool | None):

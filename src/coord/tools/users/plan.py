@@ -31,13 +31,21 @@ class Change(NamedTuple):
         return f"{self.subject}: {self.text}"
 
 
-def plan(declared: Declaration, state: State, *, prune: bool, caller: str, insecure: bool = False) -> list[Change]:
-    """Return all changes in their order. `caller` is the user that makes them, if that is known.
+def plan(
+    declared: Declaration,
+    state: State,
+    *,
+    prune: bool,
+    caller: str,
+    insecure: bool = False,
+    spared: Collection[str] = (),
+) -> list[Change]:
+    """Return all changes in their order. `caller` is the user that makes them, if known. `spared` are not pruned.
 
     Raises `ValueError` if the file does not fit this cluster.
     """
     users = declared.users.values()
-    pruned = sorted(state.users.keys() - {ROOT, *declared.users}) if prune else []
+    pruned = sorted(state.users.keys() - {ROOT, *declared.users, *spared}) if prune else []
     staying = {
         name: one.roles for name, one in state.users.items() if name not in declared.users and name not in pruned
     }

@@ -1,0 +1,8 @@
+apiVersion: v2
+name: coord
+description: A strongly consistent key-value store for locks, leader election, service discovery and configuration
+type: application
+version: 0.6.0
+appVersion: 0.6.0
+# The spread of the pods needs nodeTaintsPolicy.
+kubeVersion: ">=1.26.0-0"

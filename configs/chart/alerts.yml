@@ -1,0 +1,209 @@
+# Alert rules for Prometheus: name this file under `rule_files`.
+# They need no label of yours. Metrics that other programs have too are matched with one of coord's.
+groups:
+  - name: coord
+    rules:
+      - alert: CoordNodeDown
+        expr: up == 0 and on (job, instance) last_over_time(coord_server_has_leader[1d]) >= 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer."
+          description: "Start the node, or replace its member. One more failure may cost the quorum."
+      - alert: CoordNoLeader
+        expr: coord_server_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no leader."
+          description: "Too few members run, or reach each other. /readyz says whom this one misses."
+      - alert: CoordLeaderChangesOften
+        expr: increase(coord_server_leader_changes_seen_total[15m]) > 3
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} sees frequent elections."
+          description: "Look for an overloaded host, disk or network."
+      - alert: CoordMemberUnreachable
+        expr: coord_network_active_peers == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not reach member {{ $labels.remote }}."
+          description: "That member, or the network to it, is down."
+      - alert: CoordMemberLags
+        expr: coord_raft_follower_lag_entries > 10000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Member {{ $labels.remote }} is far behind the leader."
+          description: "Its disk or its network is too slow for the writes."
+      - alert: CoordSlowRoundTrips
+        expr: histogram_quantile(0.99, rate(coord_network_peer_round_trip_time_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Pings from {{ $labels.instance }} to member {{ $labels.To }} are slow."
+          description: "The network is slow, or one of the two nodes is overloaded."
+      - alert: CoordStoreFull
+        expr: coord_server_alarms{alarm="NOSPACE"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses puts for lack of space."
+          description: "Delete keys and compact, raise the quota, or free the disk."
+      - alert: CoordMembersDiffer
+        expr: coord_server_alarms{alarm="CORRUPT"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes, because members have different data."
+          description: "/readyz names the member to replace."
+      - alert: CoordSplitBrain
+        expr: coord_server_split_brain == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} finds that a cluster and its successor both serve."
+          description: "Both grant locks. 'coord endpoint status' names them. Run 'systemctl stop coord' on all hosts of one."
+      - alert: CoordStoreFillsUp
+        expr: coord_mvcc_db_total_size_in_use_in_bytes > 0.8 * (coord_server_quota_backend_bytes > 0)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 80 % of its quota."
+          description: "Delete keys and compact, or raise the quota."
+      - alert: CoordHistoryCut
+        expr: max by (job, user) (coord_mvcc_history_cut) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The writes of {{ or $labels.user \"clients\" }} cut the history of all keys short."
+          description: >-
+            {{ if $labels.user }}Run 'coord user limit {{ $labels.user }} --write-bytes 16Ki', or set a lower rate.
+            {{- else }}'coord du' shows what fills the store. Write less, or raise the quota.{{ end }}
+      - alert: CoordPrefixFillsUp
+        expr: max by (job, unit) (coord_quota_used / (coord_quota_limit > 0)) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A prefix uses 80 % or more of the {{ $labels.unit }} of its quota."
+          description: "'coord quota list' names it. Delete keys there, or raise its quota."
+      - alert: CoordSlowLog
+        expr: histogram_quantile(0.99, rate(coord_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} syncs its log slowly."
+          description: "Every write waits for this disk. Give the node a faster one, or one of its own."
+      - alert: CoordSlowStore
+        expr: histogram_quantile(0.99, rate(coord_disk_backend_commit_duration_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} commits its store slowly."
+          description: "Give the node a faster disk."
+      - alert: CoordWritesFail
+        expr: rate(coord_server_proposals_failed_total[5m]) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes at {{ $labels.instance }} are refused or time out."
+          description: "Clients write more than the disks take, or the leader changes often."
+      - alert: CoordCallsFail
+        expr: |
+          sum by (job, instance) (rate(grpc_server_handled_total{grpc_type="unary",
+              grpc_code=~"Unknown|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
+            / sum by (job, instance) (rate(grpc_server_handled_total{grpc_type="unary"}[5m])) > 0.05
+          and on (job, instance) coord_server_has_leader
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 5 % of the calls of etcd's API fail at {{ $labels.instance }}."
+          description: "The labels grpc_method and grpc_code of grpc_server_handled_total say which, and why."
+      - alert: CoordWatchersLag
+        expr: coord_mvcc_slow_watcher_total > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Watches at {{ $labels.instance }} lag."
+          description: "A client does not read its watch. After a compaction it loses that watch."
+      - alert: CoordBackupMissed
+        expr: coord_backup_missed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A backup of {{ $labels.instance }} failed, or is late."
+          description: "The node's log has the reason."
+      - alert: CoordArchiveFails
+        expr: coord_archive_failing == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its archive."
+          description: "The node's log has the reason. A restore cannot reach the writes since then."
+      - alert: CoordDirectoryUnusable
+        expr: coord_server_directory_unusable == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.setting }} of {{ $labels.instance }} cannot be written, or will be lost."
+          description: "'coord endpoint status' has the reason and the remedy."
+      - alert: CoordArchiveHasGap
+        expr: increase(coord_archive_missing_entries_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} could not archive a part of its log."
+          description: "Repair the disk of the archive, and make a new backup."
+      - alert: CoordCertificateExpires
+        expr: coord_server_certificate_ends_at_seconds{used_for!="programs"} - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires within two weeks."
+          description: "Replace its files. The node reads them without a restart."
+      - alert: CoordClientCertificateExpires
+        expr: coord_server_certificate_ends_at_seconds{used_for="programs"} - time() < 60 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of a client of {{ $labels.instance }} expires within two months."
+          description: "Give the program a new one. 'coord explain' names it."
+      - alert: CoordDescriptorsRunOut
+        expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) coord_server_has_leader
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 80 % of its file descriptors."
+          description: "Raise the limit, or connect fewer clients."
+      - alert: CoordUserNearLimit
+        expr: max by (job, limit) (coord_user_limit_use / coord_user_limit) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A user uses 80 % or more of its limit of {{ $labels.limit }}."
+          description: "'coord user limit' names it. Check its programs for a loop or a leak, or raise the limit."
+      # Each member counts all queues and jobs of its cluster, so these four fire once for a cluster.
+      - alert: CoordJobOverdue
+        expr: max by (job) (coord_jobs_overdue) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A periodic job has not begun in time."
+          description: "'coord runs' names it. Its callers do not run, or its last run hangs."
+      - alert: CoordJobFails
+        expr: max by (job) (coord_jobs_failing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last run of a job failed, or was lost."
+          description: "'coord runs' names the job, the error and the client."
+      - alert: CoordQueueBacklogOld
+        expr: max by (job) (coord_queue_oldest_item_age_seconds) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An item has waited for a worker for more than 15 minutes."
+          description: "'coord queues' names the queue. Start its workers, or add some."
+      - alert: CoordItemsSetAside
+        expr: max by (job) (coord_queue_items{state="set_aside"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A queue has set items aside."
+          description: "'coord queues' names it. 'coord queue set-aside' shows the errors, and 'coord queue put-back' tries again."

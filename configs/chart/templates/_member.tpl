@@ -1,0 +1,80 @@
+{{/* The pod of a member. It must not depend on size, teams or restore, or a change of those would restart it. */}}
+{{- define "coord.member" -}}
+{{- $service := printf "%s.%s" .Release.Name .Release.Namespace -}}
+{{- $hosts := list .Release.Name $service (print $service ".svc") (print $service ".svc.cluster.local") -}}
+metadata:
+  labels: {{- include "coord.selector" . | nindent 4 }}
+spec:
+  {{- include "coord.pod" . | nindent 2 }}
+  automountServiceAccountToken: false
+  topologySpreadConstraints:
+    - topologyKey: kubernetes.io/hostname
+      maxSkew: 1
+      whenUnsatisfiable: DoNotSchedule
+      nodeTaintsPolicy: Honor
+      labelSelector:
+        matchLabels: {{- include "coord.selector" . | nindent 10 }}
+    # As a rule, this would keep the pods off all hosts that have no zone.
+    - topologyKey: topology.kubernetes.io/zone
+      maxSkew: 1
+      whenUnsatisfiable: ScheduleAnyway
+      labelSelector:
+        matchLabels: {{- include "coord.selector" . | nindent 10 }}
+  containers:
+    - name: coord
+      {{- include "coord.container" . | nindent 6 }}
+      command: [coord, kubernetes, member]
+      args:
+        - --release={{ .Release.Namespace }}/{{ .Release.Name }}
+        - --name=$(POD)
+        # Not the volume's root: the pod keeps other directories beside it.
+        - --data-dir=/var/lib/coord/data
+        - --backup-dir=/backups
+        - --listen-client-urls=https://0.0.0.0:7379
+        - --listen-peer-urls=https://0.0.0.0:7380
+        - --listen-metrics-urls=http://0.0.0.0:7381
+        - {{ print "--host-whitelist=" (concat $hosts .Values.hostNames | join ",") | quote }}
+        {{- range $name, $value := .Values.settings }}
+        - {{ print "--" $name "=" (ternary $value (toJson $value) (kindIs "string" $value)) | include "coord.argument" }}
+        {{- end }}
+      env:
+        - name: POD
+          valueFrom: {fieldRef: {fieldPath: metadata.name}}
+        # For commands that are run by `kubectl exec`.
+        - {name: COORD_PROFILE, value: /run/coord/root.toml}
+      ports:
+        - {name: client, containerPort: 7379}
+        - {name: peer, containerPort: 7380}
+        - {name: metrics, containerPort: 7381}
+      # A node may need minutes to read a large store. /livez needs no quorum, which no restart would bring back.
+      startupProbe:
+        httpGet: {path: /livez, port: metrics}
+        periodSeconds: 2
+        timeoutSeconds: 2
+        failureThreshold: 300
+      livenessProbe:
+        httpGet: {path: /livez, port: metrics}
+        periodSeconds: 10
+        timeoutSeconds: 10
+        failureThreshold: 6
+      readinessProbe:
+        httpGet: {path: /readyz, port: metrics}
+        periodSeconds: 3
+        timeoutSeconds: 3
+        failureThreshold: 3
+      resources: {{ toJson .Values.resources }}
+      volumeMounts:
+        - {name: data, mountPath: /var/lib/coord}
+        - {name: backups, mountPath: /backups}
+        - {name: ca, mountPath: /etc/coord-ca, readOnly: true}
+        - {name: values, mountPath: /etc/coord-values, readOnly: true}
+        - {name: run, mountPath: /run/coord}
+  volumes:
+    # The mode is 0440: the group of the pod reads the key.
+    - name: ca
+      secret: {secretName: {{ .Values.caSecret | default (print .Release.Name "-ca") | quote }}, defaultMode: 288}
+    - name: values
+      configMap: {name: {{ .Release.Name }}}
+    - name: run
+      emptyDir: {medium: Memory}
+{{- end }}

@@ -1,0 +1,63 @@
+# docs/kubernetes.md explains the chart.
+
+# Your build of configs/Containerfile, with its tag. This is the only value that you must set.
+image: ""
+imagePullSecrets: []
+
+# The number of members: 1, 3, 5 or 7. Change it only here, and not with `kubectl scale`.
+size: 3
+
+# Each team gets a user, and the Secret RELEASE-TEAM with its profile. For example:
+#
+#   shop:
+#     secretNamespace: shop   # the Kubernetes namespace of its programs; by default that of the release
+#     namespace: shop/        # the prefix of its keys
+#     quota: 100Mi
+#
+# A team also takes prefix, readPrefix, roles, quotaKeys, requests, writeBytes, leases, watches, connections and
+# keepOldPassword. They mean the same as for `coord apply`.
+teams: {}
+
+# A Secret with your own CA in tls.crt and tls.key. Without it, the chart creates the Secret RELEASE-ca.
+caSecret: ""
+# Further names by which clients call the cluster, such as that of a load balancer.
+hostNames: []
+
+# POD/FILE: a backup in /backups of that pod. It is restored when all members are empty, and only once.
+restore: ""
+
+# Settings of `coord serve`, under the names of its flags.
+settings:
+  auto-compaction-retention: 24h
+  auto-compaction-before-quota: true
+
+# Kubernetes does not let these change after the installation. An empty class is the default one.
+storage:
+  data: {size: 10Gi, class: ""}
+  # Seven daily backups of a full store, and the one that is being written.
+  backups: {size: 20Gi, class: ""}
+
+# A limit on CPU would pause the leader. docs/sizing.md says how much memory your keys need.
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+
+# The user and the group of all pods. Set null where the platform chooses them, as OpenShift does.
+runAsUser: 10001
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+
+networkPolicy:
+  enabled: true
+  # Who may reach the port for clients, and that for metrics, as in a NetworkPolicy's `from`. Empty means everybody.
+  clients: []
+  metrics: []
+
+monitoring:
+  # A PodMonitor and a PrometheusRule with coord's alerts. auto makes them if the Prometheus Operator is installed.
+  enabled: auto
+  # The labels by which your Prometheus selects them.
+  labels: {}
+
+# How long each of the two Jobs waits for the cluster.
+jobTimeoutSeconds: 600

@@ -1,0 +1,1 @@
+"""What the pods and the Jobs of the Helm chart in `configs/chart` run."""

@@ -1,0 +1,103 @@
+"""Puts advice that works in a pod in place of a node's advice for hosts.
+
+A pod has no systemd, and nobody can stop its node to work on its files. Members also quote each other's refusals, so
+the advice is changed where it is logged. `tests/tools/kubernetes/test_advice.py` finds advice that this file lacks.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+from attrs import frozen
+
+from coord.reasons import Reason, code_of
+from coord.tools.kubernetes.release import Release
+
+_EMPTY_OWN: Final = "run '{kubectl} delete pvc/data-{pod} pod/{pod}', and the pod gets the data from the others"
+_EMPTY_NAMED: Final = (
+    "run '{kubectl} delete pvc/data-POD pod/POD' for each such pod, and it gets the data from the others"
+)
+_GO_ON_WITH_ONE: Final = (
+    "run '{kubectl} exec POD -- coord snapshot save --consistency=s /backups/last.snapshot' for a pod that has data. "
+    "Then run '{kubectl} delete pvc/data-POD pod/POD' for each that has, and set the chart's value "
+    "restore=POD/last.snapshot"
+)
+_REMEDIES: Final = {
+    "Without a leader, start the members": (
+        f"Without a leader, see why the other pods are not ready. If most have lost their data, {_GO_ON_WITH_ONE}"
+    ),
+    "'coord recover' makes a cluster of this member": _GO_ON_WITH_ONE,
+    "(else )?add it with 'coord member add": (
+        "only the chart's value size adds members. Upgrade the release with the size that you want. After "
+        "'kubectl scale', first run '{kubectl} scale statefulset/{name} --replicas={size}'"
+    ),
+    "stop it; to use the host again": "its pod moves that data aside by itself",
+    "To rejoin, stop this node": f"To rejoin, {_EMPTY_OWN}",
+    "Restore this member from the others": f"To replace this member, {_EMPTY_OWN}",
+    "keep a copy of its data directory, then remove|remove this member from the cluster and|choose an empty one, and": (
+        _EMPTY_OWN
+    ),
+    "remove it with 'coord member remove|empty (its|the) --data-dir|stop (it; to make this host|them, empty their)": (
+        _EMPTY_NAMED
+    ),
+    "replace (it|the others), then run": (f"{_EMPTY_NAMED}. Then run '{{kubectl}} exec {{pod}} -- coord alarm disarm'"),
+    "keep one of them, stop the others": f"keep one of them, and for the others {_EMPTY_NAMED}",
+    "If none does, stop all its nodes": f"If none does, {_EMPTY_NAMED}",
+    "Run 'systemctl stop coord'": f"Choose the members that you give up, and {_EMPTY_NAMED}",
+    "if it has moved, use 'coord member update": "check the DNS of Kubernetes, and its network policies",
+    "correct the peer URLs, see": "this passes when the DNS of Kubernetes has the new addresses of the pods",
+    "mount it for writing, and name it in ReadWritePaths": "check the volume with '{kubectl} describe pod/{pod}'",
+}
+"""By the words with which it begins, what takes the place of advice for hosts. Advice is the end of its text."""
+_START: Final = re.compile("|".join(f"(?P<at{number}>{start})" for number, start in enumerate(_REMEDIES)))
+_SCALED: Final = (
+    "If 'kubectl scale' has removed pods, run '{kubectl} scale statefulset/{name} --replicas={size}': only the "
+    "chart's value size removes members"
+)
+_ADDITIONS: Final = {
+    "peer.link.failed": ("error", _SCALED),
+    "cluster.leader.missing": ("reason", _SCALED),
+}
+"""By event, a field and what is added to it."""
+_FIELDS: Final = ("reason", "reasons", "error", "remedy")
+
+
+@frozen
+class Advice:
+    """The advice of one pod. `size` returns the chart's value."""
+
+    release: Release
+    pod: str
+    size: Callable[[], int]
+
+    def reword(self, text: str) -> str:
+        """Return a text without advice for hosts."""
+        if (match := _START.search(text)) is None:
+            return text
+        remedy = list(_REMEDIES.values())[int(str(match.lastgroup).removeprefix("at"))]
+        return text[: match.start()] + self._filled(remedy)
+
+    def in_fields(self, event: str, fields: dict[str, Any]) -> dict[str, Any]:
+        """Return the fields of an event, with advice for a pod."""
+        changed = {name: self._in_value(fields[name]) for name in _FIELDS if fields.get(name)}
+        name, addition = _ADDITIONS.get(event, ("", ""))
+        if name in changed:
+            changed[name] = Reason(f"{_text(changed[name])}. {self._filled(addition)}", code_of(changed[name]))
+        return {**fields, **changed}
+
+    def _in_value(self, value: Any) -> Any:
+        if isinstance(value, list | tuple):
+            return [self._in_value(item) for item in value]
+        text = _text(value)
+        return value if (reworded := self.reword(text)) == text else Reason(reworded, code_of(value))
+
+    def _filled(self, remedy: str) -> str:
+        kubectl = f"kubectl -n {self.release.namespace}"
+        return remedy.format(kubectl=kubectl, name=self.release.name, pod=self.pod, size=self.size())
+
+
+def _text(value: object) -> str:
+    """The log shows an exception so."""
+    return f"{type(value).__name__}: {value}" if isinstance(value, BaseException) else str(value)

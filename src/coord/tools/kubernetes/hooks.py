@@ -1,0 +1,188 @@
+"""The chart's two Jobs. `prepare` runs before Helm changes the StatefulSet, and `finish` afterwards.
+
+Each step looks at what is there, and does only what is missing. So a step that has to wait is simply repeated.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, TypeVar
+from urllib.parse import urlsplit
+
+from attrs import frozen
+
+from coord.atomic_file import write_atomically
+from coord.client.profile import Profile
+from coord.client.recipes.outages import is_outage
+from coord.client.sync.client import BlockingClient, connect_sync
+from coord.errors import CoordError, FailedPrecondition
+from coord.limits import LEARNERS_MAX
+from coord.protocol.entries import Member
+from coord.tools.certs.cluster_ca import new_ca
+from coord.tools.errors import CommandError, file_errors
+from coord.tools.kubernetes.api import Api, NotYet
+from coord.tools.kubernetes.release import CA_CERTIFICATE, CA_KEY, Release, root_profile
+from coord.tools.kubernetes.teams import Teams
+
+Result = TypeVar("Result")
+
+SIZE_ANNOTATION: Final = "coord/size"
+"""The value `size` of the running release. `kubectl scale` changes only the replicas."""
+TEMPLATE_ANNOTATION: Final = "coord/template"
+"""A hash of the StatefulSet's pod template."""
+_PAUSE_S: Final = 1.0
+_CALL_TIMEOUT_S: Final = 10.0
+
+
+@frozen
+class Values:
+    """What the Jobs need of the values that Helm is about to apply."""
+
+    size: int
+    teams: Mapping[str, Mapping[str, Any]]
+    ca_secret: str
+    """Empty if the chart makes the CA."""
+    template: str
+    """See `TEMPLATE_ANNOTATION`."""
+
+
+@frozen
+class Hook:
+    """One run of a Job. `work` is a directory in memory. At `deadline`, by `time.monotonic`, it waits no longer."""
+
+    release: Release
+    values: Values
+    api: Api
+    work: Path
+    deadline: float
+    say: Callable[[str], None]
+
+    def prepare(self) -> None:
+        """Refuse bad values, create the CA, and change the members. Raises `CommandError`.
+
+        A member must be removed while its pod runs, or the others could lose their quorum. And a pod is ready only as
+        a member, so `helm upgrade --wait` would never get to `finish`.
+        """
+        self._repeat(self._teams)
+        running = self._repeat(self._running)
+        root = self._repeat(partial(self._root, may_create=not running))
+        if not running:
+            return
+        annotations = running["metadata"]["annotations"]
+        if annotations.get(TEMPLATE_ANNOTATION) != self.values.template:
+            self._repeat(self._check_restart_is_safe)
+        # With the same size, the cluster need not answer. The upgrade may be what mends it.
+        if (old_size := int(annotations[SIZE_ANNOTATION])) != self.values.size:
+            if self.values.size - old_size > LEARNERS_MAX:
+                raise CommandError(f"at most {LEARNERS_MAX} members can be added at once", hint="set size=5 first")
+            with self._connect(root) as client:
+                self._repeat(partial(self._resize, client))
+
+    def finish(self) -> None:
+        """Apply the teams, and wait until each pod is a voter. Raises `CommandError`."""
+        root = self._repeat(partial(self._root, may_create=False))
+        teams = self._repeat(self._teams)
+        with self._connect(root) as client:
+            self._repeat(partial(teams.apply, client, self.say))
+            self._repeat(partial(teams.create_secrets, root.cacert, self.say))
+            # Claims that an earlier release has left can have other members.
+            self._repeat(partial(self._resize, client))
+            self._repeat(partial(self._check_voters, client))
+        self.say(f"The cluster serves at {self.release.service_url}.")
+
+    def _repeat(self, step: Callable[[], Result]) -> Result:
+        said = ""
+        while True:
+            try:
+                return step()
+            except NotYet as error:
+                why = str(error)
+            except CoordError as error:
+                # A change of members is refused while a learner catches up, or a pod restarts.
+                if not (is_outage(error) or isinstance(error, FailedPrecondition)):
+                    raise CommandError(str(error), hint=self._see_logs) from error
+                why = str(error)
+            if time.monotonic() >= self.deadline:
+                raise CommandError(f"the Job has waited in vain: {why}", hint=self._see_logs)
+            if why != said:
+                self.say(f"Waiting: {why}")
+                said = why
+            time.sleep(_PAUSE_S)
+
+    @property
+    def _see_logs(self) -> str:
+        release = self.release
+        return f"'kubectl -n {release.namespace} logs -l app.kubernetes.io/name={release.name}' shows what the pods say"
+
+    def _teams(self) -> Teams:
+        return Teams.read(self.release, self.api, self.values.teams)
+
+    def _running(self) -> Mapping[str, Any]:
+        """Return the StatefulSet, or nothing if no release has made one."""
+        found = self.api.stateful_set(self.release.namespace, self.release.name) or {}
+        return found if SIZE_ANNOTATION in found.get("metadata", {}).get("annotations", {}) else {}
+
+    def _root(self, *, may_create: bool) -> Profile:
+        namespace = self.release.namespace
+        name = self.values.ca_secret or self.release.secret("ca")
+        if (texts := self.api.secret(namespace, name)) is None:
+            if self.values.ca_secret:
+                raise NotYet(f"the Secret {namespace}/{name} of the value caSecret does not exist")
+            if not may_create:
+                # The pods would read the new CA at once, and refuse each other's certificates.
+                hint = "put your copy back; or uninstall, delete the Secrets of the teams, and install again"
+                raise CommandError(f"the Secret {namespace}/{name} with the CA of the cluster is gone", hint=hint)
+            texts = dict(zip((CA_CERTIFICATE, CA_KEY), new_ca(), strict=True))
+            self.api.create_secret(namespace, name, texts, "kubernetes.io/tls")
+            self.say(f"Secret {namespace}/{name}: create")
+        with file_errors():
+            for key in (CA_CERTIFICATE, CA_KEY):
+                write_atomically(self.work / key, texts.get(key, ""), 0o600)
+        try:
+            return root_profile(self.work, *map(self.release.client_url, self.release.pods(self.values.size)))
+        except CommandError as error:
+            why = error.text.replace(f"{self.work}/", "")
+            hint = f"it needs the certificate of a CA in {CA_CERTIFICATE}, and its key in {CA_KEY}"
+            raise CommandError(f"the Secret {namespace}/{name} cannot be used: {why}", hint=hint) from None
+
+    def _connect(self, root: Profile) -> BlockingClient:
+        return connect_sync(root.endpoints, timeout=_CALL_TIMEOUT_S, tls=root.tls(), profile="")
+
+    def _check_restart_is_safe(self) -> None:
+        """The disruption budget does not apply to updates. Kubernetes stops the last pod even while the first is down."""
+        running = self._running()
+        status = running.get("status", {})
+        size = int(running["metadata"]["annotations"][SIZE_ANNOTATION]) if running else 0
+        ready = status.get("readyReplicas", 0)
+        # An update that is stuck can only be ended by another one.
+        is_updating = status.get("currentRevision") != status.get("updateRevision")
+        if ready < size and ready == size // 2 + 1 and not is_updating:
+            raise NotYet(f"only {ready} of {size} pods are ready, so the restart of one would stop the cluster")
+
+    def _resize(self, client: BlockingClient) -> None:
+        pods = {_host(self.release.peer_url(pod)): pod for pod in self.release.pods(self.values.size)}
+        members = {_host(member.peer_urls[0]): member for member in client.member_list().members}
+        if leaving := [member for host, member in members.items() if host not in pods]:
+            client.member_remove(*(member.id for member in leaving))
+            for member in leaving:
+                self.say(f"member {_name(member)}: remove")
+        for host, pod in pods.items():
+            if host not in members:
+                client.member_add([self.release.peer_url(pod)])
+                self.say(f"member {pod}: add")
+
+    def _check_voters(self, client: BlockingClient) -> None:
+        if learners := sorted(_name(member) for member in client.member_list().members if member.is_learner):
+            raise NotYet(f"these members have not caught up: {', '.join(learners)}")
+
+
+def _host(url: str) -> str:
+    """A cluster that began without TLS lists its members with another scheme."""
+    return urlsplit(url).hostname or ""
+
+
+def _name(member: Member) -> str:
+    return member.name or _host(member.peer_urls[0]).partition(".")[0]

@@ -1,0 +1,191 @@
+"""A member in a pod. It does by itself what an operator would do to the files on a host."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+from attrs import define, field, frozen
+
+from coord.atomic_file import write_atomically
+from coord.config import ServeConfig
+from coord.disk import RealDisk
+from coord.errors import NodeError
+from coord.observe.log import Log
+from coord.server.platform import Platform
+from coord.store.snapshot.contents import Contents
+from coord.tools.errors import CommandError
+from coord.tools.kubernetes.advice import Advice
+from coord.tools.kubernetes.release import CA_CERTIFICATE, CA_KEY, Release
+
+Restore = Callable[[ServeConfig, Path, Path], Contents]
+"""Makes a data directory from a backup. Raises `NodeError` or `CommandError`."""
+
+_REMOVED: Final = "removed"
+_RESTORED: Final = "restored"
+"""Directories beside the data directory."""
+
+
+@frozen
+class LiveValues:
+    """The chart's values in a mounted ConfigMap. They change without a restart.
+
+    A new size must not restart the members. And a restore could not, because Kubernetes updates only ready pods.
+    """
+
+    directory: Path
+
+    @property
+    def size(self) -> int:
+        """The number of members. Raises `OSError` or `ValueError`."""
+        return int((self.directory / "size").read_text())
+
+    def restore(self, pod: str) -> str:
+        """Return the name of the backup that this pod shall restore, if any."""
+        with suppress(OSError):
+            owner, _, name = (self.directory / "restore").read_text().strip().partition("/")
+            return name if owner == pod else ""
+        return ""
+
+
+def settings_of_pod(release: Release, pod: str, size: int, ca: Path) -> dict[str, str]:
+    """Return the settings that make a node one of the release's members, and keep strangers out from its first start."""
+    pods = release.pods(size)
+    # A pod of `kubectl scale` is no member. It must neither found a cluster nor fail, but say what it lacks.
+    state = "new" if pod in pods else "existing"
+    return {
+        "name": pod,
+        "initial-cluster": ",".join(f"{one}={release.peer_url(one)}" for one in dict.fromkeys((*pods, pod))),
+        "initial-cluster-state": state,
+        "initial-advertise-peer-urls": release.peer_url(pod),
+        "advertise-client-urls": release.client_url(pod),
+        "auto-rejoin": "true",
+        "ca-key-file": str(ca / CA_KEY),
+        "peer-trusted-ca-file": str(ca / CA_CERTIFICATE),
+        # Until authentication is enabled, each client needs a certificate. Only the pods and the Jobs can sign one.
+        "trusted-ca-file": str(ca / CA_CERTIFICATE),
+        "client-cert-auth": "true",
+        "client-cert-optional": "true",
+    }
+
+
+@define(eq=False)
+class Pod(Platform):
+    """Call `change_data` when the node has ended. The kubelet then starts the container again."""
+
+    release: Release
+    values: LiveValues
+    restore: Restore
+    _is_removed: bool = field(default=False, init=False)
+    _is_restored: bool = field(default=False, init=False)
+    _failed: tuple[Path, int, int] | None = field(default=None, init=False)
+    """The file of the last restore that has failed, with its size and its time."""
+    _size: int = field(default=0, init=False)
+
+    @property
+    def _data(self) -> Path:
+        return Path(self.config.data_dir)
+
+    @property
+    def _backups(self) -> Path:
+        return Path(self.config.backup_dir)
+
+    def advise(self, event: str, fields: dict[str, Any]) -> dict[str, Any]:
+        """See `Platform`."""
+        return Advice(self.release, self.config.name, self._current_size).in_fields(event, fields)
+
+    def _current_size(self) -> int:
+        with suppress(OSError, ValueError):
+            self._size = self.values.size
+        return self._size
+
+    def why_not_found(self, member: int) -> str:
+        """See `Platform`. The volume is this pod's own, so each backup there counts."""
+        pod = self.config.name
+        if name := self.values.restore(pod):
+            file = self._backups / name
+            if not _mark(file).exists():
+                if not file.is_file():
+                    copy = f"kubectl -n {self.release.namespace} cp FILE {pod}:{file}"
+                    return f"{pod} lacks the backup of the value restore. Correct that value, or run '{copy}'"
+                if self._failed == _version(file):
+                    return f"{pod} cannot restore {name}: see the event node.restore.failed"
+                return f"{pod} restores {name} when all members are empty"
+        if not (files := self._files()):
+            return f"{pod} has restored {name} before. Name another backup in the value restore" if name else ""
+        begin_empty = f"To begin empty, uninstall the release, and delete its claims backups-{self.release.name}-N"
+        if not (unused := [file for file in files if not _mark(file).exists()]):
+            return f"{pod} has only backups that it has restored before. Copy one to another name. {begin_empty}"
+        upgrade = f"helm -n {self.release.namespace} upgrade {self.release.name} configs/chart --reuse-values"
+        return (
+            f"{pod} founds no cluster beside its own backups. To restore its newest one, run '{upgrade} --set "
+            f"restore={pod}/{unused[-1].name}'. Another pod may name a newer one. {begin_empty}"
+        )
+
+    def _files(self) -> list[Path]:
+        """Return the backups, the oldest first."""
+        with suppress(OSError):
+            return sorted(self._backups.glob("*.snapshot"), key=lambda file: file.stat().st_mtime_ns)
+        return []
+
+    async def try_restore(self, log: Log) -> bool:
+        """See `Platform`. The value may stay set, so each backup is restored only once."""
+        file = self._backups / self.values.restore(self.config.name)
+        version = _version(file)
+        if not file.is_file() or _mark(file).exists() or self._failed == version:
+            return False
+        log("node.restore.started", file=str(file))
+        try:
+            # The loop must go on answering the kubelet's probes, and keeping the other members from founding.
+            contents = await trio.to_thread.run_sync(self._restore, file, abandon_on_cancel=True)
+        except (NodeError, CommandError, OSError) as error:
+            self._failed = version
+            log("node.restore.failed", file=str(file), reason=str(error))
+            return False
+        revision = contents.restored_revision
+        log("node.restore.finished", file=str(file), revision=revision, keys=contents.keys, notes=list(contents.notes))
+        # The mark comes first. After a crash, the members then wait and say why. Without it, they might restore this
+        # backup again at their next loss, months later.
+        write_atomically(_mark(file), "", 0o644)
+        self._is_restored = True
+        return True
+
+    def _restore(self, file: Path) -> Contents:
+        restored = self._data.with_name(_RESTORED)
+        shutil.rmtree(restored, ignore_errors=True)
+        return self.restore(self.config, file, restored)
+
+    def on_removed(self, log: Log) -> None:
+        """See `Platform`. The claim outlasts the pod, and a larger size needs an empty data directory there."""
+        log("node.directory.retired", path=str(self._data.with_name(_REMOVED)))
+        self._is_removed = True
+
+    def change_data(self) -> None:
+        """Put the data directory for the next start in place. Raises `OSError` or `DiskError`."""
+        data = self._data
+        if self._is_removed:
+            shutil.rmtree(data.with_name(_REMOVED), ignore_errors=True)
+            data.rename(data.with_name(_REMOVED))
+        elif self._is_restored:
+            shutil.rmtree(data)
+            data.with_name(_RESTORED).rename(data)
+        else:
+            return
+        RealDisk().sync_directory(data.parent)
+
+
+def _mark(backup: Path) -> Path:
+    """This file says that a backup was restored. It lies beside that, so that it outlasts the data."""
+    return backup.with_name(f".{backup.name}.restored")
+
+
+def _version(file: Path) -> tuple[Path, int, int]:
+    """A file that is still being copied fails, and must be tried again."""
+    with suppress(OSError):
+        found = file.stat()
+        return file, found.st_size, found.st_mtime_ns
+    return file, 0, 0
