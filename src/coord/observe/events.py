@@ -69,8 +69,8 @@ _info("node.arrival.founding", "Every initial member has answered as empty. They
 _info("node.arrival.joined",
       "The member joins the cluster of its peers. It counts in no quorum until the cluster has registered it.",
       member=ID, cluster_id=ID, answered=ID)
-_info("node.restore.started", "In a pod: all members are empty, so this one restores the backup of the value `restore`.",
-      file=TEXT)
+_info("node.restore.started",
+      "In a pod: all members are empty, so this one restores the backup of the value `restore`.", file=TEXT)
 _warn("node.restore.finished", "The backup is restored. The container restarts, and then the other members join it.",
       file=TEXT, revision=INT, keys=INT, notes=TEXTS)
 _error("node.restore.failed", "The backup cannot be restored. The member tries again when the file changes.",

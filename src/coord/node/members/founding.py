@@ -23,13 +23,13 @@ class FoundingGuard:
     why_not: Callable[[], str] = str
     """Returns why the member must not found a cluster, and how to go on. It returns nothing if the member may."""
     on_all_empty: Callable[[], Awaitable[None]] = _wait_for_operator
-    """Called instead of founding, once each initial member has answered as empty. Only `--auto-rejoin` finds that out."""
+    """With `--auto-rejoin`, this is called instead of founding, once each initial member has answered as empty."""
 
 
 def why_not_beside(backup: Path) -> str:
     """Return what a member on a host says instead of founding."""
     return (
         f"it founds no cluster beside its own backup {backup}. If other members have their data, start them. To "
-        "restore instead, stop one node, empty its --data-dir, and run 'coord snapshot restore FILE' with its settings, "
-        "or 'coord init --from FILE' after 'coord init'. To begin empty, move the backups of all members away"
+        "restore instead, stop one node, empty its --data-dir, and run 'coord snapshot restore FILE' with its "
+        "settings, or 'coord init --from FILE' after 'coord init'. To begin empty, move all members' backups away"
     )

@@ -152,7 +152,7 @@ class Hook:
         return connect_sync(root.endpoints, timeout=_CALL_TIMEOUT_S, tls=root.tls(), profile="")
 
     def _check_restart_is_safe(self) -> None:
-        """The disruption budget does not apply to updates. Kubernetes stops the last pod even while the first is down."""
+        """An update ignores the disruption budget. It stops the last pod even while the first is down."""
         running = self._running()
         status = running.get("status", {})
         size = int(running["metadata"]["annotations"][SIZE_ANNOTATION]) if running else 0

@@ -53,7 +53,7 @@ class LiveValues:
 
 
 def settings_of_pod(release: Release, pod: str, size: int, ca: Path) -> dict[str, str]:
-    """Return the settings that make a node one of the release's members, and keep strangers out from its first start."""
+    """Return the settings that make a node one of the release's members, and never let a stranger in."""
     pods = release.pods(size)
     # A pod of `kubectl scale` is no member. It must neither found a cluster nor fail, but say what it lacks.
     state = "new" if pod in pods else "existing"

@@ -81,7 +81,7 @@ class Teams:
             say("authentication: enable")
 
     def create_secrets(self, ca: str, say: Callable[[str], None]) -> None:
-        """Create the missing Secrets. Call this after `apply`: a program must not read a password before it is valid."""
+        """Create the missing Secrets. Call `apply` first: a program must not read a password before it is valid."""
         for team in self.teams:
             if team.saved is None and self.api.secret(team.secret_namespace, team.secret_name) is None:
                 user = team.user
