@@ -7,8 +7,10 @@ is why pyproject.toml sets an upper bound for some libraries.
 from __future__ import annotations
 
 import ast
+import asyncio
 import random
 import re
+import ssl
 import sys
 import tomllib
 from collections import deque
@@ -25,6 +27,14 @@ from coord.transport.websocket import library
 ROOT = Path(__file__).parent.parent
 PRIVATE = {"trio._core", "trio._core._run"}
 """All private names that the source imports from libraries."""
+OF_OBJECTS = {"_sslobj", "_fixtureinfo", "_log_destroy_pending", "_ALLOW_DETERMINISTIC_SCHEDULING", "_r"}
+"""All private attributes that the source uses on objects of libraries, Python's own included. Each has a test below."""
+DOCUMENTED = {
+    *("_asdict", "_field_defaults", "_fields", "_make", "_replace"),  # named tuples
+    *("_exit", "_getframe", "_current_frames"),  # os and sys
+    "_fail_with_undefined_error",  # Jinja
+}
+"""They begin with an underscore, but their library's manual has them."""
 PROJECTS = {"dns": "dnspython", "attr": "attrs", "trio_websocket": "trio-websocket", "yaml": "pyyaml"}
 """Projects whose name differs from their module's."""
 OF_TESTS = {"pytest", "hypothesis"}
@@ -68,6 +78,64 @@ def test_no_other_private_names_are_used() -> None:
                 names = [f"{node.module}.{alias.name}" for alias in node.names]
                 found |= {name for name in names if "._" in name}
     assert found == PRIVATE
+
+
+def is_own(node: ast.Attribute) -> bool:
+    return isinstance(node.value, ast.Name) and node.value.id in {"self", "cls"}
+
+
+def private_attributes(trees: list[ast.Module]) -> set[str]:
+    """Return the private attributes that the code uses, but that none of its classes defines."""
+    used = set()
+    defined = set()
+    for node in (node for tree in trees for node in ast.walk(tree)):
+        if isinstance(node, ast.Attribute):
+            (defined if is_own(node) and isinstance(node.ctx, ast.Store) else used).add(node.attr)
+        elif isinstance(node, ast.Call) and ast.unparse(node.func) in {"getattr", "hasattr", "setattr", "delattr"}:
+            used |= {name.value for name in node.args[1:2] if isinstance(name, ast.Constant)}
+        elif isinstance(node, ast.ClassDef):
+            for one in node.body:
+                if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef):
+                    defined.add(one.name)
+                elif isinstance(one, ast.Assign | ast.AnnAssign):
+                    defined |= set(map(ast.unparse, one.targets if isinstance(one, ast.Assign) else [one.target]))
+    return {name for name in used - defined if name.startswith("_") and not name.endswith("__")}
+
+
+@pytest.mark.slow
+def test_no_other_private_attributes_of_objects_are_used() -> None:
+    of_modules = {name.rpartition(".")[2] for name in PRIVATE}
+    assert private_attributes(TREES) - DOCUMENTED - of_modules == OF_OBJECTS
+
+
+def test_a_private_attribute_is_seen_however_it_is_reached() -> None:
+    code = """
+class Mine(Theirs):
+    _field: int
+    _constant = 1
+
+    def _method(self, other):
+        self._own = other._own, other._field, other._constant, other._method, other.public, other.__dict__
+        other._written = other._read, other.call()[0]._deep, self._inherited, getattr(other, "_by_name", None)
+"""
+    assert private_attributes([ast.parse(code)]) == {"_written", "_read", "_deep", "_inherited", "_by_name"}
+
+
+def test_ssl_gives_the_chains_of_a_connection() -> None:
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
+    assert tls._sslobj.get_unverified_chain() is None
+    assert tls._sslobj.get_verified_chain() is None
+
+
+def test_pytest_knows_the_fixtures_of_a_test(request: pytest.FixtureRequest) -> None:
+    assert request.node._fixtureinfo.argnames == ("request",)
+
+
+def test_a_task_of_asyncio_has_a_switch_for_its_warning() -> None:
+    async def main() -> None:
+        assert asyncio.current_task()._log_destroy_pending is True
+
+    asyncio.run(main())
 
 
 def test_websockets_exposes_what_waits_to_be_sent_and_how_a_link_ended() -> None:

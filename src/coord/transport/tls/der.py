@@ -1,4 +1,9 @@
-"""Reads DER, for what Python does not tell of certificates and CRLs. Pure."""
+"""Reads DER, for what Python does not tell of certificates and CRLs. Pure.
+
+`cryptography` could do this, but importing `cryptography.x509` costs too much. A node with TLS grows from 66 to 75 MiB,
+and a client with a certificate starts 0.1 s later, which is a fifth. So only a node that signs its own certificate
+loads that library. OpenSSL does all verifying: this code only finds fields.
+"""
 
 from __future__ import annotations
 
