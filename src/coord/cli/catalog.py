@@ -8,7 +8,7 @@ from typing import Any, Final
 from coord.cli.flags import Flag, Parsed
 from coord.client.recipes import catalog
 from coord.client.recipes.catalog import Catalog, Entry
-from coord.client.recipes.runner.sync import Runner
+from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
 from coord.tools.quoting import quote
 
@@ -20,7 +20,9 @@ HOW_TO_INCLUDE: Final = "--with-queues-and-jobs changes queues and jobs too. Wor
 
 def spared(client: BlockingClient, line: Parsed, declared_until: int | None = None) -> Catalog:
     """Return what a command must leave alone."""
-    return Catalog() if line.on(WITH_QUEUES_AND_JOBS.name) else Runner(client._driver).run(catalog.read(declared_until))
+    if line.on(WITH_QUEUES_AND_JOBS.name):
+        return Catalog()
+    return for_commands.run_steps(client, catalog.read(declared_until))
 
 
 def left_alone_lines(entries: Collection[Entry]) -> list[str]:

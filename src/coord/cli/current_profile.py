@@ -17,6 +17,7 @@ from coord.cli.public_pages import get_page
 from coord.cli.stdio import show_message
 from coord.client.endpoints import Endpoint, over_tcp, parse_endpoint, parse_endpoints
 from coord.client.profile import Profile, pem_of
+from coord.client.sync import for_commands
 from coord.protocol.invites import JOIN_PATH
 from coord.tools.errors import CommandError, file_errors
 from coord.transport.tls.context import certificates_in
@@ -40,8 +41,9 @@ def current_profile(settings: Settings, known: Sequence[str] = ()) -> Profile:
     members are left out: as endpoints of the profile, they would delay each failover.
     """
     with settings.client() as client:
-        listed, active = client.member_list(), client._driver.core.active
-    asked = [active.endpoint] if active else parse_endpoints(settings.endpoints)[:1]
+        listed = client.member_list()
+        active = for_commands.active_endpoint(client)
+    asked = [active] if active else parse_endpoints(settings.endpoints)[:1]
     urls = sorted(url for member in listed.members for url in over_tcp(member.client_urls))
     members = list(map(parse_endpoint, urls))
     others = [one for one in map(parse_endpoint, known) if str(one) not in map(str, members)]

@@ -14,7 +14,7 @@ import trio
 import coord
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.stdio import show_message
-from coord.cli.waiting import may_pass, showing_warnings
+from coord.cli.waiting import showing_warnings
 from coord.client.client import Client
 from coord.client.profile_file import PROFILE_LOG
 from coord.client.recipes.outages import PAUSE_S
@@ -22,6 +22,7 @@ from coord.errors import CoordError
 from coord.redaction import redact
 from coord.tools.errors import SHOWN_MAX, CommandError
 from coord.tools.services.status import Status
+from coord.tools.wait import may_pass
 
 
 def require(module: str, library: str) -> None:

@@ -227,6 +227,7 @@ class Settings:
         with status 4. `is_lasting` is for commands that keep running: see `lasting_access`.
         """
         import coord
+        from coord.client.sync import for_commands
 
         self._check_format()
         with cluster_errors():
@@ -237,8 +238,7 @@ class Settings:
                 exactly_once=exactly_once,
                 **(self.lasting_access if is_lasting else self.access),
             )
-            client._driver.refused_timeout = self.refused_timeout_s
-            client._driver.is_command = True
+            for_commands.prepare(client, self.refused_timeout_s)
             with client:
                 yield client
 

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import TypeVar
 
 from coord.cli.stdio import show_message
 from coord.client.profile_file import PROFILE_LOG
-from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, is_outage, report_wait
+from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, report_wait
 from coord.client.recipes.session.sync import BlockingSession
+from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
-from coord.errors import CoordError, SessionLost
+from coord.errors import CoordError
+from coord.tools.wait import Wait
 
 Held = TypeVar("Held")
 
@@ -46,7 +47,9 @@ def holding(
     wait_s: float | None = None,
 ) -> Iterator[tuple[BlockingSession, Held]]:
     """Enter a session, and under it `recipe`, which gets what is left of `wait_s`. Try again after an outage."""
-    deadline = time.monotonic() + (math.inf if wait_s is None else wait_s)
+    limit_s = math.inf if wait_s is None else wait_s
+    # No try begins after the limit.
+    wait = Wait(limit_s - PAUSE_S, pause_s=PAUSE_S)
     outage = None
     with showing_warnings(WAIT_LOG), showing_warnings(PROFILE_LOG), ExitStack() as attempt:
         while True:
@@ -55,19 +58,12 @@ def holding(
                 held = attempt.enter_context(recipe(session, wait_s))
                 break
             except CoordError as error:
-                # With a --dial-timeout, the caller has said how long the first connection may take.
-                is_absent = math.isinf(client._driver.refused_timeout) and not client._driver.core.cluster_id
-                if is_absent or not may_pass(error) or time.monotonic() + PAUSE_S >= deadline:
+                if for_commands.has_missed_dial_timeout(client) or not wait.outlasts(error):
                     raise
                 report_wait("this command", error, outage)
                 outage = error
             attempt.close()
-            time.sleep(PAUSE_S)
+            wait.pause()
             if wait_s is not None:
-                wait_s = max(round(deadline - time.monotonic(), 1), 0.0)
+                wait_s = max(round(limit_s - wait.waited_s, 1), 0.0)
         yield session, held
-
-
-def may_pass(error: CoordError) -> bool:
-    """Return whether waiting can help."""
-    return is_outage(error) or isinstance(error, SessionLost)

@@ -23,7 +23,7 @@ from coord.members_file import MemberUrls, render_members
 from coord.mvcc.auth.store import unregistered_key
 from coord.protocol.entries import Member
 from coord.tools.certs.cluster_ca import new_ca, new_host_key
-from coord.tools.setup import checks, exchange, keys, process, removal, systemd
+from coord.tools.setup import checks, exchange, keys, process, systemd
 from coord.tools.setup.host import Host
 from coord.tools.setup.layout import Layout, render_settings
 from coord.tools.setup.progress import Progress, Stage
@@ -122,7 +122,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
     monkeypatch.setattr(systemd, "_run", lambda *words: made.calls.append(words[1]))
     monkeypatch.setattr(Host, "client", lambda *_: nullcontext(made))
     monkeypatch.setattr(keys, "requires_keys", lambda _: True)
-    monkeypatch.setattr(removal, "time", SimpleNamespace(monotonic=lambda: 4 * next(now), sleep=lambda _: None))
+    monkeypatch.setattr("coord.tools.wait.time", SimpleNamespace(monotonic=lambda: 4 * next(now), sleep=lambda _: None))
     monkeypatch.setattr(os, "fsync", lambda _: None)
     return made
 
@@ -339,7 +339,7 @@ def test_a_join_waits_while_data_arrives(
     path.parent.mkdir(exist_ok=True)
     if is_new:
         (world.layout.data / "replaying").touch()
-    monkeypatch.setattr("coord.tools.setup.host.time", SimpleNamespace(monotonic=seconds.__len__, sleep=seconds.append))
+    monkeypatch.setattr("coord.tools.wait.time", SimpleNamespace(monotonic=seconds.__len__, sleep=seconds.append))
     monkeypatch.setattr(Host, "check_ready", check_ready)
     for name in ("start", "check_running"):
         monkeypatch.setattr(systemd.Systemd, name, lambda _: None)

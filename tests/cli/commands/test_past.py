@@ -83,7 +83,7 @@ def test_revert_is_refused_if_a_key_is_deleted_while_it_asks(
     target = client.put("m/stays", b"1")
     client.put("m/new", b"1")
     monkeypatch.setattr(
-        import_module("coord.cli.commands.past.revert"), "_confirm", lambda *_, **__: client.delete("m/stays")
+        import_module("coord.cli.commands.past.revert"), "confirm", lambda *_, **__: client.delete("m/stays")
     )
     status, text = say(client, f"revert --to {target} m/")
     assert status

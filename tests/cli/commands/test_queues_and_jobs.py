@@ -111,7 +111,7 @@ def test_a_revert_goes_on_beside_a_busy_queue_that_began_after_its_first_look(sh
     module = import_module("coord.cli.commands.past.revert")
     make_plan = module.make_plan
     monkeypatch.setattr(module, "make_plan", lambda *a, **k: put(shop, "shop/mail", b"1") or make_plan(*a, **k))
-    monkeypatch.setattr(module, "_confirm", lambda *_, **__: put(shop, "shop/mail", b"2"))
+    monkeypatch.setattr(module, "confirm", lambda *_, **__: put(shop, "shop/mail", b"2"))
     assert "1 changed." in say(f"revert --to {before} shop/")
     assert [shop.queue("shop/mail").get(timeout=5) for _ in range(3)] == [b"1", b"1", b"2"]
 

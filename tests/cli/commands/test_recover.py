@@ -261,8 +261,11 @@ def test_the_files_belong_to_the_owner_of_the_directory(made: Path) -> None:
         }
 
 
-class Terminal(io.StringIO):
+class Terminal(io.TextIOWrapper):
     """Standard input that is a terminal, with a user's answer."""
+
+    def __init__(self, answer: str) -> None:
+        super().__init__(io.BytesIO(answer.encode()), "utf-8")
 
     def isatty(self) -> bool:
         return True
@@ -277,7 +280,9 @@ def test_only_the_answer_yes_confirms(
     for answer in ("n\n", "\n", "", "perhaps\n"):
         monkeypatch.setattr("sys.stdin", Terminal(answer))
         assert main(["recover", f"--data-dir={path}"]) == 1
-        assert capfd.readouterr().err.endswith("Go on? [y/N] Error: nothing was changed\n")
+        assert capfd.readouterr().err.endswith(
+            "Go on? [y/N] Error: nothing was changed\nanswer y, or add --yes to go on\n"
+        )
         assert {**contents(path), "lock": b""} == {**before, "lock": b""}
     monkeypatch.setattr("sys.stdin", Terminal("y\n"))
     assert main(["recover", f"--data-dir={path}"]) == 0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from pathlib import Path
 from typing import Final
 
@@ -17,11 +16,10 @@ from coord.cli.stdio import show
 from coord.errors import FailedPrecondition, Kind
 from coord.protocol.passwords import RESET_FILE, SALT_BYTES, hash_password
 from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.wait import Wait
 
 _RESET_TIMEOUT_S: Final = 30.0
 """Enough for an election and a write on a slow network. The file must not stay for a later start."""
-_POLL_S: Final = 0.1
-"""A person does not notice this delay. The poll sends no request."""
 
 
 def _enable(line: Parsed, settings: Settings) -> None:
@@ -101,15 +99,11 @@ def _reset_root(line: Parsed, settings: Settings) -> None:
         draft.replace(reset_file)
     except OSError as error:
         raise CommandError(f"{directory}: {error.strerror}", hint="run this as the node's user") from None
-    deadline = time.monotonic() + _RESET_TIMEOUT_S
-    while reset_file.exists():
-        if time.monotonic() > deadline:
-            reset_file.unlink(missing_ok=True)
-            raise CommandError(
-                "the node has not taken the new password",
-                hint="it must run, and its cluster needs a leader",
-            )
-        time.sleep(_POLL_S)
+    if not Wait(_RESET_TIMEOUT_S).until(lambda: not reset_file.exists()):
+        reset_file.unlink(missing_ok=True)
+        raise CommandError(
+            "the node has not taken the new password", hint="it must run, and its cluster needs a leader"
+        )
     show(b"Password updated\n")
 
 

@@ -15,9 +15,9 @@ from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptib
 from coord.cli.stdio import exit_when_reader_closes, show
 from coord.cli.waiting import holding
 from coord.client import responses as r
-from coord.client.recipes.cache.sync import BlockingRangeCache
 from coord.client.recipes.observer.state import owner_among
 from coord.client.recipes.runner.sync import POLL_S
+from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
 from coord.protocol.locks import interval_of
 from coord.tools.errors import CommandError, bad_arguments
@@ -73,7 +73,7 @@ def _listen(name: bytes, settings: Settings) -> None:
 
 def _show_owners(client: BlockingClient, prefix: bytes, printer: Printer) -> None:
     shown: KeyValue | None = None
-    with BlockingRangeCache(client._driver, *interval_of(prefix), None) as live:
+    with for_commands.range_cache(client, *interval_of(prefix)) as live:
         while True:
             owner = owner_among(prefix, live.kvs.values())
             if owner is not None and live.kvs[owner.key] != shown:

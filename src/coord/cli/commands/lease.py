@@ -14,10 +14,16 @@ from coord.cli.output.printer import Printer, Report
 from coord.cli.stdio import show, show_message
 from coord.client.responses import LeaseLeasesResponse
 from coord.client.sync.client import BlockingClient
-from coord.errors import ApiError, ConnectionFailed, DeadlineExceeded, NotFound, PermissionDenied, Unavailable
+from coord.errors import (
+    ApiError,
+    CoordError,
+    NotFound,
+    PermissionDenied,
+)
 from coord.moments import local_time
 from coord.printable import printable
 from coord.tools.errors import EXIT_CONNECTION, bad_arguments
+from coord.tools.wait import Wait
 from coord.types import LeaseId
 
 _RENEWALS_PER_TTL: Final = 3
@@ -129,19 +135,21 @@ def _keep_alive(line: Parsed, settings: Settings) -> None:
 
 def _renew_until_gone(client: BlockingClient, lease: LeaseId, printer: Printer) -> None:
     """Renew a lease until it is gone; what fails is tried again for as long as the lease can still live."""
-    lives_until_s, ttl_s = time.monotonic(), 0
+    ttl_s = 0
+    wait = Wait(0)
     while True:
         sent_s = time.monotonic()
         try:
             response = client.lease_keep_alive_once(lease, ttl_s=ttl_s)
         except NotFound:
             return
-        except (Unavailable, DeadlineExceeded, ConnectionFailed):
-            if time.monotonic() >= lives_until_s:
+        except CoordError as error:
+            if not wait.outlasts(error):
                 raise
-            time.sleep(_PAUSE_S)
+            wait.pause()
             continue
-        lives_until_s, ttl_s = sent_s + response.ttl_s, response.ttl_s
+        ttl_s = response.ttl_s
+        wait = Wait(sent_s + ttl_s - time.monotonic(), pause_s_max=_PAUSE_S)
         show(printer.keep_alive(response))
         time.sleep(max(sent_s + ttl_s / _RENEWALS_PER_TTL - time.monotonic(), 0.0))
 

@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 import os
-import sys
 import threading
 from collections.abc import Sequence
 from typing import Any, Final
 
 from coord.cli.command import Command
+from coord.cli.confirmation import confirm
 from coord.cli.flags import Flag, Parsed, plain_int, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.json import document
 from coord.cli.output.locks import as_object, as_text, holder_text, layout, lock_object, share_of, why_no_holder
 from coord.cli.signals import Interrupted, interruptible
-from coord.cli.stdin import read_line
 from coord.cli.stdio import exit_when_reader_closes, show, show_message
 from coord.client.locks import LockRequest, LocksResponse
 from coord.client.sync.client import BlockingClient
-from coord.errors import ConnectionFailed, DeadlineExceeded, FenceLost, ResourceExhausted, Unavailable
+from coord.errors import CoordError, FenceLost, ResourceExhausted
 from coord.printable import printable
 from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.wait import may_pass
 
 _POLL_S: Final = 0.5
 """Between two lists: often enough for a person, and little work for the node."""
@@ -65,8 +65,8 @@ def _follow(client: BlockingClient, prefix: bytes, settings: Settings) -> None:
             while True:
                 try:
                     response = client.locks(prefix)
-                except (Unavailable, DeadlineExceeded, ConnectionFailed, ResourceExhausted) as error:
-                    if before is None:
+                except CoordError as error:
+                    if before is None or not may_pass(error):
                         raise
                     if not is_stale:
                         why = error if isinstance(error, ResourceExhausted) else "the cluster does not answer"
@@ -101,7 +101,8 @@ def _break(client: BlockingClient, name: bytes, line: Parsed, settings: Settings
         f"Breaking it ends that session (lease {lease:016x})" + (", and with it:" if others else ", and nothing else."),
         *(f"  {one}" for one in others),
     ]
-    _confirm(plan, is_sure=line.on("yes"), is_for_program=settings.is_json)
+    _show_plan(plan, is_for_program=settings.is_json)
+    confirm(line, "End the session?", takes_pipe=True)  # releases have let scripts answer so
     try:
         client.break_lock(holder)
     except FenceLost:
@@ -137,17 +138,12 @@ def _chosen_holder(client: BlockingClient, name: bytes, lease: str) -> LockReque
     return holders[0]
 
 
-def _confirm(plan: Sequence[str], *, is_sure: bool, is_for_program: bool) -> None:
+def _show_plan(plan: Sequence[str], *, is_for_program: bool) -> None:
     for text in map(printable, plan):
         if is_for_program:
             show_message(text)
         else:
             show(f"{text}\n".encode())
-    if not is_sure:
-        sys.stdout.flush()
-        show_message("End the session? [y/N]")
-        if read_line().strip().lower() not in (b"y", b"yes"):
-            raise CommandError("nothing was ended", hint="answer y, or give --yes")
 
 
 locks = Command(

@@ -14,10 +14,9 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import go_duration
 from coord.cli.stdio import show
-from coord.client.recipes.queue.inspect import QueueCounts, counts_of_all
+from coord.client.recipes.queue.inspect import QueueCounts
 from coord.client.recipes.queue.layout import is_id
-from coord.client.recipes.queue.state import state_of
-from coord.client.recipes.runner.sync import Runner
+from coord.client.sync import for_commands
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.quoting import quote
 
@@ -30,10 +29,7 @@ def _queues(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     with settings.client() as client:
         found = {name: client.queue(name).counts() for name in map(os.fsencode, line.words)}
-        if not found:
-            driver = client._driver
-            state = state_of(driver, driver.clock, driver.rotation.random, driver.credentials.user)
-            found = Runner(driver).run(counts_of_all(state))
+        found = found or for_commands.queue_counts(client)
     named = [(name.decode("utf-8", "backslashreplace"), counts) for name, counts in found.items()]
     rows, items = [_row(*one) for one in named], [{"name": name, **asdict(counts)} for name, counts in named]
     show(printer.report(Report("queues", _HEADER, rows, {}, [] if rows else ["No queue was found."], items)))

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import os
 import shlex
-import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
 
 from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, refuse_extra_arguments, text_value
@@ -22,8 +20,7 @@ from coord.limits import QUOTA_LIMIT_MAX
 from coord.sizes import size_bytes, size_text
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.quoting import quote
-
-_POLL_S: Final = 0.1
+from coord.tools.wait import Wait
 
 
 def limit_of(line: Parsed, flag: str) -> int | None:
@@ -81,8 +78,9 @@ def _set(line: Parsed, settings: Settings) -> None:
     with settings.client() as client:
         before = [one for one in known_quotas(client) if one.prefix == prefix]
         client.quota_set(prefix, bytes_max=bytes_max, keys_max=keys_max)
+        wait = Wait()
         while (found := [one for one in known_quotas(client) if one.prefix == prefix]) and found[0].is_counting:
-            time.sleep(_POLL_S)
+            wait.pause()
     words = [
         f"The limit on {unit} is removed, because --{unit} was not given."
         for one in before

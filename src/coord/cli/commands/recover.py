@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import random
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -12,10 +11,10 @@ from attrs import frozen
 
 from coord.cli.command import Command
 from coord.cli.commands.setup import HOST_FLAGS, existing_host, layout_of, show_tokens
+from coord.cli.confirmation import check_can_confirm, confirm
 from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import Report
-from coord.cli.stdin import LINE_BYTES_MAX
 from coord.cli.stdio import show, show_message
 from coord.config import ServeConfig, load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
@@ -53,7 +52,7 @@ def _recover(line: Parsed, settings: Settings) -> None:
     printer, path = settings.printer("report"), _data_dir(line)
     with file_errors(), open_member(RealDisk(), path) as survivor:
         check_recovery(survivor, _config(line), BY_HAND, is_forced=line.on("force"))
-        _confirm(survivor, is_sure=line.on("yes"))
+        _confirm(survivor, line)
         revision, notes = force_new_cluster(RealDisk(), survivor, _random64)
         names = _others(survivor)
         keys = survivor.keys
@@ -83,9 +82,9 @@ def _is_on_host(line: Parsed) -> bool:
 def _recover_host(line: Parsed) -> None:
     from coord.tools.setup.recovery import Recovery  # only here: it loads `cryptography`
 
-    def confirm(survivor: OfflineMember) -> None:
+    def check(survivor: OfflineMember) -> None:
         check_recovery(survivor, host.config, RECOVER_HOST, is_forced=line.on("force"))
-        _confirm(survivor, is_sure=line.on("yes"))
+        _confirm(survivor, line)
 
     def force(survivor: OfflineMember) -> None:
         revision, notes = force_new_cluster(RealDisk(), survivor, _random64, policy=RECOVER_HOST)
@@ -96,9 +95,8 @@ def _recover_host(line: Parsed) -> None:
         host = existing_host(line, Recovery)
         if not line.on("force"):
             host.check_quorum_is_lost()
-        if not line.on("yes") and not sys.stdin.isatty():
-            raise CommandError("nothing was changed", hint="add --yes to go on")
-        host.recover(confirm, force, show_tokens)
+        check_can_confirm(line)
+        host.recover(check, force, show_tokens)
 
 
 def _recovered(survivor: OfflineMember, revision: int) -> str:
@@ -138,19 +136,13 @@ def _config(line: Parsed) -> ServeConfig:
         return load(given, os.environ, read_file)
 
 
-def _confirm(survivor: OfflineMember, *, is_sure: bool) -> None:
+def _confirm(survivor: OfflineMember, line: Parsed) -> None:
     """Say what may be missing, and end the command unless the user is sure."""
     assert survivor.member is not None
     show_message(f"{survivor.member.name} will be a cluster of its own, with what {survivor.path} holds:")
     for text in (_describe(survivor), *_possible_losses(survivor)):
         show_message(f"- {text}")
-    if is_sure:
-        return
-    if not sys.stdin.isatty():
-        raise CommandError("nothing was changed", hint="add --yes to go on")
-    print("Go on? [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline(LINE_BYTES_MAX).strip().lower() not in ("y", "yes"):
-        raise CommandError("nothing was changed")
+    confirm(line, "Go on?")
 
 
 def _describe(survivor: OfflineMember) -> str:

@@ -17,7 +17,8 @@ from coord.cli.output.rows import go_duration
 from coord.cli.stdio import show, show_message
 from coord.client.recipes.once.records import FAILED, SUCCEEDED, RunRecord
 from coord.client.recipes.once.status import JobStatus, status_of, status_of_all
-from coord.client.recipes.runner.sync import Runner
+from coord.client.sync import for_commands
+from coord.client.sync.client import BlockingClient
 from coord.moments import local_time
 from coord.printable import printable
 
@@ -28,8 +29,7 @@ def _runs(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line, 1)
     printer, rows, items = settings.printer("report"), [], []
     with settings.client() as client:
-        runner = Runner(client._driver)
-        jobs = [(name, runner.run(status_of(name))) for name in line.words] or _all_jobs(runner)
+        jobs = [(name, for_commands.run_steps(client, status_of(name))) for name in line.words] or _all_jobs(client)
         for name, job in jobs:
             for place, run in enumerate(job.runs if line.words else job.runs[:1]):
                 is_overdue = not place and job.is_overdue(time.time() * 1000)
@@ -38,8 +38,8 @@ def _runs(line: Parsed, settings: Settings) -> None:
     show(printer.report(Report("runs", _HEADER, rows, {}, [] if rows else ["No run was found."], items)))
 
 
-def _all_jobs(runner: Runner) -> Iterator[tuple[str, JobStatus]]:
-    for name, job in runner.run(status_of_all()).items():
+def _all_jobs(client: BlockingClient) -> Iterator[tuple[str, JobStatus]]:
+    for name, job in for_commands.run_steps(client, status_of_all()).items():
         if isinstance(job, ValueError):
             show_message(printable(f"Warning: {job}"))
         else:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
 from attrs import define
 
 from coord.tools.mirror.json_client import MirrorError
+from coord.tools.wait import Wait
 
 Result = TypeVar("Result")
 
@@ -33,6 +33,7 @@ class Retries:
     def run(self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
         """Return the result of `work`. Raises its `MirrorError` if that will not pass, or has come too often."""
         failures = 0
+        wait = Wait(pause_s=self.pause_s, pause_s_max=self.pause_s)
         while True:
             try:
                 return work()
@@ -42,4 +43,4 @@ class Retries:
                     raise
                 self._denials_left -= error.is_denied
                 self.on_failure(error.text)
-            time.sleep(self.pause_s)
+            wait.pause()

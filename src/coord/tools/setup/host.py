@@ -5,7 +5,6 @@ from __future__ import annotations
 import fcntl
 import os
 import ssl
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -16,13 +15,14 @@ from attrs import define
 from coord.client.profile import Profile
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.config import ServeConfig, Url, read_file
-from coord.errors import ConnectionFailed, DeadlineExceeded, Unavailable
+from coord.errors import ConnectionFailed, CoordError
 from coord.tools.certs.cluster_ca import sign_root
 from coord.tools.errors import CommandError
 from coord.tools.setup import exchange, process
 from coord.tools.setup.foreground import run_beside
 from coord.tools.setup.layout import LOOPBACK, Layout
 from coord.tools.setup.systemd import Systemd
+from coord.tools.wait import Wait, may_pass
 from coord.transport.tls.context import Tls
 
 Result = TypeVar("Result")
@@ -119,24 +119,28 @@ class Host:
 
         S45: the wait begins anew whenever `progress` returns something else.
         """
-        began = reported = advanced = time.monotonic()
-        reached = progress()
+        wait = Wait(self.wait_s, pause_s_max=_PAUSE_S_MAX)
+        reported_s = 0.0
+        reached = reported = progress()
         while True:
             try:
                 return step()
-            except (exchange.NotYetError, Unavailable, DeadlineExceeded, ConnectionFailed) as error:
-                now = time.monotonic()
+            except (exchange.NotYetError, CoordError) as error:
+                # Any failed connection may pass here, because the command itself is changing nodes and their keys.
+                if not (may_pass(error) or isinstance(error, exchange.NotYetError | ConnectionFailed)):
+                    raise
                 if (latest := progress()) != reached:
                     reached = latest
-                    advanced = now
-                if now - advanced >= self.wait_s:
+                    wait.note_progress()
+                if wait.is_over:
                     log = "'journalctl -u coord'" if self.systemd else "the node's log"
                     hint = f"{log} may say more; the same command goes on from here, and --wait gives it more time"
                     raise CommandError(f"gave up after {self.wait_s:g} s: {error}", hint=hint) from None
-                if now - reported >= _REPORT_S:
-                    self.say("Waiting: data is arriving" if advanced > reported else f"Waiting: {error}")
-                    reported = now
-            time.sleep(min(0.1 + (now - began) / 4, _PAUSE_S_MAX))
+                if wait.waited_s - reported_s >= _REPORT_S:
+                    self.say("Waiting: data is arriving" if reached != reported else f"Waiting: {error}")
+                    reported = reached
+                    reported_s = wait.waited_s
+            wait.pause()
 
     def root(self) -> Profile:
         """Return a profile of root that works on this host."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import frozen
 
 from coord.client.requests import Request, auth_change
+from coord.client.sync import for_commands
 from coord.errors import ApiError, ClientError, ConnectionFailed, Unimplemented
 from coord.protocol.ops import Method, Op
 
@@ -33,7 +34,7 @@ def key_status(client: BlockingClient) -> KeyStatus | None:
     """Ask the member that answers. Return None if it has no key of a host: it is older, or was given a certificate."""
     try:
         request = Request(False, Method.KEY_STATUS, [], lambda _, wire: KeyStatus(*wire[:3]))
-        return client._driver.send(request, None)
+        return for_commands.send(client, request)
     except Unimplemented:
         return None
 
@@ -57,9 +58,9 @@ def is_key_refused(error: Exception) -> bool:
 
 def require_keys(client: BlockingClient) -> None:
     """End all unregistered certificates. It may be repeated."""
-    client._driver.send(Request(False, Method.REQUIRE_KEYS, [], lambda *_: None), None)
+    for_commands.send(client, Request(False, Method.REQUIRE_KEYS, [], lambda *_: None))
 
 
 def set_user_key(client: BlockingClient, user: str, key: bytes, *, is_registered: bool) -> AuthResponse:
     """Register a key for a user, or end it. Without a key, all keys of the user end."""
-    return client._driver.send(auth_change(Op.USER_KEY, user, key, is_registered), None)
+    return for_commands.send(client, auth_change(Op.USER_KEY, user, key, is_registered))

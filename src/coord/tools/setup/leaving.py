@@ -22,10 +22,10 @@ from coord.tools.setup.host import Host, make_directory
 from coord.tools.setup.layout import Layout
 from coord.tools.setup.progress import LEAVE, Progress, Stage
 from coord.tools.setup.removal import Outcome, Removal
+from coord.tools.wait import Wait
 
 _OWN_END_S: Final = 10.0
 """A removed node ends by itself, when it has sent its clients elsewhere. A signal would cut that short."""
-_POLL_S: Final = 0.05
 _CERTIFICATES: Final = "certificates"
 """It has a copy of the host's key."""
 _OF_NODE: Final = OWN_NAMES | NO_DATA | {"backups"}
@@ -93,9 +93,7 @@ class Leaving(Host):
             self.say(f"{name} has not joined. If it was added as a learner, that expires with its token")
         else:
             self.say(f"{name} is no member any more")
-            deadline = time.monotonic() + _OWN_END_S
-            while self.is_running() and time.monotonic() < deadline:
-                time.sleep(_POLL_S)
+            Wait(_OWN_END_S).until(lambda: not self.is_running())
         return outcome is not Outcome.LAST
 
     def _save_setup(self, directory: Path, *, with_ca: bool) -> None:

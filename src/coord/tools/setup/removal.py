@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -23,6 +22,7 @@ from coord.tools.setup import checks, copies, exchange, keys
 from coord.tools.setup.exchange import NotYetError
 from coord.tools.setup.host import Host
 from coord.tools.setup.progress import Progress, Stage
+from coord.tools.wait import Wait
 from coord.transport.tls.der import key_in
 
 if TYPE_CHECKING:
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 _CHECK_TIMEOUT_S: Final = 10.0
 """An election passes in less. A member that is down does not, so the operator should hear of it soon."""
 _REQUEST_S: Final = 5.0
-_PAUSE_S: Final = 0.5
 _VOTERS_MIN: Final = 3
 
 
@@ -71,15 +70,15 @@ class Removal:
             if listed or self.progress.command == "init":
                 return Outcome.LAST
         host.say(f"Checking that the cluster can do without {host.config.name}")
-        began = time.monotonic()
+        wait = Wait(host.wait_s)
         while True:
             try:
                 return self._try(others)
             except NotYetError:
                 # A removal that was sent may happen at any time, so it is worth the whole wait.
-                if time.monotonic() - began >= (host.wait_s if self._is_open else min(host.wait_s, _CHECK_TIMEOUT_S)):
+                if wait.is_over or (not self._is_open and wait.waited_s >= _CHECK_TIMEOUT_S):
                     raise
-            time.sleep(_PAUSE_S)
+            wait.pause()
 
     def _try(self, others: Sequence[Url]) -> Outcome:
         """Ask the other members first: the own node ends with the removal, and a removed one may not know of it."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 import tomllib
 from collections.abc import Sequence
 from typing import Final
@@ -21,12 +20,12 @@ from coord.tools.setup import checks, copies, exchange
 from coord.tools.setup.host import Host
 from coord.tools.setup.layout import LOOPBACK
 from coord.tools.setup.progress import Stage, read_progress
+from coord.tools.wait import Wait
 
 QUORUM_WAIT_S: Final = 10.0
 """After this time, the other hosts are taken to be down or not renumbered yet."""
 _NO_QUORUM: Final = " waits for "
 """In the answer of `/readyz`, if the node reaches too few voters."""
-_POLL_S: Final = 0.25
 _WITHOUT_KEY: Final = (
     "this host has no registered key, so it needs a quorum of the other members at their known addresses: "
     "renumber one host at a time, or run 'coord recover'"
@@ -129,19 +128,14 @@ class Renumbering(Host):
 
     def _wait_for_quorum(self) -> bool:
         """Return False if the service is left to wait for the other hosts. Without systemd, wait for them here."""
-        deadline = time.monotonic() + min(QUORUM_WAIT_S, self.wait_s)
-        while self._lacks_quorum():
-            if time.monotonic() >= deadline:
-                self.say(
-                    f"{self.config.name} runs at {self.peer_url.host}, and waits for a quorum. Start the other members."
-                    f" If they have new addresses too, run 'coord renumber --member {self.peer_url.authority}' on each."
-                    " This node then finishes by itself."
-                )
-                if self.systemd:
-                    return False
-                deadline = float("inf")
-            time.sleep(_POLL_S)
-        return True
+        if Wait(min(QUORUM_WAIT_S, self.wait_s)).until(lambda: not self._lacks_quorum()):
+            return True
+        self.say(
+            f"{self.config.name} runs at {self.peer_url.host}, and waits for a quorum. Start the other members."
+            f" If they have new addresses too, run 'coord renumber --member {self.peer_url.authority}' on each."
+            " This node then finishes by itself."
+        )
+        return not self.systemd and Wait().until(lambda: not self._lacks_quorum())
 
     def _lacks_quorum(self) -> bool:
         try:

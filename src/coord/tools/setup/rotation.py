@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from attrs import frozen
 
 from coord.client.requests import Request
+from coord.client.sync import for_commands
 from coord.errors import Unavailable, Unimplemented
 from coord.protocol.ca_state import Phase, phase_of
 from coord.protocol.ops import Method
 from coord.tools.errors import CommandError
+from coord.tools.wait import Wait
 
 if TYPE_CHECKING:
     from coord.client.sync.client import BlockingClient
 
-_POLL_S: Final = 0.2
 _SILENCE_S: Final = 3.0
 """A member that gives no answer for so long counts as down."""
 
@@ -69,22 +69,23 @@ class CaStatus:
 
 def settled(client: BlockingClient, wait_s: float, after: int = -1) -> CaStatus:
     """Wait until all members that answer have the same state, with a step above `after`. Raises `CommandError`."""
-    began = time.monotonic()
+    wait = Wait(wait_s)
     while True:
-        status, waited_s = _status(client), time.monotonic() - began
+        status = _status(client)
+        waited_s = wait.waited_s
         is_lagging = status.rank[0] <= after or any(not one.problem or one.name == status.own for one in status.missing)
         if not is_lagging and (not status.missing or waited_s >= min(_SILENCE_S, wait_s)):
             return status
         if waited_s >= wait_s:
             why = status.why_missing or f"{status.own} has not changed its CA"
             raise CommandError(f"gave up after {wait_s:g} s: {why}", hint="the same command goes on from here")
-        time.sleep(_POLL_S)
+        wait.pause()
 
 
 def take_step(client: BlockingClient, status: CaStatus, wait_s: float) -> CaStatus:
     """Begin a rotation, or take its next step. Return when the members that answer have followed."""
     try:
-        client._driver.send(Request(False, Method.CA_STEP, list(status.rank), lambda *_: None), None)
+        for_commands.send(client, Request(False, Method.CA_STEP, list(status.rank), lambda *_: None))
     except Unavailable:
         # The first answer may have been lost, or another command was faster.
         if _status(client).rank[0] == status.rank[0]:
@@ -97,6 +98,6 @@ def _status(client: BlockingClient) -> CaStatus:
         return CaStatus(wire[0], wire[1], [MemberCa(*row[:5]) for row in wire[2]])
 
     with suppress(Unimplemented):
-        return client._driver.send(Request(False, Method.CA_STATUS, [], read), None)
+        return for_commands.send(client, Request(False, Method.CA_STATUS, [], read))
     text = "this is for clusters from 'coord init', with coord 0.5 or later on all members"
     raise CommandError(text, hint="in other clusters, put both CAs into the CA files, and then renew the certificates")

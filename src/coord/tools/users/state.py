@@ -8,6 +8,7 @@ from typing import Any
 from attrs import field, frozen
 
 from coord.client.requests import Request
+from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
 from coord.protocol.ops import Method
 from coord.protocol.user_limits import NO_LIMITS, Limits
@@ -59,4 +60,4 @@ def _user(client: BlockingClient, name: str) -> StoredUser:
     def parse(_: object, wire: Any) -> StoredUser:
         return StoredUser(frozenset(wire[0]), wire[1], wire[2], Limits(*wire[3][: len(Limits._fields)]))
 
-    return client._driver.send(Request(False, Method.USER_DETAILS, [name], parse), None)
+    return for_commands.send(client, Request(False, Method.USER_DETAILS, [name], parse))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections import Counter
 from typing import Final
 
@@ -12,26 +11,15 @@ from coord.cli.commands.past.output import Output, change_line, change_object, c
 from coord.cli.commands.past.revert_plan import Plan, make_plan
 from coord.cli.commands.past.revert_write import write_plan
 from coord.cli.commands.past.revisions import moment_value, prefix_of, revision_of
+from coord.cli.confirmation import confirm
 from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings
-from coord.cli.stdin import LINE_BYTES_MAX
 from coord.cli.stdio import show_message
 from coord.client.sync.client import BlockingClient
-from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.errors import bad_arguments
 from coord.tools.quoting import quote
 
 _USAGE: Final = 'coord revert --to "10m ago" cfg/'
-
-
-def _confirm(plan: Plan, *, is_shown: bool) -> None:
-    if not sys.stdin.isatty():
-        raise CommandError("nothing was changed", hint="add --yes to go on")
-    if not is_shown:
-        for change in plan.changes.values():
-            show_message(change_line(change))
-    print(f"Revert this to revision {plan.target}? [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline(LINE_BYTES_MAX).strip().lower() not in ("y", "yes"):
-        raise CommandError("nothing was changed")
 
 
 def _plan(client: BlockingClient, line: Parsed, prefix: bytes) -> Plan:
@@ -68,8 +56,8 @@ def _revert(line: Parsed, settings: Settings) -> None:
     elif line.on("dry-run"):
         words = f"The plan for revision {plan.target}: {counts}. Nothing was changed."
     else:
-        if not line.on("yes"):
-            _confirm(plan, is_shown=output.is_on_screen)
+        unseen = () if output.is_on_screen else map(change_line, plan.changes.values())
+        confirm(line, f"Revert this to revision {plan.target}?", details=unseen)
         with settings.writer() as client:
             revision = write_plan(client, plan)
         words = f"Reverted to revision {plan.target}: {counts}. The revision is now {revision}."

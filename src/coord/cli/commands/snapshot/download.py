@@ -21,12 +21,11 @@ from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
 from coord.store.snapshot.file import Read
 from coord.tools.errors import CommandError
+from coord.tools.wait import Wait
 
 CHUNK_TIMEOUT_S: Final = 30.0
 """A chunk may take this long, which suits 64 kbit/s, or --command-timeout. The whole backup has no time limit."""
 _SYNC_BYTES: Final = 512 * KIB
-_POLL_S: Final = 0.1
-"""The pause while the node has no further chunk. A longer one would slow small backups."""
 _SHOW_S: Final = 0.2
 """Nobody reads a number that changes faster."""
 
@@ -58,12 +57,14 @@ def _fetch(settings: Settings, serializable: bool) -> Iterator[bytes]:
         backup = client.snapshot(serializable=serializable).id
         size = offset = 0
         show_at = 0.0
+        wait = Wait()
         while not size or offset < size:
             answer = client.snapshot(backup, offset, timeout=max(CHUNK_TIMEOUT_S, settings.command_timeout_s))
             size = answer.size
             if not answer.piece:
-                time.sleep(_POLL_S)
+                wait.pause()
                 continue
+            wait = Wait()
             offset += len(answer.piece)
             if size > offset + 1 and time.monotonic() >= show_at:  # a smaller size is no estimate yet
                 show_at = time.monotonic() + _SHOW_S

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
 from attrs import evolve
@@ -26,6 +25,7 @@ from coord.protocol.features import LARGE_WRITES, OLDEST, QUOTAS, REGISTERED_KEY
 from coord.protocol.release import known_by
 from coord.tools.errors import CommandError, bad_arguments, describe_error
 from coord.tools.setup import keys, rotation
+from coord.tools.wait import Wait
 
 FIRST_TIMEOUT_S: Final = 60.0
 """It doubles with each try, up to `CHANGE_TIMEOUT_S`."""
@@ -33,8 +33,6 @@ CHANGE_TIMEOUT_S: Final = 1800.0
 """Before the cluster version rises the members compare all that they hold, beside their other work."""
 PROPAGATION_TIMEOUT_S: Final = 60.0
 """Each member records the cluster version in its data directory soon after."""
-_POLL_S: Final = 0.2
-"""A person does not notice this delay. A status is little work for a node."""
 _MORE: Final = "'coord upgrade status' shows what each member waits for"
 
 
@@ -200,7 +198,7 @@ def _set(client: BlockingClient, wanted: int, current: int) -> int:
 
 def _wait_for_version(client: BlockingClient, version: int) -> ClusterView:
     """Wait until every member has the cluster version, and a data directory that says so."""
-    deadline = time.monotonic() + PROPAGATION_TIMEOUT_S
+    wait = Wait(PROPAGATION_TIMEOUT_S)
     while True:
         view = query_members(client)
         late = [
@@ -210,9 +208,9 @@ def _wait_for_version(client: BlockingClient, version: int) -> ClusterView:
         ]
         if not late:
             return view
-        if time.monotonic() >= deadline:
+        if wait.is_over:
             raise CommandError(f"the cluster version is {version}, but not yet on {', '.join(late)}", hint=_MORE)
-        time.sleep(_POLL_S)
+        wait.pause()
 
 
 def _finished(version: int) -> str:

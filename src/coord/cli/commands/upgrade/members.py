@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Container, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -17,11 +16,10 @@ from coord.client.sync.client import BlockingClient
 from coord.errors import ApiError, ClientError, DeadlineExceeded, Unavailable
 from coord.protocol.entries import Member
 from coord.tools.errors import describe_error
+from coord.tools.wait import Wait
 
 LAG_S: Final = 2.0
 """A member lags if it has not applied the leader's commit index within this time."""
-_POLL_S: Final = 0.1
-"""A member that is well catches up within about a heartbeat."""
 _HASH_TRIES: Final = 5
 _HASH_TIMEOUT_S: Final = 120.0
 """A member hashes some 200 000 keys in a second, beside its other work."""
@@ -127,12 +125,12 @@ def lags(client: BlockingClient, view: ClusterView) -> dict[int, int]:
     for found, status in view.answers:
         now: StatusResponse | str = status
         # Each member has its own time, because on a slow network one question takes all of it.
-        deadline = time.monotonic() + LAG_S
+        wait = Wait(LAG_S)
         while isinstance(now, str) or now.raft_applied_index < committed:
-            if time.monotonic() > deadline:
+            if wait.is_over:
                 missing[found.member.id] = committed - status.raft_applied_index
                 break
-            time.sleep(_POLL_S)
+            wait.pause()
             now = _status(client, found.endpoint)
     return missing
 

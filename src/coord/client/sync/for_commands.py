@@ -1,0 +1,69 @@
+"""What coord's own commands need of a blocking client beyond its public methods. It is no promise to programs.
+
+A public method would have to stay for good. With these functions, only `client/` knows how a client is built.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, TypeVar
+
+from coord.client.endpoints import Endpoint
+from coord.client.requests import Request
+from coord.client.sync.client import BlockingClient
+
+if TYPE_CHECKING:
+    from coord.client.recipes.cache.sync import BlockingRangeCache
+    from coord.client.recipes.queue.inspect import QueueCounts
+    from coord.client.recipes.runner.steps import Outcome, Steps
+
+Result = TypeVar("Result")
+
+# Recipes are imported where they are used, because each command loads this module, and `coord get` needs none.
+
+
+def prepare(client: BlockingClient, refused_timeout_s: float) -> None:
+    """Make a new client that of a command. Its calls end after `refused_timeout_s` if every endpoint has failed."""
+    client._driver.refused_timeout = refused_timeout_s
+    client._driver.is_command = True
+
+
+def has_missed_dial_timeout(client: BlockingClient) -> bool:
+    """After an error, return whether the client has never connected, although its user has set a time for that."""
+    return math.isinf(client._driver.refused_timeout) and not client._driver.core.cluster_id
+
+
+def active_endpoint(client: BlockingClient) -> Endpoint | None:
+    """Return the endpoint that the client's calls go to, if it is connected."""
+    active = client._driver.core.active
+    return active.endpoint if active else None
+
+
+def send(client: BlockingClient, request: Request[Result]) -> Result:
+    """Make a request that has no method, with the client's timeout and retries."""
+    return client._driver.send(request, None)
+
+
+def run_steps(client: BlockingClient, steps: Steps[Outcome]) -> Outcome:
+    """Run the steps of a recipe to their end."""
+    from coord.client.recipes.runner.sync import Runner
+
+    return Runner(client._driver).run(steps)
+
+
+def range_cache(client: BlockingClient, key: bytes, end: bytes) -> BlockingRangeCache:
+    """Return a cache of an interval, to be entered."""
+    from coord.client.recipes.cache.sync import BlockingRangeCache
+
+    return BlockingRangeCache(client._driver, key, end, None)
+
+
+def queue_counts(client: BlockingClient) -> dict[bytes, QueueCounts]:
+    """Count the items of all queues that the client may see."""
+    from coord.client.recipes.queue.inspect import counts_of_all
+    from coord.client.recipes.queue.state import state_of
+
+    driver = client._driver
+    return run_steps(
+        client, counts_of_all(state_of(driver, driver.clock, driver.rotation.random, driver.credentials.user))
+    )

@@ -1,0 +1,46 @@
+"""The one way in which commands ask before they act."""
+
+from __future__ import annotations
+
+import io
+
+import pytest
+
+from coord.cli.confirmation import confirm
+from coord.cli.flags import Flag, parse
+from coord.tools.errors import CommandError
+
+Capture = pytest.CaptureFixture[str]
+
+
+def ask(typed: bytes, *words: str, is_terminal: bool = True, takes_pipe: bool = False) -> None:
+    stdin = io.TextIOWrapper(io.BytesIO(typed), "utf-8")
+    stdin.isatty = lambda: is_terminal
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("sys.stdin", stdin)
+        confirm(parse(words, [Flag("yes", "Do not ask.")]), "Go on?", details=["a key"], takes_pipe=takes_pipe)
+
+
+@pytest.mark.parametrize("typed", [b"y\n", b" YES \r\n", b"y"])
+def test_yes_confirms(typed: bytes, capsys: Capture) -> None:
+    ask(typed)
+    assert capsys.readouterr() == ("", "a key\nGo on? [y/N] ")
+
+
+@pytest.mark.parametrize("typed", [b"", b"\n", b"n\ny\n", b"yesterday\n", b"\xe4\n"])
+def test_nothing_else_confirms(typed: bytes) -> None:
+    with pytest.raises(CommandError, match="nothing was changed"):
+        ask(typed)
+
+
+def test_the_flag_asks_nothing(capsys: Capture) -> None:
+    ask(b"n\n", "--yes", is_terminal=False)
+    assert capsys.readouterr() == ("", "")
+
+
+def test_a_pipe_answers_only_a_command_that_takes_one(capsys: Capture) -> None:
+    with pytest.raises(CommandError, match="nothing was changed"):
+        ask(b"y\n", is_terminal=False)
+    assert capsys.readouterr().err == ""
+    ask(b"y\n", is_terminal=False, takes_pipe=True)
+    assert capsys.readouterr().err == "a key\nGo on? [y/N]\n"
