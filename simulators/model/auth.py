@@ -18,7 +18,7 @@ from simulators.model.store import Refused
 ROOT = "root"
 _END = b"\xff" * 256
 """Above all keys of a simulation."""
-_FOR_ALL_USERS = (Op.LEASE_GRANT, Op.REGISTER, Op.IMPORT_PART, Op.IMPORT_COMMIT)
+_FOR_ALL_USERS = (Op.LEASE_GRANT, Op.REGISTER, Op.IMPORT_PART, Op.IMPORT_SPARE, Op.IMPORT_COMMIT)
 _OF_KEYS = (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.RANGE, Op.LEASE_REVOKE, Op.REVERT)
 _READ, _WRITE = PermissionType.READ, PermissionType.WRITE
 

@@ -7,6 +7,7 @@ from typing import Any
 from attrs import define, field
 
 from simulators.model.auth import require
+from simulators.model.store import State
 
 Part = tuple[list[Any], list[Any]]
 """The puts of a part, and its other writes."""
@@ -17,6 +18,7 @@ class _Import:
     authorized_by: object
     parts: dict[int, Part] = field(factory=dict)
     is_committed: bool = False
+    spared: int | None = None
 
 
 @define
@@ -32,6 +34,17 @@ class Imports:
         require(found.authorized_by == authorized_by, "unchanged permissions")
         found.parts[number] = puts, others
         self.by_lease[lease] = found
+
+    def spare(self, authorized_by: object, lease: int, *, is_alive: bool) -> int:
+        """Let an open import spare leased keys. Return how many it has spared. Raises `Refused`."""
+        found = self.by_lease.get(lease)
+        if found is not None and found.spared is not None:
+            return found.spared
+        require(is_alive, "a lease")
+        if found is not None and not found.is_committed:
+            require(found.authorized_by == authorized_by, "unchanged permissions")
+            found.spared = 0
+        return 0
 
     def commit(self, authorized_by: object, lease: int, count: int) -> int:
         """Commit an import, or with 0 only ask. Return how many parts wait. Raises `Refused`."""
@@ -53,9 +66,19 @@ class Imports:
         found = self.by_lease.get(lease)
         if found is None or not found.is_committed or number != min(found.parts):
             return None
-        if len(found.parts) == 1:
-            del self.by_lease[lease]
         return found.parts.pop(number)
+
+    def end_step(self, lease: int, puts: list[Any], state: State, *, is_alive: bool) -> list[Any]:
+        """Return those puts of the taken part that are made. The count of the others stays while the lease does."""
+        found = self.by_lease[lease]
+        spared = []
+        if found.spared is not None:
+            spared = [put for put in puts if put[0] in state and state[put[0]][4] not in (0, put[2])]
+            found.spared += len(spared)
+        found.is_committed = bool(found.parts)
+        if not found.parts and not (found.spared and is_alive):
+            del self.by_lease[lease]
+        return [put for put in puts if put not in spared]
 
     def drop(self, lease: int) -> None:
         """End the import of a lease that has ended, unless it is committed."""

@@ -14,7 +14,16 @@ from attrs import define, field, frozen
 from coord.codec import decode
 from coord.mvcc.auth.store import SYSTEM
 from coord.protocol.entries import decode_entry, read_writes
-from coord.protocol.features import LASTING_BYTES, LEASE_HOLDERS, QUOTAS, REVERTS, SESSION_OWNERS, USER_LIMITS, USERS
+from coord.protocol.features import (
+    LASTING_BYTES,
+    LEASE_HOLDERS,
+    QUOTAS,
+    REVERTS,
+    SESSION_OWNERS,
+    SPARED_LEASES,
+    USER_LIMITS,
+    USERS,
+)
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, NOOP_COUNT, NOOP_VERSION, EntryKind, Op, Resolved
 from coord.protocol.write_batches import writes_of
 from coord.testing.checks.ledger import Ledger, LogDivergence
@@ -96,6 +105,7 @@ class ReplayModel(Model):
             )
             require(op != Op.REVERT or REVERTS.is_on(self.version), "a newer cluster version")
             require(op != Op.USER_LIMIT or USER_LIMITS.is_on(self.version), "a newer cluster version")
+            require(op != Op.IMPORT_SPARE or SPARED_LEASES.is_on(self.version), "a newer cluster version")
             if self.users.is_enabled and not is_automatic:
                 self._check_leases(op, arguments)
             if op == Op.QUOTA_SET:
@@ -159,6 +169,8 @@ class ReplayModel(Model):
             return None
         require(not self.no_space, "space")
         authorized_by = self.user if users.is_enabled else "", users.is_enabled, users.changes
+        if op == Op.IMPORT_SPARE:
+            return self.imports.spare(authorized_by, *arguments, is_alive=arguments[0] in self.leases)
         if op == Op.IMPORT_COMMIT:
             self.quotas.check_import(self.now, self.imports.puts_with(arguments[0]) if arguments[1] else ())
             return self.imports.commit(authorized_by, *arguments)
@@ -182,12 +194,15 @@ class ReplayModel(Model):
                     continue
                 with suppress(Refused):
                     self.users.change(op, arguments)
+            puts = self.imports.end_step(lease, puts, self.now, is_alive=lease in self.leases)
             writes = [[Op.PUT, put] if put[2] in (0, *self.leases) else [Op.DELETE_RANGE, put[:1]] for put in puts]
             self._write_unchecked(Op.TXN, None, [[], writes, []])
             self._is_import = False
 
     def set_version(self, version: int) -> None:
         """Change the cluster version, unless the release of that version would not know all of the state."""
+        if not SPARED_LEASES.is_on(version) and any(one.spared is not None for one in self.imports.by_lease.values()):
+            return
         if not USERS.is_on(version):
             if not self.users.is_empty or self.imports.by_lease:
                 return

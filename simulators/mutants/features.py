@@ -99,6 +99,14 @@ MUTANTS: Final = (
         setting="imports restore",
     ),
     Mutant(
+        "let an import take the lease of a key",
+        "S51",
+        (Patch("coord.mvcc.imports", "        return made\n", "        return puts\n"),),
+        SEEDS_MAX,
+        finds="than the model",
+        setting="imports",
+    ),
+    Mutant(
         "subtract a refused watch twice",
         "S30",
         (

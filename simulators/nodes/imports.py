@@ -1,9 +1,10 @@
-"""A client that imports into a simulated cluster. Each import must leave all its keys, or none."""
+"""A client that imports into a simulated cluster. Each import must leave all its keys, or none, and take no lease."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from enum import StrEnum
+from functools import partial
 from typing import Final
 
 import trio
@@ -36,10 +37,12 @@ _OUTCOMES: Final = {
 
 @define
 class ImportAttempt:
-    """One import, with a key in each part."""
+    """One import, with a key in each part. A part also has a copy of `lock`, which somebody may take meanwhile."""
 
     keys: list[bytes]
+    lock: bytes
     begun_at: float
+    spares_leases: bool = False
     outcome: ImportOutcome = ImportOutcome.GIVEN_UP
 
 
@@ -48,7 +51,7 @@ async def import_often(caller: Caller, attempts: list[ImportAttempt]) -> None:
     while not caller.world.is_over:
         name = b"i/" + caller.tag()
         keys = [b"%s/%d" % (name, number) for number in range(caller.randomness.randint(2, _PARTS_MAX))]
-        attempts.append(attempt := ImportAttempt(keys, trio.current_time()))
+        attempts.append(attempt := ImportAttempt(keys, name + b"/lock", trio.current_time()))
         await _import(caller, attempt)
         caller.world.happened[attempt.outcome.value] += 1
         await trio.sleep(caller.randomness.uniform(0.1, 1.0))
@@ -63,14 +66,25 @@ async def _import(caller: Caller, attempt: ImportAttempt) -> None:
     for number in randomness.sample(range(count), count):
         # A delete gives the part two revisions.
         others = [[int(Op.DELETE_RANGE), [b"w/00", b"w/09"]]] * (randomness.random() < 0.1)
-        part = [lease, number, [[attempt.keys[number], b"v", 0]], others]
+        keys = [attempt.keys[number], attempt.lock] if number == count // 2 else [attempt.keys[number]]
+        part = [lease, number, [[key, b"v", 0] for key in keys], others]
         if not (await caller.write(Op.IMPORT_PART, part, exactly_once=True)).is_done or randomness.random() < 0.02:
             return
+    if randomness.random() < 0.7:
+        attempt.spares_leases = (await caller.write(Op.IMPORT_SPARE, [lease], exactly_once=True)).is_done
+    take = partial(caller.write, Op.PUT, [attempt.lock, b"owner", lease], exactly_once=True)
+    if is_taken_early := randomness.random() < 0.5:
+        await take()
     if randomness.random() < 0.1:
         # Then the commit races with the end of the lease.
         await trio.sleep(randomness.uniform(0.8, 1.2) * _TTL_S)
     commit = await caller.write(Op.IMPORT_COMMIT, [lease, count], exactly_once=randomness.random() < 0.5)
     attempt.outcome = _OUTCOMES[commit.outcome]
+    if not is_taken_early:
+        await take()
+    if attempt.spares_leases:
+        # The model checks the count.
+        await caller.write(Op.IMPORT_SPARE, [lease], exactly_once=True)
     if randomness.random() < 0.3:
         # A command that takes over does so, while the parts are applied.
         await caller.write(Op.LEASE_REVOKE, [lease], exactly_once=True)
@@ -90,3 +104,6 @@ def check_imports(
             yield f"the import of {attempt.keys[0]!r} has left {len(versions)} of {count} keys ({attempt.outcome})"
         if any(version > 1 for version in versions):
             yield f"a part of the import of {attempt.keys[0]!r} was applied twice"
+        _, _, _, version, lease, *_ = state.get(attempt.lock, (0,) * 5)
+        if attempt.spares_leases and version > 1 and not lease:
+            yield f"an import has taken the lease of {attempt.lock!r} (S51)"

@@ -20,6 +20,7 @@ from coord.client.txn import create_revision
 from coord.errors import CoordError
 from coord.limits import ALLOWANCE_BYTES_MIN, QUOTA_BACKEND_BYTES_DEFAULT
 from coord.testing.cluster import Cluster
+from coord.tools.importer.batch import sparing_puts
 from coord.types import KeyValue
 from simulators.programs.job_programs import JobObserver
 from simulators.programs.recipe_programs import EFFECT
@@ -93,11 +94,10 @@ class Operator:
     async def _import(self, client: Client, _: int, pairs: list[KeyValue]) -> bool:
         """Import an earlier export, which has no keys with a lease."""
         spared = await self._spared(client)
-        kvs = [kv async for kv in client.range("", prefix=True)]
-        now = {kv.key: kv.value for kv in kvs}
-        leased = {kv.key for kv in kvs if kv.lease}
-        changed = [kv for kv in pairs if not kv.lease and kv.key not in leased and now.get(kv.key) != kv.value]
-        await client.txn(then=[op.put(kv.key, kv.value) for kv in changed[:128] if not spared.owner_of(kv.key)])
+        now = {kv.key: kv.value async for kv in client.range("", prefix=True)}
+        # The command leaves out the keys whose lease it has read. Here all count as taken after the read.
+        changed = [kv for kv in pairs if not kv.lease and now.get(kv.key) != kv.value]
+        await client.txn(then=sparing_puts((kv.key, kv.value) for kv in changed[:128] if not spared.owner_of(kv.key)))
         return bool(changed)
 
     async def _copy_owners(self, client: Client, _: int, pairs: list[KeyValue]) -> bool:

@@ -34,7 +34,7 @@ def run(name: str, moment: str, *words: str) -> int:
         return ask(cluster, path, *more)
 
     def storing(client: Any, op: Op, arguments: list[Any]) -> Any:
-        writing("part" if op is Op.IMPORT_PART else "commit" if arguments[1] else "wait")
+        writing("part" if op is Op.IMPORT_PART else "commit" if any(arguments[1:]) else "wait")
         return store(client, op, arguments)
 
     Cluster.call, batch._call = asking, storing  # type: ignore[assignment,method-assign]

@@ -7,13 +7,21 @@ import json
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import coord
-from coord.errors import InvalidArgument, PermissionDenied
+from coord.cli.commands.import_export.import_ import import_
+from coord.cli.flags import parse
+from coord.cli.global_flags import settings_of
+from coord.client.sync.client import BlockingClient
+from coord.errors import AnswerGone, InvalidArgument, PermissionDenied
 from coord.etcd.encoding.protobuf import write
+from coord.protocol.features import NEWEST
+from coord.tools.importer.batch import Batch
 from tests.etcd.files.files import real, written
 from tests.etcd.files.test_round_trips import etcd_file
 
@@ -40,6 +48,70 @@ def test_settings_are_edited_as_text(node: NodeProcess, tmp_path: Path) -> None:
         assert client.status().header.revision == revision
         assert run(node, "import", str(file))[0] == 0
         assert [pair.value for pair in client.range("cfg/", prefix=True)] == [b"green", b"\xff"]
+
+
+@pytest.mark.parametrize(
+    ("count", "version", "loses_answer"),
+    [(300, 5, False), (300, 4, False), (300, 5, True), (5_000, 5, False), (5_000, 4, False)],
+    ids=["one transaction", "before the upgrade", "without its answer", "in parts", "in parts before the upgrade"],
+)
+def test_a_lock_that_is_taken_between_the_read_and_the_write_keeps_its_lease(
+    node: NodeProcess,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capfd: pytest.CaptureFixture[str],
+    count: int,
+    version: int,
+    loses_answer: bool,
+) -> None:
+    """S51: the export of a standby has the key of a lock without its lease."""
+    node.start()
+    commit, txn = Batch.commit, BlockingClient.txn
+
+    def take_and_commit(changes: Batch) -> None:
+        held.enter_context(session.lock("report"))
+        if loses_answer:
+            monkeypatch.setattr(BlockingClient, "txn", lose_answer)
+        commit(changes)
+
+    def lose_answer(client: BlockingClient, **branches: Any) -> None:
+        monkeypatch.undo()
+        revision = txn(client, **branches).header.revision
+        client.put("k0", b"leased only later", lease=session.lease)
+        raise AnswerGone("gone", revision, True)
+
+    monkeypatch.setattr(Batch, "commit", take_and_commit)
+    with coord.connect_sync(node.endpoint) as root:
+        root.put("ready", b"")
+    assert version == NEWEST or run(node, "upgrade", "lower", "--to=0.5")[0] == 0
+    with (
+        coord.connect_sync(node.endpoint, namespace="team/") as client,
+        client.session(60) as session,
+        ExitStack() as held,
+    ):
+        lock = f"report/{session.lease:x}"
+        lines = (json.dumps({"key": key, "value": "copy"}) for key in (*(f"k{n}" for n in range(count)), lock))
+        file = written(tmp_path / "standby.jsonl", "\n".join(lines).encode())
+        settings = settings_of(parse([], []), {"COORD_ENDPOINTS": node.endpoint, "COORD_NAMESPACE": "team/"})
+        import_.run(parse([str(file)], import_.flags), settings)
+        printed, pair = capfd.readouterr(), client.get(lock)
+        assert pair is not None
+        if (count, version) == (5_000, 4):
+            assert "the lock may have a second owner" in printed.err
+            assert printed.out == f"{count + 1} keys were written, 0 are the same\n"
+        else:
+            assert (pair.lease, printed.err) == (session.lease, "")
+            assert printed.out.startswith(f"{count} keys were written, 0 are the same\n1 keys with a lease were left")
+
+
+def test_a_snapshot_takes_no_key_from_another_owner(node: NodeProcess, tmp_path: Path) -> None:
+    node.start()
+    file = written(tmp_path / "etcd.snapshot", real("3.5"))
+    with coord.connect_sync(node.endpoint) as client:
+        client.put("leased", b"", lease=(lease := client.lease_grant(600).id))
+        status, output = run(node, "import", str(file))
+        assert (status, client.lease_time_to_live(lease, keys=True).keys) == (0, [b"leased"])
+        assert output.startswith("502 keys were written, 0 are the same\nThe file has 503 keys")
 
 
 def test_all_data_of_an_etcd_snapshot_is_imported(node: NodeProcess, tmp_path: Path) -> None:

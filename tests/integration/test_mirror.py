@@ -138,7 +138,9 @@ def test_a_replaced_key_loses_its_old_lease(two: Two) -> None:
     lease = target.call("lease/grant", TTL="600")["ID"]
     source.put("same")
     target.put("same", lease=lease)
+    fence = target.pairs()["same"]["create_revision"]
     assert run(source, target, "--finish", "--replace").returncode == 0
+    assert target.pairs()["same"]["create_revision"] != fence, "or its owner would go on"
     target.call("lease/revoke", ID=lease)
     assert target.values() == {"same": "x"}
 

@@ -83,8 +83,9 @@ class LogGenerator:
             for number, others in enumerate(([[DELETE, self.interval()]], [], [[GRANT, [9, 2]]]))
         ]
         rng.shuffle(parts)
+        spare = [[Op.IMPORT_SPARE, [lease]]] * (lease % 2)
         end = rng.choice(([Op.IMPORT_COMMIT, [lease, 3]], [Op.IMPORT_COMMIT, [lease, 2]], [REVOKE, [lease]]))
-        self.as_root([GRANT, [9, lease]], *[[Op.IMPORT_PART, part] for part in parts], end)
+        self.as_root([GRANT, [9, lease]], *[[Op.IMPORT_PART, part] for part in parts], *spare, end)
         self.log += [encode_import_step(lease, number, 0) for number in (1, 0, 0, 1, 2)]
 
     def change_of_users(self) -> list[Any]:

@@ -101,6 +101,71 @@ def test_an_expired_lease_drops_only_its_own_keys_from_an_import(rig: Rig) -> No
     assert rig.keys() == [b"b"]
 
 
+def take(rig: Rig, *keys: bytes) -> None:
+    """Take locks, with the lease 5."""
+    rig.write(GRANT, 60, 5)
+    for key in keys:
+        assert write(rig, Op.PUT, key, b"owner", 5).ok
+
+
+def test_an_import_spares_and_counts_the_keys_that_have_another_lease_when_their_part_is_applied(rig: Rig) -> None:
+    part(rig, 0, b"a", b"b")
+    part(rig, 1, b"c", lease=LEASE)
+    part(rig, 2, b"d", lease=6)  # this lease has ended, so the put would be a delete
+    part(rig, 3, b"e", lease=5)
+    assert write(rig, Op.IMPORT_SPARE, LEASE).result == 0
+    rig.reload()
+    write(rig, Op.IMPORT_COMMIT, LEASE, 4)
+    for number, key in enumerate((b"a", b"c", b"d", b"e")):
+        take(rig, key)
+        step(rig, number)
+        rig.reload()
+        assert write(rig, Op.IMPORT_SPARE, LEASE).result == min(number + 1, 3)
+    assert [pair[-1] for pair in map(rig.get, rig.keys())] == [b"owner", b"v", b"owner", b"owner", b"v"]
+    assert (rig.machine.lease_keys(5), rig.machine.imports.committed) == ([b"a", b"c", b"d", b"e"], {})
+    rig.expire(LEASE)
+    assert (write(rig, Op.IMPORT_SPARE, LEASE).result[0], rig.rows()["imports"]) == (Code.NOT_FOUND, {})
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+def test_no_count_is_kept_that_nobody_could_ask_for(rig: Rig, is_taken: bool) -> None:
+    part(rig, 0, b"a")
+    write(rig, Op.IMPORT_SPARE, LEASE)
+    write(rig, Op.IMPORT_COMMIT, LEASE, 1)
+    if is_taken:
+        take(rig, b"a")
+        rig.expire(LEASE)
+    step(rig, 0)
+    assert (rig.get(b"a")[-1], rig.rows()["imports"]) == (b"owner" if is_taken else b"v", {})
+
+
+def test_only_its_own_user_lets_an_import_spare_leases(rig: Rig) -> None:
+    with_users(rig)
+    part(rig, 0, b"app/a", user="root")
+    assert not write(rig, Op.IMPORT_SPARE, LEASE, user="ann").ok
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_the_version_is_not_lowered_under_an_import_that_spares_leases(rig: Rig, is_committed: bool) -> None:
+    part(rig, 0, b"a")
+    write(rig, Op.IMPORT_SPARE, LEASE)
+    write(rig, Op.IMPORT_COMMIT, LEASE, int(is_committed))
+    rig.apply(encode_version(4))
+    assert rig.machine.version == NEWEST
+
+
+def test_an_import_as_of_release_0_5_replaces_leased_keys_at_any_version(rig: Rig) -> None:
+    take(rig, b"a", b"b")
+    part(rig, 0, b"a")
+    part(rig, 1, b"b")
+    write(rig, Op.IMPORT_COMMIT, LEASE, 2)
+    step(rig, 0)
+    rig.apply(encode_version(4))
+    assert write(rig, Op.IMPORT_SPARE, LEASE).result[0] == Code.UNIMPLEMENTED
+    step(rig, 1)
+    assert rig.machine.lease_keys(5) == []
+
+
 @pytest.mark.parametrize(("numbers", "count"), [((0,), 2), ((0, 1), 1), ((0, 2), 2)])
 def test_commit_is_refused_if_the_parts_do_not_match_the_clients_count(
     rig: Rig, numbers: tuple[int, ...], count: int

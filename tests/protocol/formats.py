@@ -91,6 +91,9 @@ def store_parts() -> Iterator[tuple[str, bytes]]:
         with_users.write(op, *arguments)
     with_users.write(GRANT, 30, 5)
     with_users.write(25, 5, 0, [[b"a", b"1", 0]], [])
+    with_users.write(GRANT, 30, 6)
+    with_users.write(25, 6, 0, [], [])
+    with_users.write(37, 6)
     with_users.write(39, b"b", 100, 5)
     later = {table: with_users.rows()[table] for table in ("auth", "imports", "quotas")}
     for time_ms in (5_000, 7_000, 3_000):

@@ -1,4 +1,4 @@
-"""Imports under faults, for a few seeds. The long runs of whole nodes have them among all other features."""
+"""Imports beside locks (S51), under faults. The long runs of whole nodes have them among all other features."""
 
 from __future__ import annotations
 

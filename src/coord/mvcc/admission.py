@@ -11,13 +11,24 @@ from typing import Any, Final
 from coord import errors
 from coord.limits import ALLOWANCE_WRITE_BYTES
 from coord.mvcc.cluster import ClusterState
-from coord.protocol.features import ALLOWANCE, IMPORTS, QUOTAS, REGISTERED_KEYS, REVERTS, USER_LIMITS, USERS, Feature
+from coord.protocol.features import (
+    ALLOWANCE,
+    IMPORTS,
+    QUOTAS,
+    REGISTERED_KEYS,
+    REVERTS,
+    SPARED_LEASES,
+    USER_LIMITS,
+    USERS,
+    Feature,
+)
 from coord.protocol.intervals import each_operation
 from coord.protocol.ops import AUTH_CHANGES, IMPORTING, Op
 
 REQUIRED_FEATURE: Final[dict[int, tuple[Feature, str]]] = {
     **dict.fromkeys(AUTH_CHANGES, (USERS, "users")),
     **dict.fromkeys(IMPORTING, (IMPORTS, "imports of this size or with leases")),
+    Op.IMPORT_SPARE: (SPARED_LEASES, "large imports that spare leased keys"),
     Op.USER_KEY: (REGISTERED_KEYS, "registered keys"),
     Op.USER_LIMIT: (USER_LIMITS, "limits of users"),
     Op.REVERT: (REVERTS, "reverts"),

@@ -133,6 +133,7 @@ class WriteApplier:
             int(Op.REGISTER): self._register,
             int(Op.ALARM): self._alarm,
             int(Op.IMPORT_PART): self._import_part,
+            int(Op.IMPORT_SPARE): self._import_spare,
             int(Op.IMPORT_COMMIT): self._import_commit,
             int(Op.REVERT): self._revert,
             int(Op.QUOTA_SET): self._set_quota,
@@ -282,12 +283,14 @@ class WriteApplier:
         part = None if self.cluster.alarms else self.imports.pop_due(lease, number)
         if part is None:
             return
-        applied.importer, puts, others = part
+        found, puts, others = part
+        applied.importer = found.user
         context = EntryContext(applied, is_checked=True, is_import=True)
         for op, arguments in others:
             yield from self._apply_write(context, [0, op, None, arguments])
             if self.writer.budget.should_yield(WRITE_WORK):
                 yield
+        puts = self.imports.without_spared(lease, found, puts, self.writer.index)
         # If a lease has ended since an earlier part, these keys would have ended with it.
         leases = self.writer.leases
         writes = [[_PUT, one] if not one[2] or one[2] in leases else [int(Op.DELETE_RANGE), one[:1]] for one in puts]
@@ -495,6 +498,9 @@ class WriteApplier:
     def _import_part(self, context: EntryContext, arguments: list[Any]) -> bytes:
         self.imports.add(context.user, *arguments)
         return NULL
+
+    def _import_spare(self, context: EntryContext, arguments: list[Any]) -> bytes:
+        return encode(self.imports.spare(context.user, *arguments))
 
     def _import_commit(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes]:
         lease, count = arguments

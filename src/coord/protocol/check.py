@@ -284,6 +284,7 @@ _CHECKS: Final[dict[int, Callable[[Any], None]]] = {
     int(Op.QUOTA_SET): check_quota,
     int(Op.REVERT): _check_revert,
     int(Op.IMPORT_PART): _check_import_part,
+    int(Op.IMPORT_SPARE): partial(check_request, Op.IMPORT_SPARE),
     int(Op.IMPORT_COMMIT): partial(check_request, Op.IMPORT_COMMIT),
     int(Op.PUT): _check_put,
     int(Op.DELETE_RANGE): _check_delete,

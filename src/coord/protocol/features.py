@@ -316,6 +316,18 @@ RECEIVING_NOTICES: Final = Feature("receiving-notices", 1, ("coord.cddl receivin
 USER_DETAILS: Final = Feature("user-details", 1, ("coord.cddl result", "coord.cddl user-details-result"))
 REVISION_FLOORS: Final = Feature("revision-floors", 5, ("coord.cddl floor-header",))
 LASTING_BYTES: Final = Feature("allowance-of-lasting-bytes", 5)
+SPARED_LEASES: Final = Feature(
+    "imports-spare-leases",
+    5,
+    (
+        "coord.cddl arguments",
+        "coord.cddl import-spare",
+        "coord.cddl import-spare-result",
+        "coord.cddl op-code",
+        "coord.cddl result",
+        "file store imports",
+    ),
+)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -376,6 +388,7 @@ FEATURES: Final = (
     RECEIVING_NOTICES,
     LASTING_BYTES,
     USER_DETAILS,
+    SPARED_LEASES,
 )
 
 

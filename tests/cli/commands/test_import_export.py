@@ -158,8 +158,9 @@ class Cluster:
         self.write(Op.LEASE_GRANT, ttl, self.lease)
         yield self
 
-    def txn(self, *, then: Sequence[Operation]) -> None:
+    def txn(self, *, then: Sequence[Operation]) -> Mock:
         self.write(Op.TXN, *nested([], then, []).arguments)
+        return Mock(responses=[])
 
     @property
     def _driver(self) -> Cluster:
@@ -206,6 +207,24 @@ def test_a_killed_import_leaves_nothing_or_all(
     assert set(found) == {nothing, whole}
     assert cluster.largest_bytes < MAX_REQUEST_BYTES_DEFAULT
     assert (left == 1) == (count == 4096)
+
+
+def test_long_keys_fit_into_a_request_with_their_compares(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "sleep", lambda _: None)
+    cluster = Cluster(100)
+    with batch(cast(BlockingClient, cluster)) as changes:
+        for number in range(1000):
+            changes.put((b"%1000d" % number, b"", 0))
+    assert cluster.largest_bytes < MAX_REQUEST_BYTES_DEFAULT
+
+
+def test_the_batch_of_a_mirror_replaces_a_leased_key() -> None:
+    cluster = Cluster(100)
+    cluster.write(Op.LEASE_GRANT, 60, 5)
+    cluster.write(Op.PUT, b"key", b"", 5)
+    with batch(cast(BlockingClient, cluster), replaces_leased=True) as changes:
+        changes.put((b"key", b"copy", 0))
+    assert cluster.rig.get(b"key")[-2:] == [0, b"copy"]
 
 
 @define

@@ -32,7 +32,7 @@ def steps(history: list[list[bytes]]) -> list[RevisionChanges]:
 def test_the_differences_make_two_ranges_equal_and_touch_nothing_else(
     wanted: dict[bytes, bytes], found: dict[bytes, bytes]
 ) -> None:
-    changes = list(differences(sorted(wanted.items()), sorted(found.items())))
+    changes = list(differences(*([(*pair, 0) for pair in sorted(side.items())] for side in (wanted, found))))
     after = dict(found)
     for change in changes:
         assert found.get(change.key) != change.value, "it was right already"
@@ -42,6 +42,16 @@ def test_the_differences_make_two_ranges_equal_and_touch_nothing_else(
             after[change.key] = change.value
     assert after == wanted
     assert len({change.key for change in changes}) == len(changes)
+
+
+def test_the_key_of_another_owner_is_deleted_in_a_transaction_before_its_copy() -> None:
+    wanted = [(b"copy", b"v", 0), (b"other", b"v", 7), (b"same", b"v", 5)]
+    changes = differences(wanted, [(key, value, 5) for key, value, _ in wanted])
+    assert list(TxnLimits(100, 1000).fill(changes)) == [
+        [Change(b"copy", None)],
+        [Change(b"copy", b"v"), Change(b"other", None)],
+        [Change(b"other", b"v"), Change(b"same", b"v")],
+    ]
 
 
 @given(HISTORY, st.integers(1, 6))

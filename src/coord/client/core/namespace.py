@@ -234,7 +234,7 @@ RULES: Final[Mapping[int, Rule]] = {
 
 WITHOUT_KEYS: Final = frozenset(
     (
-        *(Op.COMPACT, Op.REGISTER, Op.ALARM, Op.IMPORT_COMMIT, Method.REVISION_AT),
+        *(Op.COMPACT, Op.REGISTER, Op.ALARM, Op.IMPORT_SPARE, Op.IMPORT_COMMIT, Method.REVISION_AT),
         *(Op.LEASE_GRANT, Op.LEASE_REVOKE, Method.LEASE_LEASES, Method.LEASE_KEEP_ALIVE),
         *(Method.WATCH_CANCEL, Method.WATCH_PROGRESS, Method.CANCEL),
         *(Op.AUTH_ENABLE, Op.AUTH_DISABLE, Method.AUTH_STATUS, Method.AUTHENTICATE, Method.TOKENS_USED),

@@ -17,7 +17,7 @@ from coord.node.members.conf_change import NotLeader
 from coord.node.members.membership import Done
 from coord.node.storage.hash_check import Comparison
 from coord.protocol.entries import encode_version
-from coord.protocol.features import AUTH_RESET, IMPORTS, RELEASES, USERS, Feature
+from coord.protocol.features import AUTH_RESET, RELEASES, USERS, Feature
 from coord.protocol.ops import Method
 from coord.protocol.release import Release
 from coord.protocol.requests import check_request
@@ -122,7 +122,7 @@ class Upgrade(Part):
         elif not USERS.is_on(version) and not self.machine.auth.is_empty:
             older = f"coord {RELEASES[version]} has no users, and would let everybody in"
             done(_refused(version, f"{older}: run 'coord auth disable', and delete all users and roles"))
-        elif not IMPORTS.is_on(version) and not self.machine.imports.is_empty:
+        elif not self.machine.imports.fit(version):
             done(_refused(version, "an import is under way; try again when it has ended"))
         elif version > self.machine.version and not self._behind(version):
             self.compare(compared)

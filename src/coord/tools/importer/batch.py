@@ -5,10 +5,11 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, TypeVar
 
 from attrs import define, field
 
@@ -16,18 +17,22 @@ from coord.client.core.retry import is_at_limit
 from coord.client.op import put, txn
 from coord.client.recipes.outages import PAUSE_S, report_wait
 from coord.client.requests import Request
+from coord.client.responses import TxnResponse
 from coord.client.sync.client import BlockingClient
-from coord.errors import CoordError, NotFound
-from coord.limits import KIB, MAX_TXN_OPS_DEFAULT, MIB
+from coord.client.txn import Operation, lease_of
+from coord.errors import AnswerGone, CoordError, FailedPrecondition, NotFound, Unimplemented
+from coord.limits import KIB, MIB
 from coord.protocol.ops import Op
 from coord.tools.errors import CommandError
 
 Item = tuple[bytes, bytes, int]
 """The key, value and lease of a pair."""
 
-_NESTED: Final = MAX_TXN_OPS_DEFAULT // 2
-"""A transaction may have this many others in it, with as many operations each."""
-_WHOLE: Final = _NESTED * _NESTED
+_Result = TypeVar("_Result")
+
+_NESTED: Final = 16
+"""Only the longest list of each level counts against --max-txn-ops. So `_WHOLE` puts count as 49 operations."""
+_WHOLE: Final = _NESTED**3
 _WHOLE_BYTES: Final = MIB
 """A node takes larger requests with its default settings."""
 _PART: Final = 256
@@ -53,6 +58,11 @@ class Batch:
     _pool: Executor
     _stack: ExitStack
     _has_ended: threading.Event
+    _replaces_leased: bool
+    spared: int = 0
+    """After the commit: how many puts were not made, because their key had another lease at that moment (S51)."""
+    is_unguarded: bool = False
+    """After the commit: the cluster was too old to spare leased keys in a batch of this kind."""
     _puts: list[Item] = field(factory=list)
     _others: list[list[Any]] = field(factory=list)
     """In a part, they are applied before the puts."""
@@ -65,14 +75,15 @@ class Batch:
 
     def put(self, item: Item) -> None:
         """Put a key."""
-        size_bytes = len(self._client.namespace.encode()) + len(item[0]) + len(item[1])
+        # The key is in a compare too.
+        size_bytes = 2 * (len(self._client.namespace.encode()) + len(item[0])) + len(item[1])
         if len(self._puts) == _WHOLE or self._size_bytes + size_bytes > _WHOLE_BYTES:
             self.store()
         self._puts.append(item)
         self._size_bytes += size_bytes
 
     def delete(self, key: bytes) -> None:
-        """Delete a key that this batch does not put."""
+        """Delete a key that this batch has not put so far."""
         if self._size_bytes + len(key) > _PART_BYTES:
             self.store()
         self.write(Op.DELETE_RANGE, key)
@@ -86,15 +97,13 @@ class Batch:
 
     def commit(self) -> None:
         """Make all changes, and wait for that."""
-        if self._lease or self._others or any(lease for _, _, lease in self._puts):
+        if self._replaces_leased or self._lease or self._others or any(lease for _, _, lease in self._puts):
             self.store()
             for sent in self._sent:
                 sent.result()
             self._commit_stored()
         elif self._puts:
-            puts = [put(key, value) for key, value, _ in self._puts]
-            nested = [txn(then=puts[at : at + _NESTED]) for at in range(0, len(puts), _NESTED)]
-            self._through_limit(lambda: self._client.txn(then=nested))
+            self._commit_whole()
 
     def lease(self) -> int:
         """Return the lease of the parts, for `resolve_batch`. After this call, even a few changes are stored first."""
@@ -113,25 +122,59 @@ class Batch:
             self._parts, self._others = self._parts + 1, []
         self._puts, self._size_bytes = [], 0
 
-    def _through_limit(self, call: Callable[..., object], *arguments: object) -> None:
+    def _through_limit(self, call: Callable[..., _Result], *arguments: object) -> _Result:
         """S53: a command that ended at a limit would begin from nothing again, and never get further."""
         while True:
             try:
-                call(*arguments)
-                return
+                return call(*arguments)
             except CoordError as error:
                 if not is_at_limit(error) or self._has_ended.wait(PAUSE_S):
                     raise
                 report_wait("the import", error, self._refusal)
                 self._refusal = error
 
+    def _commit_whole(self) -> None:
+        nested = sparing_puts((key, value) for key, value, _ in self._puts)
+        try:
+            self.spared = _failed_compares(self._through_limit(lambda: self._client.txn(then=nested)).responses)
+        except AnswerGone as error:
+            # It is applied, and no key that it has put had a lease at its revision.
+            read = partial(self._client.range_response, revision=error.details[0])
+            self.spared = sum(pair.lease != 0 for key, _, _ in self._puts for pair in read(key).kvs)
+
     def _commit_stored(self) -> None:
+        spare = partial(self._through_limit, _call, self._client, Op.IMPORT_SPARE, [self._lease])
+        try:
+            if not self._replaces_leased:
+                spare()
+        except (Unimplemented, FailedPrecondition):
+            # Its upgrade is not finished. If the reason is another one, the commit is refused too.
+            self.is_unguarded = True
         self._through_limit(_call, self._client, Op.IMPORT_COMMIT, [self._lease, self._parts])
         try:
             _wait(self._client, self._lease)
         except CoordError as error:
             hint = "the cluster has the whole import, and writes the rest as soon as it can"
             raise ImportUnfinished(f"the import is not finished: {error}", hint=hint) from error
+        try:
+            if not self._replaces_leased and not self.is_unguarded:
+                self.spared = spare()
+        except CoordError as error:
+            hint = "repeat it with --dry-run to see which keys differ"
+            raise CommandError(f"the import is finished, but its counts are not known: {error}", hint=hint) from error
+
+
+def sparing_puts(pairs: Iterable[tuple[bytes, bytes]]) -> list[Operation]:
+    """Return the operations of a transaction that puts each key unless it has a lease."""
+    nested = [txn(when=[lease_of(key) == 0], then=[put(key, value)]) for key, value in pairs]
+    while len(nested) > _NESTED:
+        nested = [txn(then=nested[at : at + _NESTED]) for at in range(0, len(nested), _NESTED)]
+    return nested
+
+
+def _failed_compares(responses: Sequence[object]) -> int:
+    nested = (one for one in responses if isinstance(one, TxnResponse))
+    return sum(_failed_compares(one.responses) if one.succeeded else 1 for one in nested)
 
 
 def resolve_batch(client: BlockingClient, lease: int) -> None:
@@ -164,10 +207,13 @@ def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:
 
 
 @contextmanager
-def batch(client: BlockingClient) -> Iterator[Batch]:
-    """Collect changes, and make them if the block ends without an error."""
+def batch(client: BlockingClient, *, replaces_leased: bool = False) -> Iterator[Batch]:
+    """Collect changes, and make them if the block ends without an error.
+
+    No put takes the lease of a key, unless `replaces_leased`.
+    """
     with ExitStack() as stack, ThreadPoolExecutor(_SENT_AT_ONCE) as pool:
-        changes = Batch(client, pool, stack, has_ended := threading.Event())
+        changes = Batch(client, pool, stack, has_ended := threading.Event(), replaces_leased)
         try:
             yield changes
             changes.commit()

@@ -44,9 +44,8 @@ def import_etcd(
                 for lease in () if is_dry_run else leases:
                     missing.need(lease)
                 import_users(client, changes, auth, result, is_dry_run)
-            if not is_dry_run and not compare_counts(
-                client, result, "file", result.changes + result.same, len(leases), auth
-            ):
+            result.settle(changes)
+            if not is_dry_run and not compare_counts(client, result, "file", result.keys, len(leases), auth):
                 raise CommandError(f"{result.notes[-1]} Leases have ended, or somebody deletes meanwhile: import again")
             warn_if_auth_disabled(client, result, auth)
     return result
@@ -63,7 +62,9 @@ def compare_counts(
     result.counts = {origin: there, "cluster": here}
     texts = [", ".join(f"{number} {what}" for what, number in counts.items()) for counts in (there, here)]
     result.notes.append(f"The {origin} has {texts[0]}. The cluster now has {texts[1]}.")
-    return all(here[what] >= number for what, number in there.items())
+    # A key that was not written may be gone by now, or never have been here.
+    wanted = there | {"keys": keys - (result.keys - result.changes - result.same)}
+    return all(here[what] >= number for what, number in wanted.items())
 
 
 def warn_if_auth_disabled(client: BlockingClient, result: ImportResult, auth: StoredAuth) -> None:

@@ -36,7 +36,11 @@ class ImportResult:
     changes: int = 0
     same: int = 0
     left_out: int = 0
+    """How many keys were not written because of a lease."""
     left_alone: set[Entry] = field(factory=set)
+    keys: int = 0
+    """How many keys were compared."""
+    is_unguarded: bool = False
     notes: list[str] = field(factory=list)
     counts: dict[str, Any] = field(factory=dict)
 
@@ -44,6 +48,12 @@ class ImportResult:
         """Add a row to a dry run, if there are not too many."""
         if self.is_dry_run and len(self.rows) < _ROWS_MAX:
             self.rows.append((change, name))
+
+    def settle(self, changes: Batch) -> None:
+        """Correct the counts by what a committed batch has found."""
+        self.changes -= changes.spared
+        self.left_out += changes.spared
+        self.is_unguarded = changes.is_unguarded
 
 
 @define
@@ -76,12 +86,14 @@ def import_keys(
     result = ImportResult(is_dry_run)
     for item, found in _compared(client, items, existing):
         key, value, lease = item
+        result.keys += 1
         if found is not None and found.value == value and (not lease or found.lease == lease):
             result.same += 1
             continue
         # S51: the export of a standby has owners' keys without their leases. If such a copy replaced the key of an
-        # owner that still runs, the next contender would take the key for a copy, and pass it.
-        if found is not None and found.lease and not lease:
+        # owner that still runs, the next contender would take the key for a copy, and pass it. An owner can
+        # also come after this read, so the batch checks again as it writes.
+        if found is not None and found.lease not in (0, lease):
             result.left_out += 1
             continue
         if owner := spared.owner_of(key):

@@ -8,6 +8,8 @@ from typing import Final
 
 from attrs import define, field, frozen
 
+Pair = tuple[bytes, bytes, int]
+"""A key, its value and its lease."""
 CHANGE_BYTES: Final = 32
 """What a change takes in a request besides key and value."""
 
@@ -70,12 +72,15 @@ class TxnLimits:
     size_bytes: int
 
     def fill(self, changes: Iterable[Change]) -> Iterator[list[Change]]:
-        """Yield the changes in groups that fit. One that is too large is alone in its group."""
+        """Yield the changes in groups that fit. One that is too large is alone in its group.
+
+        No transaction can delete a key and put it again, so a group ends between the two.
+        """
         group: list[Change] = []
         size = 0
         for change in changes:
             size += change.size_bytes
-            if group and (len(group) == self.ops or size > self.size_bytes):
+            if group and (len(group) == self.ops or size > self.size_bytes or group[-1].key == change.key):
                 yield group
                 group, size = [], change.size_bytes
             group.append(change)
@@ -133,18 +138,24 @@ class Backlog:
         return Batch(changes, step.revision, 0)
 
 
-def differences(wanted: Iterable[tuple[bytes, bytes]], found: Iterable[tuple[bytes, bytes | None]]) -> Iterator[Change]:
-    """Yield what makes the pairs `found` equal to those `wanted`. Both are in the order of their keys."""
+def differences(wanted: Iterable[Pair], found: Iterable[Pair]) -> Iterator[Change]:
+    """Yield what makes the pairs `found` equal to those `wanted`, without leases. Both are in the order of keys."""
     rest = iter(found)
     pair = next(rest, None)
-    for key, value in wanted:
+    for key, value, lease in wanted:
         while pair is not None and pair[0] < key:
             yield Change(pair[0], None)
             pair = next(rest, None)
         if pair is None or pair[0] > key:
             yield Change(key, value)
             continue
-        if pair[1] != value:
+        _, found_value, found_lease = pair
+        if found_lease not in (0, lease):
+            # S51: a put alone keeps the create revision. The owner of a lock would notice nothing, and its fence would
+            # hold, while the next contender passes the key as a copy.
+            yield Change(key, None)
+        # An old lease would take the copy away when it ends.
+        if found_lease or found_value != value:
             yield Change(key, value)
         pair = next(rest, None)
     while pair is not None:

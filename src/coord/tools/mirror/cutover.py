@@ -8,9 +8,9 @@ from attrs import frozen
 
 from coord.errors import Kind
 from coord.tools.errors import CommandError
-from coord.tools.mirror.changes import Change
+from coord.tools.mirror.changes import Change, Pair
 from coord.tools.mirror.engine import Mirror
-from coord.tools.mirror.json_client import Cluster, MirrorError, Pair, text
+from coord.tools.mirror.json_client import Cluster, MirrorError, text
 
 _ROUNDS = 5
 

@@ -13,7 +13,7 @@ from attrs import define, evolve, field
 
 from coord.errors import Compacted, ResourceExhausted
 from coord.tools.errors import CommandError
-from coord.tools.mirror.changes import Backlog, Change, Reassembler, RevisionChanges, TxnLimits, differences
+from coord.tools.mirror.changes import Backlog, Change, Pair, Reassembler, RevisionChanges, TxnLimits, differences
 from coord.tools.mirror.checkpoint import Checkpoint, Lag
 from coord.tools.mirror.json_client import Cluster, Json, MirrorError, Stream, WatchIdle, text
 from coord.tools.mirror.key_filter import KeyMapping, is_skipped
@@ -154,18 +154,15 @@ class Mirror:
             last = group
         self._write(last, self.checkpoint.at(revision))
 
-    def _source_pairs(self, revision: int) -> Iterator[tuple[bytes, bytes]]:
-        for key, value, _ in self.source.pairs(self.mapping.source, revision):
+    def _source_pairs(self, revision: int) -> Iterator[Pair]:
+        for key, value, lease in self.source.pairs(self.mapping.source, revision):
             if not self.skips(key):
                 self.keys += 1
-                yield self.mapping.target_key(key), value
+                yield self.mapping.target_key(key), value, lease
 
-    def _target_pairs(self) -> Iterator[tuple[bytes, bytes | None]]:
+    def _target_pairs(self) -> Iterator[Pair]:
         # Not at one revision, which could be compacted: nobody else writes here.
-        for key, value, lease in self.target.pairs(self.mapping.target):
-            if not self.skips(key):
-                # An old lease would take the copy away when it ends. So such a key is written again.
-                yield key, None if lease else value
+        return (pair for pair in self.target.pairs(self.mapping.target) if not self.skips(pair[0]))
 
     # ---- one change after the other
 

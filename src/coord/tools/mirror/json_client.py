@@ -27,14 +27,13 @@ from coord.client.recipes.outages import TRANSIENT_LIMITS
 from coord.errors import ApiError, Code, Compacted, Kind, ResourceExhausted, kind_of
 from coord.limits import MIB
 from coord.tools.errors import CommandError, describe_error
+from coord.tools.mirror.changes import Pair
 from coord.transport.tls.context import Tls
 from coord.transport.tls.socket import explain as tls_reason
 from coord.types import prefix_end
 
 Answer = TypeVar("Answer")
 Json = dict[str, Any]
-Pair = tuple[bytes, bytes, int]
-"""Key, value and lease."""
 
 _CODES: Final[Mapping[int, Code]] = dict(zip([1, 2, 3, 4, 5, *range(7, 17)], Code, strict=True))
 """gRPC's numbers."""

@@ -14,7 +14,7 @@ from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, duration_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
-from coord.cli.stdio import report_ignored, show
+from coord.cli.stdio import report_ignored, show, show_message
 from coord.cli.waiting import showing_warnings
 from coord.client.recipes.outages import WAIT_LOG
 from coord.errors import NodeError
@@ -64,12 +64,18 @@ def _import(line: Parsed, settings: Settings) -> None:
             with settings.client(exactly_once=True) as client, batch(client) as changes:
                 items = ((key, value, 0) for key, value in found.items())
                 result = import_keys(client, changes, items, is_dry_run, spared(client, line))
+            result.settle(changes)
             result.left_out += leased
     except NodeError as error:
         raise CommandError(str(error)) from error
     except OSError as error:
         hint = f"a running etcd needs its scheme: coord import http://{name}" if re.search(r":\d+$", name) else ""
         raise CommandError(f"{name}: {error.strerror}", status=EXIT_INPUT, hint=hint) from error
+    if result.is_unguarded:
+        show_message(
+            "Warning: if a program took a lock during this import, and the file has its key, the lock may have a "
+            "second owner. A cluster prevents that once it runs coord 0.6, after 'coord upgrade finish'."
+        )
     summary = {
         "changes": result.changes,
         "same": result.same,
@@ -107,8 +113,8 @@ import_ = Command(
     Queues and jobs that the cluster has already are left alone. No key loses its lease.
 
     An import that is interrupted leaves nothing or all. Up to 4096 keys are one transaction, if they have at most
-    1 MiB. A larger import, of up to 1 GiB, is stored in the cluster first. Then the cluster writes it part by part,
-    also if the command ends meanwhile.
+    1 MiB, with each key counted twice. A larger import, of up to 1 GiB, is stored in the cluster first. Then the
+    cluster writes it part by part, also if the command ends meanwhile.
 
     From a file of etcd, leases, users and roles come along too. Leases have their full TTL again, and their owners can
     renew them here. From lines of text, keys with a lease are left out, because they belong to clients that ran at that
