@@ -14,7 +14,7 @@ import trio
 from dns import asyncquery, flags, message, rcode
 
 from bench.launcher import free_port
-from coord.tools.services import catalog, dns_server, hosts, parents
+from coord.tools.services import catalog, dns_aliases, dns_server, hosts, names
 from coord.tools.services.dns_records import place_of, service_records
 from coord.tools.services.dns_zone import Zone
 from tests.cli.runners import clean_environ, run_here
@@ -28,6 +28,16 @@ SERVICES = {
     b"big": BIG,
     b"more": ["10.9.9.9:80", *reversed(BIG)],
     b"forty": BIG[:40],
+    b"alias": ["DB.Service.coord:5432"],
+    b"chain": ["http://alias.service.coord./path", "api.service.coord", "0a000003.addr.coord", "10.0.0.4"],
+    b"self": ["self.service.coord:1", "10.0.0.5"],
+    b"ping": ["pong.service.coord:1"],
+    b"pong": ["ping.service.coord:1"],
+    b"to-loop": ["ping.service.coord", "db.service.coord"],
+    b"dangling": ["none.service.coord:1"],
+    b"diamond": ["dangling.service.coord", "none.service.coord"],
+    b"to-slow": ["slow.service.coord"],
+    b"beside-slow": ["slow.example", "none.service.coord"],
 }
 V6 = "fe800000000000000000000000000001.addr.coord."
 OWN_IP = bytes([127, 0, 0, 5])
@@ -77,6 +87,18 @@ def summary(response):
         ("slow.service.coord MX", "NOERROR"),
         ("slow.service.coord SRV", ["1 1 1 slow.example."]),
         ("mixed.service.coord AAAA", "NOERROR"),
+        ("alias.service.coord A", ["10.0.0.9"]),
+        ("alias.service.coord AAAA", "NOERROR"),
+        ("alias.service.coord SRV", ["1 1 5432 db.service.coord."]),
+        ("chain.service.coord A", ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.9"]),
+        ("chain.service.coord AAAA", ["fe80::1"]),
+        ("self.service.coord A", ["10.0.0.5"]),
+        ("self.service.coord AAAA", "NOERROR"),
+        ("ping.service.coord A", "SERVFAIL"),
+        ("to-loop.service.coord A", ["10.0.0.9"]),
+        ("diamond.service.coord A", "NOERROR"),
+        ("to-slow.service.coord A", "SERVFAIL"),
+        ("beside-slow.service.coord A", "SERVFAIL"),
         ("api.service.coord MX", "NOERROR"),
         ("service.coord A", "NOERROR"),
         ("coord NS", ["ns.coord."]),
@@ -102,6 +124,7 @@ def test_srv_records_come_with_each_address_once_and_all_have_the_ttl():
     for name, additional in [
         ("api", ["0a000001.addr.coord. 7 IN A 10.0.0.1", f"{V6} 7 IN AAAA fe80::1"]),
         ("db", ["db.example. 7 IN A 10.0.0.9"]),
+        ("alias", ["db.service.coord. 7 IN A 10.0.0.9"]),
     ]:
         response = ask(f"{name}.service.coord", "SRV", zone)
         assert sorted(map(str, response.additional)) == additional
@@ -128,6 +151,20 @@ def test_a_cut_answer_has_a_stable_set_in_random_order_and_tcp_has_all(kind):
     assert list(first.answer[0]) != list(second.answer[0])
     assert len(set(summary(first)) - set(summary(grown))) <= 1
     assert len(summary(ask("big.service.coord", kind, is_tcp=True))) == len(BIG)
+
+
+def test_a_query_follows_only_so_many_aliases(monkeypatch):
+    monkeypatch.setattr(dns_aliases, "ALIASES_MAX", 3)
+    for number in range(4):
+        monkeypatch.setitem(
+            SERVICES, b"n%d" % number, [f"n{number - 1}.service.coord" if number else "db.service.coord"]
+        )
+    assert [summary(ask(f"{name}.service.coord")) for name in ("n2", "n3")] == [["10.0.0.9"], "SERVFAIL"]
+
+
+def test_an_answer_has_the_case_of_its_query():
+    response = ask("aLiAs.sErViCe.CoOrD")
+    assert [str(section[0].name) for section in (response.question, response.answer)] == ["aLiAs.sErViCe.CoOrD."] * 2
 
 
 def test_addresses_that_do_not_fit_cut_no_answer():
@@ -234,6 +271,73 @@ async def test_an_answer_follows_changes_and_outlasts_an_outage_and_other_names(
 
 
 @pytest.mark.coord_cluster(size=1)
+async def test_a_service_is_found_in_any_case_and_through_an_outage(coord_cluster, monkeypatch):
+    monkeypatch.setattr(catalog, "SERVICES_MAX", 3)
+    async with coord_cluster.client() as client, serving(client, prefix=b"Prod/") as answer:
+        await register(client, "Prod/Orders.EU")
+        for name in ("orders.eu", "oRDeRs.eU", "ORDERS.EU", "_http._TCP.orders.eu"):
+            assert await answer(name) == ["10.0.0.1"]
+        assert set(answer.catalog._entries) == {b"orders.eu", b"Orders.EU"}, "a random case costs no watch"
+        await register(client, "Prod/New", "10.0.0.2", 8)
+        assert [await answer(name) for name in ("New", "new")] == [["10.0.0.2"]] * 2, "before the next list"
+        assert await answer("eu") == "NOERROR"
+        assert await answer("new") == ["10.0.0.2"]
+        await answer("other")
+        await coord_cluster.kill("n1")
+        assert await answer("new") == ["10.0.0.2"]
+
+
+@pytest.mark.coord_cluster(size=1)
+async def test_of_names_that_differ_only_in_case_one_is_served_and_the_others_are_reported(coord_cluster):
+    said = []
+    async with coord_cluster.client() as client, serving(client, said.append) as answer:
+        for lease, name in enumerate(("api", "Api", "API"), 1):
+            await register(client, name, f"10.0.0.{lease}", lease)
+        for lease in (1, 2, 3):
+            assert [await answer(name) for name in ("api", "API", "Api", "aPi")] == [[f"10.0.0.{lease}"]] * 4
+            await trio.sleep(1)
+            assert said == [
+                f'Warning: DNS ignores case, so the service "api" hides "{name}"' for name in ("API", "Api")
+            ]
+            await client.lease_revoke(lease)
+            await trio.sleep(1)
+        assert await answer("API") == "NXDOMAIN"
+
+
+@pytest.mark.coord_cluster(size=1)
+async def test_no_other_case_stands_in_for_a_service_that_cannot_be_read(coord_cluster, monkeypatch):
+    monkeypatch.setattr(catalog, "SERVICES_MAX", 2)
+    async with coord_cluster.client() as client, serving(client) as answer:
+        await register(client, "Api")
+        assert await answer("api") == ["10.0.0.1"]
+        await answer("other")
+        await register(client, "api", "10.0.0.2", 8)
+        await trio.sleep(names.LIST_AGE_S)
+        await answer("another")
+        await coord_cluster.kill("n1")
+        assert await answer("Api") == "SERVFAIL"
+
+
+@pytest.mark.coord_cluster(size=1)
+async def test_an_alias_follows_its_service_without_the_resolver(coord_cluster):
+    resolver = Resolver({"db.coord": "10.0.0.9"})
+    trio.socket.set_custom_hostname_resolver(resolver)
+    async with coord_cluster.client() as client, serving(client) as answer:
+        await register(client, "shop", "Blue.service.coord:80", 1)
+        await register(client, "Blue", "10.0.0.1:80", 2)
+        assert (await answer("shop"), resolver.asked) == (["10.0.0.1"], 0)
+        await register(client, "Blue", "db.coord:80", 3)
+        await client.lease_revoke(2)
+        await trio.sleep(1)
+        assert await answer("shop") == ["10.0.0.9"]
+        await client.lease_revoke(3)
+        await register(client, "shop", "unread.service.coord:80", 4)
+        await trio.sleep(1)
+        await coord_cluster.kill("n1")
+        assert await answer("shop") == "SERVFAIL"
+
+
+@pytest.mark.coord_cluster(size=1)
 async def test_records_are_built_once_for_each_change(coord_cluster, monkeypatch):
     builds = []
     monkeypatch.setattr(catalog, "service_records", lambda *given: builds.append(1) or service_records(*given))
@@ -331,17 +435,21 @@ async def test_a_name_exists_while_a_service_lies_below_it(coord_cluster):
         assert (await answer("api.v2"), await answer("v2")) == (["10.0.0.1"], "NOERROR")
         for lease in (7, 8):
             await client.lease_revoke(lease)
-        await trio.sleep(parents.LIST_AGE_S)
+        await trio.sleep(names.LIST_AGE_S)
         assert (await answer("eu"), await answer("v2")) == ("NXDOMAIN", "NXDOMAIN")
 
 
 @pytest.mark.coord_cluster(size=1)
 async def test_no_name_is_denied_by_a_list_that_is_cut(coord_cluster, monkeypatch):
     monkeypatch.setattr("coord.node.inspect.locks.LOCK_LIST_BYTES_MAX", 1)
-    async with coord_cluster.client() as client, serving(client) as answer:
+    said = []
+    async with coord_cluster.client() as client, serving(client, said.append) as answer:
         await register(client, "a")
         await register(client, "b.v2", lease=8)
-        assert await answer("v2") == "NOERROR"
+        for _ in range(2):
+            assert await answer("v2") == "NOERROR"
+            await trio.sleep(names.LIST_AGE_S)
+    assert ["the list of services is too long" in text for text in said] == [True]
 
 
 @pytest.mark.slow
@@ -352,6 +460,8 @@ async def test_a_revoked_permission_ends_the_answers(coord_cluster):
         await client.set_cluster_version()
         await client.role_add("dns")
         await client.role_grant("dns", "read", "api.v2/instance/", prefix=True)
+        await register(client, "Web", lease=8)
+        await client.role_grant("dns", "read", "Web/instance/", prefix=True)
         for user in ("root", "dns"):
             await client.user_add(user, "secret")
             await client.user_grant(user, user)
@@ -362,6 +472,7 @@ async def test_a_revoked_permission_ends_the_answers(coord_cluster):
         serving(client) as answer,
     ):
         assert [await answer(name) for name in ("v2", "v3", "api.v2")] == ["NOERROR", "REFUSED", ["10.0.0.1"]]
+        assert await answer("wEB") == ["10.0.0.1"]
         await root.role_revoke("dns", "api.v2/instance/", prefix=True)
         await trio.sleep(1)
         assert await answer("api.v2") == "REFUSED"

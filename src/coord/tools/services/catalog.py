@@ -22,7 +22,7 @@ from coord.client.recipes.outages import is_outage
 from coord.errors import CoordError, PermissionDenied
 from coord.tools.services.dns_records import Place, Records, place_of, service_records
 from coord.tools.services.hosts import LOOKUPS_MAX, Hosts
-from coord.tools.services.parents import Parents
+from coord.tools.services.names import Names, by_preference
 from coord.tools.services.status import REACHABLE, UNREACHABLE, Status
 from coord.types import KeyValue
 
@@ -32,6 +32,7 @@ FIRST_READ_S: Final = 1.5
 """A query waits so long for a service that is new. Resolvers give up after 2 to 5 s."""
 SLOW_S: Final = 0.4
 """After this time, a query does without the quorum, the addresses of hosts, or a new list of services."""
+_ABSENT: Final = (Rcode.NXDOMAIN, Rcode.REFUSED)
 
 
 class _Entry:
@@ -68,7 +69,7 @@ class _Entry:
         """Adopt the instances in `kvs`, which are all keys of the service."""
         if self.view._update(kvs):
             self._places = [place for one in self.view if (place := place_of(one.address))]
-            self.hosts.follow({place.host_name for place in self._places if place.host_name})
+            self.hosts.follow({place.host_name for place in self._places if place.host_name and not place.is_alias})
         self.failure = None if len(self.view) else Rcode.NXDOMAIN
         self._on_change()
         if not self.settled.is_set():
@@ -100,27 +101,40 @@ class Catalog:
         """The least recently used comes first."""
         self._waiters = 0
         self._retries = trio.CapacityLimiter(LOOKUPS_MAX)
-        self._parents = Parents(client, nursery, prefix)
+        self._names = Names(client, nursery, prefix, report)
 
     async def lookup(self, name: bytes, is_leaf: bool) -> Records | Rcode:
         """Return a service's records, or why there are none. No service can lie below a leaf, such as `_v2._tcp`."""
         found = await self._records(name.lower())
-        if found is Rcode.NXDOMAIN and name != name.lower():
-            found = await self._records(name)
-        if not is_leaf and (found is Rcode.NXDOMAIN or found is Rcode.REFUSED):
-            self._parents.refresh()
-            await self._wait(self._parents.listed, self._parents.asked_at + SLOW_S)
-            # A resolver asks for v2 before api.v2, and may take a denial for all names below (RFC 8020, RFC 9156).
-            if self._is_parent(name) or (found is Rcode.NXDOMAIN and not self._parents.is_complete):
-                return Records()
-        return found
+        if isinstance(found, Records):
+            return found
+        self._names.refresh()
+        if not self._spellings(name):
+            await self._wait(self._names.listed, self._names.asked_at + SLOW_S)
+        spellings = self._spellings(name)
+        if found is Rcode.SERVFAIL and name.lower() in spellings:
+            return found
+        # Resolvers draw the case of a query at random. So it counts only last, for a service that no list has yet.
+        for spelling in dict.fromkeys([*by_preference(spellings), name]):
+            if spelling != name.lower() and (other := await self._records(spelling)) not in _ABSENT:
+                return other
+        if is_leaf or found is Rcode.SERVFAIL:
+            return found
+        # A resolver asks for v2 before api.v2, and may take a denial for all names below (RFC 8020, RFC 9156).
+        may_be_parent = self._is_parent(name) or (found is Rcode.NXDOMAIN and not self._names.is_complete)
+        return Records() if may_be_parent else found
+
+    def _spellings(self, name: bytes) -> set[bytes]:
+        lower = name.lower()
+        return {*self._names.spellings(name), *(one for one in self._served() if one.lower() == lower)}
 
     def _is_parent(self, name: bytes) -> bool:
-        # A watched service may be newer than the list.
         ending = b"." + name.lower()
-        return name in self._parents or any(
-            key.endswith(ending) and entry.failure is None for key, entry in self._entries.items()
-        )
+        return self._names.is_parent(name) or any(one.lower().endswith(ending) for one in self._served())
+
+    def _served(self) -> list[bytes]:
+        """Return the watched services that have instances. They may be newer than the list."""
+        return [name for name, entry in self._entries.items() if entry.failure is None]
 
     async def _records(self, name: bytes) -> Records | Rcode:
         try:
@@ -147,6 +161,7 @@ class Catalog:
             empty = (key for key, one in self._entries.items() if one.failure is not None)
             self._entries.pop(next(empty, next(iter(self._entries)))).scope.cancel()
         self._nursery.start_soon(self._keep, name, entry)
+        self._names.refresh()  # it reports a service that this one hides
         return entry
 
     async def _keep(self, name: bytes, entry: _Entry) -> None:

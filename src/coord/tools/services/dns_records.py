@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence, Set
 from functools import lru_cache
 from typing import Final
 from zlib import crc32
@@ -29,6 +29,8 @@ class Place:
     host_name: str
     port: int
     target: bytes
+    is_alias: bool = False
+    """The host name is one of the zone's own. Others with its ending, such as `db.coord`, may be in a search domain."""
 
 
 @frozen
@@ -42,7 +44,12 @@ class Records:
     by_type: Mapping[int, Sequence[bytes]] = field(factory=dict)
     additional: Mapping[bytes, Sequence[bytes]] = field(factory=dict)
     is_unresolved: bool = False
-    """True if it has no address, but may get one when the resolver answers."""
+    """True if it has no address, but may get one when the resolver answers. Aliases do not count."""
+    ips: Collection[bytes] = ()
+    aliases: Set[str] = frozenset()
+    places: Collection[Place] = ()
+    hosts: Mapping[str, Sequence[bytes]] = field(factory=dict)
+    """What the records were made of, to make them again with the addresses of the aliases."""
 
 
 @lru_cache(_ADDRESSES_CACHED)  # parsing would cost more than all the rest of a change
@@ -51,8 +58,9 @@ def place_of(address: str) -> Place | None:
     host, port = split_address(address)
     if (ip := ip_of(host)) is not None:
         return Place(ip.packed, "", port, name.from_text(f"{ip.packed.hex()}.addr.coord.").to_digestable())
-    if _HOST_NAME.fullmatch(host.removesuffix(".")):
-        return Place(b"", host, port, name.from_text(host).to_digestable())
+    if _HOST_NAME.fullmatch(relative := host.removesuffix(".")):
+        is_alias = relative.endswith((".service.coord", ".addr.coord"))
+        return Place(b"", host, port, name.from_text(host).to_digestable(), is_alias)
     return None
 
 
@@ -61,12 +69,12 @@ def record(kind: int, data: bytes, ttl_s: int, owner: bytes = _ASKED_NAME) -> by
     return owner + struct.pack("!HHIH", kind, rdataclass.IN, ttl_s, len(data)) + data
 
 
-def address_records(ips: Collection[bytes], ttl_s: int) -> dict[int, list[bytes]]:
-    """Return the A and AAAA records of packed addresses, by the types of query that they answer."""
+def address_records(ips: Collection[bytes], ttl_s: int) -> Records:
+    """Return the A and AAAA records of packed addresses."""
     found: dict[int, list[bytes]] = {RdataType.A: [], RdataType.AAAA: []}
     for ip in sorted(ips, key=_rank):
         found[_type_of(ip)].append(record(_type_of(ip), ip, ttl_s))
-    return {**found, RdataType.ANY: found[RdataType.A] + found[RdataType.AAAA]}
+    return Records({**found, RdataType.ANY: found[RdataType.A] + found[RdataType.AAAA]}, ips=ips)
 
 
 def service_records(places: Collection[Place], hosts: Mapping[str, Sequence[bytes]], ttl_s: int) -> Records:
@@ -78,8 +86,10 @@ def service_records(places: Collection[Place], hosts: Mapping[str, Sequence[byte
         if place.port:
             server = record(RdataType.SRV, struct.pack("!HHH", 1, 1, place.port) + place.target, ttl_s)
             additional[server] = [record(_type_of(ip), ip, ttl_s, place.target) for ip in own]
-    by_type = {**address_records(ips, ttl_s), RdataType.SRV: sorted(additional, key=_rank)}
-    return Records(by_type, additional, not ips and any(place.host_name not in hosts for place in places))
+    by_type = {**address_records(ips, ttl_s).by_type, RdataType.SRV: sorted(additional, key=_rank)}
+    aliases = {place.host_name for place in places if place.is_alias}
+    is_unresolved = not ips and any(place.host_name not in hosts and not place.is_alias for place in places)
+    return Records(by_type, additional, is_unresolved, ips, aliases, places, hosts)
 
 
 def _rank(data: bytes) -> tuple[int, bytes]:

@@ -13,6 +13,7 @@ from dns import exception, flags, message, name, opcode, rdata, rdataclass
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
+from coord.tools.services.dns_aliases import with_aliases
 from coord.tools.services.dns_records import Records, address_records, record
 
 Lookup = Callable[[bytes, bool], Awaitable[Records | Rcode]]
@@ -52,6 +53,8 @@ class Zone:
         found = _refusal(query) or await self._find(query.question[0].name, own_ip)
         if isinstance(found, Records):
             kind = query.question[0].rdtype
+            if found.aliases:
+                found = await with_aliases(found, lambda alias: self._find(name.from_text(alias), own_ip), self._ttl_s)
             if records := found.by_type.get(kind):
                 response.flags |= flags.AA
                 return _answer(response, size, found, records)
@@ -69,11 +72,11 @@ class Zone:
                 server = record(RdataType.NS, _NS, self._ttl_s)
                 return Records({RdataType.SOA: [self._soa()], RdataType.NS: [server]})
             case [b"ns"]:
-                return Records(address_records([own_ip.removeprefix(_MAPPED_IPV4)], self._ttl_s))
+                return address_records([own_ip.removeprefix(_MAPPED_IPV4)], self._ttl_s)
             case [b"service" | b"addr"] | [b"_tcp" | b"_udp", b"service"]:
                 return Records()  # NXDOMAIN would tell a resolver that no name below exists
             case [packed, b"addr"] if re.fullmatch(rb"[0-9a-f]{8}|[0-9a-f]{32}", packed):
-                return Records(address_records([bytes.fromhex(packed.decode())], self._ttl_s))
+                return address_records([bytes.fromhex(packed.decode())], self._ttl_s)
             case [*_, b"service"]:
                 service = _service_of(labels[:-1])
                 return await self._lookup(service, service != b".".join(labels[:-1]))

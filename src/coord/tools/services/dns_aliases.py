@@ -1,0 +1,59 @@
+"""Follows an instance whose host name is in the zone of `coord dns`. The host's resolver may not know that zone.
+
+A service can have several aliases, and addresses beside them. So it gets their addresses as its own, and no CNAME.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Set
+from itertools import islice
+from typing import Final
+
+import trio
+from attrs import evolve
+from dns.rcode import Rcode
+
+from coord.tools.services.dns_records import Records, service_records
+
+ALIASES_MAX: Final = 256
+"""How many names one query follows. Each is a service to watch."""
+_Find = Callable[[str], Awaitable[Records | Rcode]]
+_UNKNOWN: Final = Records(is_unresolved=True)
+
+
+async def with_aliases(own: Records, find: _Find, ttl_s: int) -> Records:
+    """Return the records of a service with the addresses that its aliases lead to."""
+    found = await _all_behind(own.aliases, find)
+    hosts, is_unresolved = dict(own.hosts), own.is_unresolved
+    for alias in own.aliases:
+        chain = _chain(alias, found)
+        hosts[alias] = sorted({ip for one in chain for ip in one.ips})
+        is_loop = all(one.aliases for one in chain)
+        is_unresolved |= is_loop or any(one.is_unresolved for one in chain)
+    records = service_records(own.places, hosts, ttl_s)
+    return evolve(records, is_unresolved=is_unresolved and not records.ips)
+
+
+async def _all_behind(aliases: Set[str], find: _Find) -> dict[str, Records]:
+    """Look up each name once, and those at one depth together: the first read of each may take a second."""
+    found: dict[str, Records] = {}
+
+    async def add(alias: str) -> None:
+        result = await find(alias)
+        found[alias] = result if isinstance(result, Records) else Records(is_unresolved=result is not Rcode.NXDOMAIN)
+
+    while some := list(islice(sorted(aliases - found.keys()), ALIASES_MAX - len(found))):
+        async with trio.open_nursery() as nursery:
+            for alias in some:
+                nursery.start_soon(add, alias)
+        aliases = {further for alias in some for further in found[alias].aliases}
+    return found
+
+
+def _chain(alias: str, found: Mapping[str, Records]) -> list[Records]:
+    """Return the records of each name that an alias leads to, once."""
+    chain, seen = [found.get(alias, _UNKNOWN)], {alias}
+    for records in chain:
+        chain += [found.get(further, _UNKNOWN) for further in records.aliases - seen]
+        seen |= records.aliases
+    return chain
