@@ -155,6 +155,20 @@ def test_text_comes_from_a_named_pipe_and_from_powershell(node: NodeProcess, tmp
     assert run(node, "import", str(file)) == (0, "0 keys were written, 1 are the same\n")
 
 
+def test_the_json_of_etcdctl_is_imported_from_a_pipe(node: NodeProcess) -> None:
+    node.start()
+    pairs = {b"cfg/\xff": b"\0\xff", b"cfg/empty": b"", b"cfg/port": b"5432"}
+    with coord.connect_sync(node.endpoint) as client:
+        client.put_many(pairs)
+        client.put("cfg/lock", b"", lease=client.lease_grant(600).id)
+        get = ["etcdctl", f"--endpoints={node.endpoint}", "--command-timeout=60s", "get", "cfg/", "--prefix", "-wjson"]
+        text = subprocess.run(get, capture_output=True, timeout=120, check=True).stdout
+        command = [sys.executable, "-m", "coord", "import", "-", "--namespace=team/", f"--endpoints={node.endpoint}"]
+        done = subprocess.run(command, input=text, capture_output=True, timeout=120, check=True)
+        assert done.stdout.startswith(b"3 keys were written, 0 are the same\n1 keys with a lease were left out")
+        assert {pair.key.removeprefix(b"team/"): pair.value for pair in client.range("team/", prefix=True)} == pairs
+
+
 def test_a_lease_without_keys_is_imported(node: NodeProcess, tmp_path: Path) -> None:
     """A session that holds no lock at the moment has such a lease."""
     node.start()

@@ -26,14 +26,14 @@ from coord.client.responses import RangeResponse
 from coord.client.sync.client import BlockingClient
 from coord.client.txn import Operation, nested
 from coord.codec import encode
-from coord.errors import QuotaExceeded, ResourceExhausted
+from coord.errors import QuotaExceeded, ResourceExhausted, lease_not_found
 from coord.limits import MAX_REQUEST_BYTES_DEFAULT
 from coord.protocol.entries import encode_import_step, encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op
 from coord.protocol.user_limits import limit_text
 from coord.tools.errors import CommandError
-from coord.tools.importer import json_lines
+from coord.tools.importer import json_lines, json_text
 from coord.tools.importer.batch import batch
 from coord.tools.importer.keys import import_keys
 from coord.types import KeyValue
@@ -66,7 +66,7 @@ LINES = "".join(json.dumps(item, ensure_ascii=False) + "\n" for item in OBJECTS)
 )
 def test_text_is_read_as_other_programs_save_it(data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     for chunk_bytes in (*range(2, 30), 1000):
-        monkeypatch.setattr(json_lines, "_CHUNK_BYTES", chunk_bytes)
+        monkeypatch.setattr(json_text, "_CHUNK_BYTES", chunk_bytes)
         assert read_pairs(data, "cfg.jsonl") == ({b"a": "ß\u2028".encode(), b"b": b""}, 0)
 
 
@@ -75,7 +75,20 @@ def test_text_is_read_as_other_programs_save_it(data: bytes, monkeypatch: pytest
     [
         (b"x", "is no JSON at column 1"),
         (b'{"key":"a","value":"cut', "is no JSON at column 20"),
-        (b"[]", "is not an object with key and value"),
+        (b"[[]]", "is not an object with key and value"),
+        (b'[{"key":"a","value":"YQ=="}]', "is in a list, and does not show whether its value is text or Base64"),
+        (b'[{"key":"a","flags":0,"value":"db.internal"}]', "has a value that is no Base64"),
+        (b'[{"key":"a","flags":0,"value":""}', "is no JSON at column 34"),
+        (b'[{"key":"a","flags":0,"value":""},]', "is no JSON at column 35"),
+        (b'{"header":{},"kvs":[{"key":"aw==","value":""}]}', "has a key for the second time"),
+        (b'{"header":{},"kvs":[{"key":"a/b"}]}', "has a key that is no Base64"),
+        (b'{"header":{},"kvs":{"key":"YQ=="}}', "has no key"),
+        (b'{"header":{},1:2}', "is no JSON at column 14"),
+        (b'{"header"{}}', "is no JSON at column 10"),
+        (b'{"header":{}' + b',"a":1' * 100 + b"}", "has too many fields that an import does not know"),
+        (b'{"header":{},"count":3}', "counts keys, but has none"),
+        (b'{"header":{},"deleted":1,"prev_kvs":[{"key":"YQ=="}]}', "has no key"),
+        (b'{"key":"a/b","mod_revision":2}\n{"key":"a/c","mod_revision":2}', "has no value"),
         (b"1", "is not an object with key and value"),
         (b'{"key":"a"}', "has no value"),
         (b'{"key":1,"value":""}', "has a key that is not in quotes"),
@@ -91,7 +104,8 @@ def test_text_is_read_as_other_programs_save_it(data: bytes, monkeypatch: pytest
 )
 @pytest.mark.parametrize("chunk_bytes", [17, 30, 1000])
 def test_a_wrong_line_is_named(wrong: bytes, message: str, chunk_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(json_lines, "_CHUNK_BYTES", chunk_bytes)
+    monkeypatch.setattr(json_text, "_CHUNK_BYTES", chunk_bytes)
+    monkeypatch.setattr(json_text, "_AHEAD_CHARACTERS", 10)
     with pytest.raises(CommandError, match=f"cfg.jsonl, line 2 {message}: nothing was written"):
         read_pairs(b'{"key":"k","value":"v"}\r\n' + wrong, "cfg.jsonl")
 
@@ -101,9 +115,9 @@ def test_unknown_fields_are_reported_once(capsys: pytest.CaptureFixture[str]) ->
     assert capsys.readouterr().err == "Warning: f, from line 2 on: the field 'ttl' is ignored\n"
 
 
-@pytest.mark.parametrize("limit", ["IMPORT_BYTES_MAX", "TEXT_BYTES_MAX"])
+@pytest.mark.parametrize("limit", ["json_lines.IMPORT_BYTES_MAX", "json_text.TEXT_BYTES_MAX"])
 def test_too_many_lines_are_refused(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(json_lines, limit, 3)
+    monkeypatch.setattr(f"coord.tools.importer.{limit}", 3)
     with pytest.raises(CommandError, match=r"f has more than .* nothing was written"):
         read_pairs(LINES.encode(), "f")
 
@@ -225,6 +239,19 @@ def test_the_batch_of_a_mirror_replaces_a_leased_key() -> None:
     with batch(cast(BlockingClient, cluster), replaces_leased=True) as changes:
         changes.put((b"key", b"copy", 0))
     assert cluster.rig.get(b"key")[-2:] == [0, b"copy"]
+
+
+def test_an_import_prints_no_counts_that_it_cannot_know(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster(100)
+
+    def call(_: object, op: Op, arguments: list[Any]) -> Any:
+        if op is Op.IMPORT_SPARE and cluster.rig.keys():
+            raise lease_not_found()
+        return cluster.write(op, *arguments)
+
+    monkeypatch.setattr("coord.tools.importer.batch._call", call)
+    with pytest.raises(CommandError, match="the import is finished, but its counts are not known"):
+        run_import(cluster, 1, b"", has_more=True)
 
 
 @define

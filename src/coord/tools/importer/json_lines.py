@@ -1,160 +1,235 @@
-"""Reads what `coord export` has printed, also after an editor or a shell has saved it in its own way."""
+"""Finds the keys and values in what `coord export`, `consul kv export` and `etcdctl get -w json` have printed.
+
+The last two have Base64 under the names under which the first has text. So the fields around them decide.
+"""
 
 from __future__ import annotations
 
-import codecs
-import json
 import re
 from base64 import b64decode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, BinaryIO, Final
 
-from attrs import define
+from attrs import define, field, frozen
 
-from coord.limits import IMPORT_BYTES_MAX, MIB
+from coord.limits import IMPORT_BYTES_MAX
 from coord.tools.errors import EXIT_INPUT, CommandError
+from coord.tools.importer.json_text import EXAMPLE, JsonText, too_large
+from coord.tools.quoting import quote
 
-HEAD_BYTES: Final = 16
-TEXT_BYTES_MAX: Final = 2 * IMPORT_BYTES_MAX
-_CHUNK_BYTES: Final = MIB
-_OBJECT_CHARACTERS_MAX: Final = 48 * MIB
-"""The largest request, with six characters for each byte."""
 _FIELDS: Final = ("key", "key_base64", "value", "value_base64", "lease", "create_revision", "mod_revision", "version")
 """What `coord export` prints."""
 _FIELDS_MAX: Final = 100
-_BEGINNING: Final = re.compile(r'(?s)(?:[^"]{0,4096}+"(?:[^"\\]++|\\.?)*+"?){0,400}+[^"]{0,4096}+')
-"""What an object can begin with. Only its strings may be long: a long list would take twenty times its size."""
+_SHOWN_MAX: Final = 100
+_ANSWER_FIELDS: Final = ("header", "kvs", "more", "count")
+_ANSWER: Final = re.compile(rf'{{\s*"({"|".join(_ANSWER_FIELDS)})"')
+_BASE64: Final = re.compile(rb"[A-Za-z0-9+/]*={0,2}")
 _NO_OBJECT: Final = "is not an object with key and value"
-_OF_COORD: Final = b"coord-snapshot\r\n"
-"""How a file of `coord snapshot save` begins."""
-_OF_UTF16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-"""PowerShell writes this encoding with `>`."""
-_GAP: Final = re.compile("[ \t\r\n\ufeff]*")
-"""What stands between objects. Files that were joined have a byte order mark there."""
-_EXAMPLE: Final = '{"key":"cfg/color","value":"blue"}'
+_Item = dict[str, Any]
 
 
-def is_binary(data: bytes) -> bool:
-    """Return True if a file that begins like this is not text."""
-    start = data[:HEAD_BYTES]
-    return start == _OF_COORD or (b"\0" in start and not start.startswith(_OF_UTF16))
+@frozen
+class _Tool:
+    """A program whose records have the fields `encoded` in Base64."""
+
+    name: str
+    encoded: tuple[str, ...]
 
 
-def read_pairs(file: BinaryIO, name: str, warn: Callable[[list[str]], None]) -> tuple[dict[bytes, bytes], int]:
-    """Return the pairs in a file of `coord export`, and how many were left out because they had a lease.
-
-    Raises `CommandError`, which names the first wrong line. `name` is that of the file. `warn` gets what is ignored.
-    """
-    text = _Text(file, name)
-    pairs: dict[bytes, bytes] = {}
-    known, leased, size_bytes = set(_FIELDS), 0, 0
-    for fields in text.objects():
-        item = dict(fields)
-        try:
-            if len(item) < len(fields):
-                raise ValueError("has a field for the second time")
-            key, value = _bytes_of(item, "key"), _bytes_of(item, "value")
-        except ValueError as error:
-            raise text.wrong(str(error), _EXAMPLE) from None
-        if not key or key in pairs:
-            raise text.wrong("has a key for the second time" if key else "has an empty key")
-        for unknown in sorted(item.keys() - known):  # S42
-            if len(known) == _FIELDS_MAX:
-                raise text.wrong("has too many fields that an import does not know", _EXAMPLE)
-            known.add(unknown)
-            warn([f"{name}, from line {text.line()} on: the field {unknown[:_FIELDS_MAX]!r} is ignored"])
-        if str(item.get("lease") or "").strip("0"):
-            leased += 1
-            continue
-        pairs[key] = value
-        if (size_bytes := size_bytes + len(key) + len(value)) > IMPORT_BYTES_MAX:
-            raise _too_large(name)
-    return pairs, leased
+_ETCD: Final = _Tool("'etcdctl get -w json'", ("key", "value"))
+_CONSUL: Final = _Tool("'consul kv export'", ("value",))
 
 
 @define
-class _Text:
-    """The text of a file, chunk by chunk. So a wrong line is found without reading all behind it."""
+class _CutOut:
+    """The records of a tool that jq has cut out. jq may have decoded them too, and earlier releases took them as text.
 
-    file: BinaryIO
-    name: str
-    _text: str = ""
-    _at: int = 0
-    """Where the current object begins."""
-    _lines: int = 0
-    _columns: int = 0
-    """How many lines ended before `_text`, and how many characters came after them."""
+    One record cannot tell, because `true` and `5432` are Base64 as well. So all are kept as they are until the end.
+    """
 
-    def objects(self) -> Iterator[tuple[tuple[str, Any], ...]]:
-        """Yield the fields of each object. One may take several lines, as `jq` prints it."""
-        decoder = json.JSONDecoder(object_pairs_hook=tuple)
-        for is_last in self._fill():
-            while (gap := _GAP.match(self._text, self._at)) and gap.end() < len(self._text):
-                self._at = gap.end()
-                if self._text[self._at] == "[":
-                    raise self.wrong(_NO_OBJECT, f"jq -c '.[]' makes lines of a list. A line is like {_EXAMPLE}")
-                try:
-                    item, end = decoder.raw_decode(self._text, self._at)
-                except (ValueError, RecursionError) as error:
-                    if not is_last and _BEGINNING.fullmatch(self._text, self._at):
-                        break
-                    raise self._no_json(error) from None
-                if not isinstance(item, tuple):
-                    raise self.wrong(_NO_OBJECT, _EXAMPLE)
-                yield item
-                self._at = end
+    pairs: dict[bytes, bytes] = field(factory=dict)
+    text_line: int = 0
+    """The first one that is no Base64."""
+    valueless_line: int = 0
+    has_base64: bool = False
+    is_convincing: bool = False
+    """A record is Base64 in a way in which text hardly is."""
+
+    def note(self, encoded: list[bytes], line: int, *, has_value: bool) -> None:
+        """Take in what a record shows."""
+        if not has_value:
+            self.valueless_line = self.valueless_line or line
+        if not all(len(one) % 4 == 0 and _BASE64.fullmatch(one) for one in encoded):
+            self.text_line = self.text_line or line
+            return
+        self.has_base64 |= any(encoded)
+        self.is_convincing = self.is_convincing or not has_value or any(map(_is_hardly_text, encoded))
+
+
+def read_pairs(file: BinaryIO, name: str, warn: Callable[[list[str]], None]) -> tuple[dict[bytes, bytes], int]:
+    """Return the pairs in a file, and how many were left out because they had a lease.
+
+    Raises `CommandError`, which names the first wrong line. `name` is that of the file. `warn` gets what is ignored.
+    """
+    reader = _Reader(JsonText(file, name), warn)
+    reader.read()
+    return reader.pairs, reader.leased
+
+
+@define
+class _Reader:
+    text: JsonText
+    warn: Callable[[list[str]], None]
+    pairs: dict[bytes, bytes] = field(factory=dict)
+    leased: int = 0
+    _cut_out: dict[_Tool, _CutOut] = field(factory=dict)
+    _known: set[str] = field(factory=lambda: set(_FIELDS))
+    _size_bytes: int = 0
+    _has_values: bool = False
+    """A record has a value, or an empty one that is not etcd's. etcd prints none for that, as with `--keys-only`."""
+
+    def read(self) -> None:
+        while ahead := self.text.peek():
+            if ahead.startswith("["):
+                self._read_list()
+            elif _ANSWER.match(ahead):
+                self._read_answer()
             else:
-                self._at = len(self._text)
+                item = self._item(self.text.value())
+                self._add_single(item, _tool_of(item))
+        for tool, records in self._cut_out.items():
+            self._settle(tool, records)
+        if self.pairs and not self._has_values:
+            raise CommandError(
+                f"{self.text.name} has keys, but no values: nothing was written",
+                status=EXIT_INPUT,
+                hint="""get them without --keys-only. If all values are empty, say so: jq '.kvs[].value = ""'""",
+            )
 
-    def line(self) -> int:
-        """Return the number of the line in which the current object begins."""
-        return self._lines + self._text.count("\n", 0, self._at) + 1
+    def _read_list(self) -> None:
+        for _ in self.text.items():
+            item = self._item(self.text.value())
+            if (tool := _tool_of(item)) is _CONSUL:
+                self._add(item, tool)
+            elif tool is None and item.keys() == {"key", "value"}:
+                hint = "if it is text, jq -c '.[]' makes lines of the list. If it is Base64, name it value_base64"
+                raise self.text.wrong("is in a list, and does not show whether its value is text or Base64", hint)
+            else:
+                self._add_single(item, tool)
 
-    def wrong(self, why: str, hint: str = "") -> CommandError:
-        """Return the error for the current object."""
-        return CommandError(f"{self.name}, line {self.line()} {why}: nothing was written", status=EXIT_INPUT, hint=hint)
+    def _read_answer(self) -> None:
+        """Read an answer of etcd, which has all its records in one line."""
+        fields: list[tuple[str, Any]] = []
+        count = 0
+        for name in self.text.fields():
+            if name == "kvs" and self.text.peek().startswith("["):
+                for _ in self.text.items():
+                    self._add(self._item(self.text.value()), _ETCD)
+                    count += 1
+            elif len(fields) == _FIELDS_MAX:
+                raise self.text.wrong("has too many fields that an import does not know", EXAMPLE)
+            else:
+                fields.append((name, self.text.value()))
+        item = self._item(tuple(fields))
+        if item.keys() - _ANSWER_FIELDS or item.get("kvs"):
+            self._add_single(item, _tool_of(item))  # a record whose first field only has such a name
+        elif not count and _is_set(item.get("count")):
+            raise self.text.wrong("counts keys, but has none", "get them without --count-only")
+        elif item.get("more"):
+            self.warn([f"{self.text.name} has only the first {count} keys of a range: get it without --limit for all"])
 
-    def _no_json(self, error: Exception) -> CommandError:
-        if not isinstance(error, json.JSONDecodeError):
-            return self.wrong("is no JSON", _EXAMPLE)
-        self._at = error.pos
-        return self.wrong(f"is no JSON at column {error.colno + (self._columns if error.lineno == 1 else 0)}", _EXAMPLE)
+    def _item(self, fields: object) -> _Item:
+        if not isinstance(fields, tuple):
+            raise self.text.wrong(_NO_OBJECT, EXAMPLE)
+        if len(item := dict(fields)) < len(fields):
+            raise self.text.wrong("has a field for the second time", EXAMPLE)
+        return item
 
-    def _fill(self) -> Iterator[bool]:
-        """Drop the text that was used, and add more. Yield whether the file has ended."""
-        data = self.file.read(_CHUNK_BYTES)
-        if is_binary(data):
-            hint = "unpack a compressed file first. A snapshot of etcd cannot be imported from a pipe"
-            raise CommandError(f"{self.name} is no text: nothing was written", status=EXIT_INPUT, hint=hint)
-        encoding = "UTF-16" if data.startswith(_OF_UTF16) else "UTF-8"
-        decoder, size_bytes = codecs.getincrementaldecoder(encoding)(), 0
-        while True:
-            if (size_bytes := size_bytes + len(data)) > TEXT_BYTES_MAX:
-                raise _too_large(self.name)
-            try:
-                self._text += decoder.decode(data, final=not data)
-            except UnicodeDecodeError as error:
-                self._text += error.object[: error.start].decode(error.encoding, "replace")
-                self._at = len(self._text)
-                raise self.wrong(f"is not in {encoding}", "save the file as UTF-8") from None
-            yield not data
-            if not data:
-                return
-            last_end = self._text.rfind("\n", 0, self._at)
-            self._columns = self._at - last_end - 1 + (self._columns if last_end < 0 else 0)
-            self._lines, self._text, self._at = self.line() - 1, self._text[self._at :], 0
-            if len(self._text) > _OBJECT_CHARACTERS_MAX:
-                raise self.wrong("has more than any node takes in a request")
-            # An object that is not whole is read again with each chunk, so the chunks grow with it.
-            data = self.file.read(max(_CHUNK_BYTES, len(self._text) // 8))
+    def _add(self, item: _Item, tool: _Tool | None) -> None:
+        """Add a record of which it is known what it has in Base64."""
+        self._keep(self.pairs, item, *self._pair(item, tool, tool.encoded if tool else ()))
+
+    def _add_single(self, item: _Item, tool: _Tool | None) -> None:
+        if tool is None:
+            self._add(item, None)
+            return
+        records = self._cut_out.setdefault(tool, _CutOut())
+        key, value = self._pair(item, tool, ())
+        encoded = [key, value] if "key" in tool.encoded else [value]
+        records.note(encoded, self.text.line, has_value=item.get("value") is not None)
+        self._keep(records.pairs, item, key, value)
+
+    def _pair(self, item: _Item, tool: _Tool | None, encoded: tuple[str, ...]) -> tuple[bytes, bytes]:
+        is_empty = tool is not None and item.get("value") is None
+        self._has_values |= not is_empty or tool is _CONSUL
+        try:
+            return _bytes_of(item, "key", encoded), b"" if is_empty else _bytes_of(item, "value", encoded)
+        except ValueError as error:
+            hint = f"import what {tool.name} prints as it is" if tool and encoded else EXAMPLE
+            raise self.text.wrong(str(error), hint) from None
+
+    def _keep(self, pairs: dict[bytes, bytes], item: _Item, key: bytes, value: bytes) -> None:
+        text = self.text
+        if not key:
+            raise text.wrong("has an empty key")
+        if key in pairs:
+            raise text.wrong("has a key for the second time", f"it is {quote(key[:_SHOWN_MAX])}")
+        for unknown in sorted(item.keys() - self._known):  # S42
+            if unknown == "flags" and item[unknown] == 0:
+                continue  # Consul prints it for each key, and nothing is lost
+            if len(self._known) == _FIELDS_MAX:
+                raise text.wrong("has too many fields that an import does not know", EXAMPLE)
+            self._known.add(unknown)
+            self.warn([f"{text.name}, from line {text.line} on: the field {unknown[:_SHOWN_MAX]!r} is ignored"])
+        if _is_set(item.get("lease")):
+            self.leased += 1
+            return
+        pairs[key] = value
+        self._size_bytes += len(key) + len(value)
+        if self._size_bytes > IMPORT_BYTES_MAX:
+            raise too_large(text.name)
+
+    def _settle(self, tool: _Tool, records: _CutOut) -> None:
+        """Decide whether the records are in Base64, and say so wherever the other answer is possible."""
+        about = f"{self.text.name} has single records of {tool.name}"
+        if is_encoded := records.is_convincing and not records.text_line:
+            self.warn([f"{about}, and their Base64 is decoded. To take them as text: jq -c '{{key, value, lease}}'"])
+        elif records.valueless_line:
+            raise self.text.wrong("has no value", EXAMPLE, records.valueless_line)
+        elif records.has_base64:
+            why = f", because line {records.text_line} is no Base64" if records.text_line else ""
+            self.warn([f"{about}, which are taken as text{why}. To have Base64 decoded, import the whole output"])
+        for key, value in records.pairs.items():
+            name = b64decode(key) if is_encoded and "key" in tool.encoded else key
+            if name in self.pairs:
+                text = f"{self.text.name} has the key {quote(name[:_SHOWN_MAX])} twice: nothing was written"
+                raise CommandError(text, status=EXIT_INPUT)
+            self.pairs[name] = b64decode(value) if is_encoded else value
 
 
-def _too_large(name: str) -> CommandError:
-    most = f"{IMPORT_BYTES_MAX // MIB} MiB of keys and values, in {TEXT_BYTES_MAX // MIB} MiB of text"
-    return CommandError(f"{name} has more than {most}: nothing was written", status=EXIT_INPUT, hint="split it")
+def _tool_of(item: _Item) -> _Tool | None:
+    """Return the other program that may have printed a record."""
+    if "key_base64" in item or "value_base64" in item:
+        return None
+    if "mod_revision" in item:
+        # Only their order tells coord's fields from etcd's.
+        first = next(name for name in item if name in ("value", "mod_revision"))
+        return None if first == "value" else _ETCD
+    return _CONSUL if type(item.get("flags")) in (int, float) else None
 
 
-def _bytes_of(item: dict[str, Any], name: str) -> bytes:
+def _is_set(number: object) -> bool:
+    """Return False for zero, which etcd's gateway and coord put in quotes."""
+    return bool(str(number or "").strip("0"))
+
+
+def _is_hardly_text(base64: bytes) -> bool:
+    """Return True if it is padded, or stands for text. A word that happens to be Base64 stands for random bytes."""
+    decoded = b64decode(base64).decode("utf-8", "surrogateescape")
+    return base64.endswith(b"=") or (bool(decoded) and "".join(decoded.split()).isprintable())
+
+
+def _bytes_of(item: _Item, name: str, encoded: tuple[str, ...]) -> bytes:
     """Return the key or the value. Raises `ValueError`, which says what the line has instead."""
     field = name if name in item else f"{name}_base64"
     if field not in item:
@@ -164,7 +239,8 @@ def _bytes_of(item: dict[str, Any], name: str) -> bytes:
     text = item[field]
     if not isinstance(text, str):
         raise ValueError(f"has a {field} that is not in quotes")
+    is_text = field == name and name not in encoded
     try:
-        return text.encode() if field == name else b64decode(text, validate=True)
+        return text.encode() if is_text else b64decode(text, validate=True)
     except ValueError:
-        raise ValueError(f"has a {field} that is no {'Unicode' if field == name else 'Base64'}") from None
+        raise ValueError(f"has a {field} that is no {'Unicode' if is_text else 'Base64'}") from None

@@ -1,4 +1,4 @@
-"""`coord import`: put keys from JSON lines, from a snapshot file of etcd, or from a running etcd."""
+"""`coord import`: put keys from JSON, from a snapshot file of etcd, or from a running etcd."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from coord.client.recipes.outages import WAIT_LOG
 from coord.errors import NodeError
 from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments
 from coord.tools.importer.batch import batch
-from coord.tools.importer.json_lines import HEAD_BYTES, is_binary, read_pairs
+from coord.tools.importer.json_lines import read_pairs
+from coord.tools.importer.json_text import HEAD_BYTES, is_binary
 from coord.tools.importer.keys import import_keys
 
 _RUNNING_ETCD_FLAGS: Final = (
@@ -109,16 +110,16 @@ import_ = Command(
     _import,
     usage="<file or URL> [flags]",
     text="""
-    Put the keys and values that 'coord export' has printed, or all that is in a snapshot file of etcd. Other keys stay.
-    Queues and jobs that the cluster has already are left alone. No key loses its lease.
+    Put the keys and values that 'coord export', 'consul kv export' or 'etcdctl get -w json' has printed, or all that is
+    in a snapshot file of etcd. Other keys stay. Queues and jobs that the cluster has already are left alone. No key
+    loses its lease.
 
     An import that is interrupted leaves nothing or all. Up to 4096 keys are one transaction, if they have at most
     1 MiB, with each key counted twice. A larger import, of up to 1 GiB, is stored in the cluster first. Then the
     cluster writes it part by part, also if the command ends meanwhile.
 
     From a file of etcd, leases, users and roles come along too. Leases have their full TTL again, and their owners can
-    renew them here. From lines of text, keys with a lease are left out, because they belong to clients that ran at that
-    time.
+    renew them here. From JSON, keys with a lease are left out, because they belong to clients that ran at that time.
 
     With the URL of a running etcd, it copies all keys to a coord that has none. Then it copies each change. A
     kill leaves no copies, or those of one moment of etcd. To switch, stop the programs that write to etcd, and
@@ -127,6 +128,7 @@ import_ = Command(
     examples="""
     coord import cfg.jsonl --dry-run         # only shows what would change
     coord import cfg.jsonl
+    consul kv export cfg/ | coord import -
     coord import etcd.snapshot
     coord import http://127.0.0.1:2379 --finish
     """,
