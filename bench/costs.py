@@ -44,6 +44,7 @@ from coord.observe.sdnotify import Notifier
 from coord.runtime.poller import current_poller
 from coord.server import main as server
 from coord.server.event_saver import EventSaver
+from coord.server.platform import Platform
 from coord.server.tls.self_signed import SelfSignedCertificate, make_none
 from coord.transport.http2 import PREFACE
 from coord.transport.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, PING, SETTINGS, WINDOW_UPDATE, frame
@@ -241,7 +242,7 @@ def recover_nodes(stack: ExitStack, clock: MockClock, nodes: dict[int, Node]) ->
         config, log = load(flags, {}, str), open_log(Level.ERROR, "json", {})
         certificate, saver = SelfSignedCertificate(config, make_none), EventSaver(log)
         stack.callback(saver.stop)
-        recovered = server._recovered(config, certificate, log, Notifier.from_environ({}), saver)
+        recovered = server._recovered(Platform(config), certificate, log, Notifier.from_environ({}), saver)
         process = stack.enter_context(recovered)
 
         def make_node(env: Environment, make: Any = process.make_node, port: int = port) -> Node:

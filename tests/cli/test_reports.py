@@ -34,7 +34,7 @@ OTHERS = {
     "once", "lock", "lower", "mirror", "move-leader", "node", "passwd", "promote", "put", "register", "remove",
     "reset-root", "require", "unregister", "init", "invite", "join", "leave",
     "restore", "revert", "revoke", "revoke-permission", "revoke-role", "save", "serve", "txn", "update", "version",
-    "watch", "dns", "render", "renumber", "put-back", "set", "close", "apply", "work",
+    "watch", "dns", "render", "renumber", "put-back", "set", "close", "apply", "work", "member", "prepare",
 }  # fmt: skip
 """The last words of the commands that change something, go on running, or print a fixed text."""
 

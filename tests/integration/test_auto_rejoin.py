@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from contextlib import suppress
 from pathlib import Path
 
@@ -46,3 +47,17 @@ def test_a_node_says_what_it_waits_for_and_rejoins_after_a_lost_directory(tmp_pa
         cluster.check_agreement()
     finally:
         cluster.cleanup()
+
+
+@pytest.mark.parametrize("flags", [(), ("--auto-rejoin",)], ids=["plain", "auto-rejoin"])
+def test_a_node_founds_no_cluster_until_its_backups_are_moved_away(tmp_path: Path, flags: tuple[str, ...]) -> None:
+    (backups := tmp_path / "backups").mkdir()
+    with NodeProcess(tmp_path, flags=(f"--backup-dir={backups}", *flags)) as node:
+        backup = backups / node.wait_for_event("backup.file.finished")["file"]
+        node.kill()
+        shutil.rmtree(node.data)
+        node.spawn()
+        assert f"beside its own backup {backup}." in node.wait_for_event("node.arrival.waiting")["reasons"][0]
+        assert not node.events("node.service.ready")
+        backup.unlink()
+        wait_until_ready(node)

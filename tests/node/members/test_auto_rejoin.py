@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 import trio
 from attrs import evolve
@@ -115,6 +117,32 @@ def test_two_empty_members_wait_beside_the_third_and_three_found_a_new_cluster()
         await lose(cluster, "n3")
         await whole(cluster)
         assert cluster.nodes["n3"].cluster_id != first
+
+    play(scenario)
+
+
+@pytest.mark.slow
+def test_the_backups_of_one_member_keep_all_from_founding_but_not_from_rejoining() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.leader()
+        cluster.hosts["n1"].backup = Path("/backups/daily.snapshot")
+        await lose(cluster, "n1")
+        await whole(cluster)
+
+        await cluster.kill("n3")
+        await lose(cluster, "n1", "n2")
+        await trio.sleep(6)
+        assert "n3 may still have the cluster" in why(cluster, "n1")
+        assert "restore" not in why(cluster, "n1")
+
+        await lose(cluster, "n3")
+        await trio.sleep(6)
+        assert not cluster.nodes
+        assert "all members are empty, and it founds no cluster beside its own backup /backups/" in why(cluster, "n1")
+        assert "n1 is empty, but it founds no cluster" in why(cluster, "n2")
+
+        cluster.hosts["n1"].backup = None
+        await whole(cluster)
 
     play(scenario)
 

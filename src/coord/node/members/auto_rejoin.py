@@ -169,7 +169,7 @@ class EmptyMember:
                 self.log("node.arrival.founding", members=[member.name for member in flags.members])
                 return True
             if missing:
-                self._wait(_why_not_founded(missing), answers)
+                self._wait(_why_not_founded(missing, answers.values()), answers)
         return False
 
     async def _wait_beside_backups(self, why: str, answers: Mapping[str, Answer]) -> None:
@@ -214,7 +214,10 @@ def _why_not_joined(answers: Collection[Answer], later_urls: Collection[str]) ->
     return "no member of a cluster answers: start one"
 
 
-def _why_not_founded(missing: Collection[str]) -> str:
+def _why_not_founded(missing: Collection[str], answers: Collection[Answer]) -> str:
+    for answer in answers:
+        if isinstance(answer, Refusal) and answer.code is RefusalCode.NOT_READY:
+            return answer.text
     return (
         f"a new cluster begins when every initial member answers as empty, and {', '.join(sorted(missing))} did not: "
         "start all members, with the same --initial-cluster"

@@ -1,0 +1,186 @@
+"""What the chart's Jobs create, change, wait for and refuse. `tests/integration/test_pod.py` has a real member."""
+
+import math
+from pathlib import Path
+
+import pytest
+
+from coord.errors import FailedPrecondition, PermissionDenied, Unavailable
+from coord.protocol.entries import Member
+from coord.tools.certs.cluster_ca import new_ca
+from coord.tools.errors import CommandError
+from coord.tools.kubernetes import hooks
+from coord.tools.kubernetes.hooks import Hook, Values
+from coord.tools.kubernetes.release import Release
+from coord.tools.kubernetes.teams import Teams
+from tests.tools.kubernetes.fakes import FakeApi, FakeCluster
+
+RELEASE = Release("locks", "infra")
+CA = "infra", "locks-ca"
+
+
+class Site:
+    def __init__(self, work: Path) -> None:
+        self.work = work
+        self.api = FakeApi()
+        self.cluster = None
+        self.said = []
+
+    def hook(self, size=3, teams=None, ca_secret="", template="old", deadline=0.0) -> Hook:
+        values = Values(size, teams or {}, ca_secret, template)
+        return Hook(RELEASE, values, self.api, self.work, deadline, self.said.append)
+
+    def install(self, size: int = 3, **status) -> None:
+        self.hook().prepare()
+        self.said.clear()
+        self.api.run(size, **{"ready": size, **status})
+        urls = {pod: RELEASE.peer_url(pod).replace("https", "http") for pod in RELEASE.pods(size)}
+        self.cluster = FakeCluster([Member(n, pod, (url,), ()) for n, (pod, url) in enumerate(urls.items())])
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+    made = Site(tmp_path)
+    monkeypatch.setattr(Hook, "_connect", lambda *_: made.cluster)
+    monkeypatch.setattr(hooks, "_PAUSE_S", 0)
+    return made
+
+
+def test_the_ca_is_created_once(site: Site) -> None:
+    site.hook().prepare()
+    first = dict(site.api.secrets[CA])
+    site.hook().prepare()
+    assert site.api.secrets == {CA: first}
+    assert site.said == ["Secret infra/locks-ca: create"]
+    assert (site.work / "tls.key").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("step", [Hook.prepare, Hook.finish])
+def test_the_lost_ca_of_a_running_cluster_is_not_replaced(site: Site, step) -> None:
+    site.api.run()
+    with pytest.raises(CommandError, match="infra/locks-ca with the CA of the cluster is gone"):
+        step(site.hook())
+    assert not site.api.secrets
+
+
+def test_a_stateful_set_that_is_not_the_chart_s_counts_as_none(site: Site) -> None:
+    site.api.running = {"metadata": {}}
+    site.hook().prepare()
+    assert CA in site.api.secrets
+
+
+def test_an_own_ca_is_waited_for_and_checked(site: Site) -> None:
+    with pytest.raises(CommandError, match="waited in vain: the Secret infra/own of the value caSecret does not"):
+        site.hook(ca_secret="own").prepare()
+    site.api.secrets["infra", "own"] = {"tls.crt": new_ca()[0], "tls.key": new_ca()[1]}
+    with pytest.raises(CommandError, match=r"infra/own cannot be used: tls\.key is not the key of tls\.crt"):
+        site.hook(ca_secret="own").prepare()
+    site.api.secrets["infra", "own"] = dict(zip(("tls.crt", "tls.key"), new_ca(), strict=True))
+    site.hook(ca_secret="own").prepare()
+    assert CA not in site.api.secrets
+
+
+def test_a_bad_team_changes_nothing(site: Site) -> None:
+    with pytest.raises(CommandError, match=r"^teams\.shop\.namespace: shop would include"):
+        site.hook(teams={"shop": {"namespace": "shop"}}).prepare()
+    assert not site.api.secrets
+
+
+@pytest.mark.parametrize(
+    ("profile", "why"),
+    [
+        ("", "has no profile.toml of the user shop"),
+        ("[", "has no profile.toml of the user shop"),
+        ('user = "other"\npassword = "x"\nnamespace = "shop/"', "has no profile.toml of the user shop"),
+        ('user = "shop"\npassword = 1\nnamespace = "shop/"', "has no profile.toml of the user shop"),
+        ('user = "shop"\npassword = ""\nnamespace = "shop/"', "has no profile.toml of the user shop"),
+        ('user = "shop"\npassword = "x"', "teams.shop.namespace has changed, .* has no namespace"),
+        ('user = "shop"\npassword = "x"\nnamespace = "old/"', "has the namespace old/"),
+    ],
+)
+def test_a_secret_that_does_not_fit_its_team_is_refused(site: Site, profile: str, why: str) -> None:
+    site.api.secrets["apps", "locks-shop"] = {"profile.toml": profile}
+    with pytest.raises(CommandError, match=why) as refused:
+        site.hook(teams={"shop": {"namespace": "shop/", "secretNamespace": "apps"}}).prepare()
+    assert "Secret apps/locks-shop" in refused.value.text
+
+
+def test_a_team_keeps_the_password_of_its_secret_and_hears_of_another_ca() -> None:
+    api = FakeApi()
+    values = {"shop": {"readPrefix": "a/", "quotaKeys": 5, "namespace": "shop/", "roles": ["backup"]}}
+    said = []
+    first = Teams.read(RELEASE, api, values)
+    for _ in range(2):
+        first.create_secrets("one CA", said.append)
+    user = Teams.read(RELEASE, api, values).declared.users["shop"]
+    assert user == first.declared.users["shop"]
+    assert (set(user.grants), user.roles) == ({"a/", "shop/"}, {"backup", "helm-chart"})
+    secret = api.secrets["infra", "locks-shop"]
+    assert (secret["username"], secret["password"], secret["ca.crt"]) == ("shop", user.password, "one CA")
+    assert 'endpoints = ["https://locks.infra.svc:7379"]' in secret["profile.toml"]
+    for ca in ("one CA", "another CA"):
+        Teams.read(RELEASE, api, values).create_secrets(ca, said.append)
+    assert said[0] == "Secret infra/locks-shop: create"
+    assert ["another certificate of the CA" in line for line in said[1:]] == [True]
+
+
+def test_members_leave_in_one_step_before_their_pods(site: Site) -> None:
+    site.install(5)
+    site.hook(size=3).prepare()
+    assert site.cluster.removals == [(3, 4)]
+    assert site.said == ["member locks-3: remove", "member locks-4: remove"]
+
+
+def test_members_are_added_through_refusals_that_pass(site: Site) -> None:
+    site.install()
+    site.cluster.errors = [Unavailable("no leader"), Unavailable("no leader"), FailedPrecondition("too many learners")]
+    site.hook(size=7, deadline=math.inf).prepare()
+    assert [member.peer_urls for member in site.cluster.members[3:]] == [
+        (f"https://locks-{number}.locks-peers.infra.svc:7380",) for number in range(3, 7)
+    ]
+    assert site.said[:3] == ["Waiting: no leader", "Waiting: too many learners", "member locks-3: add"]
+
+
+def test_other_refusals_end_the_job(site: Site) -> None:
+    site.install(1)
+    with pytest.raises(CommandError, match="at most 4 members can be added at once"):
+        site.hook(size=7).prepare()
+    site.cluster.errors = [PermissionDenied("not for you")]
+    with pytest.raises(CommandError, match=r"^not for you") as refused:
+        site.hook(size=3, deadline=math.inf).prepare()
+    assert "'kubectl -n infra logs -l app.kubernetes.io/name=locks'" in refused.value.hint
+
+
+def test_the_second_job_mends_the_members_and_waits_for_their_votes(site: Site, monkeypatch) -> None:
+    monkeypatch.setattr(Teams, "apply", lambda *_: None)
+    site.install()
+    with pytest.raises(CommandError, match=r"have not caught up: locks-3, locks-4$"):
+        site.hook(size=5).finish()
+    site.hook(size=3).finish()
+    assert site.said[-1] == "The cluster serves at https://locks.infra.svc:7379."
+
+
+@pytest.mark.parametrize(
+    ("size", "ready", "update", "template", "waits"),
+    [
+        (3, 2, "1", "new", True),
+        (5, 3, "1", "new", True),
+        (3, 2, "1", "old", False),
+        (3, 2, "2", "new", False),
+        (3, 3, "1", "new", False),
+        (3, 0, "1", "new", False),
+        (5, 4, "1", "new", False),
+        (1, 1, "1", "new", False),
+    ],
+)
+def test_a_restart_waits_only_if_it_would_cost_the_quorum(site: Site, size, ready, update, template, waits) -> None:
+    site.install(size, ready=ready, update=update)
+    # With the same size, the Job must not need the cluster.
+    site.cluster = None
+    hook = site.hook(size=size, template=template)
+    if waits:
+        with pytest.raises(CommandError, match=f"only {ready} of {size} pods are ready"):
+            hook.prepare()
+    else:
+        hook.prepare()
+        assert site.said == []
