@@ -187,6 +187,14 @@ ERROR_TEXT = re.compile(
 )
 """How the text of an error or of an event's reason is written."""
 
+SLEEPERS = {
+    "tools.wait": "the pause between two tries",
+    "cli.commands.lease": "the time between two renewals",
+    "tools.guardian.launcher": "the end of a process",
+    "tools.setup.membership": "a random pause, which parts two commands that want one name",
+}
+"""The only modules of commands that block in a sleep, and what for."""
+
 EVENT_NAME = re.compile(r"[a-z]+\.[a-z_]+\.[a-z_]+")
 
 RULES = ROOT / "docs" / "internals" / "rules.md"
@@ -337,6 +345,21 @@ def test_the_engines_of_commands_print_nothing() -> None:
         if isinstance(node, ast.Name | ast.Attribute) and ast.unparse(node) in {"print", "sys.stdout", "sys.stderr"}
     ]
     assert not wrong, "\n".join(wrong)
+
+
+def commands_with(pattern: str) -> set[str]:
+    """Return the modules of commands whose text has the pattern."""
+    return {one.name for one in MODULES if one.package in {"cli", "tools"} and re.search(pattern, one.text)}
+
+
+def test_commands_do_not_reach_into_the_driver_of_a_client() -> None:
+    """What they need beyond its public methods is in `client/sync/for_commands.py`."""
+    assert not commands_with(r"\b_driver\b")
+
+
+def test_commands_share_one_way_to_wait_and_one_to_ask() -> None:
+    assert commands_with(r"\btime\.sleep\b|from time import") == SLEEPERS.keys()
+    assert commands_with(r"(?i)\[y/n\]|\binput\(|click\.confirm") == {"cli.confirmation"}
 
 
 def test_only_the_plugin_knows_pytest() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
@@ -18,12 +17,14 @@ from coord.client.op import put, txn
 from coord.client.recipes.outages import PAUSE_S, report_wait
 from coord.client.requests import Request
 from coord.client.responses import TxnResponse
+from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
 from coord.client.txn import Operation, lease_of
 from coord.errors import AnswerGone, CoordError, FailedPrecondition, NotFound, Unimplemented
 from coord.limits import KIB, MIB
 from coord.protocol.ops import Op
 from coord.tools.errors import CommandError
+from coord.tools.wait import Wait
 
 Item = tuple[bytes, bytes, int]
 """The key, value and lease of a pair."""
@@ -42,8 +43,6 @@ _SENT_AT_ONCE: Final = 2
 """Each part waits for the disks of the nodes. So the next one is on its way meanwhile."""
 _TTL_S: Final = 10
 """The cluster drops the parts of a killed command after this time."""
-_POLL_S: Final = 0.1
-"""A person does not notice this delay. It limits no work."""
 
 
 class ImportUnfinished(CommandError):
@@ -185,12 +184,11 @@ def resolve_batch(client: BlockingClient, lease: int) -> None:
 
 
 def _wait(client: BlockingClient, lease: int) -> None:
-    while _call(client, Op.IMPORT_COMMIT, [lease, 0]):
-        time.sleep(_POLL_S)
+    Wait().until(lambda: not _call(client, Op.IMPORT_COMMIT, [lease, 0]))
 
 
 def _call(client: BlockingClient, op: Op, arguments: list[Any]) -> Any:
-    return client._driver.send(Request(True, op, arguments, lambda _, wire: wire), None)
+    return for_commands.send(client, Request(True, op, arguments, lambda _, wire: wire))
 
 
 def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:

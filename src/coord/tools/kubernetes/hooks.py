@@ -26,6 +26,7 @@ from coord.tools.errors import CommandError, file_errors
 from coord.tools.kubernetes.api import Api, NotYet
 from coord.tools.kubernetes.release import CA_CERTIFICATE, CA_KEY, Release, root_profile
 from coord.tools.kubernetes.teams import Teams
+from coord.tools.wait import Wait
 
 Result = TypeVar("Result")
 
@@ -95,6 +96,7 @@ class Hook:
 
     def _repeat(self, step: Callable[[], Result]) -> Result:
         said = ""
+        wait = Wait(self.deadline - time.monotonic(), pause_s_max=_PAUSE_S)
         while True:
             try:
                 return step()
@@ -105,12 +107,12 @@ class Hook:
                 if not (is_outage(error) or isinstance(error, FailedPrecondition)):
                     raise CommandError(str(error), hint=self._see_logs) from error
                 why = str(error)
-            if time.monotonic() >= self.deadline:
+            if wait.is_over:
                 raise CommandError(f"the Job has waited in vain: {why}", hint=self._see_logs)
             if why != said:
                 self.say(f"Waiting: {why}")
                 said = why
-            time.sleep(_PAUSE_S)
+            wait.pause()
 
     @property
     def _see_logs(self) -> str:
