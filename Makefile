@@ -20,7 +20,7 @@ OF_LIBRARIES := tests/tools/services tests/test_libraries.py tests/runtime tests
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster test test-slow test-processes test-nightly test-all release-check ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture lifecycle systemd soak sim explain model mutants conformance clients docs clean
+.PHONY: help cluster test test-slow test-processes test-nightly test-all release-check ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture lifecycle systemd kubernetes soak sim explain model mutants conformance clients docs clean
 
 help: ## show this
 	@sed -n 's/^\([a-z-]*\):[^#]*## \(.*\)/  make \1|\2/p' Makefile | column -t -s '|'
@@ -130,6 +130,9 @@ systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs ro
 	@command -v debootstrap >/dev/null && command -v qemu-system-x86_64 >/dev/null && [ "$$(id -u)" = 0 ] || \
 		{ echo 'needs root, debootstrap and qemu: apt-get install debootstrap qemu-system-x86'; exit 1; }
 	@$(BIN)/python -m tests.systemd.run $(STEPS)
+
+kubernetes: $(VENV)/.dev ## take the Helm chart through its life on a real control plane; needs root on x86-64 Debian (an hour); STEPS="…"
+	@$(BIN)/python -m tests.kubernetes.run $(STEPS)
 
 soak: $(VENV)/.dev ## run all features at once on real nodes, under total and partial faults and an upgrade; MINUTES=n, SEED=n
 	@mkdir -p build

@@ -16,6 +16,8 @@ from scripts import needs
 
 _OF_TESTS: Final = "make", "git", "ps", "curl", "dig", "nginx", "node"
 _OF_PROCESS_TESTS: Final = *_OF_TESTS, "etcdctl"
+_CONTROL_PLANE: Final = "kube-apiserver", "kube-controller-manager", "kube-scheduler"
+_OF_GUESTS: Final = "debootstrap", "mke2fs", "qemu-system-x86_64"
 STAGES: Final = {
     "test": _OF_TESTS,
     "test-slow": (*_OF_TESTS, "postgres"),
@@ -27,8 +29,7 @@ STAGES: Final = {
     "clients": (
         *("cargo", "curl", "etcd", "etcdctl", "go", "java", "javac", "mvn", "node", "npm", "prometheus", "promtool"),
         *("protoc", needs.PROTO_FILES, "patroni", "postgres", "psql"),
-        *("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl"),
-        *("ip", "mount", "nsenter", "pgrep", "unshare"),
+        *_CONTROL_PLANE,
     ),
     "conformance": ("ps", "etcd", "etcdctl", "go", "systemd-analyze"),
     "dns": ("ps", "dnsmasq", "haproxy", "unbound"),
@@ -41,7 +42,11 @@ STAGES: Final = {
     "soak": ("ps",),
     "workflows": ("actionlint",),
     "release": ("dh", needs.SYSTEM_PYTHON),
-    "systemd": ("debootstrap", "mke2fs", "qemu-system-x86_64"),
+    "systemd": _OF_GUESTS,
+    "kubernetes": (
+        *(*_CONTROL_PLANE, "coredns", "helm", "kube-proxy", "kubectl", "kubelet"),
+        *(*_OF_GUESTS, "buildah", "git", "ip", "mount", "nft", "nsenter", "openssl", "unshare"),
+    ),
 }
 """The programs that each stage needs."""
 

@@ -16,6 +16,7 @@ PROTO_FILES: Final = "/usr/include/google/protobuf/empty.proto"
 SYSTEM_PYTHON: Final = "/usr/bin/python3"
 
 DEBIAN: Final = {
+    "buildah": "buildah",
     "chromium": "chromium",
     "curl": "curl",
     "debootstrap": "debootstrap",
@@ -33,12 +34,13 @@ DEBIAN: Final = {
     "mke2fs": "e2fsprogs",
     "mount": "mount",
     "mvn": "maven",
+    "nft": "nftables",
     "nginx": "nginx",
     "node": "nodejs",
     "npm": "npm",
     "nsenter": "util-linux",
+    "openssl": "openssl",
     "patroni": "patroni python3-etcd python3-idna",  # Patroni needs idna for TLS, but does not declare it
-    "pgrep": "procps",
     "postgres": "postgresql",
     "prometheus": "prometheus",
     "promtool": "prometheus",
@@ -57,11 +59,15 @@ DEBIAN: Final = {
 CONDA: Final = {
     "actionlint": "actionlint",
     "cargo": "rust",
+    "coredns": "coredns>=1.8.4",
     "go": "go-nocgo>=1.26",
+    "helm": "kubernetes-helm=4",
     "kube-apiserver": "kubernetes-server=1.34",
     "kube-controller-manager": "kubernetes-server=1.34",
+    "kube-proxy": "kubernetes-server=1.34",
     "kube-scheduler": "kubernetes-server=1.34",
     "kubectl": "kubernetes-client=1.34",
+    "kubelet": "kubernetes-server=1.34",
 }
 
 

@@ -20,9 +20,9 @@ from bench.launcher import free_port, until
 from tests.integration.certificates import Files
 from tests.integration.processes import ProcessCluster
 
-from .tools import TIMEOUT_S, Fault, run, started
+from .tools import TIMEOUT_S, Fault, started
 
-PROGRAMS = "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl"
+PROGRAMS = "kube-apiserver", "kube-controller-manager", "kube-scheduler"
 LOG_LINES = 10
 
 
@@ -42,6 +42,9 @@ class ControlPlane:
     """kube-apiserver, the controller manager and the scheduler. No kubelet runs the pods."""
 
     cluster: ProcessCluster
+    address: str = "127.0.0.1"
+    flags: tuple[str, ...] = ()
+    """More flags of kube-apiserver."""
     port: int = field(factory=free_port)
     token: str = field(factory=secrets.token_hex)
     processes: dict[str, subprocess.Popen[str]] = field(factory=dict)
@@ -52,9 +55,9 @@ class ControlPlane:
 
     def configure(self) -> None:
         files = Files(self.cluster.directory)
-        files.issue("apiserver", "127.0.0.1")
+        files.issue("apiserver", self.address, "10.96.0.1")
         self.path("tokens").write_text(f"{self.token},admin,1,system:masters\n")
-        server = {"server": f"https://127.0.0.1:{self.port}", "certificate-authority": str(files.ca)}
+        server = {"server": f"https://{self.address}:{self.port}", "certificate-authority": str(files.ca)}
         config = {
             "current-context": "test",
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "admin"}}],
@@ -65,16 +68,16 @@ class ControlPlane:
 
     def start_apiserver(self) -> None:
         key = self.path("apiserver.key")
-        self._start(
+        self.start(
             "kube-apiserver",
             "--etcd-servers=" + ",".join(f"http://{node.endpoint}" for node in self.cluster.nodes.values()),
-            "--etcd-compaction-interval=20s", "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1",
+            "--etcd-compaction-interval=20s", f"--bind-address={self.address}", f"--advertise-address={self.address}",
             f"--secure-port={self.port}", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.96.0.0/24",
             f"--tls-cert-file={self.path('apiserver.crt')}", f"--tls-private-key-file={key}",
             f"--token-auth-file={self.path('tokens')}", "--authorization-mode=RBAC",
             f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
-            f"--service-account-issuer=https://127.0.0.1:{self.port}",
-            "--disable-admission-plugins=TaintNodesByCondition",
+            f"--service-account-issuer=https://{self.address}:{self.port}",
+            "--disable-admission-plugins=TaintNodesByCondition", *self.flags,
         )  # fmt: skip
         until(lambda: self.call("GET", "/readyz")[0] == 200, TIMEOUT_S, "kube-apiserver is ready")
 
@@ -87,22 +90,21 @@ class ControlPlane:
         # They end if they lose their lease, so it has to outlast a restart of kube-apiserver.
         lease = f"--leader-elect-lease-duration={2 * TIMEOUT_S}s", f"--leader-elect-renew-deadline={TIMEOUT_S}s"
         common = f"--kubeconfig={self.path('kubeconfig')}", "--secure-port=0", *lease
-        self._start("kube-controller-manager", *common, f"--controllers=serviceaccount,{','.join(controllers)}")
-        self._start("kube-scheduler", *common)
+        own = f"--controllers=serviceaccount,{','.join(controllers)}", f"--root-ca-file={self.path('ca.crt')}"
+        self.start("kube-controller-manager", *common, *own)
+        self.start("kube-scheduler", *common)
 
-    def _start(self, name: str, *flags: str) -> None:
+    def start(self, name: str, *flags: str) -> None:
+        """Run a program as long as the control plane."""
         log = self.running.enter_context(self.path(f"{name}.log").open("a"))
         self.processes[name] = self.running.enter_context(started(program(name), *flags, stdout=log, stderr=log))
-
-    def kubectl(self, *words: str) -> str:
-        flags = f"--kubeconfig={self.path('kubeconfig')}", f"--cache-dir={self.path('cache')}"
-        return run(program("kubectl"), *flags, *words)
 
     @contextmanager
     def request(self, method: str, path: str, body: Any = None) -> Iterator[HTTPResponse]:
         context = ssl.create_default_context(cafile=self.path("ca.crt"))
-        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
-        with closing(HTTPSConnection("127.0.0.1", self.port, context=context, timeout=TIMEOUT_S)) as connection:
+        kind = "strategic-merge-patch+json" if method == "PATCH" else "json"
+        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": f"application/{kind}"}
+        with closing(HTTPSConnection(self.address, self.port, context=context, timeout=TIMEOUT_S)) as connection:
             connection.request(method, path, body and json.dumps(body), headers)
             with connection.getresponse() as response:
                 yield response
@@ -129,9 +131,9 @@ class ControlPlane:
 
 
 @contextmanager
-def control_plane(cluster: ProcessCluster, *controllers: str) -> Iterator[ControlPlane]:
+def control_plane(cluster: ProcessCluster, *controllers: str, **options: Any) -> Iterator[ControlPlane]:
     """Run a control plane. A failure in the block gets the ends of its logs."""
-    plane = ControlPlane(cluster)
+    plane = ControlPlane(cluster, **options)
     with plane.running:
         plane.configure()
         try:

@@ -39,7 +39,6 @@ from . import (
     run_mirror,
     run_node,
     run_patroni,
-    run_pods,
     run_prometheus,
     run_promtool,
     run_rust,
@@ -95,8 +94,6 @@ CLIENTS = {
     # Patroni 3.0 does not log in again to renew its lease. Its token must outlast its longest pause, but not the run.
     "patroni-secured": Client(run_patroni.check, ("patroni", "postgres", "psql"), is_secured=True, token_life_s=10),
     "kubernetes": Client(run_kubernetes.check, (), control_plane.lacks),
-    "manifests": Client(run_kubernetes.check_manifests, (), control_plane.lacks, nodes=1),
-    "pods": Client(run_pods.check, run_pods.NEEDS, run_pods.lacks, nodes=0),
 }
 
 

@@ -1,20 +1,15 @@
-"""Kubernetes stores 200 MB while each member is killed in turn. After a restart, kube-apiserver has all of it.
-
-A second check gives the manifests of `configs/kubernetes/` to a real control plane.
-"""
+"""Kubernetes stores 200 MB while each member is killed in turn. After a restart, kube-apiserver has all of it."""
 
 from __future__ import annotations
 
 import json
 import random
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
 from bench.launcher import until
 from tests.integration.processes import ProcessCluster
 
 from .control_plane import ControlPlane, control_plane
-from .manifests import PLAIN, RESTORE, TLS
 from .tools import TIMEOUT_S, Fault
 
 MAPS = "/api/v1/namespaces/default/configmaps"
@@ -93,32 +88,3 @@ def deploy(plane: ControlPlane, name: str) -> None:
 def scheduled(plane: ControlPlane, prefix: str) -> list[str]:
     pods = plane.get("/api/v1/namespaces/default/pods")["items"]
     return [name for pod in pods if "nodeName" in pod["spec"] and (name := pod["metadata"]["name"]).startswith(prefix)]
-
-
-def check_manifests(cluster: ProcessCluster) -> None:
-    """Apply each variant where only restricted pods may run. The controllers have to make all that it asks for."""
-    with control_plane(cluster, "statefulset", "disruption", "job") as plane:
-        for namespace, variant in (("plain", PLAIN), ("tls", TLS)):
-            labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
-            plane.create("/api/v1/namespaces", namespace, metadata={"labels": labels})
-            files = f"--filename={RESTORE}", f"--filename={variant}"
-            plane.kubectl("apply", f"--namespace={namespace}", "--validate=strict", "--warnings-as-errors", *files)
-            wait_for_controllers(plane, namespace)
-
-
-def wait_for_controllers(plane: ControlPlane, namespace: str) -> None:
-    def names(kind: str, selector: Any = None) -> list[str]:
-        query = ",".join(f"{label}={value}" for label, value in (selector or {}).items())
-        found = plane.get(f"/api/v1/namespaces/{namespace}/{kind}?labelSelector={query}")["items"]
-        return sorted(one["metadata"]["name"] for one in found)
-
-    members = [f"coord-{number}" for number in range(3)]
-    until(lambda: len(names("pods")) == len(members) + 1, TIMEOUT_S, "the pods of the members, and of the restore")
-    for service in plane.get(f"/api/v1/namespaces/{namespace}/services")["items"]:
-        if (selected := names("pods", service["spec"]["selector"])) != members:
-            raise Fault(f"the Service {service['metadata']['name']} selects {selected}")
-    claims = names("persistentvolumeclaims")
-    if claims != [f"{volume}-{member}" for volume in ("backups", "data") for member in members]:
-        raise Fault(f"the volumes are {claims}")
-    budget = f"/apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets/coord"
-    until(lambda: plane.get(budget)["status"]["desiredHealthy"] == 2, TIMEOUT_S, "the budget keeps a quorum")

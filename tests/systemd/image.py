@@ -49,8 +49,8 @@ def run(*command: str | Path) -> str:
 
 
 def build() -> None:
-    _bootstrap(DEBIAN, _PACKAGES)
-    _bootstrap(_BUILDER, "debhelper,python3")
+    bootstrap(DEBIAN, _PACKAGES)
+    bootstrap(_BUILDER, "debhelper,python3")
     _install_coord()
     for unit in _MASKED:
         _inside(f"ln -sf /dev/null /etc/systemd/system/{unit}")
@@ -69,7 +69,8 @@ def remove_disks() -> None:
         disk.unlink(missing_ok=True)
 
 
-def _bootstrap(root: Path, packages: str) -> None:
+def bootstrap(root: Path, packages: str) -> None:
+    """Install Debian with some packages into a directory, unless that exists."""
     if root.exists():
         return
     ask_apt = "apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"

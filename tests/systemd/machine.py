@@ -8,6 +8,7 @@ import subprocess
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import IO
 
 from attrs import evolve, frozen
@@ -16,16 +17,22 @@ from .image import BUILD, DEBIAN, DISKS
 
 _SILENT_S_MAX = 1800
 """guest.sh limits each script by its own clock. This is for a machine that has died."""
-QEMU = (
-    *shlex.split("qemu-system-x86_64 -accel tcg -cpu Westmere -m 3072 -nodefaults -nic none -display none -no-reboot"),
-    # The machine's clock counts its instructions. So the unit and the nodes keep their real timeouts on any host.
-    *("-icount", "shift=0", "-serial", f"file:{BUILD}/console.log", "-serial", "stdio"),
-    # This kernel reads NVMe without an initrd. With fixed addresses, qemu translates a program only once.
-    *("-kernel", f"{DEBIAN}/vmlinuz", "-device", "nvme,serial=disks"),
-    *("-append", "root=/dev/nvme0n1 rootwait init=/guest.sh console=ttyS0 quiet panic=-1 norandmaps mitigations=off"),
-    *("-drive", f"file={DISKS[0]},id=root,if=none,format=raw,cache=unsafe", "-device", "nvme-ns,drive=root"),
-    *("-drive", f"file={DISKS[1]},id=hosts,if=none,format=raw,cache=unsafe", "-device", "nvme-ns,drive=hosts"),
-)
+
+
+def qemu_command(root: Path, console: Path, *disks: Path) -> list[str]:
+    """Return a command that boots the kernel in `root`, and runs /guest.sh from the first disk."""
+    command = [
+        *shlex.split("qemu-system-x86_64 -accel tcg -cpu Westmere -m 3072 -nodefaults -display none -no-reboot"),
+        # The machine's clock counts its instructions. So its programs keep their real timeouts on any host.
+        *("-icount", "shift=0", "-serial", f"file:{console}"),
+        # This kernel reads NVMe without an initrd. With fixed addresses, qemu translates a program only once.
+        *("-kernel", f"{root}/vmlinuz", "-device", "nvme,serial=disks", "-append"),
+        "root=/dev/nvme0n1 rootwait init=/guest.sh console=ttyS0 quiet panic=-1 norandmaps mitigations=off",
+    ]
+    for disk in disks:
+        command += "-drive", f"file={disk},id={disk.stem},if=none,format=raw,cache=unsafe"
+        command += "-device", f"nvme-ns,drive={disk.stem}"
+    return command
 
 
 @frozen
@@ -51,7 +58,8 @@ class Machine:
 
 @contextmanager
 def booted() -> Iterator[Machine]:
-    with subprocess.Popen(QEMU, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as qemu:
+    command = *qemu_command(DEBIAN, BUILD / "console.log", *DISKS), "-nic", "none", "-serial", "stdio"
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as qemu:
         try:
             machine = Machine(qemu.stdin, qemu.stdout)
             machine.answer()

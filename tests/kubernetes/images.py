@@ -1,0 +1,83 @@
+"""Builds the images with buildah, without a network. Debian with its Python 3.13 stands in for python:3.13-slim."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+import tomllib
+from pathlib import Path
+
+from scripts.needs import DOWNLOAD
+from tests.integration.releases import FIFTH
+from tests.systemd.image import bootstrap
+
+from .shell import BUILD, ROOT, RUN, attempt, sh
+
+IMAGE = "localhost/coord:checkout"
+NEXT_IMAGE = "localhost/coord:next"
+"""The same code, which names another version."""
+OLD_IMAGE = "localhost/coord:0.5"
+_BASE_IMAGE = "docker.io/library/python:3.13-slim"
+_BASE = BUILD / "base"
+_WHEELS = BUILD / "wheels"
+_NEXT = f"""FROM {IMAGE}
+USER 0
+RUN echo '__version__ += "+next"' >> /opt/coord/lib/python3.13/site-packages/coord/_version.py
+USER 10001:10001
+"""
+
+
+def download() -> None:
+    bootstrap(_BASE, "python3,python3-pip,python3-venv,tzdata,netbase")
+    wanted = set()
+    for text in ((ROOT / "pyproject.toml").read_text(), sh(f"git show {FIFTH}:pyproject.toml")):
+        settings = tomllib.loads(text)
+        extras = settings["project"]["optional-dependencies"]
+        wanted |= {*settings["build-system"]["requires"], *settings["project"]["dependencies"]}
+        wanted |= {*extras["dns"], *extras["render"]}
+    words = shlex.join(sorted(wanted))
+    done = _WHEELS / "requirements"
+    if not done.exists() or done.read_text() != words:
+        flags = f"--only-binary=:all: --python-version=3.13 --dest={_WHEELS}"
+        sh(f"{DOWNLOAD} {sys.executable} -m pip download {flags} {words}")
+        done.write_text(words)
+
+
+def configure() -> dict[str, str]:
+    """Return the variables with which buildah keeps its files apart from those of the machine."""
+    file = RUN / "storage.conf"
+    file.write_text(f'[storage]\ndriver = "overlay"\ngraphroot = "{BUILD}/images"\nrunroot = "{RUN}/images"\n')
+    return {"CONTAINERS_STORAGE_CONF": str(file)}
+
+
+def build() -> None:
+    """Build the images of this checkout. buildah skips the steps whose files have not changed."""
+    if not _exists(_BASE_IMAGE):
+        # The real one has no bytecode either.
+        left_out = "--exclude={__pycache__,./dev/*,./var/{cache,lib}/apt,./usr/share/{doc,locale,man}}"
+        sh(f"""printf '[global]\\nno-index = true\\nfind-links = /wheels\\n' > {_BASE}/etc/pip.conf
+            new=$(buildah from scratch)
+            tar -C {_BASE} {left_out} -c . | tar -C $(buildah mount $new) -x
+            buildah config --env PATH=/usr/local/bin:/usr/sbin:/usr/bin $new
+            buildah commit --rm $new {_BASE_IMAGE}""")
+    _build(IMAGE, ROOT / "configs/Containerfile", ROOT)
+    (RUN / "next").mkdir(exist_ok=True)
+    (RUN / "next/Containerfile").write_text(_NEXT)
+    _build(NEXT_IMAGE, RUN / "next/Containerfile", RUN / "next")
+
+
+def build_old() -> None:
+    if not _exists(OLD_IMAGE):
+        sh(f"mkdir -p {RUN}/old; git archive {FIFTH} | tar -C {RUN}/old -x")
+        _build(OLD_IMAGE, RUN / "old/configs/Containerfile", RUN / "old")
+
+
+def _exists(image: str) -> bool:
+    return attempt(f"buildah inspect --type=image {image}")[0] == 0
+
+
+def _build(image: str, containerfile: Path, context: Path) -> None:
+    (RUN / "ignored").write_text("**/__pycache__\n")
+    # This isolation makes no cgroup. Without the limits, buildah asks for more than a sandbox may give.
+    sh(f"""buildah build --layers --pull-never --isolation=chroot --ulimit=nofile=1024:1024 --ulimit=nproc=4096:4096 \
+        --ignorefile={RUN}/ignored --volume={_WHEELS}:/wheels:ro --file={containerfile} --tag={image} {context}""")

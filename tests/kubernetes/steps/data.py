@@ -1,0 +1,117 @@
+"""What becomes of the data when the release, the volumes or the whole namespace go. The program pauses for that."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from tests.kubernetes import manual, pods, release
+from tests.kubernetes.release import KUBECTL
+from tests.kubernetes.shell import sh, until
+from tests.kubernetes.staging.volumes import CLAIMED
+
+_WATCHED_S = 30
+"""Empty members would have founded a cluster, or have restored one, by then."""
+
+
+def reinstall() -> None:
+    """Uninstalling keeps the data, the CA and the team's Secret."""
+
+    def kept() -> object:
+        return release.written(), release.secret("coord", "coord-ca"), release.secret("shop", "coord-shop")
+
+    release.stop_program()
+    before = kept()
+    sh(f"helm uninstall coord -n coord; {KUBECTL} wait --for=delete pods -l app.kubernetes.io/name=coord --timeout=2m")
+    with release.stranger_at_members():
+        release.install()
+        release.check_members()
+    assert kept() == before
+    release.start_program()
+
+
+def most_lost() -> None:
+    """Two empty members found no cluster. The manual's restore goes on with the data of the third."""
+    release.stop_program()
+    written = release.written()
+    sh(f"{KUBECTL} delete pvc/data-coord-{{1,2}} pod/coord-{{1,2}}")
+    release.advice("coord-1", "snapshot save --consistency=s")
+    until(lambda: not _is_one_ready(), "the third member has no quorum")
+    _check_none_gets_ready()
+    for block in manual.blocks("Restore a backup"):
+        manual.run(block)
+    _check_restored(written)
+
+
+def backups() -> None:
+    """Backups leave in both ways of the manual. With one and the CA, a new cluster serves the team's old Secret."""
+    release.stop_program()
+    written = release.written()
+    _run_cron_job()
+    manual.run(*manual.blocks("Take backups out of the cluster"))
+    manual.run(f"{sys.executable} -m coord snapshot verify coord.snapshot")
+    secret = release.secret("shop", "coord-shop")
+    pods.new_namespace("coord")
+    manual.run("kubectl create -f coord-ca.yaml")
+    with release.stranger_at_members(), ThreadPoolExecutor() as pool:
+        installing = pool.submit(release.install, "--set restore=coord-0/last.snapshot")
+        manual.run(release.advice("coord-0", " cp FILE ").replace("FILE", "coord.snapshot"))
+        installing.result()
+    assert release.secret("shop", "coord-shop") == secret
+    _check_restored(written)
+
+
+def _run_cron_job() -> None:
+    release.upgrade("--set 'teams.vault.roles={backup}'")
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "vault"}, "spec": spec}
+    sh(f"{KUBECTL} create -f -", json.dumps(claim))
+    sh("kubectl create --warnings-as-errors -f -", *manual.blocks("Take backups out of the cluster", "yaml"))
+    volume = sh(f"""{KUBECTL} create job now --from=cronjob/coord-vault >&2
+        {KUBECTL} wait --for=condition=complete job/now --timeout=3m >&2
+        {KUBECTL} get pvc vault -o jsonpath={{.spec.volumeName}}""")
+    sh(f"{sys.executable} -m coord snapshot verify {CLAIMED / volume}/*.snapshot")
+
+
+def all_lost() -> None:
+    """The pods wait, and their advice restores a backup. The value stays set, but does not restore it again."""
+    release.stop_program()
+    written = release.written()
+    release.as_root("snapshot save /backups/newest.snapshot")
+    revision = json.loads(release.as_root("put later value -w json"))["header"]["revision"]
+    with release.stranger_at_members():
+        _lose_all_data()
+        manual.run(release.advice("coord-0", "--set restore=coord-0/newest.snapshot"))
+    later = json.loads(release.as_root("get later -w json"))
+    assert not later.get("kvs")
+    assert later["header"]["revision"] > revision, "a fence could go back"
+    _check_restored(written)
+    release.stop_program()
+    _lose_all_data()
+
+
+def _lose_all_data() -> None:
+    members = release.members()
+    sh(f"{KUBECTL} delete {' '.join(f'pvc/data-{pod} pod/{pod}' for pod in members)}")
+    for pod in members:
+        release.advice(pod, "--set restore=")
+    _check_none_gets_ready()
+
+
+def _is_one_ready() -> bool:
+    return any(map(release.is_ready, release.member_pods().values()))
+
+
+def _check_none_gets_ready() -> None:
+    deadline = time.monotonic() + _WATCHED_S
+    while time.monotonic() < deadline:
+        assert not _is_one_ready(), "members without the data serve"
+        time.sleep(2)
+
+
+def _check_restored(written: list[str]) -> None:
+    release.check_members()
+    assert release.written() == written
+    release.start_program()

@@ -1,0 +1,139 @@
+"""The life of one release. From `team` on, a program holds a lock and writes, and must lose neither."""
+
+from __future__ import annotations
+
+import json
+import time
+
+import yaml
+
+from tests.kubernetes import manual, pods, release
+from tests.kubernetes.images import NEXT_IMAGE
+from tests.kubernetes.release import KUBECTL
+from tests.kubernetes.shell import get, refused, sh, until
+from tests.kubernetes.staging.hosts import ZONES
+
+
+def install() -> None:
+    """The image is the only value. A stranger never gets in."""
+    release.start_anew()
+    with release.stranger_at_members():
+        manual.run(*manual.blocks("Run coord on Kubernetes"))
+        release.check_members()
+    assert "true" in release.as_root("auth status")
+    zones = sorted(ZONES[pod["spec"]["nodeName"]] for pod in release.member_pods().values())
+    assert zones == ["a", "b", "c"], f"the members are in the zones {zones}"
+
+
+def team() -> None:
+    """A new value gives a Secret in another namespace. No member restarts for it."""
+    before = _containers()
+    manual.run(manual.blocks("Give a team access")[0].replace("kubectl create namespace shop", ""))
+    release.start_program()
+    assert _containers() == before
+    assert release.written()
+    assert "permission denied" in refused("kubectl -n shop exec program -- coord put --namespace= other/key value")
+    _check_rights_of_jobs()
+    _check_network_policy()
+
+
+def _containers() -> dict[str, tuple[str, int]]:
+    return {
+        name: (pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["restartCount"])
+        for name, pod in release.member_pods().items()
+    }
+
+
+def _check_rights_of_jobs() -> None:
+    """The account of the Jobs exists only while they run, so this makes it again."""
+    assert "not found" in refused(f"{KUBECTL} get serviceaccount coord-setup")
+    rights = yaml.safe_dump_all(
+        one for one in yaml.safe_load_all(sh("helm get hooks coord -n coord")) if one["kind"] != "Job"
+    )
+    sh("kubectl create -f -", rights)
+    for namespace, own in (("coord", "coord-ca"), ("shop", "coord-shop")):
+        sh(f"kubectl -n {namespace} create secret generic other --from-literal=key=value")
+        as_job = f"kubectl -n {namespace} --as=system:serviceaccount:coord:coord-setup"
+        sh(f"{as_job} get secret {own}")
+        for words in ("get secret other", "get secrets", f"label secret {own} a=b", f"delete secret {own}"):
+            assert "forbidden" in refused(f"{as_job} {words}")
+        assert "forbidden" in refused(f"kubectl -n {namespace} get secret {own} -o json | {as_job} replace -f -")
+        sh(f"kubectl -n {namespace} delete secret other")
+    sh("kubectl delete -f -", rights)
+
+
+def _check_network_policy() -> None:
+    connect = "import socket, sys; socket.create_connection((sys.argv[1], int(sys.argv[2])), 5)"
+    call = f"kubectl -n shop exec program -- python -c '{connect}' {release.host_name('coord-0')}"
+    sh(f"{call} 7379")
+    assert "timed out" in refused(f"{call} 7380"), "other pods reach the port of the members"
+
+
+def sizes() -> None:
+    """3 → 5 → 3 → 5. The second growth finds the volumes of removed members."""
+    before = _containers()
+    for size in (5, 3, 5):
+        release.upgrade(f"--set size={size}")
+        release.check()
+        assert len({pod["spec"]["nodeName"] for pod in release.member_pods().values()}) == size
+        assert _containers().items() >= before.items(), "a member has restarted"
+
+
+def scale() -> None:
+    """`kubectl scale` changes no member, and the pods say how to undo it. The value `size` still works afterwards."""
+    release.upgrade("--set size=5")
+    for replicas, pod in ((3, "coord-0"), (6, "coord-5")):
+        old_log = pods.log_of("coord", pod)
+        sh(f"{KUBECTL} scale statefulset/coord --replicas={replicas}")
+        undo = release.advice(pod, "--replicas=5", old_log=old_log)
+        assert len(json.loads(release.as_root("member list -w json"))["members"]) == 5
+        assert replicas < 5 or not release.is_ready(release.member_pods()[pod])
+        pods.check_program("shop")
+        sh(undo)
+        release.check()
+    release.upgrade("--set size=3")
+    release.check()
+
+
+def upgrade() -> None:
+    release.upgrade(f"--set image={NEXT_IMAGE}")
+    release.check()
+    assert release.as_root("endpoint status --cluster").count("+next") == release.size()
+
+
+def drain() -> None:
+    """The leader's host is drained. While its pod has no place, the budget blocks a second drain."""
+    hosts = {name: pod["spec"]["nodeName"] for name, pod in release.member_pods().items()}
+    first = hosts.pop(release.leader())
+    sh(f"kubectl cordon --selector=staged; kubectl drain {first} --timeout=2m")
+    assert "disruption budget" in refused(f"kubectl drain {hosts.popitem()[1]} --timeout=15s")
+    pods.check_program("shop")
+    sh(f"kubectl uncordon --selector=staged,kubernetes.io/hostname!={first}")
+    release.check()
+    sh(f"kubectl uncordon {first}")
+
+
+def lost_host() -> None:
+    """The leader's host falls silent. Its pod stays in the Service until Kubernetes notices that."""
+    pod = release.leader()
+    found = release.member_pods()[pod]
+    host = found["spec"]["nodeName"]
+
+    def is_in_service() -> bool:
+        (one,) = get("-n coord endpointslices -l kubernetes.io/service-name=coord")["items"]
+        return any(end["conditions"]["ready"] for end in one["endpoints"] if end["targetRef"]["name"] == pod)
+
+    sh(f"kubectl label node {host} cut-off=true")
+    time.sleep(20)
+    assert is_in_service()
+    until(lambda: not is_in_service(), "Kubernetes notices the lost host")
+    pods.check_program("shop")
+    sh(f"kubectl delete node {host}; {KUBECTL} delete pvc/data-{pod} pvc/backups-{pod} pod/{pod}")
+    release.check()
+
+
+def lost_volume() -> None:
+    """The first pod has no special part. It rejoins, and its vote counts when the next one goes."""
+    for pod in ("coord-0", "coord-1"):
+        sh(f"{KUBECTL} delete pvc/data-{pod} pod/{pod}")
+        release.check()
