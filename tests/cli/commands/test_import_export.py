@@ -28,6 +28,7 @@ from coord.client.txn import Operation, nested
 from coord.codec import encode
 from coord.errors import QuotaExceeded, ResourceExhausted, lease_not_found
 from coord.limits import MAX_REQUEST_BYTES_DEFAULT
+from coord.mvcc.auth.rows import StoredAuth
 from coord.protocol.entries import encode_import_step, encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Op
@@ -35,7 +36,8 @@ from coord.protocol.user_limits import limit_text
 from coord.tools.errors import CommandError
 from coord.tools.importer import json_lines, json_text
 from coord.tools.importer.batch import batch
-from coord.tools.importer.keys import import_keys
+from coord.tools.importer.etcd_snapshot import compare_counts
+from coord.tools.importer.keys import ImportResult, import_keys
 from coord.types import KeyValue
 from tests.mvcc.rig import Rig
 
@@ -310,6 +312,17 @@ def test_an_import_takes_no_lease_from_a_key() -> None:
     present = [KeyValue(b"lock/1f", 2, 2, 1, 0x1F, b"now"), KeyValue(b"cfg", 3, 3, 1, 0, b"now")]
     client = Mock(**{"txn.return_value.responses": [Mock(RangeResponse, kvs=present)]})
     changes = Mock()
-    result = import_keys(client, changes, [(b"lock/1f", b"copy", 0), (b"cfg", b"copy", 0)], False, Catalog())
-    assert changes.put.call_args_list == [call((b"cfg", b"copy", 0))]
-    assert (result.changes, result.left_out) == (1, 1)
+    items = [(key, b"copy", 0) for key in (b"lock/1f", b"cfg", b"new", b"lock/2f")]
+    result = import_keys(client, changes, items, False, Catalog())
+    assert changes.put.call_args_list == [call(item) for item in items[1:]]
+    assert (result.keys, result.changes, result.left_out) == (4, 3, 1)
+    result.settle(Mock(spared=1))
+    assert (result.changes, result.left_out) == (2, 2)
+
+
+@pytest.mark.parametrize(("here", "has_all"), [(2, False), (3, True)])
+def test_only_a_key_that_was_left_out_may_be_missing_after_an_import(here: int, has_all: bool) -> None:
+    client = Mock(**{"range_response.return_value.count": here})
+    result = ImportResult(is_dry_run=False, keys=5, changes=2, same=1)
+    assert compare_counts(client, result, "file", 5, 0, StoredAuth()) is has_all
+    assert result.counts["file"]["keys"] == 5
