@@ -20,11 +20,12 @@ from coord.cli.commands.import_export.import_ import import_
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
 from coord.cli.stdio import report_ignored
+from coord.client import requests
 from coord.client.recipes.catalog import Catalog
 from coord.client.requests import Request
-from coord.client.responses import RangeResponse
+from coord.client.responses import Header, RangeResponse, TxnResponse
 from coord.client.sync.client import BlockingClient
-from coord.client.txn import Operation, nested
+from coord.client.txn import Operation
 from coord.codec import encode
 from coord.errors import QuotaExceeded, ResourceExhausted, lease_not_found
 from coord.limits import MAX_REQUEST_BYTES_DEFAULT
@@ -85,6 +86,7 @@ def test_text_is_read_as_other_programs_save_it(data: bytes, monkeypatch: pytest
         (b'{"header":{},"kvs":[{"key":"aw==","value":""}]}', "has a key for the second time"),
         (b'{"header":{},"kvs":[{"key":"a/b"}]}', "has a key that is no Base64"),
         (b'{"header":{},"kvs":{"key":"YQ=="}}', "has no key"),
+        (b'{"header":{},"other":[]}', "has no key"),
         (b'{"header":{},1:2}', "is no JSON at column 14"),
         (b'{"header"{}}', "is no JSON at column 10"),
         (b'{"header":{}' + b',"a":1' * 100 + b"}", "has too many fields that an import does not know"),
@@ -127,6 +129,7 @@ def test_too_many_lines_are_refused(limit: str, monkeypatch: pytest.MonkeyPatch)
 def test_a_compressed_file_is_refused_as_text_input() -> None:
     with pytest.raises(CommandError, match=r"cfg\.gz is no text"):
         read_pairs(gzip.compress(LINES.encode()), "cfg.gz")
+    assert json_text.is_binary(b"coord-snapshot\r\n")
 
 
 class Killed(BaseException):
@@ -174,9 +177,9 @@ class Cluster:
         self.write(Op.LEASE_GRANT, ttl, self.lease)
         yield self
 
-    def txn(self, *, then: Sequence[Operation]) -> Mock:
-        self.write(Op.TXN, *nested([], then, []).arguments)
-        return Mock(responses=[])
+    def txn(self, *, then: Sequence[Operation]) -> TxnResponse:
+        request = requests.txn([], then, [])
+        return request.parse(Header(1, 1, 1, 1), self.write(Op.TXN, *request.arguments))
 
     @property
     def _driver(self) -> Cluster:
@@ -234,13 +237,19 @@ def test_long_keys_fit_into_a_request_with_their_compares(monkeypatch: pytest.Mo
     assert cluster.largest_bytes < MAX_REQUEST_BYTES_DEFAULT
 
 
-def test_the_batch_of_a_mirror_replaces_a_leased_key() -> None:
+@pytest.mark.parametrize(("kind", "spared"), [("one transaction", 2), ("with a role", 2), ("of a mirror", 0)])
+def test_only_the_batch_of_a_mirror_replaces_keys_that_got_a_lease_before_its_commit(kind: str, spared: int) -> None:
     cluster = Cluster(100)
-    cluster.write(Op.LEASE_GRANT, 60, 5)
-    cluster.write(Op.PUT, b"key", b"", 5)
-    with batch(cast(BlockingClient, cluster), replaces_leased=True) as changes:
-        changes.put((b"key", b"copy", 0))
-    assert cluster.rig.get(b"key")[-2:] == [0, b"copy"]
+    with batch(cast(BlockingClient, cluster), replaces_leased=kind == "of a mirror") as changes:
+        for number in range(40):
+            changes.put((b"%d" % number, b"copy", 0))
+        if kind == "with a role":
+            changes.write(Op.ROLE_ADD, "app")
+        cluster.write(Op.LEASE_GRANT, 60, 5)
+        for key in (b"1", b"2"):
+            cluster.write(Op.PUT, key, b"", 5)
+    assert (changes.spared, len(cluster.rig.machine.lease_keys(5))) == (spared, spared)
+    assert cluster.run_to_end() == (40, 1, kind == "with a role")
 
 
 def test_an_import_prints_no_counts_that_it_cannot_know(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -316,8 +325,8 @@ def test_an_import_takes_no_lease_from_a_key() -> None:
     result = import_keys(client, changes, items, False, Catalog())
     assert changes.put.call_args_list == [call(item) for item in items[1:]]
     assert (result.keys, result.changes, result.left_out) == (4, 3, 1)
-    result.settle(Mock(spared=1))
-    assert (result.changes, result.left_out) == (2, 2)
+    result.settle(Mock(spared=1, is_unguarded=True))
+    assert (result.changes, result.left_out, result.is_unguarded) == (2, 2, True)
 
 
 @pytest.mark.parametrize(("here", "has_all"), [(2, False), (3, True)])

@@ -77,6 +77,7 @@ def test_an_output_may_be_larger_than_any_record(monkeypatch: pytest.MonkeyPatch
         (json.dumps(ANSWER["kvs"], indent=2), PAIRS),
         (lines({"key": "a", "flags": 0, "value": "YSBiCmMK"}), {b"a": b"a b\nc\n"}),
         (lines({"key": "a", "flags": 0, "value": "/w=="}), {b"a": b"\xff"}),
+        (lines(*reversed(OF_CONSUL)), PAIRS),
         (lines({"key": "a", "flags": 0, "value": None}), {b"a": b""}),
     ],
 )
@@ -129,6 +130,27 @@ def test_keys_without_values_empty_no_key(text: str) -> None:
 def test_a_key_that_comes_twice_only_once_it_is_decoded_is_refused() -> None:
     with pytest.raises(CommandError, match=r"f has the key .?cfg/a.? twice"):
         read(lines({"key": "cfg/a", "value": ""}, ANSWER["kvs"][0]))
+
+
+@pytest.mark.parametrize(
+    ("text", "hint"),
+    [
+        ('[{"key":"a","flags":0,"value":"red"}]', "import what 'consul kv export' prints as it is"),
+        ('[{"key":"a","flags":0,"value":""}', "may be cut off"),
+        ("key=value", json_text.EXAMPLE),
+    ],
+)
+def test_a_refusal_says_what_to_do(text: str, hint: str) -> None:
+    with pytest.raises(CommandError) as caught:
+        read(text)
+    assert hint in caught.value.hint
+
+
+def test_a_column_is_counted_across_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(json_text, "_CHUNK_BYTES", 100)
+    for text, place in (("[]" * 500 + "x", "1 is no JSON at column 1001"), ("[]" * 500 + "\n x", "2 .* column 2:")):
+        with pytest.raises(CommandError, match=f"line {place}"):
+            read(text)
 
 
 def test_an_output_that_is_cut_off_is_refused() -> None:
