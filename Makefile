@@ -29,16 +29,16 @@ cluster: $(VENV)/.base ## run three nodes in this terminal, with keys to kill an
 	@exec $(BIN)/coord dev
 
 # Each test has one stage: see `stage_of` in tests/conftest.py.
-test: lint ## check every part: ruff, mypy and the quick tests, a real cluster among them (about five minutes)
+test: lint ## check every part: ruff, mypy and the quick tests, a real cluster among them (seven minutes; ten the first time)
 	@echo '== quick tests'
 	@$(PYTEST) --dist worksteal --stage=test </dev/null
 
 # Many of these tests wait for processes, so three workers fit.
-test-slow: $(VENV)/.dev ## run the slow tests: seeds of each simulator, the manual's examples and more (nine minutes)
+test-slow: $(VENV)/.dev ## run the slow tests: seeds of each simulator, the manual's examples and more (half an hour)
 	@$(PYTEST) -n 3 --dist worksteal --stage=$@ </dev/null
 
 # The tests of a file may share a cluster, so one worker runs them. They mostly wait, so three workers fit.
-test-processes: $(VENV)/.dev ## test each feature, and an upgrade, on clusters of real processes (eight minutes)
+test-processes: $(VENV)/.dev ## test each feature, and an upgrade, on clusters of real processes (a quarter of an hour)
 	@$(PYTEST) -n 3 --dist loadfile --stage=$@ </dev/null
 
 test-nightly: $(VENV)/.dev ## run the slow tests that CI leaves out
@@ -57,7 +57,7 @@ workflows: ## check the hosted workflows; needs actionlint
 	@command -v actionlint >/dev/null || { echo 'needs actionlint: make release-check STAGES=workflows installs it'; exit 1; }
 	actionlint .github/workflows/*.yml
 
-ui: ## lint the web page, and test it in Chromium against three real nodes (a minute)
+ui: ## lint the web page, and test it in Chromium against three real nodes (two minutes)
 	@command -v chromium >/dev/null || command -v chromium-browser >/dev/null || \
 		{ echo 'needs Chromium on the PATH: apt-get install chromium'; exit 1; }
 	@command -v npm >/dev/null || { echo 'needs npm, for the linter: apt-get install npm'; exit 1; }

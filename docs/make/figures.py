@@ -7,10 +7,14 @@ import re
 from pathlib import Path
 from typing import Any, Final
 
-from .markdown import fence, table
+from coord import __version__
+
+from .markdown import table
+from .outputs import as_table
 
 _RESULTS: Final = Path(__file__).parents[2] / "bench" / "results.json"
 _BLOCK: Final = re.compile(r"(<!-- figures: (\w+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
+_SPACE_IN_FIGURE: Final = re.compile(r"(?<=\d) (?=\d{3}\b|(?:[mµ]?s|[KMG]iB|kB|bytes|%)(?!\w))")
 _ROWS: Final = {
     "memory": "peak of the three nodes while 100 000 keys are put",
     "idle": "CPU time without clients, after those puts",
@@ -27,7 +31,7 @@ _ROWS: Final = {
     "lock": "lock and unlock, while nobody else wants the lock",
     "lock-slow-disk": "as `lock`, and each sync takes 2 ms longer",
     "lock-secure": "as `lock`, with TLS and a user",
-    "lock-background": "as `lock`, with `release_in_background`",
+    "lock-background": "as `lock`, with a release in the background",
     "transfer": "two locks, two reads and one fenced transaction",
     "handoff": "20 contenders on one connection take a lock in turn",
     "watch": "events: 100 watchers on one connection see the puts of 10 callers",
@@ -70,17 +74,13 @@ def page(path: Path) -> str:
 
     def block(name: str) -> str:
         if name in _TABLES:
-            return _TABLES[name](results["side_by_side"])
-        return f"{_printed(results[name]['output'])}\n\n{_source(results[name])}"
+            text = _TABLES[name](results["side_by_side"])
+        else:
+            text = f"{as_table(name, results[name]['output'])}\n\n{_source(name, results[name])}"
+        # A browser would break 16 284/s in a narrow column, and it would read as 284/s.
+        return _SPACE_IN_FIGURE.sub("\N{NO-BREAK SPACE}", text)
 
     return _BLOCK.sub(lambda found: f"{found[1]}\n{block(found[2])}\n\n{found[3]}", path.read_text(encoding="utf-8"))
-
-
-def _printed(lines: list[str]) -> str:
-    """Return the first table of Markdown that a benchmark has printed, or else all that it has printed."""
-    text = "\n".join(line for line in lines if not line.startswith("{"))  # `_source` names the machine
-    first = re.search(r"^\|.*(\n\|.*)+", text, re.MULTILINE)
-    return first[0] if first else fence(text, "text")
 
 
 def _comparison(result: dict[str, Any]) -> str:
@@ -97,7 +97,7 @@ def _comparison(result: dict[str, Any]) -> str:
         )
         for name in sorted(rows, key=[*_ROWS].index)
     ]
-    return f"{table(head, lines)}\n\n{_source(result)} etcd was {_etcd_release(result)}."
+    return f"{table(head, lines)}\n\n{_source('side_by_side', result)} etcd was {_etcd_release(result)}."
 
 
 def _headlines(result: dict[str, Any]) -> str:
@@ -117,9 +117,11 @@ def _headlines(result: dict[str, Any]) -> str:
 _TABLES: Final = {"comparison": _comparison, "headlines": _headlines}
 
 
-def _source(result: dict[str, Any]) -> str:
+def _source(name: str, result: dict[str, Any]) -> str:
     cpus = result["machine"]["processors"].split()[0]
-    return f"`{result['command']}` measured this for coord {result['release']}, on {cpus} CPUs and {result['python']}."
+    is_current = result["release"].split(".")[:2] == __version__.split(".")[:2]
+    release = "this release" if is_current else "an earlier release"
+    return f"`bench/record.py {name}` measured this with {release}, on {cpus} CPUs and {result['python']}."
 
 
 def _etcd_release(result: dict[str, Any]) -> str:

@@ -6,6 +6,8 @@ import re
 from pathlib import Path
 from typing import Any, Final
 
+from docutils import nodes
+
 from coord import __version__
 
 project = "coord"
@@ -31,6 +33,8 @@ html_use_index = False
 
 _ROW: Final = re.compile(r"^\| \[([^\]]+)\]\(([^)#]+)\.md\)", re.MULTILINE)
 """A row of a table that begins with a link to a page."""
+_THOUSANDS: Final = re.compile(r"(?<=\d) (?=\d{3}\b)")
+_RANGE: Final = re.compile(r"(?<=\d)–(?=\d)")
 
 
 def add_navigation(app: Any, name: str, source: list[str]) -> None:
@@ -43,6 +47,14 @@ def add_navigation(app: Any, name: str, source: list[str]) -> None:
         source[0] += _toctree(*(page for _, page in _ROW.findall(source[0]) if page == Path(page).name))
 
 
+def keep_numbers_whole(app: Any, doctree: nodes.document) -> None:
+    """Keep a browser from breaking a line within 10 000 or 0.6–0.9. Code stays as it is, because readers copy it."""
+    for text in list(doctree.findall(nodes.Text)):
+        whole = _RANGE.sub("–\N{WORD JOINER}", _THOUSANDS.sub("\N{NO-BREAK SPACE}", text))
+        if whole != text and not isinstance(text.parent, nodes.literal | nodes.FixedTextElement):
+            text.parent.replace(text, nodes.Text(whole))
+
+
 def _toctree(*lines: str) -> str:
     return "\n".join(["", "```{toctree}", ":hidden:", *lines, "```", ""])
 
@@ -50,3 +62,4 @@ def _toctree(*lines: str) -> str:
 def setup(app: Any) -> None:
     """Sphinx calls this, as it does for an extension."""
     app.connect("source-read", add_navigation)
+    app.connect("doctree-read", keep_numbers_whole)

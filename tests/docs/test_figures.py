@@ -5,18 +5,20 @@ from __future__ import annotations
 import argparse
 import importlib
 import json
+import re
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import pytest
 
+import coord
 from docs.make import figures
 from tests.bench.programs import BENCH
 
-SOURCE = {"command": "bench/x.py --fast", "release": "9.9", "python": "Python 3.99"}
+SOURCE = {"command": "bench/x.py --fast", "release": coord.__version__, "python": "Python 3.99"}
 MACHINE = {"processors": "4 of 8, a CPU", "etcd": "3.7.0, go1.0"}
-SAYS_SOURCE = "`bench/x.py --fast` measured this for coord 9.9, on 4 CPUs and Python 3.99."
+SAYS_SOURCE = "`bench/record.py side_by_side` measured this with this release, on 4 CPUs and Python 3.99."
 VALUES = {
     "memory": ([330.0], [300.0]),
     "put-1-1": ([1_000.0, 3_000.0, 8_000.0], [1_000.0, 1_500.0, 2_000.0]),
@@ -65,7 +67,8 @@ def block(name: str, results: dict[str, Any]) -> list[str]:
     made = figures.page(page)
     assert made.startswith(before)
     assert made.endswith(after)
-    return made.removeprefix(before).removesuffix(after).strip().splitlines()
+    assert not re.search(r"\d (\d{3}|ms|µs|MiB|%)", made), "a browser could break a figure there"
+    return made.removeprefix(before).removesuffix(after).replace("\N{NO-BREAK SPACE}", " ").strip().splitlines()
 
 
 def test_each_default_row_of_the_comparison_has_its_text(side_by_side: ModuleType) -> None:
@@ -94,12 +97,52 @@ def test_the_headlines_have_ratios_pauses_and_memory(comparison: dict[str, Any])
     assert memory.endswith("coord take 330 MiB of memory, and three of etcd 300 MiB.")
 
 
+def printed(name: str, output: str, **changes: str) -> list[str]:
+    return block(name, {name: SOURCE | {"machine": MACHINE, "output": output.splitlines()} | changes})
+
+
 @pytest.mark.parametrize(
-    ("output", "quoted"),
+    ("name", "output", "rows"),
     [
-        (["{'kernel': 1}", "  1 | a", "100 | b"], ["```text", "  1 | a", "100 | b", "```"]),
-        (["kernel: 1", "", "| a |", "| - |", "| 1 |", "", "| b |", "| - |"], ["| a |", "| - |", "| 1 |"]),
+        ("x", "kernel: 1\n\n| a |\n| - |\n| 1 |\n\n| b |\n| - |", ["| 1 |"]),
+        ("rolling", " way node\n rolling  n1  2  42  2635  3  4  5", ["| 2 | n1 | 42 ms | 2 635 ms | 3 | 4 | 5 |"]),
+        ("commands", "get key  checkout 357; abc 544 (0.67)", ["| `coord get key` | 357 ms |"]),
+        (
+            "spread_reads",
+            "gets 1000, 9000; busiest 1, 2; all members 3, 4; client 5, 6\n"
+            "gets 3000, 5000; busiest 1, 2; all members 3, 4; client 5, 6\n"
+            "median ratios: gets 5.3; busiest 2.0; all members 1.3; client 1.2",
+            [
+                "| gets | 2 000/s | 7 000/s | 5.3 |",
+                "| CPU time for a get, at the busiest member | 1 µs | 2 µs | 2.0 |",
+                "| the same at all members together | 3 µs | 4 µs | 1.3 |",
+                "| the same at the client | 5 µs | 6 µs | 1.2 |",
+            ],
+        ),
+        (
+            "dns_queries",
+            "3000 instances |  29 A in 512: 1 ms |  11 SRV in 512: 2 ms | 208 SRV in 8192: 3 ms | a change: 4.5 ms",
+            ["| 3 000 | 1 ms for 29 records | 2 ms for 11 records | 3 ms for 208 records | 4.5 ms |"],
+        ),
+        (
+            "neighbour",
+            "etcd 3.7\nall  etcd  204  13  7%  5% to 9%  213.9  0\ngrpc-all  coord  151  123  84%  72% to 96%  21.6  1",
+            [
+                "| all | etcd | 204/s | 13/s | 7 % (5–9) | 213.9 ms | 0 |",
+                "| all, by etcd's client | coord | 151/s | 123/s | 84 % (72–96) | 21.6 ms | 1 |",
+            ],
+        ),
     ],
 )
-def test_a_page_gets_the_first_table_or_else_the_whole_output(output: list[str], quoted: list[str]) -> None:
-    assert block("x", {"x": SOURCE | {"machine": MACHINE, "output": output}}) == [*quoted, "", SAYS_SOURCE]
+def test_the_output_of_a_benchmark_becomes_a_table(name: str, output: str, rows: list[str]) -> None:
+    assert printed(name, output)[2:] == [*rows, "", SAYS_SOURCE.replace("side_by_side", name)]
+
+
+@pytest.mark.parametrize("name", ["x", "rolling"])
+def test_no_page_gets_raw_output(name: str) -> None:
+    with pytest.raises(ValueError, match="no line of this output matches"):
+        printed(name, "gets 6096, 20290")
+
+
+def test_figures_of_an_earlier_release_do_not_pass_for_todays() -> None:
+    assert "with an earlier release" in printed("x", "| a |\n| - |", release="0.1.0")[-1]

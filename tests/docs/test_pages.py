@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from coord import __version__
 from coord.config import OPTIONS, ServeConfig, load
 from docs.make import PAGES as MADE
 
@@ -47,6 +48,38 @@ def is_there(path: Path, anchor: str) -> bool:
     headings = HEADING.findall(CODE.sub("", path.read_text(encoding="utf-8")))
     texts = [LINK.sub(lambda link: link[0].partition("]")[0], heading).lower() for heading in headings]
     return anchor in {re.sub(r"[^\w\- ]", "", text).replace(" ", "-") for text in texts}
+
+
+OF_UPGRADES = ROOT / "CHANGELOG.md", ROOT / "docs/upgrades.md", ROOT / "docs/internals/upgrades.md"
+NOT_PROSE = re.compile(
+    r"^```.*?^```|^    [^\n]*|`[^`\n]*`|<!-- figures.*?end of figures -->|^#+ coord upgrade.*?(?=^#+ coord )",
+    re.MULTILINE | re.DOTALL,
+)
+NUMBER = re.compile(r"(?<![\w.])0\.([1-9])(?:\.\d+)?(?!\d|\s(?:[mµ]?s|[KMG]iB|%|TTL|to [\d.]+ s)(?!\w))")
+"""Matches 0.4, unless a unit follows."""
+
+
+def named_releases(text: str) -> list[str]:
+    """Return the releases that a text names. Today's counts too, because "since" it speaks of those before."""
+    newest = int(__version__.split(".")[1])
+    return [found[0] for found in NUMBER.finditer(NOT_PROSE.sub("", text)) if int(found[1]) <= newest]
+
+
+def test_a_release_is_told_from_a_measure() -> None:
+    assert named_releases("Workers of 0.4, 0.5's clients, and coord 0.3.0.") == ["0.4", "0.5", "0.3.0"]
+    assert not named_releases("0.5 s, 0.3 to 1 s, 0.3 GiB, 0.25, 10.0.0.1, `--cpus 0.2`")
+
+
+def test_releases_are_named_only_in_the_changelog_and_under_upgrades() -> None:
+    named = {page: named_releases(page.read_text(encoding="utf-8")) for page in PAGES if page not in OF_UPGRADES}
+    assert not {str(page.relative_to(ROOT)): found for page, found in named.items() if found}, "see docs/upgrades.md"
+
+
+def test_the_rules_page_says_where_its_safety_rules_end() -> None:
+    page = (ROOT / "docs/internals/rules.md").read_text(encoding="utf-8")
+    numbers = [int(number) for number in re.findall(r"^### S(\d+):", page, re.MULTILINE)]
+    assert numbers == sorted(numbers)
+    assert f"- S1 to S{numbers[-1]}:" in page
 
 
 SHOWN_AS_DEFAULT = {

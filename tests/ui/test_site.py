@@ -16,7 +16,7 @@ MANUAL = {
     "README.md": "# coord\n\nSee [the TTL](docs/locks.md#the-ttl), and [the license](LICENSE).\n",
     "LICENSE": "free\n",
     "docs/index.md": "# Manual\n\n## Start\n\n| page |\n| --- |\n| [Overview](../README.md) |\n| [Locks](locks.md) |\n",
-    "docs/locks.md": "# Locks\n\n## The TTL\n\nA semaphore has one too.\n",
+    "docs/locks.md": "# Locks\n\n## The TTL\n\nA semaphore has one too, for 1–10 000 holders or `1 000`.\n",
 }
 
 
@@ -41,6 +41,8 @@ def test_a_broken_link_or_anchor_and_a_page_outside_the_navigation_fail_the_buil
 def test_navigation_and_search_work_and_load_nothing_from_other_hosts(browser: Browser, tmp_path: Path) -> None:
     built = build(tmp_path, MANUAL)
     assert (built.returncode, built.stderr) == (0, "")
+    html = (tmp_path / "build/site/docs/locks.html").read_text(encoding="utf-8")
+    assert html.count("\N{NO-BREAK SPACE}000") == html.count("1–\N{WORD JOINER}10\N{NO-BREAK SPACE}000") == 1
     hosts = set()
     with users_site(tmp_path) as origin, page_at(browser, "about:blank") as page:
         page.on("request", lambda request: hosts.add(urlsplit(request.url).netloc))

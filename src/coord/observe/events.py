@@ -82,7 +82,7 @@ _error("node.addresses.taken",
        reason=TEXT)
 _warn("cluster.successor.met",
       "Another cluster runs at this peer URL. The new one was recovered or restored to replace the old one, so one of "
-      "them stops. If this repeats, the one that must stop runs coord 0.4 or earlier, does not reach the other, or "
+      "them stops. If this repeats, the one that must stop runs an old release, does not reach the other, or "
       "does not know its key: stop it yourself.",
       old=ID, new=ID, url=TEXT)
 _error("node.cluster.stopped",

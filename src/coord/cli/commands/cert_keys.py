@@ -178,7 +178,7 @@ COMMANDS: Final = (
         _require,
         usage="[flags]",
         text="""
-        End all unregistered certificates of a cluster from 'coord init' of release 0.4.
+        End all unregistered certificates of an upgraded cluster from 'coord init'.
 
         Until then, a removed host can make itself root with the CA's key. The command first checks that each member
         has registered its key. It refuses, and names them, if clients have lately used other certificates. No node

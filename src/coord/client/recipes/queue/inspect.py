@@ -70,7 +70,7 @@ class SetAsideItem:
     value: bytes
     attempts: int
     error: str
-    """How its last attempt has ended. A worker of 0.4 stores neither this nor the attempts."""
+    """How its last attempt has ended. A worker of an old release stores neither this nor the attempts."""
 
 
 def counts(state: QueueState, prefix: bytes) -> Steps[QueueCounts]:
