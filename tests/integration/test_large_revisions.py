@@ -53,6 +53,7 @@ def test_history_json_metrics_and_etcds_file(restored: Server, tmp_path: Path) -
         assert decode_record(stored.machine.get(b"kept") or b"")[2] == last < stored.machine.revision
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", EACH_EARLIER)
 def test_an_earlier_release_serves_them(restored: Server, name: str, tmp_path: Path) -> None:
     restored.wrapper = unpack(EARLIER[name], tmp_path / "earlier").wrapper
