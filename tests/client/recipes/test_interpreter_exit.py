@@ -69,3 +69,17 @@ def test_nothing_waits_forever_while_a_program_ends(when: str) -> None:
     else:
         assert set(results.values()) == {"works"}
     assert len(results) == 10
+
+
+SLOW_START = """
+import atexit, threading, time
+started = []
+atexit.register(lambda: print(started))  # It runs after coord's handler.
+from coord.client.sync import threads
+threading.Thread.start = lambda thread: (time.sleep(0.05), started.append(thread.name))
+threads.start(print, name="late")
+"""
+
+
+def test_a_program_does_not_end_while_a_thread_starts() -> None:
+    assert subprocess.check_output([sys.executable, "-c", SLOW_START], timeout=60, text=True) == "['late']\n"

@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import _thread
+import atexit
+import os
 import sys
 import threading
+import time
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, cast
+from typing import Any, Final, cast
 
 _context: ContextVar[object] = ContextVar("context")
+_START_S_MAX: Final = 5.0
+_starting: set[threading.Thread] = set()
+"""The threads that were asked for, and do not run yet."""
 
 
 def current_task() -> tuple[int, object]:
@@ -47,11 +53,35 @@ def start(work: Callable[..., object], *arguments: object, name: str | None = No
             thread.start()
         except RuntimeError:
             # Use this thread instead.
+            _starting.discard(thread)
             work(*arguments)
+        finally:
+            _starting.discard(thread)
 
     # If a signal handler raises while a thread starts, the thread stays half started. Signal handlers run only in the
     # main thread, so another thread starts it.
-    _thread.start_new_thread(begin, ())
+    try:
+        _starting.add(thread)
+        _thread.start_new_thread(begin, ())
+    except BaseException:
+        _starting.discard(thread)
+        raise
+
+
+@atexit.register
+def _await_starts() -> None:
+    """Keep the interpreter from ending while a thread starts. Debian 12's Python 3.11.2 would crash:
+
+    1. Python makes the state of a new thread, and asks the system for the thread.
+    2. The program ends, and Python frees the states of all daemon threads.
+    3. The new thread gets a processor, and reads its state.
+    """
+    deadline = time.monotonic() + _START_S_MAX
+    while _starting and time.monotonic() < deadline:
+        time.sleep(0.001)
+
+
+os.register_at_fork(after_in_child=_starting.clear)
 
 
 class _RLock(_thread.RLock):  # type: ignore[misc]
