@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import io
+import sys
 
 import pytest
 
-from coord.cli.confirmation import confirm
+from coord.cli.confirmation import check_can_confirm, confirm
 from coord.cli.flags import Flag, parse
 from coord.tools.errors import CommandError
 
@@ -36,6 +37,20 @@ def test_nothing_else_confirms(typed: bytes) -> None:
 def test_the_flag_asks_nothing(capsys: Capture) -> None:
     ask(b"n\n", "--yes", is_terminal=False)
     assert capsys.readouterr() == ("", "")
+
+
+def test_a_script_with_the_flag_can_confirm(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdin", io.StringIO())
+    check_can_confirm(parse(["--yes"], [Flag("yes", "Do not ask.")]))
+
+
+def test_the_plan_and_the_question_leave_their_buffers(monkeypatch: pytest.MonkeyPatch) -> None:
+    screens = {"stdout": io.BytesIO(), "stderr": io.BytesIO()}
+    for name, screen in screens.items():
+        monkeypatch.setattr(sys, name, io.TextIOWrapper(screen, "utf-8"))
+    sys.stdout.write("the plan\n")
+    ask(b"y\n")
+    assert [screen.getvalue() for screen in screens.values()] == [b"the plan\n", b"a key\nGo on? [y/N] "]
 
 
 def test_a_pipe_answers_only_a_command_that_takes_one(capsys: Capture) -> None:
