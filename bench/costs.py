@@ -43,7 +43,7 @@ from coord.observe.log import open_log
 from coord.observe.sdnotify import Notifier
 from coord.runtime.poller import current_poller
 from coord.server import main as server
-from coord.server.event_saver import EventSaver
+from coord.server.monitoring.event_saver import EventSaver
 from coord.server.platform import Platform
 from coord.server.tls.self_signed import SelfSignedCertificate, make_none
 from coord.transport.http2 import PREFACE

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from coord.codec import encode
-from coord.mvcc.key_index import KeyIndex
+from coord.mvcc.index.key_index import KeyIndex
 from coord.mvcc.machine import StateMachine
 from coord.protocol.entries import NOTHING, Frame, WritesHeader, encode_writes
 from coord.protocol.ops import Op

@@ -61,11 +61,11 @@ OF_CLIENTS = {
 }
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {
-    "cli.commands.serve",
-    "cli.commands.etcd",
-    "cli.commands.kubernetes",
+    "cli.commands.nodes.serve",
+    "cli.commands.nodes.etcd",
+    "cli.commands.nodes.kubernetes",
     "tools.kubernetes.pod",
-    "cli.commands.setup",
+    "cli.commands.hosts.setup",
     "tools.setup.checks",
     "tools.setup.copies",
     "tools.recovery_check",
@@ -75,31 +75,31 @@ RUNNING_NODES = {
     "tools.setup.host",
     "tools.setup.process",
     "tools.setup.renumber",
-    "cli.commands.renumber",
+    "cli.commands.hosts.renumber",
     "tools.setup.leaving",
     "tools.setup.removal",
-    "cli.commands.leave",
+    "cli.commands.hosts.leave",
     "tools.setup.recovery",
     "tools.setup.saved",
     "tools.setup.steps",
     "tools.setup.systemd",
     "tools.mirror.grpc_client",
     "cli.output.dev_screen",
-    "cli.commands.upgrade.command",
-    "cli.commands.upgrade.large_values",
-    "cli.commands.import_export.to_etcd_file",
-    "cli.commands.import_export.from_running_etcd",
-    "cli.commands.snapshot.command",
-    "cli.commands.snapshot.diff",
-    "cli.commands.snapshot.download",
-    "cli.commands.snapshot.files",
-    "cli.commands.snapshot.founding",
-    "cli.commands.recover",
-    "cli.commands.snapshot.restore",
+    "cli.commands.hosts.upgrade.command",
+    "cli.commands.hosts.upgrade.large_values",
+    "cli.commands.backups.import_export.to_etcd_file",
+    "cli.commands.backups.import_export.from_running_etcd",
+    "cli.commands.backups.snapshot.command",
+    "cli.commands.backups.snapshot.diff",
+    "cli.commands.backups.snapshot.download",
+    "cli.commands.backups.snapshot.files",
+    "cli.commands.backups.snapshot.founding",
+    "cli.commands.backups.recover",
+    "cli.commands.backups.snapshot.restore",
     "tools.importer.etcd_snapshot",
     "tools.importer.users",
     "tools.importer.running_etcd",
-    "cli.commands.explain",
+    "cli.commands.monitoring.explain",
     "tools.dev.explanations",
     "tools.logs.console",
     "tools.logs.journal",
@@ -189,7 +189,7 @@ ERROR_TEXT = re.compile(
 
 SLEEPERS = {
     "tools.wait": "the pause between two tries",
-    "cli.commands.lease": "the time between two renewals",
+    "cli.commands.keys.lease": "the time between two renewals",
     "tools.guardian.launcher": "the end of a process",
     "tools.setup.membership": "a random pause, which parts two commands that want one name",
 }
@@ -321,7 +321,12 @@ def test_the_blocking_client_loads_no_trio() -> None:
     # The same holds for the recipes, and for the commands that use them.
     recipes = [module.name for module in MODULES if re.fullmatch(r"client\.recipes\.\w+\.sync", module.name)]
     assert len(recipes) >= 10
-    commands = ["cli.commands.lock", "cli.commands.elect", "cli.commands.register", "cli.commands.discover"]
+    commands = [
+        "cli.commands.locks.lock",
+        "cli.commands.locks.elect",
+        "cli.commands.services.register",
+        "cli.commands.services.discover",
+    ]
     statement = "; ".join(f"import coord.{name}" for name in [*recipes, *commands])
     assert not loaded_by(statement) & {"trio", "lmdb", "structlog", "asyncio"}
 
@@ -373,7 +378,7 @@ def test_cryptography_is_imported_lazily_and_only_by_the_certificate_tools() -> 
     """cryptography is an extra, and slow to load: nodes, clients and other commands do without it."""
     users = {module.name for module in MODULES for _, name in imports(module) if name.startswith("cryptography")}
     assert {name.rpartition(".")[0] for name in users - {"tools.certs"}} == {"tools.certs"}
-    assert "cryptography" not in loaded_by("import coord.cli.commands.cert")
+    assert "cryptography" not in loaded_by("import coord.cli.commands.users.cert")
 
 
 def test_the_plugin_costs_a_run_of_pytest_nothing_until_a_test_asks_for_a_cluster() -> None:

@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from attrs import define, field
 
-from coord.client.endpoints import parse_endpoints
+from coord.client.connection.endpoints import parse_endpoints
 from coord.errors import Compacted
 from coord.limits import MIB
 from coord.tools.mirror import engine

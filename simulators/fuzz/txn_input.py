@@ -6,7 +6,7 @@ import io
 import random
 import sys
 
-from coord.cli.commands.txn import read_transaction
+from coord.cli.commands.keys.txn import read_transaction
 from coord.tools.errors import CommandError
 
 _PARTS = (

@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.client.endpoints import Endpoint
+from coord.client.connection.endpoints import Endpoint
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Nursery
 from coord.transport.link import Link, LinkClosed, LinkFailed

@@ -22,7 +22,7 @@ MUTANTS: Final = (
         "accept an unknown client id",
         "S17",
         (
-            "coord.mvcc.apply",
+            "coord.mvcc.writes.apply",
             "        elif client:\n            # S17",
             "        elif client and self.clients.register(client) is None:\n"
             "            record = self.clients.use(client, 0, (context.applied.index, 0))\n"
@@ -47,7 +47,7 @@ MUTANTS: Final = (
         "recognize retries by the highest sequence number",
         "S18",
         (
-            "coord.mvcc.exactly_once",
+            "coord.mvcc.writes.exactly_once",
             "        kept = self.answers.get(number)\n        if kept is not None:\n",
             "        kept = self.answers.get(number)\n"
             "        if kept is None and self.answers and number < max(self.answers):\n"
@@ -55,7 +55,7 @@ MUTANTS: Final = (
             "        if kept is not None:\n",
         ),
         (
-            "coord.mvcc.exactly_once",
+            "coord.mvcc.writes.exactly_once",
             "is_open = first >= max(self.low, 1) and",
             "is_open = first > max(self.low - 1, 0, *self.answers) and",
         ),
@@ -81,7 +81,7 @@ MUTANTS: Final = (
     _mutant(
         "apply a retried write again",
         "S18",
-        ("coord.mvcc.apply", "known = record.lookup(write)", "known = None"),
+        ("coord.mvcc.writes.apply", "known = record.lookup(write)", "known = None"),
     ),
     _mutant(
         "take the refusal of a retry for final",
@@ -252,7 +252,7 @@ MUTANTS: Final = (
         "run the other branch where a fence is lost",
         "S27",
         (
-            "coord.mvcc.apply",
+            "coord.mvcc.writes.apply",
             "                self._check_guard(guard)\n",
             "                try:\n"
             "                    self._check_guard(guard)\n"

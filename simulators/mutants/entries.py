@@ -29,14 +29,14 @@ MUTANTS: Final = (
     _mutant(
         "make large results on every member",
         "a_transaction_reads_too_much",
-        "coord.mvcc.apply",
+        "coord.mvcc.writes.apply",
         "        if applied.is_awaited:\n",
         "        if True:\n",
     ),
     _mutant(
         "measure no range whose result is not kept",
         "a_transaction_reads_too_much",
-        "coord.mvcc.txn",
+        "coord.mvcc.writes.txn",
         "if not may_be_too_large and (result",
         "if (result",
     ),

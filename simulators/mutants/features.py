@@ -12,7 +12,7 @@ MUTANTS: Final = (
     Mutant(
         "list the contenders of a lock in the order of their keys",
         "S25",
-        (Patch("coord.mvcc.locks", "contenders.sort()", "contenders.sort(key=lambda one: one.key)"),),
+        (Patch("coord.mvcc.sessions.locks", "contenders.sort()", "contenders.sort(key=lambda one: one.key)"),),
         SEEDS_MAX,
         finds="is listed as a waiter",
         setting="locks",
@@ -101,7 +101,7 @@ MUTANTS: Final = (
     Mutant(
         "let an import take the lease of a key",
         "S51",
-        (Patch("coord.mvcc.imports", "        return made\n", "        return puts\n"),),
+        (Patch("coord.mvcc.writes.imports", "        return made\n", "        return puts\n"),),
         SEEDS_MAX,
         finds="than the model",
         setting="imports",
@@ -140,7 +140,7 @@ MUTANTS: Final = (
         "S15",
         (
             Patch(
-                "coord.mvcc.history",
+                "coord.mvcc.revisions.history",
                 "is not None and state[MOD] > revision",
                 "is not None and state[3] and state[MOD] > revision",
             ),
@@ -188,7 +188,7 @@ MUTANTS: Final = (
     Mutant(
         "change a row without a new cluster version",
         "S15",
-        (Patch("coord.mvcc.exactly_once", "row = [*self.used, self.low,", "row = [self.used[0], 7, self.low,"),),
+        (Patch("coord.mvcc.writes.exactly_once", "row = [*self.used, self.low,", "row = [self.used[0], 7, self.low,"),),
         SEEDS_MAX,
         finds="release 0.2",
         setting="releases",

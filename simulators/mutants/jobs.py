@@ -101,7 +101,11 @@ MUTANTS: Final = (
     Mutant(
         "refuse the claims of a full store",
         "S16",
-        (Patch("coord.mvcc.admission", "if op == _TXN:\n        return guard", "if False:\n        return guard"),),
+        (
+            Patch(
+                "coord.mvcc.writes.admission", "if op == _TXN:\n        return guard", "if False:\n        return guard"
+            ),
+        ),
         12,
         1,
         "is left",

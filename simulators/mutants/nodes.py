@@ -117,7 +117,7 @@ MUTANTS: Final = (
         "remove the newest records of a key first",
         "S7",
         (
-            "coord.mvcc.compaction",
+            "coord.mvcc.revisions.compaction",
             "        ordered = sorted(parts.pop(part))\n",
             "        ordered = sorted(parts.pop(part), reverse=True)\n",
         ),
@@ -128,7 +128,7 @@ MUTANTS: Final = (
         "remove records by their place in a revision",
         "S7",
         (
-            "coord.mvcc.compaction",
+            "coord.mvcc.revisions.compaction",
             "        ordered = sorted(parts.pop(part))\n",
             "        ordered = sorted(parts.pop(part), key=lambda one: one & (1 << _SUB_BITS) - 1)\n",
         ),
@@ -211,7 +211,7 @@ MUTANTS: Final = (
         "resolve a lease's TTL at apply",
         "S15",
         (
-            "coord.mvcc.apply",
+            "coord.mvcc.writes.apply",
             "lease, ttl_s = resolved[1], resolved[2]",
             "lease, ttl_s = resolved[1], max(arguments[0], 1)",
         ),
@@ -251,7 +251,7 @@ MUTANTS: Final = (
     _mutant(
         "forget the answers to exactly-once writes",
         "S18",
-        ("coord.mvcc.apply", "known = record.lookup(write)", "known = None"),
+        ("coord.mvcc.writes.apply", "known = record.lookup(write)", "known = None"),
     ),
     _mutant(
         "renew a lease without ReadIndex",

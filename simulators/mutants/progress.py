@@ -49,7 +49,7 @@ MUTANTS: Final = (
         "dropped flows",
         SESSION.text,
         Patch(
-            "coord.client.reconnect",
+            "coord.client.connection.reconnect",
             "                if not driver.needs_connection:\n",
             "                is_single = len(driver.core.rotation.targets) == 1\n"
             "                if not driver.needs_connection or (is_single and driver.is_connected):\n",

@@ -16,7 +16,7 @@ def _mutant(name: str, rule: str, test: str, *patches: tuple[str, str, str]) -> 
 
 _SCOPES: Final = "coord.runtime.on_asyncio.scopes"
 _STREAMS: Final = "tests/etcd/test_slow_streams.py::"
-_TXN: Final = "tests/cli/commands/test_txn.py::test_random_extra_input_is_obeyed_or_refused"
+_TXN: Final = "tests/cli/commands/keys/test_txn.py::test_random_extra_input_is_obeyed_or_refused"
 _MIRROR: Final = "tests/tools/mirror/test_json_client.py::"
 _ASYNCIO: Final = "tests/client/test_asyncio.py::"
 _WAITS: Final = "tests/node/locks/test_waits.py::"
@@ -125,13 +125,13 @@ MUTANTS: Final = (
         "drop the rest of a compare's line",
         "S42",
         _TXN,
-        ("coord.cli.commands.txn", "    if rest:  # S42\n", "    if False:\n"),
+        ("coord.cli.commands.keys.txn", "    if rest:  # S42\n", "    if False:\n"),
     ),
     _mutant(
         "drop a second transaction",
         "S42",
         _TXN,
-        ("coord.cli.commands.txn", "    _check_end(source)\n", ""),
+        ("coord.cli.commands.keys.txn", "    _check_end(source)\n", ""),
     ),
     _mutant(
         "keep the last permission of an interval",

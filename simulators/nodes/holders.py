@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import trio
 
+from coord.client.admin.locks import LockRequest, LockStatus
 from coord.client.client import Client
-from coord.client.locks import LockRequest, LockStatus
 from coord.errors import CoordError
 from coord.mvcc.auth.store import ROOT
 from coord.testing.cluster import Cluster

@@ -17,7 +17,7 @@ from attrs import define, evolve, field, frozen
 
 from coord.disk import RealDisk
 from coord.errors import ApiError, DamageError, DataDirError, NodeError
-from coord.mvcc.restore import JUMP
+from coord.mvcc.revisions.restore import JUMP
 from coord.node.identity.succession import ClusterStopped
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind, Method

@@ -19,7 +19,7 @@ from attrs import define, evolve, field
 
 from coord.disk import RealDisk
 from coord.errors import ApiError, Kind
-from coord.mvcc.revision_floor import CLOCK_MIN_S
+from coord.mvcc.revisions.revision_floor import CLOCK_MIN_S
 from coord.node.identity.succession import ClusterStopped
 from coord.node.node import Node
 from coord.protocol.ops import Method

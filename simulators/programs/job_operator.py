@@ -9,10 +9,10 @@ from typing import Final
 import trio
 from attrs import define
 
-from coord.cli.commands.past.revert_plan import Plan
+from coord.cli.commands.history.revert_plan import Plan
 from coord.client import op
+from coord.client.admin.history import KeyChange
 from coord.client.client import Client
-from coord.client.history import KeyChange
 from coord.client.recipes import catalog
 from coord.client.recipes.catalog import Catalog
 from coord.client.recipes.runner.aio import run

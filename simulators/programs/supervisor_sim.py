@@ -110,7 +110,7 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
         patch("coord.client.recipes.session.aio.time", clock),
         patch("coord.client.recipes.supervisor.routines.time", clock),
         patch("coord.client.recipes.supervisor.routines.record_late", observer.record_late),
-        patch("coord.client.log.LOG.disabled", True),
+        patch("coord.client.program.log.LOG.disabled", True),
     ):
         trace = run_traced(seed, partial(_play, observer), DURATION_S_MAX, show)
     report.digest, report.lines = trace.digest, trace.lines

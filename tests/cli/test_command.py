@@ -102,7 +102,7 @@ def test_the_examples_of_the_help_are_right() -> None:
         if not isinstance(command, Command):
             continue
         flags = (*command.flags, *GLOBAL_FLAGS)
-        cluster = import_module("coord.cli.commands.endpoint").endpoint.flags
+        cluster = import_module("coord.cli.commands.monitoring.endpoint").endpoint.flags
         for line in command.examples.splitlines():
             if line.startswith(path + " "):
                 words = shlex.split(re.split("[#<|]", line.removeprefix(path))[0])
@@ -426,7 +426,7 @@ print(sum(hasattr(kind, "__attrs_attrs__") for kind in kinds), *sys.modules)
     done = subprocess.run(words, env=environ_of(node), stdin=subprocess.DEVNULL, capture_output=True, check=False)
     assert done.returncode == 0, done.stderr
     classes, *loaded = done.stdout.decode().splitlines()[-1].split()
-    rare = ["admin_responses", "events", "history", "incidents", "listings", "locks", "overview", "recipes.once.steps"]
+    rare = ["admin", "recipes.once.steps"]
     heavy = {"ssl", "trio", "asyncio", "websockets", "importlib.metadata", *(f"coord.client.{one}" for one in rare)}
     assert not heavy.intersection(loaded)
     assert int(classes) <= CLASSES_MAX[command]

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.cli.commands.get import GET_FLAGS, parse_get
-from coord.cli.commands.put import PUT_FLAGS, parse_put
+from coord.cli.commands.keys.get import GET_FLAGS, parse_get
+from coord.cli.commands.keys.put import PUT_FLAGS, parse_put
 from coord.cli.flags import (
     Flag,
     Parsed,

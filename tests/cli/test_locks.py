@@ -14,7 +14,7 @@ import pytest
 import coord
 from coord.cli.main import main
 from coord.cli.signals import Interrupted
-from coord.client.name import VARIABLE, client_name
+from coord.client.connection.name import VARIABLE, client_name
 from coord.errors import ResourceExhausted, Unavailable
 from coord.protocol.user_limits import limit_text
 from coord.testing.local_node import local_node
@@ -75,8 +75,8 @@ def test_a_watch_of_the_locks_outlasts_an_outage_and_a_limit(
     failures = [None, Unavailable("no leader"), None, refusal, refusal, None, Interrupted()]
     ask = coord.BlockingClient.locks
     monkeypatch.setattr(coord.BlockingClient, "locks", locks)
-    monkeypatch.setattr("coord.cli.commands.locks._POLL_S", 0)
-    monkeypatch.setattr("coord.cli.commands.locks.exit_when_reader_closes", lambda: None)
+    monkeypatch.setattr("coord.cli.commands.locks.locks._POLL_S", 0)
+    monkeypatch.setattr("coord.cli.commands.locks.locks.exit_when_reader_closes", lambda: None)
     with local_node() as endpoint:
         assert main(["locks", "--watch", "--endpoints", endpoint, "--command-timeout=60s"]) == 0
     out, err = capfd.readouterr()

@@ -15,7 +15,7 @@ import click
 import pytest
 
 import coord
-from coord.cli.commands.watch import FLAGS, parse_watch
+from coord.cli.commands.keys.watch import FLAGS, parse_watch
 from coord.cli.flags import parse
 from coord.cli.main import root
 from coord.client.responses import Health

@@ -98,7 +98,7 @@ def test_oversized_input_is_refused_in_one_sentence(files: Path, line: str, mess
 
 
 def test_a_command_without_memory_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.cli.commands.import_export.import_.read_pairs", lambda *_: bytearray(1 << 62))
+    monkeypatch.setattr("coord.cli.commands.backups.import_export.import_.read_pairs", lambda *_: bytearray(1 << 62))
     status, _, stderr = run_here(["import", "-"], clean_environ())
     assert (status, stderr.splitlines()[0]) == (1, b"Error: the command has run out of memory")
 

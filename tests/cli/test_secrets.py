@@ -13,7 +13,7 @@ import pytest
 import coord
 from coord.cli.command import Command
 from coord.cli.global_flags import GLOBAL_FLAGS
-from coord.client.profile import Profile
+from coord.client.connection.profile import Profile
 from coord.config import OPTIONS
 from coord.config.etcd.flags import NAMES
 from coord.errors import ConnectionFailed
@@ -22,7 +22,7 @@ from coord.protocol.invites import Token
 from coord.redaction import hide_login, redact
 from tests.cli.runners import clean_environ, run_here
 from tests.cli.test_command import commands
-from tests.client.test_causes import answering, http
+from tests.client.connection.test_causes import answering, http
 
 WORD = "hunter2"
 PEM = f"-----BEGIN EC PRIVATE KEY-----\nMHcCAQEE{'A' * 56}\n{WORD}AAAA==\n-----END EC PRIVATE KEY-----\n"
@@ -70,7 +70,7 @@ def run(address, tmp_path, monkeypatch):
     real = socket.getaddrinfo
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
     for command in ("serve", "etcd"):
-        monkeypatch.setattr(f"coord.cli.commands.{command}.run_node", lambda *_: None)
+        monkeypatch.setattr(f"coord.cli.commands.nodes.{command}.run_node", lambda *_: None)
     monkeypatch.chdir(tmp_path)
     return run
 

@@ -96,6 +96,11 @@ def test_each_suggested_line_is_one_that_coord_takes() -> None:
         parse((dashes + flags).split(), (*command.flags, *inherited, *GLOBAL_FLAGS))
 
 
+def test_each_task_has_one_folder() -> None:
+    folders = [{place.split(".")[3] for place, _ in task.values()} for task in TASKS.values()]
+    assert sum(map(len, folders)) == len(set().union(*folders)) == len(TASKS)
+
+
 def test_the_help_and_the_reference_list_each_command_once_under_its_task() -> None:
     in_order = [one for heading, names in TASKS.items() for one in (heading, *names)]
     assert len(in_order) == len(TASKS) + len(COMMANDS)

@@ -11,7 +11,7 @@ from coord.client.fence import KeyFence
 from coord.client.recipes import catalog
 from coord.client.recipes.runner.aio import run
 from coord.errors import FenceLost, InvalidArgument, PermissionDenied
-from tests.client.test_auth_changes import play
+from tests.client.connection.test_auth_changes import play
 
 pytestmark = pytest.mark.slow
 OTHERS = [b"a", b"app", b"app/", b"app0", b"z"]

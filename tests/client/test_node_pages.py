@@ -13,7 +13,7 @@ from coord import Client
 from coord.client.pages import Cursor, read_async
 from coord.client.responses import RangeResponse
 from coord.errors import InvalidArgument, PermissionDenied
-from coord.mvcc.ranges import RangeReader
+from coord.mvcc.reads.ranges import RangeReader
 from coord.node.dispatch import Dispatcher
 from coord.node.node import Node
 from coord.protocol.ops import Method
@@ -28,7 +28,7 @@ KEYS = [b"k%02d" % number for number in range(40)]
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"RANGE_PAGE_BYTES": 1000, "RANGE_SLICE_BYTES": 200, "RANGE_SLICE_KEYS": 7}.items():
-        monkeypatch.setattr(f"coord.mvcc.ranges.{name}", value)
+        monkeypatch.setattr(f"coord.mvcc.reads.ranges.{name}", value)
 
 
 def with_keys(scenario: Callable[[Client], Awaitable[None]]) -> None:

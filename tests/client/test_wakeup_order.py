@@ -11,8 +11,8 @@ from attrs import define, field
 
 from coord.client import driver as driver_module
 from coord.client.client import Client
+from coord.client.connection.endpoints import Endpoint, Rotation
 from coord.client.driver import FAN_OUT_BYTES
-from coord.client.endpoints import Endpoint, Rotation
 from coord.client.watch import Watch
 from coord.codec import encode
 from coord.protocol.ops import ServerMessage

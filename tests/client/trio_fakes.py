@@ -12,7 +12,7 @@ from trio.testing import MockClock
 
 import coord
 from coord.client.client import Client, connect
-from coord.client.endpoints import Endpoint
+from coord.client.connection.endpoints import Endpoint
 from coord.transport.link import Link, LinkClosed, LinkFailed, PingTimeouts
 from coord.transport.memory import MemoryWire
 

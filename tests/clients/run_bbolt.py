@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 import coord
-from coord.cli.commands.mirror import cluster_of
+from coord.cli.commands.backups.mirror import cluster_of
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
 from simulators.fuzz.etcd_files import rows_for, written

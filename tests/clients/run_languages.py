@@ -18,7 +18,7 @@ from attrs import frozen
 
 import coord
 from bench.launcher import until
-from coord.client.profile import read_profile
+from coord.client.connection.profile import read_profile
 from coord.client.sync.client import BlockingClient
 from tests.docs.test_examples import ROOT, examples
 from tests.integration.processes import ProcessCluster

@@ -12,7 +12,7 @@ from contextlib import closing
 from pathlib import Path
 
 from bench.launcher import free_port, until
-from coord.client.endpoints import parse_endpoints
+from coord.client.connection.endpoints import parse_endpoints
 from coord.tools.mirror.json_client import Cluster
 from tests.integration import test_import_running_etcd
 from tests.integration.certificates import Files

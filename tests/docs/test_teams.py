@@ -15,10 +15,10 @@ import pytest
 import coord
 from bench.launcher import until
 from coord.cli.main import main
-from coord.client.profile import read_profile
+from coord.client.connection.profile import read_profile
 from coord.errors import ResourceExhausted
 from coord.etcd.encoding.protobuf import write
-from tests.cli.commands.test_profile import PATIENT
+from tests.cli.commands.users.test_profile import PATIENT
 from tests.docs.test_walkthrough import BLOCK
 from tests.integration.test_init_and_join import WAIT_S, Host
 
@@ -161,7 +161,7 @@ def test_grpc_and_the_json_gateway_meet_both(host, run):
 
 def test_a_lower_version_prints_the_commands_that_set_both_again(run, monkeypatch):
     run("user limit other --watches=3")
-    monkeypatch.setattr("coord.cli.commands.user_limit.LISTED_MAX", 2)  # the list of all limits seems to be cut
+    monkeypatch.setattr("coord.cli.commands.users.user_limit.LISTED_MAX", 2)  # the list of all limits seems to be cut
     said = run("upgrade lower --to 0.4")
     commands = re.findall("run: (coord .*)", said)
     assert commands == [

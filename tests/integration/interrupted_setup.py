@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import coord.server.main  # noqa: F401  # loaded once for all runs
-from coord.cli.commands import setup
+from coord.cli.commands.hosts import setup
 from coord.cli.main import main
 from coord.client.sync.client import BlockingClient
 from coord.tools.setup import exchange, steps, systemd

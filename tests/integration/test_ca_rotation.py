@@ -15,7 +15,7 @@ import pytest
 import coord
 from bench.launcher import until
 from coord.cli.main import main
-from coord.client.profile import read_profile
+from coord.client.connection.profile import read_profile
 from coord.errors import ConnectionFailed
 
 from .test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401

@@ -31,7 +31,7 @@ from coord.etcd.encoding.protobuf import write
 from coord.etcd.files.restored_log import FIRST_SEGMENT
 from coord.observe.log import Log
 from coord.observe.output import MemoryOutput
-from coord.server.etcd_runbooks import prepare, why_refused
+from coord.server.start.etcd_runbooks import prepare, why_refused
 from coord.store.data_directory import open_data_directory
 from coord.store.layout import CONTENT
 from coord.store.member_folder import data_path

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord.cli.commands.import_export.import_ import import_
+from coord.cli.commands.backups.import_export.import_ import import_
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
 from coord.client.sync.client import BlockingClient

@@ -29,7 +29,7 @@ import coord
 from bench.launcher import free_port, until
 from coord.atomic_file import write_atomically
 from coord.cli.main import main
-from coord.client.profile import read_profile
+from coord.client.connection.profile import read_profile
 from coord.client.sync.client import BlockingClient
 from coord.config import Url
 from coord.errors import ApiError, PermissionDenied

@@ -13,7 +13,7 @@ import pytest
 import coord
 from bench.launcher import until
 from coord.cli.main import main
-from coord.client.profile import read_profile
+from coord.client.connection.profile import read_profile
 from coord.errors import ApiError, ConnectionFailed, DeadlineExceeded, OutcomeUnknown, Unavailable
 from coord.protocol.invites import parse_token
 from tests.etcd.files.files import real, written

@@ -17,7 +17,7 @@ from coord.disk import RealDisk
 from coord.errors import DamageError, InvalidArgument
 from coord.observe.log import Log
 from coord.observe.output import MemoryOutput
-from coord.server.etcd_runbooks import prepare, why_refused
+from coord.server.start.etcd_runbooks import prepare, why_refused
 from coord.store.data_directory import open_data_directory, write_lineage
 from coord.store.lineage import Lineage
 from coord.store.member_folder import data_path, make_member_folder, move_restored

@@ -14,7 +14,7 @@ import pytest
 
 import coord
 from bench.launcher import free_port, until
-from coord.client.endpoints import parse_endpoints
+from coord.client.connection.endpoints import parse_endpoints
 from coord.errors import ResourceExhausted
 from coord.tools.errors import CommandError
 from coord.tools.mirror import engine

@@ -11,7 +11,7 @@ import pytest
 import coord
 from bench.launcher import until
 from coord.disk import RealDisk
-from coord.mvcc.restore import JUMP
+from coord.mvcc.revisions.restore import JUMP
 from coord.store.offline.reader import open_member
 
 from .cluster import NodeProcess

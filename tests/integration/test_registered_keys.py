@@ -12,7 +12,7 @@ from h2.events import ResponseReceived
 import coord
 from bench.launcher import free_port, until
 from coord.cli.main import main
-from coord.client.profile import read_profile
+from coord.client.connection.profile import read_profile
 from coord.config import Url
 from coord.errors import ConnectionFailed
 from coord.tools.errors import CommandError

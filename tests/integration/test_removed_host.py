@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 import coord
 from bench.launcher import until
 from coord.cli.main import main
-from coord.client.profile import read_profile
+from coord.client.connection.profile import read_profile
 from coord.disk import RealDisk
 from coord.errors import ConnectionFailed, CoordError
 from coord.node.clients import tokens

@@ -14,7 +14,7 @@ import coord
 from bench.launcher import START_TIMEOUT_S, Server, until
 from coord.cli.main import main
 from coord.errors import Compacted, FenceLost
-from coord.mvcc.restore import JUMP
+from coord.mvcc.revisions.restore import JUMP
 from coord.protocol.features import NEWEST
 
 from .processes import ProcessCluster

@@ -11,12 +11,16 @@ import sys
 from collections.abc import Callable, Generator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from coord.mvcc import ranges
 from coord.mvcc.machine import StateMachine
 from simulators.stores.memory_backend import MemoryBackend
 
 if TYPE_CHECKING:
     from coord.mvcc.apply_result import ApplyResult
+
+try:
+    from coord.mvcc.reads import ranges
+except ImportError:  # before 0.6
+    from coord.mvcc import ranges
 
 try:
     from coord.mvcc.state_hash import digest_steps

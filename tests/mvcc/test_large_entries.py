@@ -12,12 +12,14 @@ import pytest
 from coord.codec import decode, encode
 from coord.errors import Compacted, ResourceExhausted
 from coord.limits import MIB
-from coord.mvcc import leases, ranges, slicing
-from coord.mvcc import writer as writes
+from coord.mvcc import slicing
 from coord.mvcc.auth import rows as auth_rows
 from coord.mvcc.auth import store as auth
-from coord.mvcc.exactly_once import GONE_TEXT
 from coord.mvcc.machine import read_entry
+from coord.mvcc.reads import ranges
+from coord.mvcc.sessions import leases
+from coord.mvcc.writes import writer as writes
+from coord.mvcc.writes.exactly_once import GONE_TEXT
 from coord.protocol.entries import encode_entry, encode_import_step, encode_version
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import EntryKind, Op
@@ -212,8 +214,8 @@ def test_grants_neither_encode_nor_merge_the_whole_role_each_time(monkeypatch: p
 @pytest.fixture
 def heavy(monkeypatch: pytest.MonkeyPatch) -> Rig:
     """Values of 2 MB in all, and bounds of a sixteenth of the real ones."""
-    monkeypatch.setattr("coord.mvcc.apply.ENTRY_ANSWER_BYTES_MAX", 6 * MIB)
-    for module in ("coord.mvcc.txn", "coord.mvcc.apply"):
+    monkeypatch.setattr("coord.mvcc.writes.apply.ENTRY_ANSWER_BYTES_MAX", 6 * MIB)
+    for module in ("coord.mvcc.writes.txn", "coord.mvcc.writes.apply"):
         monkeypatch.setattr(f"{module}.ANSWER_BYTES_MAX", 4 * MIB)
     rig = Rig()
     for number in range(20):

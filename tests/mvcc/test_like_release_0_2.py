@@ -18,12 +18,15 @@ import pytest
 
 from coord.codec import decode
 from coord.limits import ANSWER_BYTES_KEPT, ENTRY_ANSWER_BYTES_MAX, REPLY_BYTES_MAX
-from coord.mvcc import leases, ranges, slicing, txn, writer
+from coord.mvcc import slicing
 from coord.mvcc.apply_result import ApplyResult
 from coord.mvcc.auth import rows as auth_rows
-from coord.mvcc.exactly_once import GONE_TEXT
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.reads import ranges
 from coord.mvcc.records import encode_record
+from coord.mvcc.sessions import leases
+from coord.mvcc.writes import txn, writer
+from coord.mvcc.writes.exactly_once import GONE_TEXT
 from tests.integration.releases import SECOND, Release, unpack
 
 from .drawn_logs import CLIENTS, RANGE_BYTES, LogGenerator, beginning, entry_of
@@ -92,7 +95,7 @@ def test_random_logs_have_the_same_outcomes_as_in_release_0_2(
 ) -> None:
     all_fit = buffer_bytes == FULL_BUFFER
     monkeypatch.setattr(txn, "REPLY_BYTES_MAX", RANGE_BYTES)
-    monkeypatch.setattr("coord.mvcc.apply.ENTRY_ANSWER_BYTES_MAX", buffer_bytes or FULL_BUFFER)
+    monkeypatch.setattr("coord.mvcc.writes.apply.ENTRY_ANSWER_BYTES_MAX", buffer_bytes or FULL_BUFFER)
     if slice_work != slicing.SLICE_WORK:
         # Everything that is done in parts has several.
         monkeypatch.setattr(slicing, "SLICE_WORK", slice_work)

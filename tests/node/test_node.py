@@ -237,7 +237,7 @@ def test_physical_compaction_is_answered_when_the_rows_are_gone() -> None:
 
 
 def test_a_long_range_lets_others_go_first_and_keeps_its_revision(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.mvcc.ranges.RANGE_SLICE_KEYS", 100)
+    monkeypatch.setattr("coord.mvcc.reads.ranges.RANGE_SLICE_KEYS", 100)
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)

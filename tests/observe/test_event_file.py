@@ -16,7 +16,7 @@ from coord.limits import SAVED_EVENTS_BYTES_MAX, SAVED_PROCESSES_MAX
 from coord.observe import event_file
 from coord.observe.event_file import SYNC_S, EventFile
 from coord.observe.log import LogContext, RecordingLog
-from coord.server.event_saver import EventSaver
+from coord.server.monitoring.event_saver import EventSaver
 from coord.store.data_directory import open_data_directory
 from coord.testing.sim.disk import SimDisk
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.cli.commands.endpoint import _beside
+from coord.cli.commands.monitoring.endpoint import _beside
 from coord.client.responses import Health
 from coord.protocol.cluster_ids import restored_id
 from coord.tools.mixed_clusters import why_mixed

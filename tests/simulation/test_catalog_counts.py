@@ -16,9 +16,9 @@ from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import Reply, call
 from coord.client.recipes.runner.together import together
 from coord.errors import DeadlineExceeded, LockLost, PermissionDenied
-from coord.mvcc.key_index import KeyIndex
+from coord.mvcc.index.key_index import KeyIndex
 from coord.observe.metrics import Metrics
-from coord.server import catalog_gauges, metrics
+from coord.server.monitoring import catalog_gauges, metrics
 from simulators.nodes.scenarios import play
 from tests.simulation.test_jobs import succeed
 

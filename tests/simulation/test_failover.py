@@ -56,7 +56,7 @@ def test_notices_are_opt_in_and_move_no_watch_from_a_healthy_node(
     version: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     decode, kinds = client_protocol.decode_message, set()
-    monkeypatch.setattr("coord.client.reconnect.RECEIVING_VERSION", version)
+    monkeypatch.setattr("coord.client.connection.reconnect.RECEIVING_VERSION", version)
     monkeypatch.setattr(client_protocol, "decode_message", lambda data: kinds.add(data[1]) or decode(data))
 
     async def scenario(cluster: Cluster) -> None:

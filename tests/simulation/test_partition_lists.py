@@ -6,7 +6,7 @@ from collections import Counter
 
 import trio
 
-from coord.client.log import LOG
+from coord.client.program.log import LOG
 from tests.simulation.test_jobs import keys, on_a_node
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from coord.errors import DamageError
 from coord.mvcc.backend import Table
-from coord.mvcc.key_index import POSITION
+from coord.mvcc.index.key_index import POSITION
 from coord.store.port import StorePort
 from coord.store.store import Store
 from simulators.stores.model import Medium

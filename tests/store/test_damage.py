@@ -16,9 +16,9 @@ from coord.codec import encode
 from coord.errors import ConfigError, DamageError, DataDirError, DiskError
 from coord.limits import GIB, MIB
 from coord.mvcc.backend import Table
-from coord.mvcc.history import load_records
-from coord.mvcc.key_index import KeyIndex
-from coord.mvcc.leases import LeaseTable
+from coord.mvcc.index.key_index import KeyIndex
+from coord.mvcc.revisions.history import load_records
+from coord.mvcc.sessions.leases import LeaseTable
 from coord.store.layout import DATABASES, FORMAT_KEY, OWN, check_values, seal_value
 from coord.store.lmdb.env import MAP_BYTES, map_bytes_allowed, translate
 from coord.store.store import Store

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord.client.endpoints import ENDPOINTS_DEFAULT
+from coord.client.connection.endpoints import ENDPOINTS_DEFAULT
 from coord.testing.isolation import endpoints_named_by
 from coord.testing.local_node import local_node
 

@@ -8,7 +8,7 @@ from random import Random
 import trio
 import trio.testing
 
-from coord.cli.commands.check import verdict
+from coord.cli.commands.monitoring.check import verdict
 from coord.errors import no_leader
 from coord.tools.perf_load import KEY_BYTES, VALUE_BYTES, Model, Report, generate_load
 

@@ -6,7 +6,7 @@ import pytest
 
 from coord.errors import ConnectionFailed, SessionLost, lease_not_found, no_leader, no_space
 from coord.tools.wait import Wait
-from tests.cli.commands.test_lease import Clock
+from tests.cli.commands.keys.test_lease import Clock
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from attrs import evolve
 from coord.cli.global_flags import Settings
 from coord.cli.public_pages import get_page
 from coord.cli.stdio import show_message
-from coord.client.endpoints import Endpoint, over_tcp, parse_endpoint, parse_endpoints
-from coord.client.profile import Profile, pem_of
+from coord.client.connection.endpoints import Endpoint, over_tcp, parse_endpoint, parse_endpoints
+from coord.client.connection.profile import Profile, pem_of
 from coord.client.sync import for_commands
 from coord.protocol.invites import JOIN_PATH
 from coord.tools.errors import CommandError, file_errors

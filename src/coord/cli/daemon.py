@@ -16,7 +16,7 @@ from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.stdio import show_message
 from coord.cli.waiting import showing_warnings
 from coord.client.client import Client
-from coord.client.profile_file import PROFILE_LOG
+from coord.client.connection.profile_file import PROFILE_LOG
 from coord.client.recipes.outages import PAUSE_S
 from coord.errors import CoordError
 from coord.redaction import redact

@@ -14,9 +14,9 @@ from attrs import evolve, field, frozen
 from coord.cli.flags import Flag, Parsed, duration_value, list_value, text_value
 from coord.cli.passwords import ask_password, clean_password
 from coord.cli.stdio import show, show_message
-from coord.client.endpoints import parse_endpoints
-from coord.client.profile import HOST_PROFILE, Profile, check_namespace, read_profile
-from coord.client.profile_file import ProfileFile
+from coord.client.connection.endpoints import parse_endpoints
+from coord.client.connection.profile import HOST_PROFILE, Profile, check_namespace, read_profile
+from coord.client.connection.profile_file import ProfileFile
 from coord.errors import ApiError, ClientError, Kind, PermissionDenied
 from coord.redaction import HIDDEN, hide_login
 from coord.tools.errors import (

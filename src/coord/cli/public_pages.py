@@ -15,7 +15,7 @@ from attrs import frozen
 
 from coord.cli.global_flags import Settings
 from coord.cli.output.rows import Row, go_bool, human_bytes
-from coord.client.endpoints import parse_endpoint
+from coord.client.connection.endpoints import parse_endpoint
 from coord.client.responses import Health
 from coord.errors import Kind
 from coord.limits import MIB

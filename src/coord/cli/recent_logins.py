@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve, frozen
 
 from coord.cli.global_flags import Settings
-from coord.client.name import client_name
+from coord.client.connection.name import client_name
 from coord.tools.errors import CommandError
 from coord.types import program_of
 

@@ -13,13 +13,13 @@ from typing import Final
 from attrs import evolve
 
 from coord.atomic_file import write_atomically
-from coord.cli.commands.quota import add_quota
+from coord.cli.commands.users.quota import add_quota
 from coord.cli.current_profile import cas_of, changes, current_profile, settings_for
 from coord.cli.global_flags import Settings
 from coord.cli.public_pages import get_page
 from coord.cli.recent_logins import recent_logins
 from coord.cli.stdio import show, show_message
-from coord.client.profile import Profile, read_profile, render_profile
+from coord.client.connection.profile import Profile, read_profile, render_profile
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.errors import InvalidArgument
 from coord.tools.errors import CommandError, bad_arguments, file_errors

@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import TypeVar
 
 from coord.cli.stdio import show_message
-from coord.client.profile_file import PROFILE_LOG
+from coord.client.connection.profile_file import PROFILE_LOG
 from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, report_wait
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync import for_commands

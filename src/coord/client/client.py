@@ -11,20 +11,21 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from coord.client import responses as r
-from coord.client.arguments import checked
 from coord.client.clock import Clock, boot_time
+from coord.client.connection.endpoints import Rotation
+from coord.client.connection.profile_file import ProfileFile, with_profile
+from coord.client.connection.reconnect import Dial, Reconnector, dial_websocket, dial_with
 from coord.client.core.client_core import ClientCore
 from coord.client.core.credentials import Credentials
 from coord.client.core.namespace import Namespace
 from coord.client.core.retry import TIMEOUT_DEFAULT_S, unreachable
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
-from coord.client.endpoints import Rotation
-from coord.client.lazy import load_all
 from coord.client.methods import Methods
-from coord.client.misuse import EnteredAsync
 from coord.client.pages import Cursor, Pages
-from coord.client.profile_file import ProfileFile, with_profile
+from coord.client.program.arguments import checked
+from coord.client.program.lazy import load_all
+from coord.client.program.misuse import EnteredAsync
 from coord.client.recipes.barrier.aio import Barrier
 from coord.client.recipes.discovery.aio import Discovery
 from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT, KeepAlive
@@ -42,7 +43,6 @@ from coord.client.recipes.settings.aio import Settings
 from coord.client.recipes.settings.state import Model
 from coord.client.recipes.supervisor.aio import Supervisor
 from coord.client.recipes.supervisor.slots import GRACE_S
-from coord.client.reconnect import Dial, Reconnector, dial_websocket, dial_with
 from coord.client.requests import RangeOptions
 from coord.client.txn import Key, integer, interval
 from coord.client.watch import Watch

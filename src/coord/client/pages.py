@@ -15,7 +15,7 @@ from typing import Any, Final, Self, TypeVar
 
 from attrs import define, evolve, field
 
-from coord.client.misuse import true_with_warning
+from coord.client.program.misuse import true_with_warning
 from coord.client.requests import RangeOptions
 from coord.client.responses import RangeResponse
 from coord.client.txn import Key, interval

@@ -11,8 +11,8 @@ from attrs import define, evolve
 
 from coord.client import fence_txn
 from coord.client import responses as r
-from coord.client.arguments import wrong_type
 from coord.client.fence import Fence, Fences, all_fences
+from coord.client.program.arguments import wrong_type
 from coord.client.txn import (
     Compare,
     Key,

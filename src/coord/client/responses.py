@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import frozen
 
 from coord.client.header import Header as Header
-from coord.client.lazy import LazyModule
-from coord.client.misuse import true_with_warning
+from coord.client.program.lazy import LazyModule
+from coord.client.program.misuse import true_with_warning
 from coord.protocol.entries import Member
 from coord.types import Event, EventType, KeyValue, LeaseId, Revision
 
@@ -149,9 +149,9 @@ def key_values(wire: Sequence[Sequence[Any]]) -> list[KeyValue]:
 
 
 if TYPE_CHECKING:
-    from coord.client.admin_responses import *  # noqa: F403
+    from coord.client.admin.responses import *  # noqa: F403
 else:
-    _admin = LazyModule("coord.client.admin_responses")
+    _admin = LazyModule("coord.client.admin.responses")
 
     def __getattr__(name: str) -> Any:
         if name == "__all__":  # for `import *`

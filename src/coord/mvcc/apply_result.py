@@ -9,7 +9,7 @@ from attrs import define, field
 
 from coord.codec import NULL
 from coord.mvcc.backend import Position
-from coord.mvcc.key_index import unpack_state
+from coord.mvcc.index.key_index import unpack_state
 from coord.protocol.entries import HashRequest
 from coord.types import EventType
 

@@ -26,12 +26,12 @@ from coord.limits import (
     QUOTA_MOVE_BYTES,
     QUOTAS_MAX,
 )
-from coord.mvcc.admission import is_of_worker
 from coord.mvcc.apply_result import PutRun
 from coord.mvcc.backend import Backend, Table
-from coord.mvcc.key_index import KeyIndex, sizes_of
+from coord.mvcc.index.key_index import KeyIndex, sizes_of
 from coord.mvcc.slicing import SliceBudget, Steps
-from coord.mvcc.writer import Growth, Writer
+from coord.mvcc.writes.admission import is_of_worker
+from coord.mvcc.writes.writer import Growth, Writer
 from coord.protocol.features import LASTING_BYTES
 from coord.protocol.intervals import prefix_interval
 

@@ -19,10 +19,10 @@ from coord.codec import encode
 from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.cluster import ClusterState
-from coord.mvcc.exactly_once import ClientTable
-from coord.mvcc.leases import LeaseTable
 from coord.mvcc.quotas import Quotas
+from coord.mvcc.sessions.leases import LeaseTable
 from coord.mvcc.slicing import SliceBudget, Steps
+from coord.mvcc.writes.exactly_once import ClientTable
 from coord.types import Holder
 
 PARTS: Final = ("cluster", "leases", "clients", "keys", "users")

@@ -18,7 +18,7 @@ from coord.codec import array_head, encode
 from coord.errors import InvalidArgument, Unimplemented
 from coord.limits import PEER_SEND_BUFFER_HIGH_BYTES, READ_SMALL_BYTES, REPLY_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX
 from coord.mvcc.auth.store import AuthStore
-from coord.mvcc.ranges import encode_range, is_in_key_order
+from coord.mvcc.reads.ranges import encode_range, is_in_key_order
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.clients.logins import Logins
 from coord.node.clients.sink import ClientSink

@@ -10,11 +10,11 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any
 
-from coord.client import endpoints, profile
 from coord.client.client import connect
+from coord.client.connection import endpoints, profile
+from coord.client.connection.endpoints import Rotation, parse_endpoints
+from coord.client.connection.reconnect import dial_websocket
 from coord.client.driver import Driver
-from coord.client.endpoints import Rotation, parse_endpoints
-from coord.client.reconnect import dial_websocket
 from coord.client.sync.driver import BlockingDriver
 from coord.errors import ConnectionFailed
 from coord.runtime.on_threads.scheduler import Scheduler

@@ -14,7 +14,7 @@ import trio
 from attrs import define, field
 
 from coord.client.client import connect
-from coord.client.endpoints import Endpoint
+from coord.client.connection.endpoints import Endpoint
 from coord.protocol.ops import SUBPROTOCOL
 from coord.testing.deterministic import Freezer, fork, process
 from coord.testing.sim.network import SimNetwork

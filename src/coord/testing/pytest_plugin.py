@@ -119,7 +119,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     """Note what the imports have left: clients, and variables such as those of a `.env` file."""
     developer = session.config.stash[_DEVELOPER]
     developer.after_imports = _variables()
-    if "coord.client.endpoints" in sys.modules:
+    if "coord.client.connection.endpoints" in sys.modules:
         from coord.testing.isolation import endpoints_of_clients
 
         developer.of_clients = endpoints_of_clients()

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from coord.atomic_file import write_atomically
-from coord.client.profile import render_value
+from coord.client.connection.profile import render_value
 
 
 def update_profile(path: Path, values: Mapping[str, str | Sequence[str]]) -> None:

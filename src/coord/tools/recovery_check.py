@@ -11,9 +11,9 @@ from coord.config import ServeConfig
 from coord.node.identity.living_quorum import LivingQuorum, living_quorum
 from coord.protocol.entries import Member
 from coord.runtime.shared_tasks import supervise
-from coord.server.bootstrap import peer_timeouts_of
-from coord.server.peer_addresses import PeerAddresses
-from coord.server.peer_listener import SocketNetwork
+from coord.server.peers.peer_addresses import PeerAddresses
+from coord.server.peers.peer_listener import SocketNetwork
+from coord.server.start.bootstrap import peer_timeouts_of
 from coord.server.tls.settings import read_peer_tls
 from coord.store.offline.policy import Policy
 from coord.store.offline.reader import OfflineMember

@@ -10,10 +10,11 @@ import pytest
 import trio
 
 import coord
-from coord.client import forks, requests
+from coord.client import requests
 from coord.client.core.calls import NEVER, Call
 from coord.client.core.exactly_once import Sequencer
 from coord.client.core.sequence import SequenceNumbers
+from coord.client.program import forks
 from coord.codec import decode
 from coord.errors import (
     ApiError,

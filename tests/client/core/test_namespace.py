@@ -6,9 +6,9 @@ import pytest
 
 import coord
 from coord.client import requests
+from coord.client.connection.profile import Profile, render_profile
 from coord.client.core.calls import Call
 from coord.client.core.namespace import RULES, WITHOUT_KEYS, Namespace
-from coord.client.profile import Profile, render_profile
 from coord.protocol.fields import BYTES
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import SHAPES

@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
+from coord.client.connection.endpoints import Endpoint, Rotation
 from coord.client.core.calls import Connection
 from coord.client.core.client_core import ClientCore
 from coord.client.core.near_reads import NearReads
-from coord.client.endpoints import Endpoint, Rotation
 from coord.limits import REQUESTS_OPEN_PER_CONNECTION
 
 

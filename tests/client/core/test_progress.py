@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from coord.client.connection.endpoints import Endpoint
 from coord.client.core.calls import Call, Connection
 from coord.client.core.progress import note_sending, prolong_arriving, prolong_sending
-from coord.client.endpoints import Endpoint
 from coord.codec import encode
 from coord.protocol.client_protocol import first_reply_id
 from coord.protocol.ops import Method, Op

@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 import coord
-from coord.client.endpoints import STAGGER_S
+from coord.client.connection.endpoints import STAGGER_S
 from coord.client.sync.portal import Portal
 from coord.errors import ConnectionFailed
 from tests.client.fake_node import FakeNode

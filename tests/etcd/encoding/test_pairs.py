@@ -10,7 +10,7 @@ from google.protobuf.message_factory import GetMessageClass
 from coord.codec import encode
 from coord.etcd.encoding.pairs import unread_pairs, write_pairs
 from coord.etcd.encoding.protobuf import write
-from coord.mvcc.key_index import KeyStates, pack_state
+from coord.mvcc.index.key_index import KeyStates, pack_state
 from coord.mvcc.records import encode_record
 from simulators.stores.memory_backend import MemoryBackend
 

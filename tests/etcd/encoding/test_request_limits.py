@@ -17,7 +17,7 @@ from coord.limits import SHORT_MESSAGE_BYTES
 from coord.mvcc.auth.store import user_empty
 from tests.etcd.rig import Rig, posted
 from tests.integration.cluster import NodeProcess
-from tests.server.test_intake import refuse
+from tests.server.clients.test_intake import refuse
 
 NO_NODE: Any = None
 PROTOBUF, JSON = ProtobufEncoding(NO_NODE), JsonEncoding(NO_NODE)

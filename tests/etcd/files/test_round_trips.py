@@ -17,7 +17,7 @@ from coord.etcd.files.from_etcd import Counts, EtcdSnapshot, EtcdView, live_keys
 from coord.etcd.files.key_values import row_key
 from coord.etcd.files.to_etcd import write_etcd
 from coord.mvcc.records import decode_record
-from coord.mvcc.restore import JUMP
+from coord.mvcc.revisions.restore import JUMP
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.passwords import is_password
 from coord.store.data_directory import LINEAGE_NAME, read_lineage

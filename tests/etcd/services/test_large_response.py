@@ -98,7 +98,7 @@ def test_nested_reads_from_a_view_are_the_same_as_through_the_log(encoding: Enco
 @pytest.mark.parametrize("kept_bytes", [0, 20_000, MIB])
 def test_only_what_the_cache_has_dropped_is_read_again(kept_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.etcd.services.large_response.LARGE_ANSWERS_KEPT_BYTES", kept_bytes)
-    monkeypatch.setattr("coord.mvcc.ranges.RANGE_SLICE_BYTES", 3000)
+    monkeypatch.setattr("coord.mvcc.reads.ranges.RANGE_SLICE_BYTES", 3000)
     encoded: list[int] = []
 
     def counted(records: Any) -> bytes:
@@ -125,7 +125,7 @@ def test_only_what_the_cache_has_dropped_is_read_again(kept_bytes: int, monkeypa
 
 @pytest.mark.parametrize("keys_only", [False, True])
 def test_a_second_run_has_the_bytes_of_the_first_whatever_was_written(keys_only, monkeypatch):
-    for module in ("mvcc.ranges", "etcd.encoding.chunked"):
+    for module in ("mvcc.reads.ranges", "etcd.encoding.chunked"):
         monkeypatch.setattr(f"coord.{module}.RANGE_SLICE_KEYS", 7)
     rig, encoding = Rig(), ProtobufEncoding(FakeNode())
     rig.write(Op.LEASE_GRANT, 60, 1 << 60)

@@ -57,7 +57,7 @@ class Connection:
 
 def test_an_unread_response_is_aborted_only_if_another_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.etcd.services.large_response.LARGE_ANSWERS_MAX", 1)
-    monkeypatch.setattr("coord.mvcc.ranges.RANGE_SLICE_BYTES", 1)
+    monkeypatch.setattr("coord.mvcc.reads.ranges.RANGE_SLICE_BYTES", 1)
     rig = Rig()
     rig.put(b"k", b"v")
     views = Views(rig.machine, float, shares_of(float))

@@ -26,7 +26,7 @@ SLICE_BYTES = 8 * KIB
 
 @pytest.fixture(autouse=True)
 def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("mvcc.ranges.RANGE_SLICE_BYTES", "etcd.services.large_response.RANGE_SLICE_BYTES"):
+    for name in ("mvcc.reads.ranges.RANGE_SLICE_BYTES", "etcd.services.large_response.RANGE_SLICE_BYTES"):
         monkeypatch.setattr(f"coord.{name}", SLICE_BYTES)
     monkeypatch.setattr("coord.transport.http2.output.SEND_BUFFER_HIGH_BYTES", SLICE_BYTES)
 

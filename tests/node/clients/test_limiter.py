@@ -23,7 +23,7 @@ from coord.node.clients.write_costs import VERSION_BYTES, written_bytes
 from coord.observe.metrics import Metrics, render
 from coord.protocol.ops import Method, Op
 from coord.protocol.user_limits import NO_LIMITS
-from coord.server.metrics import _collect_limits
+from coord.server.monitoring.metrics import _collect_limits
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.sim.network import HTTP2
 from coord.testing.sim.node import SimClient, client_url

@@ -6,7 +6,7 @@ import pytest
 
 from coord.codec import NULL, encode
 from coord.errors import InvalidArgument
-from coord.mvcc.exactly_once import error_answer
+from coord.mvcc.writes.exactly_once import error_answer
 from coord.node.clients.replies import reply_answer
 from coord.protocol.server_protocol import reply_id
 

@@ -16,7 +16,7 @@ from coord.mvcc.auth.store import ANONYMOUS
 from coord.node.inspect.fan_out import NO_LINK
 from coord.node.reads import reader
 from coord.protocol.ops import Method
-from coord.server.connection import Connection
+from coord.server.clients.connection import Connection
 from coord.testing.cluster import Cluster, open_cluster
 
 pytestmark = pytest.mark.slow

@@ -17,7 +17,7 @@ from tests.node.inspect.test_fan_out import play
 IN_HANDLERS = [(Method.CONNECTIONS, [], "coord.node.inspect.connections._parse")]
 IN_TURNS = [
     (Method.USER_LIST, [], "coord.node.dispatch._read_auth"),
-    (Method.HISTORY, [b"k"], "coord.mvcc.past._positions"),
+    (Method.HISTORY, [b"k"], "coord.mvcc.revisions.past._positions"),
     (Method.DISK_USAGE, [], "coord.node.inspect.space.sum_usage"),
     (Method.LOCKS, [], "coord.node.inspect.locks._Listed"),
     (Method.INCIDENTS, [], "coord.node.inspect.incidents.Explainer"),

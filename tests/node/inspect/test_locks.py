@@ -10,8 +10,8 @@ import pytest
 import trio
 import trio.testing
 
+from coord.client.admin.locks import LockStatus
 from coord.client.client import Client
-from coord.client.locks import LockStatus
 from coord.errors import FenceLost, LockTimeout
 from coord.node.leases import expiries
 from coord.testing.cluster import Cluster, open_cluster

@@ -16,7 +16,7 @@ from coord.mvcc.auth.store import Login
 from coord.observe.metrics import Metrics, render
 from coord.observe.recent import ProcessLines
 from coord.protocol.ops import Method, OldPassword, Op
-from coord.server.metrics import collect
+from coord.server.monitoring.metrics import collect
 from coord.testing.cluster import open_cluster
 from coord.testing.sim.node import SimClient
 

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from coord.mvcc import writer
+from coord.mvcc.writes import writer
 from coord.protocol.entries import encode_version
 from coord.protocol.locks import LockWait, contender_key, prefix_of
 from coord.protocol.ops import Op

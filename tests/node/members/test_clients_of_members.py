@@ -13,7 +13,7 @@ from coord.errors import ApiError, OutcomeUnknown, Unavailable
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import Method, Notification, Op
-from coord.server.metrics import collect
+from coord.server.monitoring.metrics import collect
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import run_seeded
 from coord.testing.sim.node import SimClient

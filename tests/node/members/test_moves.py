@@ -11,7 +11,7 @@ from coord.protocol.entries import Member, Membership
 from coord.protocol.ops import Method
 from coord.testing.sim.node import peer_url
 from tests.node.cluster_rig import NAMES, ClusterRig, until
-from tests.server.test_client_keys import key_of, play
+from tests.server.clients.test_client_keys import key_of, play
 
 pytestmark = pytest.mark.slow
 MOVED = "peer.member.moved"

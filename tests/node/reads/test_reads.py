@@ -45,7 +45,7 @@ def hold_rounds(node: Node) -> Callable[[], None]:
 
 
 def test_many_ranges_of_one_round_share_one_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.mvcc.ranges.RANGE_SLICE_KEYS", 100)
+    monkeypatch.setattr("coord.mvcc.reads.ranges.RANGE_SLICE_KEYS", 100)
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
@@ -309,7 +309,7 @@ class Stuck:
 
 
 def test_a_scan_past_its_deadline_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.mvcc.ranges.RANGE_SLICE_KEYS", 1)
+    monkeypatch.setattr("coord.mvcc.reads.ranges.RANGE_SLICE_KEYS", 1)
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
@@ -333,7 +333,7 @@ def test_a_scan_past_its_deadline_ends(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_long_range_is_answered_with_the_revision_that_it_shows(monkeypatch: pytest.MonkeyPatch) -> None:
     """With a later revision, the client would page on or watch from there, and miss the writes in between."""
-    monkeypatch.setattr("coord.mvcc.ranges.RANGE_SLICE_KEYS", 1)
+    monkeypatch.setattr("coord.mvcc.reads.ranges.RANGE_SLICE_KEYS", 1)
 
     async def scenario(host: SimHost, node: Node) -> None:
         client, writer = SimClient(node), SimClient(node)

@@ -22,7 +22,7 @@ HOUR_S = 3600
 
 
 def test_a_physical_compaction_does_not_share_the_end_of_an_earlier_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.mvcc.compaction.COMPACTION_SLICE_KEYS", 10)
+    monkeypatch.setattr("coord.mvcc.revisions.compaction.COMPACTION_SLICE_KEYS", 10)
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
@@ -107,7 +107,7 @@ def test_removed_records_are_counted_over_all_compactions() -> None:
 
 def test_removal_waits_for_the_store_like_apply(monkeypatch: pytest.MonkeyPatch) -> None:
     """Law 4: rows that are to be removed take memory until they are flushed."""
-    monkeypatch.setattr("coord.mvcc.compaction.COMPACTION_SLICE_KEYS", 10)
+    monkeypatch.setattr("coord.mvcc.revisions.compaction.COMPACTION_SLICE_KEYS", 10)
     monkeypatch.setattr("coord.node.storage.compactor.OVERLAY_BYTES_MAX", 2_000)
 
     async def scenario(host: SimHost, node: Node) -> None:
@@ -228,7 +228,7 @@ def test_repeating_a_finished_compaction_waits_for_no_other() -> None:
 
 def test_pending_removals_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every scan has to check the rows that wait for their removal."""
-    monkeypatch.setattr("coord.mvcc.compaction.COMPACTION_SLICE_KEYS", 10)
+    monkeypatch.setattr("coord.mvcc.revisions.compaction.COMPACTION_SLICE_KEYS", 10)
     monkeypatch.setattr("coord.node.storage.compactor.COMPACTION_FLUSH_RECORDS", 30)
 
     async def scenario(host: SimHost, node: Node) -> None:

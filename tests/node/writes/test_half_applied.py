@@ -222,7 +222,7 @@ def test_only_the_member_that_answers_makes_a_large_result() -> None:
 
 def test_the_audit_names_all_keys_in_slices_also_if_the_answer_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slicing, "SLICE_WORK", 20)
-    monkeypatch.setattr("coord.mvcc.apply.ANSWER_BYTES_MAX", 2_000)
+    monkeypatch.setattr("coord.mvcc.writes.apply.ANSWER_BYTES_MAX", 2_000)
 
     async def scenario(host: SimHost, node: Node) -> None:
         client, keys = SimClient(node), [b"k%03d" % number for number in range(KEYS)]

@@ -12,7 +12,7 @@ from coord.errors import CoordError, QuotaExceeded
 from coord.mvcc.auth.store import Login
 from coord.observe.metrics import Metrics, render
 from coord.protocol.ops import Method, Op
-from coord.server.metrics import _collect_quotas
+from coord.server.monitoring.metrics import _collect_quotas
 from coord.testing.cluster import open_cluster
 from coord.testing.sim.node import SimClient
 

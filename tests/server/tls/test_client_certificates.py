@@ -12,8 +12,8 @@ import trio
 from cryptography.hazmat.primitives.serialization import Encoding
 
 import coord
-from coord.client.certificate import warn_of_expiry
-from coord.client.profile import Profile, render_profile
+from coord.client.connection.certificate import warn_of_expiry
+from coord.client.connection.profile import Profile, render_profile
 from coord.errors import ConnectionFailed
 from coord.etcd.services.unary import _status
 from coord.observe.metrics import Metrics

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import trustme
 
-from coord.cli.commands.serve import make_certificate
+from coord.cli.commands.nodes.serve import make_certificate
 from coord.config import load
 from coord.errors import ConfigError
 from coord.host_files import HostFiles

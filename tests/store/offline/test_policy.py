@@ -10,7 +10,7 @@ import pytest
 from coord.cli.main import main
 from coord.disk import ReadOnlyDisk
 from coord.errors import NodeError
-from coord.mvcc.restore import JUMP
+from coord.mvcc.revisions.restore import JUMP
 from coord.store.offline.policy import BUMPED_REVISION_MAX, BY_HAND, ETCD_RUNBOOK, INIT_FROM, RECOVER_HOST, Policy
 from coord.store.offline.reader import open_member
 from tests.store.offline.directories import make_directory

@@ -13,7 +13,7 @@ import pytest
 from coord.disk import RealDisk
 from coord.errors import DamageError, DataDirError
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.restore import JUMP
+from coord.mvcc.revisions.restore import JUMP
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.entries import Member, encode_version
 from coord.protocol.features import NEWEST, OLDEST, USERS

@@ -24,9 +24,9 @@ NOT_IN_A_POD = {
     "node/identity/keyring.py": "registered keys",
     "node/members/own_key.py": "registered keys",
     "node/members/founding.py": "Pod.why_not_found",
-    "server/directories.py": "systemd",
-    "server/etcd_runbooks.py": "coord etcd",
-    "server/join.py": "coord join",
+    "server/start/directories.py": "systemd",
+    "server/start/etcd_runbooks.py": "coord etcd",
+    "server/clients/join.py": "coord join",
     "store/offline": "commands",
 }
 

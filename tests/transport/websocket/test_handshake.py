@@ -14,7 +14,7 @@ import trio_websocket
 from trio.testing import MockClock
 
 from coord.limits import HTTP_HEAD_BYTES_MAX
-from coord.server.peer_listener import SocketNetwork
+from coord.server.peers.peer_listener import SocketNetwork
 from coord.transport.http import HttpRequest, HttpResponse, Router
 from coord.transport.link import Link, LinkClosed, LinkEnd, LinkFailed
 from coord.transport.listener import accept_all, listen

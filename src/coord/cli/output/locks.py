@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from coord.cli.output.printer import text_lines
 from coord.cli.output.table import align, render
-from coord.client.locks import LeaseStatus, LockRequest, LocksResponse, LockStatus
+from coord.client.admin.locks import LeaseStatus, LockRequest, LocksResponse, LockStatus
 from coord.moments import age_text, rfc3339
 from coord.printable import printable
 from coord.types import Holder

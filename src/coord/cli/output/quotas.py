@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from coord.cli.output.rows import show_size
-from coord.client.quotas import Quota
+from coord.client.admin.quotas import Quota
 
 QUOTA_HEADER: Final = ("quota", ">bytes", ">keys", "state")
 

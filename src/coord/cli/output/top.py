@@ -14,12 +14,12 @@ from coord.cli.output.quotas import QUOTA_HEADER, quota_object, quota_row, share
 from coord.cli.output.rows import show_size
 from coord.cli.output.table import align
 from coord.cli.output.user_limits import LIMIT_HEADER, limit_row
-from coord.client.incidents import IncidentsResponse
-from coord.client.listings import ConnectionsResponse
-from coord.client.locks import LocksResponse, LockStatus
-from coord.client.overview import OverviewResponse
-from coord.client.quotas import QuotaListResponse
-from coord.client.user_limits import LimitUseResponse
+from coord.client.admin.incidents import IncidentsResponse
+from coord.client.admin.listings import ConnectionsResponse
+from coord.client.admin.locks import LocksResponse, LockStatus
+from coord.client.admin.overview import OverviewResponse
+from coord.client.admin.quotas import QuotaListResponse
+from coord.client.admin.user_limits import LimitUseResponse
 from coord.moments import rfc3339, short_time
 from coord.printable import printable, width_of
 

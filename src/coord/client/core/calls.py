@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from attrs import define, field
 
+from coord.client.connection.endpoints import REFUSALS_BEFORE_MOVING, Endpoint
 from coord.client.core.sequence import SequenceNumbers
 from coord.client.core.watch_state import WatchState
-from coord.client.endpoints import REFUSALS_BEFORE_MOVING, Endpoint
 from coord.client.fence import Guard
 from coord.client.responses import Batch, Header
 from coord.errors import ApiError

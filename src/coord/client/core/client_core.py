@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from attrs import define, field
 
+from coord.client.connection.endpoints import ANOTHER_TRY_S, NO_PROFILE, Rotation, refusal_pause_s
 from coord.client.core.calls import NEVER, Call, Connection, Subscription
 from coord.client.core.counters import Counters
 from coord.client.core.credentials import Credentials
@@ -39,8 +40,7 @@ from coord.client.core.retry import (
 from coord.client.core.sequence import SequenceNumbers
 from coord.client.core.spreading import Spreading, may_spread
 from coord.client.core.subscriptions import Subscriptions
-from coord.client.endpoints import ANOTHER_TRY_S, NO_PROFILE, Rotation, refusal_pause_s
-from coord.client.log import LOG, SENT_AGAIN
+from coord.client.program.log import LOG, SENT_AGAIN
 from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL
 from coord.errors import OutcomeUnknown, ProtocolViolation
 from coord.limits import (

@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.client.endpoints import Endpoint, over_tcp, parse_endpoint
+from coord.client.connection.endpoints import Endpoint, over_tcp, parse_endpoint
 from coord.protocol.entries import Member
 
 _LEARNED_MAX: Final = 64

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import Any, Final
 
-from coord.client.endpoints import Rotation
+from coord.client.connection.endpoints import Rotation
 from coord.errors import (
     ApiError,
     ClientExpired,

@@ -8,10 +8,10 @@ from typing import Any, Final, Protocol
 from attrs import define
 
 from coord.client import responses as r
+from coord.client.connection.endpoints import REFUSALS_BEFORE_MOVING
 from coord.client.core.calls import NEVER, Call, Connection, Subscription
 from coord.client.core.counters import Counters
 from coord.client.core.retry import ATTEMPT_TIMEOUT_S_MAX
-from coord.client.endpoints import REFUSALS_BEFORE_MOVING
 from coord.client.responses import Batch
 from coord.errors import ApiError, Code, Kind, PermissionDenied, compacted, kind_of
 from coord.limits import PING_IDLE_S, REQUEST_TIMEOUT_MS_DEFAULT, WATCH_BUFFER_BYTES_MAX

@@ -13,7 +13,8 @@ from typing import Any, Final
 
 from attrs import Factory, field, frozen
 
-from coord.client import listings, op, requests
+from coord.client import op, requests
+from coord.client.admin import listings
 from coord.client.fence import Fence
 from coord.client.recipes.runner.steps import Steps, call
 from coord.client.recipes.runner.together import together

@@ -15,15 +15,15 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from coord.client import responses as r
-from coord.client.arguments import checked
 from coord.client.clock import Clock, boot_time
+from coord.client.connection.endpoints import Endpoint, Rotation, parse_endpoints
+from coord.client.connection.profile_file import ProfileFile, with_profile
 from coord.client.core.credentials import Credentials
 from coord.client.core.retry import TIMEOUT_DEFAULT_S
 from coord.client.core.watch_state import WatchState
-from coord.client.endpoints import Endpoint, Rotation, parse_endpoints
-from coord.client.lazy import LazyModule
 from coord.client.pages import PAGE_KEYS_MAX, Cursor, pages
-from coord.client.profile_file import ProfileFile, with_profile
+from coord.client.program.arguments import checked
+from coord.client.program.lazy import LazyModule
 from coord.client.requests import RangeOptions
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.methods import BlockingMethods

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from attrs import define, field
 
-from coord.client import forks
 from coord.client.clock import Clock
+from coord.client.connection.endpoints import Rotation
+from coord.client.connection.profile_file import ProfileFile
+from coord.client.connection.reconnect import dial_websocket
 from coord.client.core.calls import NEVER, Call
 from coord.client.core.client_core import ClientCore
 from coord.client.core.counters import Counters
@@ -22,11 +24,9 @@ from coord.client.core.credentials import Credentials
 from coord.client.core.namespace import Namespace
 from coord.client.core.retry import unreachable
 from coord.client.driver import CLEANUP_TIMEOUT_S_MIN, Driver
-from coord.client.endpoints import Rotation
 from coord.client.fence import Fence, guard_of
-from coord.client.lazy import load_all
-from coord.client.profile_file import ProfileFile
-from coord.client.reconnect import dial_websocket
+from coord.client.program import forks
+from coord.client.program.lazy import load_all
 from coord.client.requests import Answer, Request
 from coord.client.sync import threads
 from coord.client.sync.portal import Failed, Portal

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, TypeVar
 
-from coord.client.endpoints import Endpoint
+from coord.client.connection.endpoints import Endpoint
 from coord.client.requests import Request
 from coord.client.sync.client import BlockingClient
 

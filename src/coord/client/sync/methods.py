@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final, Unpack
 
 from coord.client import fence_txn, requests
 from coord.client import responses as r
-from coord.client.arguments import checked
 from coord.client.core.counters import Counters
 from coord.client.fence import Fence, all_fences
-from coord.client.lazy import LazyModule
 from coord.client.pages import is_too_large, read, read_all
+from coord.client.program.arguments import checked
+from coord.client.program.lazy import LazyModule
 from coord.client.requests import Answer, Pairs, RangeOptions, Request
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Compare, Key, Operation, integer, key_bytes, value_bytes
@@ -30,15 +30,15 @@ from coord.protocol.ops import AlarmAction, Method, Op
 from coord.types import AlarmType, KeyValue, LeaseId, Revision
 
 if TYPE_CHECKING:
-    from coord.client import events as logged
-    from coord.client import history as past
-    from coord.client import incidents as explained
-    from coord.client import listings, quotas, user_limits
-    from coord.client import locks as held
-    from coord.client import overview as overviews
+    from coord.client.admin import events as logged
+    from coord.client.admin import history as past
+    from coord.client.admin import incidents as explained
+    from coord.client.admin import listings, quotas, user_limits
+    from coord.client.admin import locks as held
+    from coord.client.admin import overview as overviews
 else:
     logged, past, explained, listings, quotas, user_limits, held, overviews = (
-        LazyModule(f"coord.client.{name}")
+        LazyModule(f"coord.client.admin.{name}")
         for name in ("events", "history", "incidents", "listings", "quotas", "user_limits", "locks", "overview")
     )
 _PUT: Final = int(Op.PUT)

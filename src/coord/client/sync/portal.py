@@ -14,13 +14,13 @@ from typing import Any, Final, TypeVar
 
 from attrs import evolve
 
+from coord.client.connection.profile_file import ProfileFile
+from coord.client.connection.reconnect import Dial, Reconnector
 from coord.client.core.calls import NEVER, Call
 from coord.client.core.client_core import ClientCore
 from coord.client.core.retry import attempt_timeout_s
 from coord.client.driver import Driver
 from coord.client.fence import Guard
-from coord.client.profile_file import ProfileFile
-from coord.client.reconnect import Dial, Reconnector
 from coord.client.sync import threads
 from coord.errors import ClientClosed
 from coord.protocol.client_protocol import milliseconds

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final, Self
 
 from attrs import evolve
 
-from coord.client import forks
 from coord.client import responses as r
 from coord.client.clock import ends_at
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
+from coord.client.program import forks
 from coord.client.sync.portal import Failed
 from coord.client.watch import Watch
 from coord.errors import ClientClosed

@@ -19,9 +19,9 @@ from coord.etcd.encoding.pairs import UnreadPairs, unread_pairs
 from coord.etcd.encoding.schema import MESSAGES, Field
 from coord.etcd.services.unary import key_value
 from coord.limits import RANGE_SLICE_BYTES, RANGE_SLICE_KEYS
-from coord.mvcc.key_index import KeyStates
-from coord.mvcc.ranges import Batch, is_in_key_order
-from coord.mvcc.txn import Plan
+from coord.mvcc.index.key_index import KeyStates
+from coord.mvcc.reads.ranges import Batch, is_in_key_order
+from coord.mvcc.writes.txn import Plan
 from coord.node.reads.views import View
 from coord.protocol.ops import Op
 from coord.protocol.ranges import RangeRequest

@@ -19,7 +19,7 @@ from coord.limits import LEASE_TTL_S_MAX, USER_NAME_BYTES_MAX
 from coord.mvcc.auth.rows import StoredAuth, User
 from coord.mvcc.backend import Table
 from coord.mvcc.machine import META_KEY
-from coord.mvcc.restore import Meta, foreign_meta
+from coord.mvcc.revisions.restore import Meta, foreign_meta
 from coord.protocol.features import OLDEST, USERS
 from coord.protocol.invites import parse_record
 from coord.protocol.passwords import is_hash

@@ -17,7 +17,7 @@ from coord.etcd.files.from_etcd import CLUSTER_ID, FINISHED, Counts
 from coord.etcd.files.key_values import row_key, rows_of
 from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.backend import Table
-from coord.mvcc.restore import read_meta
+from coord.mvcc.revisions.restore import read_meta
 from coord.store.engine import View
 from coord.store.layout import CHECKSUM_BYTES, CONTENT, RECORDS, check_values
 from coord.store.offline.unfinished_imports import UnfinishedImports

@@ -14,7 +14,7 @@ from coord.etcd.requester import OnLargeReply
 from coord.etcd.services.handler import Connection, StreamHandler
 from coord.etcd.services.large_response import LargeResponse
 from coord.etcd.status import OK, status_of
-from coord.mvcc.ranges import is_in_key_order
+from coord.mvcc.reads.ranges import is_in_key_order
 from coord.node.reads.views import View
 from coord.protocol.ops import Method
 from coord.protocol.ranges import parse_range

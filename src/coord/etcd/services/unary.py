@@ -17,7 +17,7 @@ from coord.etcd.encoding.protobuf import Message
 from coord.etcd.encoding.schema import ENUMS
 from coord.etcd.status import ETCD_RELEASE, NO_LEADER
 from coord.mvcc.auth.store import ROOT, check_permission_range
-from coord.mvcc.txn import only_ranges
+from coord.mvcc.writes.txn import only_ranges
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import SHAPES
 from coord.types import AlarmType, PermissionType

@@ -33,7 +33,7 @@ from coord.limits import (
     USER_WAITING_MAX,
     USER_WRITE_BYTES_BURST_S,
 )
-from coord.mvcc.key_index import CREATE
+from coord.mvcc.index.key_index import CREATE
 from coord.node.clients.activity import Activity
 from coord.node.clients.connected import ConnectedClients, users_of
 from coord.node.clients.sink import ClientSink

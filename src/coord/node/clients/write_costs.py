@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from coord.mvcc.txn import Plan
+from coord.mvcc.writes.txn import Plan
 from coord.protocol.intervals import Interval, each_operation, interval
 from coord.protocol.ops import Op
 

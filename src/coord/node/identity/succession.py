@@ -18,7 +18,7 @@ from attrs import define, evolve, field, frozen
 
 from coord.errors import DiskFullError, Kind, NodeError
 from coord.limits import PEER_LINKS_MAX
-from coord.mvcc.revision_floor import clock_floor, first_revision
+from coord.mvcc.revisions.revision_floor import clock_floor, first_revision
 from coord.node.identity.keyring import Keyring
 from coord.node.identity.own_cluster import OwnCluster
 from coord.node.identity.succession_rule import (

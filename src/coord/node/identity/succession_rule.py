@@ -20,7 +20,7 @@ from typing import Final
 
 from attrs import evolve
 
-from coord.mvcc.revision_floor import first_revision
+from coord.mvcc.revisions.revision_floor import first_revision
 from coord.protocol.cluster_ids import is_related
 from coord.protocol.peer.cluster_status import REPLACEMENTS_MAX, ClusterStatus, Interval, Replacement
 

@@ -16,11 +16,11 @@ from coord.limits import (
     LOCK_VALUE_BYTES_LISTED,
     LOCKS_LISTED_MAX,
 )
-from coord.mvcc.key_index import LEASE
-from coord.mvcc.lock_rules import is_of_etcd_client, obstacles
-from coord.mvcc.locks import INSTANCES, Contender, LockQueue
+from coord.mvcc.index.key_index import LEASE
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.records import VALUE, decode_record
+from coord.mvcc.sessions.lock_rules import is_of_etcd_client, obstacles
+from coord.mvcc.sessions.locks import INSTANCES, Contender, LockQueue
 from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
 from coord.node.leader_proxy import LeaderProxy
 from coord.node.leases.lessor import Lessor

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from coord.mvcc import past
+from coord.mvcc.revisions import past
 from coord.mvcc.slicing import Steps
 from coord.node.dispatch import Dispatcher
 from coord.node.request import Request

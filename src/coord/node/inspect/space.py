@@ -10,10 +10,10 @@ from attrs import define
 from coord.codec import encode
 from coord.errors import Unavailable
 from coord.limits import LISTED_DEFAULT, LISTED_MAX, RANGE_PAGE_BYTES
-from coord.mvcc.key_list import KeyPage
 from coord.mvcc.machine import StateMachine
+from coord.mvcc.reads.key_list import KeyPage
+from coord.mvcc.reads.usage import NAME_BYTES_MAX, Usages, sum_usage
 from coord.mvcc.slicing import SliceBudget, Steps
-from coord.mvcc.usage import NAME_BYTES_MAX, Usages, sum_usage
 from coord.node.reads.reader import Reader
 from coord.node.request import Request
 from coord.protocol.intervals import prefix_interval

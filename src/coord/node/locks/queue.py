@@ -11,7 +11,7 @@ from typing import Final
 from attrs import define, field
 
 from coord.errors import ApiError
-from coord.mvcc.key_index import CREATE, LEASE, KeyIndex
+from coord.mvcc.index.key_index import CREATE, LEASE, KeyIndex
 from coord.node.ports import Sink
 from coord.protocol.locks import LockKind, LockWait, contender_key
 

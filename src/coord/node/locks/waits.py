@@ -22,9 +22,9 @@ from coord.codec import uint
 from coord.errors import ApiError, ResourceExhausted
 from coord.limits import KIB, LOCK_CONTENDERS_MAX, LOCK_WAITERS_MAX, TURN_BUDGET_S
 from coord.mvcc.apply_result import ApplyResult, PutRun
-from coord.mvcc.key_index import CREATE, LEASE
+from coord.mvcc.index.key_index import CREATE, LEASE
+from coord.mvcc.index.watch_index import WatchIndex
 from coord.mvcc.slicing import Steps, slice_keys
-from coord.mvcc.watch_index import WatchIndex
 from coord.node.clients.replies import reply_error, reply_ok
 from coord.node.context import Part
 from coord.node.locks.queue import LockWaiter, Queue, is_contender

@@ -15,8 +15,8 @@ from coord import errors
 from coord.errors import ApiError, Unavailable
 from coord.limits import COMPACTION_HELD_S_MAX
 from coord.mvcc.machine import StateMachine
-from coord.mvcc.ranges import RangeReader, RangeSlices
-from coord.mvcc.txn import Plan
+from coord.mvcc.reads.ranges import RangeReader, RangeSlices
+from coord.mvcc.writes.txn import Plan
 from coord.node.reads.shares import Shares
 from coord.protocol.ranges import RangeRequest
 

@@ -15,7 +15,7 @@ from attrs import frozen
 
 from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.backend import Backend
-from coord.mvcc.history import slices
+from coord.mvcc.revisions.history import slices
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.watches.revision_scan import key_of
 from coord.protocol.intervals import Interval, interval

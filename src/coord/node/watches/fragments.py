@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from attrs import define, field
 
 from coord.limits import WATCH_FRAGMENT_CACHE_BYTES, WATCH_SLICE_RECORDS
-from coord.mvcc.history import events_of, read_slice
+from coord.mvcc.revisions.history import events_of, read_slice
 from coord.node.watches.delivery import Delivery
 from coord.node.watches.revision_scan import Keys, Span, key_of
 from coord.node.watches.watcher import WatchFilter

@@ -8,9 +8,9 @@ from typing import Final
 from coord.codec import head_at
 from coord.limits import WATCH_SLICE_RECORDS
 from coord.mvcc.backend import Backend, Position
-from coord.mvcc.history import read_slice
+from coord.mvcc.index.watch_index import WatchIndex
+from coord.mvcc.revisions.history import read_slice
 from coord.mvcc.slicing import Steps
-from coord.mvcc.watch_index import WatchIndex
 from coord.node.watches.watcher import Watch
 
 Keys = tuple[bytes, bytes]

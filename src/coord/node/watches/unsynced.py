@@ -17,9 +17,9 @@ from coord.limits import (
     WATCH_REVISION_RECORDS_MAX,
     WATCH_SLICE_RECORDS,
 )
+from coord.mvcc.index.watch_index import WatchIndex
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import Steps
-from coord.mvcc.watch_index import WatchIndex
 from coord.node.ports import Sink
 from coord.node.watches.delivery import Delivery, receivers_of
 from coord.node.watches.large_revisions import Transfers

@@ -13,9 +13,9 @@ from coord.codec import decode_trusted, encode
 from coord.errors import ApiError, Code, Unavailable
 from coord.mvcc.apply_result import Answer, ApplyResult, Changes, RawEvent
 from coord.mvcc.auth.store import SYSTEM, Login, is_auth_error
-from coord.mvcc.exactly_once import GONE_TEXT
-from coord.mvcc.notable import LARGE_DELETE, LIMIT_REFUSED
 from coord.mvcc.slicing import SliceBudget, Steps
+from coord.mvcc.writes.exactly_once import GONE_TEXT
+from coord.mvcc.writes.notable import LARGE_DELETE, LIMIT_REFUSED
 from coord.node.context import Part
 from coord.node.ports import Sink
 from coord.node.slow_requests import client_of

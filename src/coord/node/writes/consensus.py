@@ -27,7 +27,7 @@ from coord.limits import (
     TURN_BUDGET_S,
     WRITE_BYTES_SAFE_FOR_0_2,
 )
-from coord.mvcc.admission import REQUIRED_FEATURE, grows, has_allowance
+from coord.mvcc.writes.admission import REQUIRED_FEATURE, grows, has_allowance
 from coord.node.clients.replies import reply_error
 from coord.node.clients.sink import ClientSink
 from coord.node.context import Part

@@ -11,7 +11,7 @@ from attrs import evolve, frozen
 from coord.config import ServeConfig
 from coord.errors import ConfigError
 from coord.observe.log import Log
-from coord.server.peer_listener import PeerTls
+from coord.server.peers.peer_listener import PeerTls
 from coord.server.tls.monitor import Disconnect, MonitoredFiles
 from coord.server.tls.self_signed import SelfSignedCertificate, make_none
 from coord.transport.http import AllowedNames

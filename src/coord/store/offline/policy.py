@@ -12,8 +12,8 @@ from attrs import evolve, frozen
 
 from coord.config import ServeConfig
 from coord.errors import NodeError
-from coord.mvcc.restore import JUMP
-from coord.mvcc.revision_floor import CLOCK_MAX_S, REVISIONS_PER_S, clock_floor, first_revision
+from coord.mvcc.revisions.restore import JUMP
+from coord.mvcc.revisions.revision_floor import CLOCK_MAX_S, REVISIONS_PER_S, clock_floor, first_revision
 from coord.store.snapshot.contents import Contents
 
 BUMPED_REVISION_MAX: Final = CLOCK_MAX_S * REVISIONS_PER_S

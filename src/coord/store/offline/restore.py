@@ -21,7 +21,7 @@ from coord.errors import DataDirError
 from coord.mvcc.auth.rows import outlasts_restore, with_token_key
 from coord.mvcc.backend import Table
 from coord.mvcc.cluster import members_in, membership_rows, requires_keys_in
-from coord.mvcc.restore import JUMP, read_meta, restored_lease, restored_meta
+from coord.mvcc.revisions.restore import JUMP, read_meta, restored_lease, restored_meta
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.entries import Member, Membership
 from coord.protocol.features import REGISTERED_KEYS

@@ -8,7 +8,7 @@ from attrs import define, field
 
 from coord.codec import decode_trusted
 from coord.mvcc.cluster import ID_KEY
-from coord.mvcc.imports import Import
+from coord.mvcc.writes.imports import Import
 from coord.store.engine import Pair
 from coord.store.layout import CHECKSUM_BYTES
 

@@ -13,7 +13,7 @@ from attrs import define, evolve, frozen
 from coord.disk import Disk, remove_if_there
 from coord.errors import DamageError, DiskError, NodeError
 from coord.mvcc.backend import Table
-from coord.mvcc.restore import Meta, read_meta
+from coord.mvcc.revisions.restore import Meta, read_meta
 from coord.store.engine import Engine
 from coord.store.layout import CHECKSUM_BYTES
 from coord.store.snapshot.file import PART_SUFFIX, SUFFIX, Pause, read_snapshot, write_snapshot

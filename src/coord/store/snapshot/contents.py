@@ -14,7 +14,7 @@ from coord.errors import DataDirError
 from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.backend import Table
 from coord.mvcc.cluster import requires_keys_in
-from coord.mvcc.restore import Meta, read_meta
+from coord.mvcc.revisions.restore import Meta, read_meta
 from coord.protocol.features import NEWEST
 from coord.store.layout import CHECKSUM_BYTES, RECORDS
 from coord.store.snapshot.file import PairConsumer, Read, SnapshotHead, TooNewError, scan_snapshot

@@ -9,7 +9,7 @@ from attrs import frozen
 
 from coord.mvcc.auth.rows import with_token_key
 from coord.mvcc.backend import Table
-from coord.mvcc.restore import read_meta
+from coord.mvcc.revisions.restore import read_meta
 from coord.protocol.features import USERS
 from coord.store.engine import Pair, View
 from coord.store.layout import open_value, seal_value

@@ -39,7 +39,7 @@ from coord.protocol.ops import PEER_SUBPROTOCOL, Method, Op
 from coord.protocol.peer.member_keys import MemberKeys
 from coord.protocol.release import OWN, Release
 from coord.protocol.write_batches import encode_body
-from coord.server.client_listener import ClientListener
+from coord.server.clients.client_listener import ClientListener
 from coord.store.data_directory import DataDirectory, open_data_directory
 from coord.store.store import Store
 from coord.testing.deterministic import fork

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from attrs import frozen
 
 from coord.atomic_file import write_atomically
-from coord.client.profile import Profile
+from coord.client.connection.profile import Profile
 from coord.client.recipes.outages import is_outage
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.errors import CoordError, FailedPrecondition

@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import frozen
 
-from coord.client.profile import Profile, pem_of
+from coord.client.connection.profile import Profile, pem_of
 from coord.tools.certs.cluster_ca import sign_root
 
 CA_CERTIFICATE: Final = "tls.crt"

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
-from coord.client.profile import Profile, render_profile
+from coord.client.connection.profile import Profile, render_profile
 from coord.client.sync.client import BlockingClient
 from coord.tools.errors import EXIT_INPUT, CommandError
 from coord.tools.kubernetes.api import Api

@@ -13,10 +13,10 @@ from typing import Final
 import trio
 from attrs import define, field
 
+from coord.client.admin.incidents import IncidentsResponse
+from coord.client.admin.overview import OverviewResponse
 from coord.client.client import Client
-from coord.client.endpoints import parse_endpoint, parse_endpoints
-from coord.client.incidents import IncidentsResponse
-from coord.client.overview import OverviewResponse
+from coord.client.connection.endpoints import parse_endpoint, parse_endpoints
 from coord.errors import ApiError, ClientError, FailedPrecondition, Unimplemented
 from coord.observe.explain.event import parse_time, show_second, show_time
 from coord.observe.explain.incident import Incident

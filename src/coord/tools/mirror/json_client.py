@@ -21,8 +21,8 @@ from typing import Any, Final, Protocol, TypeVar
 
 from attrs import define, field, frozen
 
-from coord.client.endpoints import Endpoint
-from coord.client.profile_file import ProfileFile
+from coord.client.connection.endpoints import Endpoint
+from coord.client.connection.profile_file import ProfileFile
 from coord.client.recipes.outages import TRANSIENT_LIMITS
 from coord.errors import ApiError, Code, Compacted, Kind, ResourceExhausted, kind_of
 from coord.limits import MIB

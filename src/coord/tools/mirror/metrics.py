@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from socket import AF_INET6
 
-from coord.client.endpoints import parse_endpoint
+from coord.client.connection.endpoints import parse_endpoint
 from coord.tools.errors import CommandError
 from coord.tools.mirror.engine import Mirror
 

@@ -1,4 +1,4 @@
-"""The requests over HTTPS by which a new host gets the CA. `server/join.py` answers them."""
+"""The requests over HTTPS by which a new host gets the CA. `server/clients/join.py` answers them."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 from attrs import define
 
-from coord.client.profile import Profile
+from coord.client.connection.profile import Profile
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.config import ServeConfig, Url, read_file
 from coord.errors import ConnectionFailed, CoordError

@@ -26,7 +26,7 @@ from coord.tools.wait import Wait
 from coord.transport.tls.der import key_in
 
 if TYPE_CHECKING:
-    from coord.client.overview import MemberOverview
+    from coord.client.admin.overview import MemberOverview
     from coord.client.sync.client import BlockingClient
 
 _CHECK_TIMEOUT_S: Final = 10.0

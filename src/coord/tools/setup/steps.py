@@ -13,7 +13,7 @@ from typing import Final
 from attrs import define, evolve, field
 
 from coord.atomic_file import write_atomically
-from coord.client.profile import render_profile
+from coord.client.connection.profile import render_profile
 from coord.config import ServeConfig, load, read_file
 from coord.config.addresses import parse_url
 from coord.errors import ConnectionCause, ConnectionFailed, DeadlineExceeded, Unavailable

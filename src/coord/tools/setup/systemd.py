@@ -39,7 +39,7 @@ class Systemd:
             if any(path.resolve().is_relative_to(one) for one in _HIDDEN):
                 hint = f"keep coord, its Python and its data outside {', '.join(_HIDDEN)}"
                 raise CommandError(f"the service could not see {path.resolve()}", hint=hint)
-        from coord.server.directories import Host
+        from coord.server.start.directories import Host
 
         host = Host(is_service=True, fstab=self.root / "etc/fstab")
         for place in places:

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from attrs import field, frozen
 
-from coord.client.profile import NAMESPACE_BYTES_MAX, render_value
+from coord.client.connection.profile import NAMESPACE_BYTES_MAX, render_value
 from coord.errors import InvalidArgument
 from coord.limits import MIB, QUOTA_LIMIT_MAX
 from coord.protocol.check import check_name

@@ -14,9 +14,9 @@ from coord.client.recipes.supervisor.refusals import Refusals
 from coord.codec import encode
 from coord.errors import ConnectionFailed, InvalidArgument, PermissionDenied, SessionLost, Unavailable
 from coord.protocol.ops import Op
+from tests.client.connection.test_auth_changes import hashed, set_password
+from tests.client.connection.test_following import scene  # noqa: F401  # a fixture
 from tests.client.recipes.async_rig import run_scenario
-from tests.client.test_auth_changes import hashed, set_password
-from tests.client.test_following import scene  # noqa: F401  # a fixture
 from tests.node.cluster_rig import until
 
 pytestmark = pytest.mark.slow

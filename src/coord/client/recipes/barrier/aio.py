@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 
 from coord.client.driver import Driver
-from coord.client.misuse import true_with_warning
+from coord.client.program.misuse import true_with_warning
 from coord.client.recipes.barrier import steps
 from coord.client.recipes.barrier.steps import Party
 from coord.client.recipes.lease.aio import LeaseHolder

@@ -7,7 +7,7 @@ from types import TracebackType
 from typing import Self
 
 from coord.client.clock import ends_at
-from coord.client.misuse import true_with_warning
+from coord.client.program.misuse import true_with_warning
 from coord.client.recipes.barrier import steps
 from coord.client.recipes.barrier.steps import Party
 from coord.client.recipes.lease.sync import BlockingLeaseHolder

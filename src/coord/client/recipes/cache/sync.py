@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Self
 
-from coord.client import forks, requests
+from coord.client import requests
 from coord.client.clock import ends_at
 from coord.client.core.watch_state import WatchState
+from coord.client.program import forks
 from coord.client.recipes.cache.state import CATCH_UP_S, RELIST_PAUSE_S, CacheState
 from coord.client.recipes.outages import polling_at_limit
 from coord.client.recipes.runner.sync import POLL_S, send_through_limit

@@ -12,7 +12,7 @@ from typing import Literal
 
 from attrs import define, field
 
-from coord.client.arguments import wrong_type
+from coord.client.program.arguments import wrong_type
 from coord.client.recipes.discovery.instances import Instance, decode_instance, service_prefix
 from coord.client.txn import Key, key_bytes
 from coord.errors import NoInstance

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, contextmanager
 from random import Random
 from typing import Self
 
-from coord.client import forks
+from coord.client.program import forks
 from coord.client.recipes.cache.sync import BlockingInformer
 from coord.client.recipes.discovery.instances import Instance
 from coord.client.recipes.discovery.state import Picker, Policy, ServiceView

@@ -7,8 +7,8 @@ from typing import Final, Protocol
 
 from attrs import define, field
 
-from coord.client import forks
 from coord.client.clock import Clock
+from coord.client.program import forks
 from coord.client.recipes.lease.stalls import Stalls
 from coord.client.recipes.outages import PAUSE_S, is_outage, report_wait
 from coord.client.recipes.runner.steps import Answer, CallCluster, Pause, Reply, Steps

@@ -12,7 +12,7 @@ from coord.client import requests
 from coord.client.clock import Clock, boot_time
 from coord.client.core.counters import Counters
 from coord.client.driver import Driver
-from coord.client.log import LOG
+from coord.client.program.log import LOG
 from coord.client.recipes.lease.deadline import RENEWALS
 from coord.client.recipes.lease.stalls import Stalls
 from coord.client.recipes.lease.state import LeaseState

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from random import Random
 
 from coord.client.clock import Clock
-from coord.client.forks import Unpicklable
+from coord.client.program.forks import Unpicklable
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.lease.stalls import Stalls
 from coord.client.txn import integer

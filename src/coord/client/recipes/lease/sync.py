@@ -12,7 +12,8 @@ from typing import Final, Self
 
 from attrs import define, field
 
-from coord.client import forks, requests
+from coord.client import requests
+from coord.client.program import forks
 from coord.client.recipes.lease.claims import Claim, Claimant, Claims, Dependent, claim_timeout_text, remove_keys
 from coord.client.recipes.lease.keepalive import KeepAlive, is_renewal_due
 from coord.client.recipes.lease.state import LeaseState

@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.client.log import LOG
+from coord.client.program.log import LOG
 from coord.client.recipes.lease.stalls import Sleep, Stalls
 
 TICK_S: Final = 0.25

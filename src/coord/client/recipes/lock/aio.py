@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Final, TypeVar
 
 from coord.client.driver import Driver
-from coord.client.forks import Unpicklable
+from coord.client.program.forks import Unpicklable
 from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.lease.claims import TAKES_TURNS
 from coord.client.recipes.lock.release import send_release

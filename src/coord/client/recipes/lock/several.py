@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import cast
 
 from coord.client import op, requests
-from coord.client.arguments import wrong_type
 from coord.client.fence import FENCES_MAX
+from coord.client.program.arguments import wrong_type
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
 from coord.client.recipes.lock.steps import Contender, lock_of
 from coord.client.recipes.outages import is_outage

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 from attrs import define
 
 from coord.client.fence import KeyFence, fence_text
-from coord.client.forks import Unpicklable
+from coord.client.program.forks import Unpicklable
 from coord.client.recipes.lock import truth
 from coord.client.recipes.lock.steps import Contender
 from coord.errors import OwnershipLost

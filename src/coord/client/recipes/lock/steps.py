@@ -19,8 +19,8 @@ from typing import ClassVar, Final
 from attrs import define, field
 
 from coord.client import op, requests
-from coord.client.arguments import wrong_type
 from coord.client.fence import KeyFence
+from coord.client.program.arguments import wrong_type
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
 from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps

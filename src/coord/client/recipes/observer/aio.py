@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Self
 
 from coord.client.driver import Driver
-from coord.client.misuse import true_with_warning
+from coord.client.program.misuse import true_with_warning
 from coord.client.recipes.cache.aio import RangeCache
 from coord.client.recipes.observer.state import Owner, owner_among
 from coord.client.txn import Key, key_bytes

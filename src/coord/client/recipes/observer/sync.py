@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager
 from typing import Self
 
 from coord.client.clock import ends_at
-from coord.client.misuse import true_with_warning
+from coord.client.program.misuse import true_with_warning
 from coord.client.recipes.cache.sync import BlockingRangeCache
 from coord.client.recipes.observer.state import Owner, owner_among
 from coord.client.recipes.runner.sync import POLL_S

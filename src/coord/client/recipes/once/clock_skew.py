@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import frozen
 
-from coord.client.overview import OverviewResponse
+from coord.client.admin.overview import OverviewResponse
 
 _SKEW_S_MIN: Final = 30
 _SKEW_WARNING: Final = re.compile(r"its clock is (\d+) s (ahead of|behind) ")

@@ -17,9 +17,10 @@ from weakref import WeakKeyDictionary
 
 from attrs import define, evolve, field
 
-from coord.client import locks, op, overview, requests
+from coord.client import op, requests
+from coord.client.admin import locks, overview
 from coord.client.clock import Clock
-from coord.client.name import client_name
+from coord.client.connection.name import client_name
 from coord.client.recipes import catalog
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.once import forgotten, records, versions

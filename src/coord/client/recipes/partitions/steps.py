@@ -16,7 +16,7 @@ from attrs import define, field
 
 from coord.client import op, requests
 from coord.client.fence import KeyFence
-from coord.client.log import LOG
+from coord.client.program.log import LOG
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost
 from coord.client.recipes.lock.state import Held

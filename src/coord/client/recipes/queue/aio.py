@@ -7,8 +7,8 @@ from contextlib import AbstractAsyncContextManager
 from random import Random
 from typing import cast
 
-from coord.client.arguments import checked
 from coord.client.driver import Driver
+from coord.client.program.arguments import checked
 from coord.client.recipes.queue import inspect, steps
 from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S, Consumer, consumer_of
 from coord.client.recipes.queue.inspect import QueueCounts, SetAsideItem

@@ -9,7 +9,8 @@ from typing import Final
 
 from attrs import frozen
 
-from coord.client import history, op, requests
+from coord.client import op, requests
+from coord.client.admin import history
 from coord.client.recipes import catalog
 from coord.client.recipes.outages import WAIT_LOG
 from coord.client.recipes.queue.head import oldest_of, returned_of

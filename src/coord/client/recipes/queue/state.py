@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary
 
 from attrs import define, field
 
-from coord.client import locks
+from coord.client.admin import locks
 from coord.client.clock import Clock
 from coord.client.recipes.catalog import declare_queue
 from coord.client.recipes.lease.deadline import LeaseDeadline

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
 from typing import cast
 
-from coord.client import forks
-from coord.client.arguments import checked
 from coord.client.clock import ends_at
+from coord.client.program import forks
+from coord.client.program.arguments import checked
 from coord.client.recipes.lock.sync import BlockingLock
 from coord.client.recipes.queue import inspect, steps
 from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S, Consumer, consumer_of

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
-from coord.client.arguments import checked
 from coord.client.driver import Driver
+from coord.client.program.arguments import checked
 from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.outages import PAUSE_S, is_outage

@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Final
 from attrs import define, field, frozen
 
 from coord.client import requests
-from coord.client.misuse import true_with_warning
+from coord.client.program.misuse import true_with_warning
 from coord.client.recipes.discovery.instances import Instance, instance_key
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.runner.steps import Steps, call

@@ -10,10 +10,10 @@ from typing import Any, Self
 
 from attrs import evolve
 
-from coord.client import forks
-from coord.client.arguments import checked
 from coord.client.clock import ends_at
 from coord.client.driver import Driver
+from coord.client.program import forks
+from coord.client.program.arguments import checked
 from coord.client.recipes.lease.aio import LeaseHolder
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.lease.sync import BlockingLeaseHolder, keepalive_of

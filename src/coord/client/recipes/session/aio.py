@@ -8,9 +8,9 @@ from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
 from typing import Any
 
-from coord.client.arguments import checked
 from coord.client.clock import Clock
 from coord.client.driver import Driver
+from coord.client.program.arguments import checked
 from coord.client.recipes.barrier.aio import DoubleBarrier
 from coord.client.recipes.barrier.steps import party_of
 from coord.client.recipes.election.aio import Leadership

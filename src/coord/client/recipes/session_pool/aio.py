@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Sequence
 
 from coord.client.driver import Driver
-from coord.client.misuse import EnteredAsync
+from coord.client.program.misuse import EnteredAsync
 from coord.client.recipes.lease.aio import LeaseHolder, let_generators_close
 from coord.client.recipes.lease.claims import HELD_HERE, TAKES_TURNS
 from coord.client.recipes.lock.aio import BaseLockContext, KeyWatchers, Lock

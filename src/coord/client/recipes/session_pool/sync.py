@@ -8,7 +8,7 @@ import time
 import weakref
 from collections.abc import Sequence
 
-from coord.client import forks
+from coord.client.program import forks
 from coord.client.recipes.lease.claims import HELD_HERE, TAKES_TURNS
 from coord.client.recipes.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.lock.state import Block

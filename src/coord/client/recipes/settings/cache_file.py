@@ -10,7 +10,7 @@ from pathlib import Path
 from attrs import frozen
 
 from coord.atomic_file import write_atomically
-from coord.client.log import LOG
+from coord.client.program.log import LOG
 from coord.types import KeyValue, LeaseId, Revision
 
 

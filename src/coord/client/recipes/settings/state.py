@@ -18,7 +18,7 @@ from typing import Any, Final, Generic, Literal, TypeVar, Union, get_args, get_o
 
 from attrs import has
 
-from coord.client.log import LOG
+from coord.client.program.log import LOG
 from coord.client.recipes.cache.state import CATCH_UP_S
 from coord.client.recipes.outages import is_outage
 from coord.client.recipes.settings.cache_file import CacheFile

@@ -8,7 +8,7 @@ from datetime import timedelta
 from functools import partial
 from inspect import isawaitable
 
-from coord.client.arguments import checked
+from coord.client.program.arguments import checked
 from coord.client.recipes.lock.state import Held
 from coord.client.recipes.once.aio import Run
 from coord.client.recipes.partitions.aio import Partition

@@ -10,8 +10,8 @@ from contextlib import contextmanager, suppress
 from inspect import signature
 from typing import Any, NoReturn
 
-from coord.client import forks
-from coord.client.log import LOG
+from coord.client.program import forks
+from coord.client.program.log import LOG
 from coord.client.recipes.lock.state import Held
 from coord.errors import CoordError
 

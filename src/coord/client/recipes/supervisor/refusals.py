@@ -8,7 +8,7 @@ from typing import Final
 from attrs import define
 
 from coord.client.driver import Driver
-from coord.client.log import LOG
+from coord.client.program.log import LOG
 from coord.errors import ApiError, ConnectionFailed, Kind, PermissionDenied, Unauthenticated
 
 _REMINDER_S: Final = 60.0

@@ -13,7 +13,7 @@ from typing import Final, cast
 from attrs import define
 
 from coord.client.core.retry import is_at_limit
-from coord.client.log import LOG
+from coord.client.program.log import LOG
 from coord.client.recipes.lease.deadline import LeaseDeadline
 from coord.client.recipes.once.late import record_late
 from coord.client.recipes.once.periods import schedule_of

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from coord.client.log import LOG
+from coord.client.program.log import LOG
 from coord.client.recipes.outages import PAUSE_S, raise_unless_transient
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.supervisor.handlers import Handler

@@ -12,9 +12,9 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Final
 
-from coord.client.arguments import checked
 from coord.client.driver import Driver
-from coord.client.log import LOG
+from coord.client.program.arguments import checked
+from coord.client.program.log import LOG
 from coord.client.recipes.lease.sync import BlockingLeaseHolder, keepalive_of
 from coord.client.recipes.lock.aio import KeyWatchers
 from coord.client.recipes.lock.state import Held

@@ -9,7 +9,7 @@ from typing import Final
 
 from attrs import define
 
-from coord.client.log import LOG
+from coord.client.program.log import LOG
 from coord.client.recipes.work.aio import HeldWork
 from coord.client.recipes.work.steps import TimeLimitExceeded
 from coord.runtime.loop import Loop, Nursery

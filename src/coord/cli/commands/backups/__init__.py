@@ -1,0 +1,1 @@
+"""The commands that save, restore and copy a cluster's data."""

@@ -1,0 +1,49 @@
+"""`coord export`: print keys and values as JSON lines."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from attrs import evolve
+
+from coord.cli.command import Command
+from coord.cli.commands.keys.get import GET_FLAGS
+from coord.cli.commands.keys.get import get as get_command
+from coord.cli.flags import Flag, Parsed, text_value
+from coord.cli.global_flags import Settings
+from coord.tools.errors import bad_arguments
+
+
+def _export(line: Parsed, settings: Settings) -> None:
+    if file := line.text("etcd"):
+        if line.words or line.given.keys() & {"prefix", "from-key", "rev", "consistency"}:
+            raise bad_arguments("a file of etcd always holds everything", "coord export --etcd=etcd.snapshot")
+        if file == "-":
+            raise bad_arguments("a file of etcd cannot go to a pipe", "coord export --etcd=etcd.snapshot")
+        settings.refuse_namespace("a file of etcd always holds everything")
+        from coord.cli.commands.backups.import_export.to_etcd_file import export_etcd  # it loads parts of a node
+
+        export_etcd(Path(file), settings)
+        return
+    given = {**line.given, "prefix": True} if not line.words else line.given
+    asked = evolve(
+        line, words=line.words or ("",), given=given, defaults={flag.name: flag.default for flag in GET_FLAGS}
+    )
+    get_command.run(asked, evolve(settings, format="jsonl"))
+
+
+export = Command(
+    "export",
+    _export,
+    usage="[key] [range_end] [flags]",
+    text="""
+    Print keys and values as text, one JSON object a line: all, or those that 'coord get' would find.
+
+    All lines are of one revision. Keys and values that are no text are in Base64.
+    """,
+    examples="coord export --prefix cfg/ > cfg.jsonl",
+    flags=[
+        *(flag for flag in GET_FLAGS if flag.name in ("prefix", "from-key", "rev", "consistency")),
+        Flag("etcd", "Write everything to a snapshot file of etcd instead.", "", text_value, "FILE"),
+    ],
+)

@@ -1,0 +1,64 @@
+"""`coord import URL`: mirror a running etcd, and switch to coord with `--finish`."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import partial
+
+from attrs import evolve
+
+from coord.cli.catalog import left_alone_fields, left_alone_lines, spared
+from coord.cli.commands.backups.mirror import cluster_of, resolve_batch_in, settings_with, started_mirror
+from coord.cli.flags import Parsed
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import Report
+from coord.cli.stdio import show, show_message
+from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
+from coord.mvcc.auth.rows import StoredAuth
+from coord.tools.errors import bad_arguments
+from coord.tools.importer.atomic_mirror import AtomicMirror
+from coord.tools.importer.running_etcd import call_as_root, cut_over, read_auth
+from coord.tools.mirror.changes import TxnLimits
+from coord.tools.mirror.engine import RETRY_PAUSE_S
+from coord.tools.mirror.key_filter import KeyMapping
+from coord.tools.mirror.retries import Retries
+
+
+def import_running(line: Parsed, settings: Settings) -> None:
+    """Follow the cluster that the line names, or end that with `--finish`."""
+    if line.on("dry-run"):
+        raise bad_arguments("--dry-run takes a file", "save one with 'etcdctl snapshot save', and import that")
+    settings.refuse_namespace("a running etcd is imported into the whole cluster")
+    printer = settings.printer("report")
+    # The password is asked for once, though several connections need it.
+    settings = evolve(settings, password=settings.credentials[1])
+    source = cluster_of("source", line.words[0], settings_with("source-", line, settings), "source-")
+    target = cluster_of("target", ",".join(settings.endpoints), settings)
+    with closing(source), closing(target):
+        # Also long before the switch, so that what would fail then fails while the programs still run.
+        auth = read_auth(source, Retries(lambda error: show_message(f"{error}; trying again"), RETRY_PAUSE_S))
+        call_as_root(target, "auth/user/list")  # the switch needs that role
+        with settings.client(exactly_once=True) as client:
+            limits, resolve = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(resolve_batch_in, settings)
+            make = partial(AtomicMirror, source, target, KeyMapping(b"", b""), limits, resolve, client=client)
+            make = partial(make, notify=show_message, spared_until=partial(spared, client, line))
+            with started_mirror(make, line, printer) as mirror:
+                left_alone = set(mirror.spared.markers.values())
+                for text in left_alone_lines(left_alone):
+                    show_message(text)
+                if line.on("finish"):
+                    revision, result = cut_over(mirror, auth)
+                    summary = {"revision": revision, **result.counts, **left_alone_fields(left_alone)}
+                    show(printer.report(Report("import", (), (), summary, result.notes)))
+                else:
+                    _follow(mirror, auth)
+
+
+def _follow(mirror: AtomicMirror, auth: StoredAuth) -> None:
+    show_message("To switch, stop the programs that write to the source, and repeat this with --finish.")
+    if auth.is_enabled:
+        show_message(
+            "That etcd has authentication enabled. Its users come then. "
+            "While coord has no authentication, any client can read the copies."
+        )
+    mirror.run()

@@ -1,0 +1,142 @@
+"""`coord import`: put keys from JSON, from a snapshot file of etcd, or from a running etcd."""
+
+from __future__ import annotations
+
+import re
+import sys
+from contextlib import nullcontext
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from coord.cli.catalog import WITH_QUEUES_AND_JOBS, left_alone_fields, left_alone_lines, spared
+from coord.cli.command import Command
+from coord.cli.flags import Flag, Parsed, duration_value, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import Report
+from coord.cli.stdio import report_ignored, show, show_message
+from coord.cli.waiting import showing_warnings
+from coord.client.recipes.outages import WAIT_LOG
+from coord.errors import NodeError
+from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments
+from coord.tools.importer.batch import batch
+from coord.tools.importer.json_lines import read_pairs
+from coord.tools.importer.json_text import HEAD_BYTES, is_binary
+from coord.tools.importer.keys import import_keys
+
+_RUNNING_ETCD_FLAGS: Final = (
+    Flag("finish", "Switch: copy the last changes, the leases, users and roles, compare both sides, and end."),
+    Flag("replace", "Follow although coord has keys. Those that etcd lacks are deleted."),
+    Flag("interval", "How often to show the state while it changes.", 10.0, duration_value, "DURATION"),
+    Flag("source-user", "The user name for etcd. It needs the role root.", "", text_value, "NAME[:PASSWORD]"),
+    Flag("source-password", "The password of that user.", "", text_value, "PASSWORD"),
+    Flag("source-cacert", "As --cacert, for etcd.", "", text_value, "FILE"),
+    Flag("source-cert", "As --cert, for etcd.", "", text_value, "FILE"),
+    Flag("source-key", "As --key, for etcd.", "", text_value, "FILE"),
+    Flag("source-insecure-skip-tls-verify", "As --insecure-skip-tls-verify, for etcd."),
+)
+
+
+@showing_warnings(WAIT_LOG)
+def _import(line: Parsed, settings: Settings) -> None:
+    if len(line.words) != 1:
+        raise bad_arguments("import takes one file or URL", "coord import cfg.jsonl, or - for standard input")
+    printer = settings.printer("report")
+    name, is_dry_run = line.words[0], line.on("dry-run")
+    if "://" in name:
+        from coord.cli.commands.backups.import_export.from_running_etcd import (
+            import_running,  # it loads parts of a node
+        )
+
+        import_running(line, settings)
+        return
+    for flag in _RUNNING_ETCD_FLAGS:
+        if flag.name in line.given:
+            hint = f"coord import http://127.0.0.1:2379 --{flag.name}{flag.metavar and '='}{flag.metavar}"
+            raise bad_arguments(f"--{flag.name} takes the URL of a running etcd, and {name} is none", hint)
+    try:
+        if name != "-" and _is_snapshot(Path(name)):
+            from coord.tools.importer.etcd_snapshot import import_etcd  # it loads parts of a node
+
+            result = import_etcd(
+                name, lambda: settings.client(exactly_once=True), is_dry_run, partial(spared, line=line)
+            )
+        else:
+            with nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb") as file:
+                found, leased = read_pairs(file, "standard input" if name == "-" else name, report_ignored)
+            with settings.client(exactly_once=True) as client, batch(client) as changes:
+                items = ((key, value, 0) for key, value in found.items())
+                result = import_keys(client, changes, items, is_dry_run, spared(client, line))
+            result.settle(changes)
+            result.left_out += leased
+    except NodeError as error:
+        raise CommandError(str(error)) from error
+    except OSError as error:
+        hint = f"a running etcd needs its scheme: coord import http://{name}" if re.search(r":\d+$", name) else ""
+        raise CommandError(f"{name}: {error.strerror}", status=EXIT_INPUT, hint=hint) from error
+    if result.is_unguarded:
+        show_message(
+            "Warning: if a program took a lock during this import, and the file has its key, the lock may have a "
+            "second owner. A cluster prevents that once it runs coord 0.6, after 'coord upgrade finish'."
+        )
+    summary = {
+        "changes": result.changes,
+        "same": result.same,
+        "leased": result.left_out,
+        "dry_run": is_dry_run,
+        **left_alone_fields(result.left_alone),
+        **result.counts,
+    }
+    words = [
+        f"{result.changes} keys {'would be' if is_dry_run else 'were'} written, {result.same} are the same",
+        *result.notes,
+    ]
+    if is_dry_run and result.changes > len(result.rows):
+        words.append(f"Only the first {len(result.rows)} changes are shown")
+    if result.left_out:
+        words.append(f"{result.left_out} keys with a lease were left out: they belong to running clients")
+    words += left_alone_lines(result.left_alone)
+    show(printer.report(Report("keys", ("change", "key"), result.rows, summary, words)))
+
+
+def _is_snapshot(path: Path) -> bool:
+    # Peeking into a pipe would consume its first lines.
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return is_binary(file.read(HEAD_BYTES))
+
+
+import_ = Command(
+    "import",
+    _import,
+    usage="<file or URL> [flags]",
+    text="""
+    Put the keys and values that 'coord export', 'consul kv export' or 'etcdctl get -w json' has printed, or all that is
+    in a snapshot file of etcd. Other keys stay. Queues and jobs that the cluster has already are left alone. No key
+    loses its lease.
+
+    An import that is interrupted leaves nothing or all. Up to 4096 keys are one transaction, if they have at most
+    1 MiB, with each key counted twice. A larger import, of up to 1 GiB, is stored in the cluster first. Then the
+    cluster writes it part by part, also if the command ends meanwhile.
+
+    From a file of etcd, leases, users and roles come along too. Leases have their full TTL again, and their owners can
+    renew them here. From JSON, keys with a lease are left out, because they belong to clients that ran at that time.
+
+    With the URL of a running etcd, it copies all keys to a coord that has none. Then it copies each change. A
+    kill leaves no copies, or those of one moment of etcd. To switch, stop the programs that write to etcd, and
+    repeat the command with --finish. Leases, users and roles come along then.
+    """,
+    examples="""
+    coord import cfg.jsonl --dry-run         # only shows what would change
+    coord import cfg.jsonl
+    consul kv export cfg/ | coord import -
+    coord import etcd.snapshot
+    coord import http://127.0.0.1:2379 --finish
+    """,
+    flags=(
+        Flag("dry-run", "Write nothing, and show what a file would change."),
+        WITH_QUEUES_AND_JOBS,
+        *_RUNNING_ETCD_FLAGS,
+    ),
+)

@@ -1,0 +1,201 @@
+"""`coord mirror`: copies keys to another cluster, and keeps them equal."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import Final, TypeVar
+
+from attrs import define, evolve, field
+
+from coord.cli.command import Command
+from coord.cli.flags import Flag, Parsed, duration_value, int_value, text_value
+from coord.cli.global_flags import Settings, settings_of
+from coord.cli.output.printer import Printer, Report
+from coord.cli.stdio import show, show_message
+from coord.client.connection.endpoints import parse_endpoints
+from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
+from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.importer.atomic_mirror import batch_errors
+from coord.tools.importer.batch import resolve_batch
+from coord.tools.mirror.changes import TxnLimits
+from coord.tools.mirror.checkpoint import Checkpoint
+from coord.tools.mirror.cutover import end_mirror, finish
+from coord.tools.mirror.engine import Mirror
+from coord.tools.mirror.json_client import Cluster
+from coord.tools.mirror.key_filter import KeyMapping
+from coord.tools.mirror.metrics import served
+from coord.tools.mirror.preflight import starting_checkpoint
+
+Kind = TypeVar("Kind", bound=Mirror)
+
+_JUST_NOW_S: Final = 5.0
+"""The source is polled once a second, so the target is never seen to be equal right now."""
+
+
+def _mirror(line: Parsed, settings: Settings) -> None:
+    if len(line.words) != 2:
+        raise bad_arguments("mirror takes a source and a target", "coord mirror SOURCE TARGET --prefix=cfg/")
+    printer = settings.printer("report")
+    if line.number("max-txn-ops") < 2:
+        raise bad_arguments(f"--max-txn-ops={line.number('max-txn-ops')}", "it takes 2 or more")
+    here, there = _source_settings(line), settings_with("dest-", line, settings)
+    # Its checkpoint lies outside any namespace, and --replace must not reach further than the line shows.
+    here.refuse_namespace("a mirror copies whole keys", f"give --namespace= and --prefix={here.namespace}")
+    there.refuse_namespace("a mirror copies whole keys", "give a --dest-profile without one, and --dest-prefix")
+    source = cluster_of("source", line.words[0], here)
+    target = cluster_of("target", line.words[1], there, "dest-")
+    there = evolve(there, endpoints=tuple(line.words[1].split(",")), password=target.password)
+    prefix = line.text("prefix").encode("utf-8", "surrogateescape")
+    other = line.text("dest-prefix").encode("utf-8", "surrogateescape")
+    mapping = KeyMapping(prefix, other if "dest-prefix" in line.given else prefix)
+    # One operation is the checkpoint.
+    txn_limits = TxnLimits(line.number("max-txn-ops") - 1, MIB)
+    make = partial(Mirror, source, target, mapping, txn_limits, partial(resolve_batch_in, there))
+    with closing(source), closing(target), started_mirror(make, line, printer) as mirror:
+        if line.on("finish"):
+            _finish(mirror, printer)
+            return
+        with served(line.text("metrics"), mirror):
+            mirror.run()
+
+
+def _source_settings(line: Parsed) -> Settings:
+    """The source can be any cluster, so its endpoints decide whether this host's profile counts."""
+    return settings_of(evolve(line, given={**line.given, "endpoints": tuple(line.words[0].split(","))}))
+
+
+def resolve_batch_in(target: Settings, lease: int) -> None:
+    """Resolve a batch in the target. Only an import leaves one, so the target is coord."""
+    with target.client(exactly_once=True) as client, batch_errors():
+        resolve_batch(client, lease)
+
+
+@contextmanager
+def started_mirror(
+    make: Callable[[str, Callable[[str], None]], Kind], line: Parsed, printer: Printer
+) -> Iterator[Kind]:
+    """Yield a mirror that has taken over from the one before. `line` has `--replace` and `--interval`."""
+    owner = secrets.token_hex(8)
+    progress = _Progress(printer, line.seconds("interval"))
+    mirror = make(owner, progress.update)
+    progress.mirror = mirror
+
+    def begin() -> None:
+        found = mirror.target.get(mirror.mapping.checkpoint_key)
+        if found and (lease := Checkpoint.from_value(found[0]).batch):
+            mirror.resolve_batch(lease)
+        mirror.begin(
+            *starting_checkpoint(mirror.source, mirror.target, mirror.mapping, owner, is_replacing=line.on("replace"))
+        )
+
+    try:
+        # The first calls are not repeated, because their failure is most often a wrong address.
+        mirror.target.get(mirror.mapping.checkpoint_key)
+        mirror.source.revision(mirror.mapping.source)
+        mirror.retries.run(begin)
+        yield mirror
+    except ValueError as error:
+        raise CommandError(str(error)) from None
+
+
+def settings_with(prefix: str, line: Parsed, settings: Settings) -> Settings:
+    """Return the settings of the other side, whose flags are the global ones with a prefix. Timeouts are shared."""
+    given = {name.removeprefix(prefix): value for name, value in line.given.items() if name.startswith(prefix)}
+    other = settings_of(evolve(line, given=given), {}, has_profile="profile" in given)
+    return evolve(
+        other,
+        command_timeout_s=settings.command_timeout_s,
+        dial_timeout_s=settings.dial_timeout_s,
+        refused_timeout_s=settings.refused_timeout_s,
+    )
+
+
+def cluster_of(role: str, endpoints: str, settings: Settings, flag_prefix: str = "") -> Cluster:
+    """Return one side of a mirror."""
+    try:
+        parsed = parse_endpoints(endpoints)
+    except ValueError as error:
+        raise bad_arguments(str(error)) from None
+    limits = settings.command_timeout_s, settings.dial_timeout_s
+    profile = settings.profile_file()
+    return Cluster(role, parsed, *limits, settings.tls, *settings.credentials, flag_prefix=flag_prefix, profile=profile)
+
+
+def _finish(mirror: Mirror, printer: Printer) -> None:
+    done = finish(mirror, lambda: end_mirror(mirror))
+    summary = {"revision": done.revision, "keys": done.keys, "leases": done.leases}
+    words = [
+        f"Both sides have the same keys: {done.keys}, at the source's revision {done.revision}. "
+        f"Leases that came along: {done.leases}.",
+        "The mirror has ended. Start your programs with the target's endpoints.",
+    ]
+    show(printer.report(Report("mirror", (), (), summary, words)))
+
+
+@define(eq=False)
+class _Progress:
+    """Shows how far the mirror is: when that changes, but only once in `interval_s`."""
+
+    printer: Printer
+    interval_s: float
+    mirror: Mirror = field(init=False)
+    _shown: tuple[int, int, bool] | None = None
+    _next_s: float = 0.0
+    _error: str = ""
+
+    def update(self, error: str) -> None:
+        """Show a new error or its end once, and the lag."""
+        if error != self._error:
+            show_message(f"{error}; trying again" if error else "both sides answer again")
+            self._error, self._next_s = error, 0.0
+        now_s = time.monotonic()
+        lag, written = self.mirror.lag, self.mirror.written
+        seconds = round(lag.seconds(now_s), 1)
+        is_behind = lag.revisions > 0 or seconds > _JUST_NOW_S
+        state = lag.revision, written, is_behind
+        if now_s < self._next_s or (state == self._shown and not is_behind):
+            return
+        self._next_s, self._shown = now_s + self.interval_s, state
+        summary = {"revision": lag.revision, "lag_revisions": lag.revisions, "lag_seconds": seconds, "written": written}
+        behind = f"{lag.revisions} revisions and {seconds:g} s behind" if is_behind else "up to date"
+        place = f"Revision {lag.revision}, {behind}" if lag.revision else "Comparing all keys"
+        words = [f"{place}, {written} changes written"]
+        show(self.printer.report(Report("mirror", (), (), summary, words)))
+
+
+mirror = Command(
+    "mirror",
+    _mirror,
+    usage="<source> <target> [flags]",
+    text="""
+    Copy keys to another cluster, and then each change, until you stop it. Either side may be coord or etcd.
+
+    If it is started again, it resumes where it was, deletes included. Its checkpoint is a key of the target below
+    'coord/mirror/'. Nobody else may write the copied keys there. Leases stay behind, and the copies of their keys
+    go when the source deletes them. Global flags such as --user and --cacert are for the source.
+
+    To switch to the target, stop the programs that write to the source, and run this with --finish. It compares both
+    sides, copies the leases and ends.
+    """,
+    examples="coord mirror https://etcd1:2379,https://etcd2:2379 127.0.0.1:7379 --prefix=cfg/ --cacert=etcd-ca.crt",
+    flags=(
+        Flag("prefix", "Only copy keys that begin with this.", "", text_value, "PREFIX"),
+        Flag("dest-prefix", "What the copies begin with instead; by default, the same.", "", text_value, "PREFIX"),
+        Flag("replace", "Make keys equal that the target has already, and delete those that the source lacks."),
+        Flag("finish", "Copy what is missing and the leases, compare both sides, and end the mirror."),
+        Flag("interval", "How often to show the state while it changes.", 10.0, duration_value, "DURATION"),
+        Flag("metrics", "Serve metrics for Prometheus at this address, below /metrics.", "", text_value, "HOST:PORT"),
+        Flag("max-txn-ops", "The most operations in a transaction of the target.", MAX_TXN_OPS_DEFAULT, int_value, "N"),
+        Flag("dest-profile", "A profile with the CA and the credentials for the target.", "", text_value, "FILE"),
+        Flag("dest-user", "The user name for the target.", "", text_value, "NAME[:PASSWORD]"),
+        Flag("dest-password", "The password of that user.", "", text_value, "PASSWORD"),
+        Flag("dest-cacert", "As --cacert, for the target.", "", text_value, "FILE"),
+        Flag("dest-cert", "As --cert, for the target.", "", text_value, "FILE"),
+        Flag("dest-key", "As --key, for the target.", "", text_value, "FILE"),
+        Flag("dest-insecure-skip-tls-verify", "As --insecure-skip-tls-verify, for the target."),
+    ),
+)

@@ -1,0 +1,276 @@
+"""`coord recover`: make a single-member cluster from a data directory, after the majority is lost."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from attrs import frozen
+
+from coord.cli.command import Command
+from coord.cli.commands.hosts.setup import HOST_FLAGS, existing_host, layout_of, show_tokens
+from coord.cli.confirmation import check_can_confirm, confirm
+from coord.cli.flags import Flag, Parsed, text_value
+from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.output.printer import Report
+from coord.cli.stdio import show, show_message
+from coord.config import ServeConfig, load, read_file
+from coord.disk import ReadOnlyDisk, RealDisk
+from coord.printable import join_lines
+from coord.store.member_folder import data_path
+from coord.store.offline.policy import BY_HAND, RECOVER_HOST, WAIT_FOR_HOLDERS
+from coord.store.offline.reader import OfflineMember, open_member
+from coord.store.offline.recover import force_new_cluster
+from coord.store.offline.replay import time_text
+from coord.store.offline.resume import resume_cluster
+from coord.tools.errors import CommandError, bad_arguments, file_errors
+from coord.tools.recovery_check import check_recovery, joined, names_of
+from coord.tools.setup import copies
+
+_COLUMNS = ("directory", "member", "last term", "last entry", "revision", "keys", "last write")
+_PLACES = ("config-file", "data-dir")
+_VARIABLES = ("COORD_CONFIG_FILE", "COORD_DATA_DIR")
+
+
+def _recover(line: Parsed, settings: Settings) -> None:
+    if line.on("show") and line.on("resume"):
+        raise bad_arguments("--show and --resume exclude each other", "leave out one")
+    if line.on("show"):
+        _show(line, settings)
+        return
+    if line.words:
+        raise bad_arguments("recover changes one directory", "name it with --data-dir; --show takes several")
+    if line.on("resume"):
+        _refuse_copy(line)
+        _resume(_data_dir(line), settings, is_forced=line.on("force"))
+        return
+    if _is_on_host(line):
+        _recover_host(line)
+        return
+    printer, path = settings.printer("report"), _data_dir(line)
+    with file_errors(), open_member(RealDisk(), path) as survivor:
+        check_recovery(survivor, _config(line), BY_HAND, is_forced=line.on("force"))
+        _confirm(survivor, line)
+        revision, notes = force_new_cluster(RealDisk(), survivor, _random64)
+        names = _others(survivor)
+        keys = survivor.keys
+        words = [_recovered(survivor, revision), *notes]
+    if names:
+        words.append(f"Start its node. When it is ready, start {names} with empty data directories.")
+    summary = {"data_dir": str(path), "revision": revision, "totalKey": keys}
+    show(printer.report(Report("recover", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
+
+
+def _random64() -> int:
+    return random.SystemRandom().randrange(1, 2**64)
+
+
+def _is_on_host(line: Parsed) -> bool:
+    """Return whether the line means the node of `coord init` or `coord join`."""
+    named = [name for name in _PLACES if name in line.given]
+    if "dir" in line.given:
+        if named:
+            raise bad_arguments(f"--dir and --{named[0]} exclude each other", "leave out one")
+        return True
+    # Without flags, the command has always taken what `coord serve` would.
+    is_default = not named and not any(map(os.environ.get, _VARIABLES)) and not Path(ServeConfig().data_dir).exists()
+    return is_default and layout_of(line).progress.exists()
+
+
+def _recover_host(line: Parsed) -> None:
+    from coord.tools.setup.recovery import Recovery  # only here: it loads `cryptography`
+
+    def check(survivor: OfflineMember) -> None:
+        check_recovery(survivor, host.config, RECOVER_HOST, is_forced=line.on("force"))
+        _confirm(survivor, line)
+
+    def force(survivor: OfflineMember) -> None:
+        revision, notes = force_new_cluster(RealDisk(), survivor, _random64, policy=RECOVER_HOST)
+        for text in (_recovered(survivor, revision), *notes, WAIT_FOR_HOLDERS):
+            show_message(text)
+
+    with file_errors(), cluster_errors():
+        host = existing_host(line, Recovery)
+        if not line.on("force"):
+            host.check_quorum_is_lost()
+        check_can_confirm(line)
+        host.recover(check, force, show_tokens)
+
+
+def _recovered(survivor: OfflineMember, revision: int) -> str:
+    return f"Recovered {survivor.keys} keys in {survivor.path}. The revision is now {revision}."
+
+
+def _refuse_copy(line: Parsed) -> None:
+    config = _config(line)
+    with file_errors():
+        if _is_on_host(line):
+            copies.refuse_copied_directory(layout_of(line), config)
+        if config.host_files is not None:
+            copies.refuse_copy(config)
+
+
+def _resume(path: Path, settings: Settings, *, is_forced: bool) -> None:
+    printer = settings.printer("report")
+    with file_errors():
+        chosen = resume_cluster(path, _random64(), is_forced=is_forced)
+    words = [
+        f"Cluster {chosen:x} serves again. Its other members follow by themselves.",
+        "The other cluster keeps its data, and stops when it starts within reach of this one. Wait out the longest TTL "
+        "of your sessions before clients may lock again.",
+    ]
+    show(printer.report(Report("recover", (), (), {"data_dir": str(path), "chosen": f"{chosen:x}"}, words)))
+
+
+def _data_dir(line: Parsed) -> Path:
+    return data_path(Path(_config(line).data_dir).resolve())
+
+
+def _config(line: Parsed) -> ServeConfig:
+    given = {name: line.given[name] for name in _PLACES if name in line.given}
+    with file_errors():
+        if _is_on_host(line):
+            return load({"config-file": str(layout_of(line).settings)}, {}, read_file)
+        return load(given, os.environ, read_file)
+
+
+def _confirm(survivor: OfflineMember, line: Parsed) -> None:
+    """Say what may be missing, and end the command unless the user is sure."""
+    assert survivor.member is not None
+    show_message(f"{survivor.member.name} will be a cluster of its own, with what {survivor.path} holds:")
+    for text in (_describe(survivor), *_possible_losses(survivor)):
+        show_message(f"- {text}")
+    confirm(line, "Go on?")
+
+
+def _describe(survivor: OfflineMember) -> str:
+    (term, index), written = survivor.place, _time(survivor)
+    when = f", last written at {written}" if written else ""
+    return f"term {term}, entry {index}, revision {survivor.machine.revision}, {survivor.keys} keys{when}"
+
+
+def _possible_losses(survivor: OfflineMember) -> Iterator[str]:
+    names = _others(survivor)
+    if survivor.is_ahead_of_log:
+        yield "The log ends before the store, as in a copy of a running member. It may be torn: a backup is safer"
+    if names:
+        yield (
+            f"Writes that only {names} had are lost. If enough of them can start again for a majority, start them "
+            "instead. 'coord recover --show' shows for each data directory how new it is"
+        )
+        yield (
+            f"If {names} return and reach the new cluster, one of the two stops. Clusters that cannot reach each other "
+            "both serve, and both grant locks: that remains your risk"
+        )
+    term, index = survivor.history.committed
+    if (term, index) > survivor.place:
+        yield f"Missing is at least entry {index} of term {term}: another member had it"
+    if survivor.uncertain:
+        yield f"The last {survivor.uncertain} entries may never have been acknowledged. They are kept"
+
+
+def _others(survivor: OfflineMember) -> str:
+    return names_of(member for member in survivor.machine.members.values() if member != survivor.member)
+
+
+def _time(survivor: OfflineMember) -> str:
+    return time_text(survivor.last_write_ms) if survivor.last_write_ms else ""
+
+
+@frozen
+class _Directory:
+    """What `--show` prints about a directory."""
+
+    path: str
+    place: tuple[int, int]
+    cluster_id: int
+    row: tuple[str, ...]
+    words: tuple[str, ...]
+
+
+def _show(line: Parsed, settings: Settings) -> None:
+    if line.words and line.given.keys() & {"dir", *_PLACES}:
+        raise bad_arguments("--show takes its directories as arguments or from flags", "name all as arguments")
+    printer = settings.printer("report")
+    found: list[_Directory] = []
+    failures: list[str] = []
+    for path in [Path(word) for word in line.words] or [_data_dir(line)]:
+        try:
+            with file_errors(), open_member(ReadOnlyDisk(), path) as survivor:
+                found.append(_inspect(path, survivor))
+        except CommandError as failure:
+            failures.append(failure.text)
+    if found:
+        rows = [each.row for each in found] if settings.format != "simple" else []
+        words = [text for each in found if not rows for text in each.words]
+        show(printer.report(Report("directories", _COLUMNS, rows, {}, [*words, *_recommend(found)])))
+    if failures:
+        raise CommandError(join_lines(failures))
+
+
+def _inspect(path: Path, survivor: OfflineMember) -> _Directory:
+    name = survivor.member.name if survivor.member else "a removed member"
+    others = _others(survivor)
+    (term, index), machine = survivor.place, survivor.machine
+    row = (str(path), name, str(term), str(index), str(machine.revision), str(survivor.keys), _time(survivor))
+    words = [f"{path}, {name}{f' beside {others}' if others else ''}: {_describe(survivor)}"]
+    if survivor.is_alone:
+        words.append("  It needs no other member: start its node")
+    return _Directory(str(path), survivor.place, machine.cluster_id, row, tuple(words))
+
+
+def _recommend(found: Sequence[_Directory]) -> list[str]:
+    """Say which directory is the best one."""
+    if len({each.cluster_id for each in found}) > 1:
+        return ["These are of several clusters, and cannot be compared."]
+    best = max(each.place for each in found)
+    names = [each.path for each in found if each.place == best]
+    if len(found) == 1:
+        return ["Of several hosts, the highest term is the best, and of equal terms the highest entry."]
+    if len(names) > 1:
+        return [f"The best are {joined(names)}. They are equal."]
+    return [f"The best is {names[0]}."]
+
+
+recover = Command(
+    "recover",
+    _recover,
+    usage="[flags], or --show [<dir> ...]",
+    text="""
+    Make a cluster of one out of a member that is left, when most members are lost for good.
+
+    On a host from 'coord init' or 'coord join', it stops the node, recovers, starts it, and prints a 'coord join' line
+    for each lost host. After a failure or Ctrl-C, the same command finishes the job. With --data-dir or --config-file,
+    it changes only the directory of a stopped node, and the old members join with empty data directories.
+
+    The directory keeps all that it has. The command first says what may be missing, and asks. It makes another cluster.
+    As after a restore, the revision jumps far ahead, and users log in again. The command refuses while it can reach
+    a quorum of the old cluster, or of its successor.
+
+    Old members that return with their data stop serving when they reach the new cluster. The new cluster stops instead
+    only if it is still unused, and their quorum has served without a break. Clusters that cannot reach each other both
+    serve: that remains your risk.
+
+    --resume, on one stopped member, lets its cluster serve again, with higher fencing tokens. It changes nothing unless
+    a majority of that cluster runs, and you have stopped the nodes of the other one.
+
+    Take the best directory that is left. With --show, nothing is changed, and you see how new each one is.
+    """,
+    examples="""
+    coord recover
+    coord recover --show                  # on each host, with its node stopped
+    coord recover --data-dir=coord.data   # on a host that was set up by hand
+    coord recover --resume                # on a member that has stopped serving
+    """,
+    flags=(
+        Flag("data-dir", "The data directory of a member that does not run.", "", text_value, "DIR"),
+        Flag("config-file", "The file with the settings of the node.", "", text_value, "FILE"),
+        Flag("show", "Only show how new directories are."),
+        Flag("resume", "Let this member's stopped cluster serve again, in place of the other one. Its node must run."),
+        Flag("force", "Recover even if the old cluster still has a quorum. Resume even if tokens cannot rise."),
+        Flag("yes", "Do not ask."),
+        *HOST_FLAGS,
+    ),
+)

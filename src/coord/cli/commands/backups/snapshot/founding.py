@@ -1,0 +1,66 @@
+"""`coord init --from`: the backup from which a host founds its cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from hashlib import file_digest
+from pathlib import Path
+from typing import Final
+
+from attrs import evolve
+
+from coord.cli.commands.backups.snapshot.files import PIPE, inspect, open_snapshot
+from coord.cli.commands.backups.snapshot.restore import bump_of, check_archive, founders_of, restore_file
+from coord.cli.flags import Parsed
+from coord.cli.stdio import show_message
+from coord.config import ServeConfig
+from coord.mvcc.auth.store import ROOT
+from coord.printable import printable
+from coord.store.offline.policy import INIT_FROM, WAIT_FOR_HOLDERS
+from coord.store.snapshot.contents import Contents
+from coord.tools.errors import bad_arguments
+from coord.tools.setup.saved import Backup
+
+_NAMES_MAX: Final = 20
+
+
+def backup_of(line: Parsed) -> Backup:
+    """Return the backup that `--from` names."""
+    file = line.text("from")
+    policy = evolve(INIT_FROM, bump=bump_of(line))
+    if not file:
+        raise bad_arguments("--from needs the file of a backup", "or - for standard input")
+    if file != PIPE and Path(file).is_dir():
+        raise bad_arguments(f"{file} is a directory, and --from takes one backup", "name the newest file in it")
+    check_archive(line)
+
+    def check() -> None:
+        show_message(f"Checking {file}")
+        with open_snapshot(file, is_checked=not line.on("skip-hash-check")) as opened:
+            inspect(*opened)
+
+    def restore(config: ServeConfig) -> None:
+        show_message("Restoring the backup")
+        founders = founders_of(config, policy)
+        contents, words = restore_file(line, file, Path(config.data_dir), founders)
+        for text in (*words, *_who_gets_in(contents), WAIT_FOR_HOLDERS):
+            show_message(text)
+
+    if file == PIPE or Path(file).is_fifo():
+        return Backup(PIPE, lambda: None, restore)  # it can be read only once
+    with Path(file).open("rb") as opened:
+        return Backup(file_digest(opened, "sha256").hexdigest(), check, restore)
+
+
+def _who_gets_in(contents: Contents) -> Iterator[str]:
+    users = contents.auth.users
+    if not contents.auth.is_enabled:
+        yield (
+            "The backup has no authentication, and this cluster requires it. Give each program a profile: "
+            "'coord user add NAME --prefix PREFIX --save-profile FILE'."
+        )
+    if ROOT in users and users[ROOT].password:
+        yield "root keeps the password that it has in the backup."
+    if names := sorted(name for name, user in users.items() if name != ROOT and not user.password and not user.keys):
+        listed = ", ".join(names[:_NAMES_MAX]) + " and more" * (len(names) > _NAMES_MAX)
+        yield printable(f"Users without a password cannot log in until 'coord cert register FILE': {listed}.")

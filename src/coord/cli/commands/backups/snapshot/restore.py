@@ -1,0 +1,239 @@
+"""`coord snapshot restore`: make the data directory of a new cluster. `--archive` adds point-in-time recovery."""
+
+from __future__ import annotations
+
+import gc
+import os
+import random
+import shutil
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+from attrs import evolve
+
+from coord.cli.command import Command
+from coord.cli.commands.backups.snapshot.files import compare, file_of, open_snapshot
+from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import Report
+from coord.cli.stdio import show, show_message, show_progress
+from coord.config import ServeConfig, load, read_file
+from coord.config.etcd.data_directory import MEMBER_DATA
+from coord.disk import RealDisk
+from coord.errors import NodeError
+from coord.moments import TIME_EXAMPLES, parse_time_ms, understood
+from coord.sizes import size_bytes
+from coord.store.member_folder import make_member_folder
+from coord.store.offline.policy import BUMPED_REVISION_MAX, WAIT_FOR_HOLDERS, Policy, restore_policy
+from coord.store.offline.replay import RestorePoint, replay, time_text
+from coord.store.offline.restore import NewCluster, check_free
+from coord.store.offline.restore import restore as restore_snapshot
+from coord.store.snapshot.contents import Contents
+from coord.store.snapshot.file import Read
+from coord.tools.errors import bad_arguments, file_errors
+
+_OPTIONS = (
+    "config-file",
+    "data-dir",
+    "name",
+    "initial-cluster",
+    "initial-advertise-peer-urls",
+    "initial-cluster-token",
+)
+
+
+def _size_value(text: str) -> int:
+    try:
+        return size_bytes(text)
+    except ValueError:
+        return int_value(text)
+
+
+def _moment_value(text: str) -> RestorePoint | None:
+    if text.isascii() and text.isdigit():
+        return RestorePoint(revision=int(text))
+    try:
+        return RestorePoint(time_ms=parse_time_ms(text, int(time.time() * 1000)))
+    except ValueError:
+        raise ValueError(f"allowed are a revision, and a time such as {TIME_EXAMPLES}") from None
+
+
+FILE_FLAGS: Final = (
+    Flag(
+        "archive", "The directory of --archive-dir, to go on from the backup to a later moment.", "", str, "DIR"
+    ),
+    Flag(
+        "at",
+        "That moment: a time, or a revision. A time without a zone is that of this host. The default is the end of "
+        "the archive.",
+        None,
+        _moment_value,
+        "TIME|REVISION",
+    ),
+    Flag("skip-hash-check", "Take a file of etcd without a SHA-256: one copied from a data directory."),
+    Flag("bump-revision", "How far the revision jumps, if that is more than the default.", 0, int_value, "N"),
+)  # fmt: skip
+"""The flags that `bump_of` and `restore_file` read."""
+
+
+def check_archive(line: Parsed) -> None:
+    """Raise `CommandError` or `NodeError` if `--archive` or `--at` cannot work."""
+    archive = line.text("archive")
+    if not archive and line.given.get("at") is not None:
+        raise bad_arguments("--at needs an archive of the log", "add --archive, with what --archive-dir was")
+    if archive and not Path(archive).is_dir():
+        raise NodeError(f"{archive} is no directory: --archive takes what --archive-dir of the nodes was")
+
+
+@contextmanager
+def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[Read, str, list[str]]]:
+    """Bring a backup to the moment that the line names. Yield how to read the result, its name, and notes.
+
+    Without an archive, the backup stays as it is. `path` is the data directory to be made.
+    """
+    check_archive(line)
+    archive, moment = line.text("archive"), line.given.get("at")
+    if not archive:
+        yield read, name, []
+        return
+    if moment is not None and moment.time_ms:
+        show_message(understood("at", moment.time_ms, int(time.time() * 1000)))
+    directory = Path(archive)
+    disk, path = RealDisk(), path.resolve()
+    # A replay can take long, so this comes first.
+    check_free(disk, path)
+    with _work_beside(disk, path) as work:
+        gc.disable()  # nothing here has cycles, and each collection would scan the index of all keys
+        try:
+            reached = replay(disk, read, name, directory, moment or RestorePoint(), work, _show)
+        finally:
+            gc.enable()
+            show_progress("")
+        notes = ["The archive has nothing after the backup up to that moment."]
+        if reached.time_ms:
+            notes = [f"The archive brought it to revision {reached.revision}, of {time_text(reached.time_ms)}."]
+        if reached.is_within_import:
+            notes.append("An import was written in part at that moment. The rest is left out.")
+        if reached.damage and moment is None:
+            notes.append(f"Later changes may be missing: {reached.damage}.")
+        with reached.file.open("rb") as file:
+            yield file.read, f"{name} with {archive}", notes
+
+
+def _show(time_ms: int) -> None:
+    show_progress(f"At {time_text(time_ms)}")
+
+
+@contextmanager
+def _work_beside(disk: RealDisk, path: Path) -> Iterator[Path]:
+    """Yield an empty directory beside `path`. A killed restore may have left one."""
+    work = path.with_name(f".{path.name}.replay")
+    disk.make_directory(work)
+    lock = disk.lock(work / "lock")
+    try:
+        for left in work.iterdir():
+            if left.is_dir():
+                shutil.rmtree(left)
+            elif left.name != "lock":
+                left.unlink()
+        yield work
+    finally:
+        shutil.rmtree(work, ignore_errors=True)
+        lock.release()
+
+
+def bump_of(line: Parsed) -> int:
+    """Return how far the revision must jump at least."""
+    bump = line.number("bump-revision")
+    if bump > BUMPED_REVISION_MAX:
+        raise bad_arguments(f"--bump-revision={bump}", f"it takes at most {BUMPED_REVISION_MAX}")
+    return bump
+
+
+def founders_of(config: ServeConfig, policy: Policy) -> NewCluster:
+    """Return the cluster that a node with these settings would found."""
+    from coord.server.main import flags_of
+
+    flags = flags_of(config)
+    own = next(member for member in flags.members if member.id == flags.member_id)
+    others = [member for member in flags.members if member.id != own.id]
+    if (host := config.host_files) is not None and host.key.exists():
+        from coord.tools.certs.cluster_ca import fingerprint_of
+
+        own = evolve(own, key=fingerprint_of(host.key))
+    return NewCluster(flags.token, evolve(own, client_urls=flags.client_urls), others, policy)
+
+
+def restore_file(line: Parsed, file: str, path: Path, founders: NewCluster) -> tuple[Contents, list[str]]:
+    """Make the data directory `path`. Return what the backup holds, and what to tell the operator."""
+    rng = random.SystemRandom()
+    with (
+        file_errors(),
+        open_snapshot(file, is_checked=not line.on("skip-hash-check")) as backup,
+        replayed(line, *backup, path) as (read, name, notes),
+    ):
+        contents = restore_snapshot(RealDisk(), read, name, path, founders, lambda: rng.randrange(1, 2**64))
+        compared = compare(read, path)
+    done = f"Restored {contents.keys} keys into {path}. The revision is now {contents.restored_revision}."
+    return contents, [done, *notes, *compared, *contents.notes]
+
+
+def _restore(line: Parsed, settings: Settings) -> None:
+    printer = settings.printer("report")
+    bump = bump_of(line)
+    if line.text("wal-dir"):
+        raise bad_arguments("coord keeps its log in the data directory", "leave out --wal-dir")
+    given = {name: line.given[name] for name in _OPTIONS if name in line.given}
+    with file_errors():
+        # The same options as of `coord serve`, so that both agree on who this member is.
+        options = {**given, "initial-cluster-state": "new"}
+        config = load(options, os.environ, read_file)
+        founders = founders_of(config, restore_policy(config, bump))
+        if (place := Path(config.data_dir).absolute()).match(str(MEMBER_DATA)):
+            make_member_folder(RealDisk(), place.parents[1])
+    path, others = Path(config.data_dir), founders.others
+    contents, words = restore_file(line, file_of(line), path, founders)
+    revision = contents.restored_revision
+    words += founders.policy.access_warnings(contents, config)
+    if others:
+        names = ", ".join(member.name for member in others)
+        words.append(f"Start {config.name}. When it is ready, start {names} with empty data directories.")
+    summary: dict[str, Any] = {"data_dir": str(path), "revision": revision, "totalKey": contents.keys}
+    show(printer.report(Report("restore", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
+
+
+restore = Command(
+    "restore",
+    _restore,
+    usage="<file> --data-dir=<dir> [flags]",
+    text="""
+    Make the data directory of a new cluster from a snapshot file of coord or etcd. It needs no node.
+
+    Do this for one member only, with the settings that its node has. Start that node first. When it is ready,
+    start the others with empty data directories: they get the data from it. The revision jumps to the Unix time in
+    microseconds, so that watches, caches and fencing tokens never go back. Leases have their full TTL again. Users
+    stay, but have to log in again.
+
+    With --archive, the state is that of a later moment than the backup.
+    """,
+    examples="""
+    coord snapshot restore backup.snapshot --data-dir=coord.data
+    coord snapshot restore backup.snapshot --config-file=/etc/coord/coord.toml
+    coord snapshot restore backup.snapshot --data-dir=coord.data --archive=/mnt/archive --at=2027-01-31T09:55:00Z
+    """,
+    flags=(
+        Flag("data-dir", "The new data directory. It must be missing or empty.", "", text_value, "DIR"),
+        Flag("config-file", "The file with the settings of the node.", "", text_value, "FILE"),
+        Flag("name", "The name of the member.", "", text_value, "NAME"),
+        Flag("initial-cluster", "All members of the new cluster.", (), list_value, "NAME=URL,…"),
+        Flag("initial-advertise-peer-urls", "Where the others reach this member.", (), list_value, "URL,…"),
+        Flag("initial-cluster-token", "The token of the new cluster.", "", text_value, "TOKEN"),
+        *FILE_FLAGS,
+        Flag("mark-compacted", "For scripts of etcd. All before the new revision always counts as compacted."),
+        Flag("initial-memory-map-size", "For scripts of etcd. It changes nothing.", 0, _size_value, "BYTES"),
+        Flag("wal-dir", "For scripts of etcd. It has to be empty: the log is in --data-dir.", "", text_value, "DIR"),
+    ),
+)

@@ -1,0 +1,1 @@
+"""The commands that show, revert and remove the past of keys."""

@@ -1,0 +1,103 @@
+"""Versions and changes of keys as lines and as JSON. A line holds no raw byte, and only the start of a long value."""
+
+from __future__ import annotations
+
+import sys
+from base64 import b64encode
+from collections import Counter
+from os.path import commonprefix
+from typing import Any, Final
+
+from coord.cli.global_flags import Settings
+from coord.cli.output.jsonl import text_field
+from coord.cli.output.printer import Report, text_lines
+from coord.cli.stdio import report_ignored, show
+from coord.client.admin.history import KeyChange
+from coord.tools.quoting import quote
+from coord.types import KeyValue
+
+_SHOWN_BYTES: Final = 80
+_CONTEXT_BYTES: Final = 20
+
+
+class Output:
+    """Prints rows as they come, or with `-w json` one document at the end."""
+
+    def __init__(self, settings: Settings, name: str) -> None:
+        self._printer = settings.printer("report")
+        self._is_json = settings.format == "json"
+        self._is_text = settings.format in ("simple", "table")
+        self.is_on_screen = self._is_text and sys.stdout.isatty()
+        """True if the user has seen the rows."""
+        self._name = name
+        self._objects: list[dict[str, Any]] = []
+        if settings.hex:
+            report_ignored(["--hex has no effect here: bytes that are no text are always escaped"])
+
+    def row(self, line: str, fields: dict[str, Any]) -> None:
+        """Add a row. Keys and values in `fields` are bytes."""
+        if self._is_text:
+            show(text_lines([line]))
+        elif self._is_json:
+            self._objects.append(self._encoded(fields))
+        else:
+            self._show(fields, [])
+
+    def end(self, words: list[str], **summary: Any) -> None:
+        """Print the last sentences, or the document."""
+        self._show({self._name: self._objects, **summary} if self._is_json else summary, words)
+
+    def _show(self, fields: dict[str, Any], words: list[str]) -> None:
+        show(self._printer.report(Report(self._name, (), (), self._encoded(fields), words)))
+
+    def _encoded(self, fields: dict[str, Any]) -> dict[str, Any]:
+        """Return an object with its bytes as `coord get` has them in this format."""
+        encoded: dict[str, Any] = {}
+        for name, value in fields.items():
+            if isinstance(value, bytes):
+                encoded |= {name: b64encode(value).decode()} if self._is_json else text_field(name, value)
+            else:
+                encoded[name] = self._encoded(value) if isinstance(value, dict) else value
+        return encoded
+
+
+def value_text(value: bytes, other: bytes = b"") -> str:
+    """Return a value in quotes. Of a long one, return the part where it begins to differ from `other`."""
+    if len(value) <= _SHOWN_BYTES:
+        return quote(value)
+    begin = max(0, len(commonprefix([value, other])) - _CONTEXT_BYTES)  # noqa: RUF071
+    end = begin + _SHOWN_BYTES
+    return f"{'…' * bool(begin)}{quote(value[begin:end])}{'…' * (end < len(value))} ({len(value)} bytes)"
+
+
+def kind_of(change: KeyChange) -> str:
+    """Return what has happened to a key."""
+    return "added" if change.before is None else "removed" if change.after is None else "changed"
+
+
+def change_line(change: KeyChange) -> str:
+    """Return a change for people."""
+    pairs = [pair for pair in (change.before, change.after) if pair is not None]
+    others = [pair.value for pair in reversed(pairs)] if len(pairs) == 2 else [b""]
+    texts = [value_text(pair.value, other) + lease_text(pair.lease) for pair, other in zip(pairs, others, strict=True)]
+    return f"{kind_of(change):<7}  {quote(change.key)}  {' -> '.join(texts)}"
+
+
+def lease_text(lease: int) -> str:
+    """Return what follows the value of a key with a lease."""
+    return f" (lease {lease:016x})" if lease else ""
+
+
+def change_object(change: KeyChange) -> dict[str, Any]:
+    """Return a change for programs."""
+    before, after = _pair_object(change.before), _pair_object(change.after)
+    return {"change": kind_of(change), "key": change.key, "before": before, "after": after}
+
+
+def _pair_object(pair: KeyValue | None) -> dict[str, Any] | None:
+    return None if pair is None else {"value": pair.value, "revision": pair.mod_revision, "lease": pair.lease}
+
+
+def counts_text(counts: Counter[str]) -> str:
+    """Return how many changes of each kind there are."""
+    return ", ".join(f"{count} {kind}" for kind, count in sorted(counts.items()))

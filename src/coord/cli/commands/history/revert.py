@@ -1,0 +1,88 @@
+"""`coord revert`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final
+
+from coord.cli.catalog import HOW_TO_INCLUDE, WITH_QUEUES_AND_JOBS, spared
+from coord.cli.command import Command
+from coord.cli.commands.history.output import Output, change_line, change_object, counts_text, kind_of
+from coord.cli.commands.history.revert_plan import Plan, make_plan
+from coord.cli.commands.history.revert_write import write_plan
+from coord.cli.commands.history.revisions import moment_value, prefix_of, revision_of
+from coord.cli.confirmation import confirm
+from coord.cli.flags import Flag, Parsed
+from coord.cli.global_flags import Settings
+from coord.cli.stdio import show_message
+from coord.client.sync.client import BlockingClient
+from coord.tools.errors import bad_arguments
+from coord.tools.quoting import quote
+
+_USAGE: Final = 'coord revert --to "10m ago" cfg/'
+
+
+def _plan(client: BlockingClient, line: Parsed, prefix: bytes) -> Plan:
+    target, known = revision_of(client, line, "to"), spared(client, line)
+    while True:
+        plan = make_plan(client, prefix, target, known, is_one_key=line.on("one-key"))
+        # A queue or a job may have begun between the two reads.
+        known = spared(client, line)
+        if not any(map(known.owner_of, plan.changes)):
+            return plan
+
+
+def _revert(line: Parsed, settings: Settings) -> None:
+    if "to" not in line.given:
+        raise bad_arguments("revert needs --to, with a revision or a time", _USAGE)
+    prefix, output = prefix_of(line, _USAGE), Output(settings, "changes")
+    if line.on("one-key") and not prefix:
+        raise bad_arguments("--one-key needs a key", "coord revert --to 1200 --one-key cfg/port")
+    with settings.client() as client:
+        plan = _plan(client, line, prefix)
+    for change in plan.changes.values():
+        output.row(change_line(change), change_object(change))
+    for key in plan.leased:
+        output.row(f"leased   {quote(key)}  is left alone", {"change": "leased", "key": key})
+    for entry in sorted(plan.left_alone):
+        output.row(f"{entry.kind:<7}  {quote(entry.name)}  is left alone", {"change": entry.kind, "key": entry.name})
+    if plan.left_alone:
+        show_message(HOW_TO_INCLUDE)
+    if prefix in plan.leased:
+        show_message("With --one-key, a key is put back in spite of a lease.")
+    counts, revision = counts_text(Counter(map(kind_of, plan.changes.values()))), None
+    if not plan.changes:
+        words = f"There is nothing to revert to revision {plan.target}."
+    elif line.on("dry-run"):
+        words = f"The plan for revision {plan.target}: {counts}. Nothing was changed."
+    else:
+        unseen = () if output.is_on_screen else map(change_line, plan.changes.values())
+        confirm(line, f"Revert this to revision {plan.target}?", details=unseen)
+        with settings.writer() as client:
+            revision = write_plan(client, plan)
+        words = f"Reverted to revision {plan.target}: {counts}. The revision is now {revision}."
+    output.end([words], to_revision=plan.target, revision=revision)
+
+
+revert = Command(
+    "revert",
+    _revert,
+    usage="--to=<revision|time> [prefix] [flags]",
+    text="""
+    Put keys back as they were at a revision or a time. Without a prefix, it takes all keys.
+
+    It shows the plan and asks. Then it makes all changes in one transaction, or none. It makes none if somebody's
+    write has altered the plan meanwhile. Keys with a lease, then or now, are left alone. So are queues and jobs.
+    """,
+    examples="""
+    coord revert --to 10m cfg/ --dry-run     # the same as "10m ago"
+    coord revert --to 1200 cfg/ --yes
+    """,
+    flags=(
+        Flag("to", "The state to go back to.", None, moment_value, "REVISION|TIME"),
+        Flag("one-key", "Take only the key of this name, also if it has or had a lease."),
+        WITH_QUEUES_AND_JOBS,
+        Flag("dry-run", "Only show the plan."),
+        Flag("yes", "Do not ask."),
+    ),
+)

@@ -1,0 +1,133 @@
+"""The plan of a revert: what differs from the target, and whether later writes alter that."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from attrs import define, evolve, field
+
+from coord.cli.commands.history.revisions import diff_pages, revision_errors
+from coord.cli.stdio import show_message
+from coord.client.admin.history import KeyChange
+from coord.client.recipes.catalog import Catalog, Entry
+from coord.client.sync.client import BlockingClient
+from coord.errors import Compacted
+from coord.limits import MAX_REQUEST_BYTES_MAX, REVERT_KEYS_MAX
+from coord.tools.errors import CommandError
+from coord.tools.quoting import quote
+from coord.types import KeyValue, LeaseId
+
+_NEWER_KEYS_READ: Final = 1000
+
+
+@define
+class Plan:
+    """The changes from the revision `seen` back to `target`, without leased keys and those of `spared`."""
+
+    prefix: bytes
+    target: int
+    spared: Catalog
+    is_one_key: bool = False
+    seen: int = 0
+    changes: dict[bytes, KeyChange] = field(factory=dict)
+    leased: dict[bytes, KeyChange] = field(factory=dict)
+    left_alone: set[Entry] = field(factory=set)
+
+    def add(self, change: KeyChange, *, with_leases: bool = False) -> None:
+        """Take in how a key would go back."""
+        self.leased.pop(change.key, None)
+        if _content(change.before) == _content(change.after):
+            return
+        if owner := self.spared.owner_of(change.key):
+            self.left_alone.add(owner)
+        else:
+            is_leased = any(pair and pair.lease for pair in (change.before, change.after))
+            (self.leased if is_leased and not with_leases else self.changes)[change.key] = change
+
+    def advance(self, client: BlockingClient, revision: int = 0) -> bytes | None:
+        """Move `seen` to a revision, or to the newest. If a key's change alters the plan, return that key instead."""
+        if self.is_one_key:
+            is_same = _content(client.get(self.prefix)) == _content(self.changes[self.prefix].before)
+            return None if is_same else self.prefix
+        for page in diff_pages(client, self.prefix, self.seen, revision):
+            for later in page.changes:
+                if later.key not in self.changes:
+                    then = self.leased[later.key].after if later.key in self.leased else later.before
+                    self.add(KeyChange(later.key, later.after, then))
+                if later.key in self.changes:
+                    return later.key
+            self.seen = page.to_revision
+        return None
+
+
+def make_plan(client: BlockingClient, prefix: bytes, target: int, spared: Catalog, *, is_one_key: bool) -> Plan:
+    """Return the plan for a prefix, or for one key whatever its leases are. Raises `CommandError`."""
+    plan = Plan(prefix, target, spared, is_one_key)
+    with revision_errors(target):
+        try:
+            then = _pair_at(client, prefix or b"\0", target)
+        except Compacted as error:
+            return _before_compaction(client, plan, error.compact_revision)
+    return _of_key(client, plan, then) if is_one_key else _of_prefix(client, plan)
+
+
+def too_large() -> CommandError:
+    """Return the error for a plan that does not fit into one write."""
+    return CommandError(
+        f"nothing was changed: one transaction takes {REVERT_KEYS_MAX} keys and --max-request-bytes at most",
+        hint="revert longer prefixes, one by one",
+    )
+
+
+def _of_prefix(client: BlockingClient, plan: Plan) -> Plan:
+    size_bytes = 0
+    for page in diff_pages(client, plan.prefix, plan.target):
+        plan.seen = page.to_revision
+        for change in page.changes:
+            plan.add(KeyChange(change.key, change.after, change.before))
+            if change.key in plan.changes:
+                size_bytes += len(change.key) + (len(change.before.value) if change.before else 0)
+        if len(plan.changes) > REVERT_KEYS_MAX or size_bytes > MAX_REQUEST_BYTES_MAX:
+            raise too_large()
+    return plan
+
+
+def _of_key(client: BlockingClient, plan: Plan, then: KeyValue | None) -> Plan:
+    key, with_leases = plan.prefix, plan.is_one_key
+    if with_leases and then and then.lease and client.lease_time_to_live(then.lease).ttl_s < 0:
+        show_message("Warning: the lease of that version has ended. The key gets none, and stays until it is deleted")
+        then = then._replace(lease=LeaseId(0))
+    plan.is_one_key = True
+    plan.add(KeyChange(key, client.get(key), then), with_leases=with_leases)
+    return plan
+
+
+def _before_compaction(client: BlockingClient, plan: Plan, oldest: int) -> Plan:
+    """A compaction keeps the last version of each key, however old. It keeps no trace of a deleted key."""
+    prefix, target, is_one_key = plan.prefix, plan.target, plan.is_one_key
+    compacted = f"the history at revision {target} is compacted"
+    if prefix and (then := _pair_at(client, prefix, oldest)) and then.mod_revision <= target:
+        if not is_one_key:
+            show_message(f"This takes only the key {quote(prefix)}, because the rest of {compacted}.")
+        return _of_key(client, plan, then)
+    if not is_one_key:
+        kept = client.range_response(
+            prefix, prefix=True, revision=oldest, min_mod_revision=target, limit=_NEWER_KEYS_READ
+        )
+        is_last_put = not kept.more and {pair.mod_revision for pair in kept.kvs if not pair.lease} == {target}
+        if is_last_put and (plan := _of_prefix(client, evolve(plan, target=oldest))).changes:
+            show_message(
+                f"Warning: {compacted}. Revision {oldest} has the same values, but lacks any key that was deleted "
+                "between the two"
+            )
+            return plan
+    hint = f"it begins at revision {oldest}. For an older version that 'coord history' lists, name its whole key"
+    raise CommandError(compacted, hint=hint)
+
+
+def _pair_at(client: BlockingClient, key: bytes, revision: int) -> KeyValue | None:
+    return next(iter(client.range_response(key, revision=revision).kvs), None)
+
+
+def _content(pair: KeyValue | None) -> tuple[bytes, int] | None:
+    return None if pair is None else (pair.value, pair.lease)

@@ -1,0 +1,86 @@
+"""Finds the revisions that a command line names, and reads what differs between them."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import NamedTuple
+
+from coord.cli.flags import Parsed
+from coord.cli.stdio import show_message
+from coord.client.admin.history import DiffResponse
+from coord.client.sync.client import BlockingClient
+from coord.errors import Compacted, OutOfRange
+from coord.moments import TIME_EXAMPLES, end_of_second_ms, parse_time_ms, understood
+from coord.tools.errors import CommandError, bad_arguments
+
+
+class Moment(NamedTuple):
+    """A revision, or else a Unix time."""
+
+    text: str
+    revision: int = 0
+    time_ms: int = 0
+
+
+def moment_value(text: str) -> Moment:
+    """Read the value of a flag. Raises `ValueError`."""
+    if text.isascii() and text.isdigit() and len(text) <= 18 and int(text):
+        return Moment(text, int(text))
+    try:
+        time_ms = parse_time_ms(text, int(time.time() * 1000))
+    except ValueError:
+        raise ValueError(f"allowed are a revision from 1 on, and a time such as {TIME_EXAMPLES}") from None
+    return Moment(text, time_ms=end_of_second_ms(time_ms))
+
+
+def prefix_of(line: Parsed, usage: str) -> bytes:
+    """Return the only argument, or the empty prefix."""
+    if len(line.words) > 1:
+        raise bad_arguments("this command takes one prefix at most", usage)
+    return os.fsencode(line.words[0]) if line.words else b""
+
+
+def revision_of(client: BlockingClient, line: Parsed, flag: str) -> int:
+    """Return the revision that a flag names, and say how a time was read. Raises `CommandError` if it is not known."""
+    moment: Moment = line.given[flag]
+    if moment.revision:
+        return moment.revision
+    show_message(understood(flag, moment.time_ms, int(time.time() * 1000)))
+    found = client.revision_at(moment.time_ms)
+    if moment.text.strip().lower() == "now":
+        return found.header.revision  # whatever the clocks say
+    if found.high < found.compact_revision:
+        raise _compacted(moment.text, found.compact_revision)
+    if found.low != found.high:
+        low = max(found.low, found.compact_revision)
+        raise CommandError(
+            f"the revision at {moment.text} is not known: revisions there have no time, or members' clocks disagree",
+            hint=f"name a revision from {low} to {found.high}" if low < found.high else f"name revision {low}",
+        )
+    return found.low
+
+
+def diff_pages(client: BlockingClient, prefix: bytes, before: int, after: int = 0) -> Iterator[DiffResponse]:
+    """Yield all pages of a diff, at least one."""
+    with revision_errors(before, after):
+        yield (page := client.diff(prefix, before, after))
+        while page.next_key:
+            yield (page := client.diff(prefix, before, page.to_revision, start=page.next_key))
+
+
+@contextmanager
+def revision_errors(before: int, after: int = 0) -> Iterator[None]:
+    """Raise `CommandError` if the block cannot read these revisions."""
+    try:
+        yield
+    except Compacted as error:
+        raise _compacted(f"revision {min(before, after or before)}", error.compact_revision) from None
+    except OutOfRange as error:
+        raise CommandError(f"there is no revision {max(before, after)} yet: the newest is {error.revision}") from None
+
+
+def _compacted(what: str, compact_revision: int) -> CommandError:
+    return CommandError(f"the history at {what} is compacted", hint=f"it begins at revision {compact_revision}")

@@ -1,0 +1,1 @@
+"""The commands that found a cluster, and change its hosts, members and release."""

@@ -1,0 +1,80 @@
+"""`coord leave`: retire this host, or undo an `init`."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from coord.cli.command import Command
+from coord.cli.commands.hosts import setup
+from coord.cli.flags import Flag, Parsed, refuse_extra_arguments
+from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.stdio import show_message
+from coord.config import read_file
+from coord.store.data_directory import LEFT_NAME, LOST_AND_FOUND
+from coord.tools.errors import CommandError, file_errors
+from coord.tools.setup import checks
+from coord.tools.setup.progress import LEAVE, read_progress
+
+
+def _leave(line: Parsed, settings: Settings) -> None:
+    refuse_extra_arguments(line)
+    from coord.tools.setup.leaving import Leaving, remove_files, report_kept  # only here: it loads `cryptography`
+
+    layout = setup.layout_of(line)
+    if "dir" not in line.given:
+        setup.SYSTEMD.check(())
+    with file_errors(), cluster_errors():
+        progress = read_progress(layout.progress)
+        if progress is None and layout.settings.exists():
+            hint = "run 'coord member remove NAME' on another member, and disable this node's service"
+            raise CommandError(f"{layout.settings} is not from 'coord init' or 'coord join'", hint=hint)
+        # Settings that were there before the CA are somebody else's.
+        if progress is not None and layout.settings.exists() and (progress.command == LEAVE or layout.ca.exists()):
+            host = setup.host_of(line, Leaving, read_file(str(layout.settings)))
+            if host.systemd and not line.on("force"):
+                host.systemd.check(checks.places_of(host.config))
+            host.leave(progress, deletes_data=line.on("delete-data"), force=line.on("force"))
+            return
+        if progress is None and "dir" in line.given and not _has_left(layout.data):
+            raise CommandError(
+                f"no node is set up in {layout.home}", hint="give the --dir that 'coord init' or 'coord join' had"
+            )
+        if progress is not None:
+            remove_files(layout, layout.members)
+        if line.on("delete-data") and (layout.data / LEFT_NAME).exists():
+            shutil.rmtree(layout.data / LEFT_NAME)
+        show_message(f"No node is set up in {layout.home}{' any more' if progress else ''}.")
+        report_kept(layout.data, [layout.backups], show_message)
+
+
+def _has_left(data: Path) -> bool:
+    """Return whether a data directory is as this command leaves it, so that a repetition is no mistake."""
+    return (data / LEFT_NAME).is_dir() or (data.is_dir() and all(one.name == LOST_AND_FOUND for one in data.iterdir()))
+
+
+leave = Command(
+    "leave",
+    _leave,
+    usage="[flags]",
+    text="""
+    Take this host out of its cluster, or undo 'coord init'.
+
+    The cluster removes the member, unless that would cost its quorum. Then the node stops, and its unit, keys and
+    settings are deleted. The data moves into left/ in the data directory, so the host can found or join a cluster
+    again. The last member also keeps the CA there. Backups always stay. After a failure or Ctrl-C, the same command
+    finishes the job. On a copy of a running member's machine, it cleans the copy, and the member stays.
+    """,
+    examples="""
+    coord leave
+    coord leave --dir n3 --delete-data
+    """,
+    flags=(
+        *setup.HOST_FLAGS,
+        Flag("delete-data", "Delete the data, also what an earlier run has kept, and the last member's CA."),
+        Flag(
+            "force", "Leave also if the cluster does not answer, or loses its quorum. The member is not removed then."
+        ),
+    ),
+    has_global_flags=False,
+)

@@ -1,0 +1,80 @@
+"""`coord renumber`."""
+
+from __future__ import annotations
+
+from coord.cli.command import Command
+from coord.cli.commands.hosts.setup import HOST_FLAGS, address_of, existing_host, host_of
+from coord.cli.flags import Flag, Parsed, list_value, refuse_extra_arguments, text_value
+from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.stdio import show_message
+from coord.config import Url
+from coord.config.addresses import parse_url
+from coord.host_files import SEEDS_MAX
+from coord.tools.cert_subjects import read_host
+from coord.tools.errors import bad_arguments, file_errors
+from coord.tools.profile_file import with_values
+from coord.tools.setup import checks
+
+
+def _renumber(line: Parsed, settings: Settings) -> None:
+    from coord.tools.setup.host import Host  # only here: they load `cryptography`
+    from coord.tools.setup.renumber import Renumbering, moved_urls
+
+    refuse_extra_arguments(line)
+    if len(line.texts("member")) > SEEDS_MAX:
+        raise bad_arguments(f"--member takes at most {SEEDS_MAX} addresses", "one is enough")
+    with file_errors(), cluster_errors():
+        old = existing_host(line, Host)
+        seeds = [_seed(word, old.peer_url.port) for word in line.texts("member")]
+        address = address_of(line) or _found_address(old.peer_url, seeds)
+        listen = checks.listen_host(address, show_message)
+        if address != old.peer_url.host:
+            checks.check_local(listen)
+        changes = moved_urls(old.config, address, listen, is_service=old.systemd is not None)
+        host_of(line, Renumbering, with_values(old.settings, changes)).run(old, seeds)
+
+
+def _found_address(old: Url, seeds: list[Url]) -> str:
+    """A host keeps its name. Release 0.4 listened only at the IP address that the name had at first."""
+    return checks.own_address(seeds) if old.is_bindable else old.host
+
+
+def _seed(word: str, port: int) -> Url:
+    try:
+        url = parse_url(word)
+    except ValueError:
+        return Url(str(read_host(word)), port)
+    return Url(str(read_host(url.host)), url.port)
+
+
+renumber = Command(
+    "renumber",
+    _renumber,
+    usage="[flags]",
+    text="""
+    Give this host's node a new address. Run it on each host whose address has changed.
+
+    It changes coord.toml and root's profile, and starts the node again with a new certificate. The other members know
+    the node by its key, so this needs no quorum. If all hosts have new addresses, name one of them with --member on the
+    others. After a failure or Ctrl-C, the same command finishes the job.
+    """,
+    examples="""
+    coord renumber --address 10.0.1.1
+    coord renumber --address 10.0.1.2 --member 10.0.1.1      # all hosts have moved
+    coord renumber --address 127.0.0.11 --dir n1             # in the foreground
+    """,
+    flags=(
+        Flag(
+            "address", "Where the other hosts reach this one now. Needed if that is not clear.", "", text_value, "HOST"
+        ),
+        Flag(
+            "member",
+            "The new address of another host. Add its port for members, if that differs from this host's.",
+            (),
+            list_value,
+            "HOST[:PORT]",
+        ),
+        *HOST_FLAGS,
+    ),
+    has_global_flags=False,
+)

@@ -1,0 +1,342 @@
+"""`coord upgrade`: status, check, finish and lower."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from attrs import evolve
+
+from coord import __version__
+from coord.cli.command import Command, Group
+from coord.cli.commands.hosts.upgrade.large_values import find_large_values
+from coord.cli.commands.hosts.upgrade.members import ClusterView, hashes, lags, query_members
+from coord.cli.commands.hosts.upgrade.plan import (
+    Finding,
+    Goal,
+    findings,
+    next_step,
+    rough_duration,
+    to_replace,
+    waits_for,
+)
+from coord.cli.commands.users.quota import command_of, known_quotas
+from coord.cli.commands.users.user_limit import limit_commands
+from coord.cli.flags import Flag, Parsed, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import Report
+from coord.cli.stdio import show, show_message
+from coord.client.connection.endpoints import over_tcp
+from coord.client.sync.client import BlockingClient
+from coord.errors import ApiError, ConfigError, OutcomeUnknown
+from coord.protocol.ca_state import Phase
+from coord.protocol.features import LARGE_WRITES, OLDEST, QUOTAS, REGISTERED_KEYS, RELEASES, USER_LIMITS
+from coord.protocol.release import known_by
+from coord.tools.errors import CommandError, bad_arguments, describe_error
+from coord.tools.setup import keys, rotation
+from coord.tools.wait import Wait
+
+FIRST_TIMEOUT_S: Final = 60.0
+"""It doubles with each try, up to `CHANGE_TIMEOUT_S`."""
+CHANGE_TIMEOUT_S: Final = 1800.0
+"""Before the cluster version rises the members compare all that they hold, beside their other work."""
+PROPAGATION_TIMEOUT_S: Final = 60.0
+"""Each member records the cluster version in its data directory soon after."""
+_MORE: Final = "'coord upgrade status' shows what each member waits for"
+
+
+def release_value(text: str) -> str:
+    """Read a release that this one knows, such as `0.1` or `0.1.0`; raises `ValueError` for anything else."""
+    release = text.strip().removeprefix("v")
+    if not release[:1].isdigit() or "." not in release or not known_by(release):
+        raise ValueError(f"coord knows the releases {RELEASES[OLDEST]} to {__version__}; a later one checks for itself")
+    return release
+
+
+def _status(line: Parsed, settings: Settings) -> None:
+    _no_words(line)
+    printer = settings.printer("report")
+    with settings.client() as client:
+        view = query_members(client)
+    goal = Goal.of(view, line.text("to"))
+    rows = [
+        (
+            found.name,
+            f"{found.member.id:x}",
+            found.endpoint,
+            found.status.version if found.status else "down",
+            waits_for(found, view, goal),
+        )
+        for found in view.members
+    ]
+    step, is_done = next_step(view, goal)
+    summary = _version(view.cluster_version) | {"next": step, "done": is_done}
+    words = [_version_line(view.cluster_version), f"next: {step}"]
+    show(printer.report(Report("members", ("name", "ID", "endpoint", "release", "waits for"), rows, summary, words)))
+    if not is_done:
+        raise CommandError("")
+
+
+def _check(line: Parsed, settings: Settings) -> None:
+    _no_words(line)
+    printer = settings.printer("report")
+    with settings.client() as client:
+        view = query_members(client)
+        goal = Goal.of(view, line.text("to"))
+        is_led = view.leader is not None
+        alarms = client.alarms().alarms if is_led else []
+        late = lags(client, view)
+        found = findings(view, goal, late, hashes(client, view, late) if is_led else {}, alarms)
+        if is_led and goal.is_below(LARGE_WRITES.since) and (large := _large_values(settings, view, goal.release)):
+            found.append(large)
+    if path := line.text("config-file"):
+        found += check_config_file(path)
+    left = to_replace(view, goal)
+    may = f"coord {goal.release} may be installed on {left[0]} now" if left else f"all run coord {goal.release}"
+    words = [] if found else [f"nothing is in the way: {may}"]
+    rows = [(one.member, one.problem, one.remedy) for one in found]
+    summary = {"ready": not found}
+    show(printer.report(Report("findings", ("member", "problem", "remedy"), rows, summary, words)))
+    if found:
+        raise CommandError("")
+
+
+def check_config_file(path: str) -> list[Finding]:
+    """Return what this release refuses in a configuration file, such as an option that is gone."""
+    from coord.config import load, read_file  # only here: other commands of clients do not load a node's options
+
+    try:
+        load({"config-file": path}, {}, read_file)
+    except ConfigError as error:
+        remedy = f"correct it before coord {__version__} is installed there"
+        return [Finding(path, problem, remedy) for problem in str(error).splitlines()]
+    return []
+
+
+def _finish(line: Parsed, settings: Settings) -> None:
+    _no_words(line)
+    _change(settings, 0)
+
+
+def _lower(line: Parsed, settings: Settings) -> None:
+    _no_words(line)
+    _change(settings, known_by(line.text("to")) if line.text("to") else -1, line.text("to"))
+
+
+def _change(settings: Settings, wanted: int, release: str = "") -> None:
+    """Set the cluster version, 0 for the newest and -1 for the one before, and wait until all members have it."""
+    printer = settings.printer("report")
+    with settings.client() as client:
+        view = query_members(client)
+        if down := [f"{found.name} {found.failure}" for found in view.members if found.status is None]:
+            raise CommandError("; ".join(down), hint=_MORE)
+        current = view.cluster_version
+        version = max(current - 1, OLDEST) if wanted < 0 else wanted
+        if version > current:
+            raise CommandError(f"the cluster version is only {current}", hint="'coord upgrade finish' raises it")
+        if not wanted and any(status.known_version > current for _, status in view.answers):
+            show_message("the members compare what they hold first: a minute for some 500 000 keys")
+        dropped = _dropped(client, version, current) if wanted else []
+        if version != current:
+            _refuse_large_values(settings, view, version, current)
+            version = _set(client, version, current)
+        for what, command in dropped:
+            show_message(f"{what} dropped; after the next upgrade, run: {command}")
+        view = _wait_for_version(client, version)
+        if wanted:
+            # Clients could write such values until now.
+            _refuse_large_values(settings, view, version, version)
+        elif REGISTERED_KEYS.is_on(version) and keys.requires_keys(client) is False:
+            show_message(keys.STAYS_OPEN)
+    meaning = _finished(version) if not wanted else _lowered(view, release or RELEASES.get(version, ""))
+    summary = _version(version) | {"meaning": meaning}
+    show(printer.report(Report("members", (), (), summary, [_version_line(version), meaning])))
+
+
+def _dropped(client: BlockingClient, version: int, current: int) -> list[tuple[str, str]]:
+    """Return what the lower version cannot keep, each with the command that sets it again."""
+    found = []
+    if QUOTAS.is_on(current) and not QUOTAS.is_on(version):
+        found += [("a quota is", command_of(one)) for one in known_quotas(client)]
+    if USER_LIMITS.is_on(current) and not USER_LIMITS.is_on(version):
+        found += [("the limits of a user are", command) for command in limit_commands(client)]
+    if REGISTERED_KEYS.is_on(current) and not REGISTERED_KEYS.is_on(version) and keys.requires_keys(client):
+        _refuse_during_rotation(client)
+        what = "a removed host can be root again, because all registered keys, also those of users, are"
+        found.append((what, "coord cert require"))
+    return found
+
+
+def _refuse_during_rotation(client: BlockingClient) -> None:
+    """Without registered keys, the rotation could never end."""
+    if rotation.settled(client, PROPAGATION_TIMEOUT_S).phase is not Phase.DONE:
+        text = "the CA is being replaced, and a lower version cannot finish that"
+        raise CommandError(text, hint="'coord ca rotate' says how to end the old CA; then run this again")
+
+
+def _large_values(settings: Settings, view: ClusterView, release: str) -> Finding | None:
+    """Search the data, unless all members run a release before 0.3 already."""
+    newer = [found.member for found, status in view.answers if LARGE_WRITES.is_on(status.known_version)]
+    # The command's own endpoints may run 0.1, which sends no backup.
+    endpoints = (*settings.endpoints, *(url for member in newer for url in over_tcp(member.client_urls)))
+    return find_large_values(evolve(settings, endpoints=endpoints), release) if newer else None
+
+
+def _refuse_large_values(settings: Settings, view: ClusterView, version: int, current: int) -> None:
+    """Raise `CommandError` if the release of a cluster version could not take a snapshot of the data."""
+    if OLDEST <= version < LARGE_WRITES.since and (large := _large_values(settings, view, RELEASES[version])):
+        raise CommandError(f"the cluster is at version {current}, and {large.problem}", hint=large.remedy)
+
+
+def _set(client: BlockingClient, wanted: int, current: int) -> int:
+    """Ask for another cluster version than the `current` one; return it once the cluster has it."""
+    timeout_s = FIRST_TIMEOUT_S
+    while True:
+        try:
+            return client.set_cluster_version(wanted, timeout=timeout_s).version
+        except OutcomeUnknown as error:
+            if (version := query_members(client).cluster_version) != current:
+                return version
+            if timeout_s > CHANGE_TIMEOUT_S:
+                raise CommandError(error.text, hint=_MORE) from error
+            # A short first timeout leaves a node that hangs. Longer ones suit a large store.
+            timeout_s *= 2
+        except ApiError as error:
+            raise CommandError(describe_error(error)[0], hint=_MORE) from error
+
+
+def _wait_for_version(client: BlockingClient, version: int) -> ClusterView:
+    """Wait until every member has the cluster version, and a data directory that says so."""
+    wait = Wait(PROPAGATION_TIMEOUT_S)
+    while True:
+        view = query_members(client)
+        late = [
+            found.name
+            for found in view.members
+            if found.status is None or {found.status.cluster_version, found.status.needed_version} != {version}
+        ]
+        if not late:
+            return view
+        if wait.is_over:
+            raise CommandError(f"the cluster version is {version}, but not yet on {', '.join(late)}", hint=_MORE)
+        wait.pause()
+
+
+def _finished(version: int) -> str:
+    """Return what holds from now on."""
+    if version == OLDEST:
+        return "nothing is new"
+    first = RELEASES.get(version, "of this version")
+    return f"releases before coord {first} start on no member now, until 'coord upgrade lower'"
+
+
+def _lowered(view: ClusterView, release: str) -> str:
+    soon_s = view.leader.rises_in_s if view.leader else -1
+    until = f"; if none does, the cluster version rises again in {rough_duration(soon_s)}" if soon_s >= 0 else ""
+    return f"every member can run coord {release} again{until}"
+
+
+def _version(version: int) -> dict[str, int | str]:
+    return {"cluster_version": version, "release": RELEASES.get(version, "")}
+
+
+def _version_line(version: int) -> str:
+    return f"cluster version {version} (coord {RELEASES.get(version, 'of a later release')})"
+
+
+def _no_words(line: Parsed) -> None:
+    if line.words:
+        raise bad_arguments(f"{line.words[0]} is no argument of this command", "a release is given by --to")
+
+
+_TO: Final = Flag(
+    "to", "Release to go to, such as 0.1. Without this flag it is the newest.", "", release_value, "VERSION"
+)
+
+upgrade = Group(
+    "upgrade",
+    text="Upgrade a running cluster to another release or go back, one node at a time, while clients go on working.",
+    commands=(
+        Command(
+            "status",
+            _status,
+            usage="[flags]",
+            text="""
+            Show the state of an upgrade, and the next step.
+
+            The fields of a line are: name, ID, endpoint, release, and what the member waits for. Without --to the
+            target is the newest release that a member or this command has. The exit status is 0 if nothing is left to
+            do, else 1.
+            """,
+            examples="""
+            coord upgrade status
+            coord upgrade status --to 0.1 -w table
+            """,
+            flags=(_TO,),
+        ),
+        Command(
+            "check",
+            _check,
+            usage="[flags]",
+            text="""
+            Check whether the next node can be replaced now.
+
+            Each line is a problem: the member, what is wrong, what to do. All members must answer, have caught up and
+            have the same data, and no alarm may be on. With --config-file, this release must also know all settings
+            in that file. The exit status is 0 if there is no problem, else 1.
+            """,
+            examples="""
+            coord upgrade check
+            coord upgrade check --to 0.1
+            coord upgrade check --config-file=/etc/coord/coord.toml
+            """,
+            flags=(
+                _TO,
+                Flag(
+                    "config-file",
+                    "File with the settings of a node, to check against this release.",
+                    "",
+                    text_value,
+                    "FILE",
+                ),
+            ),
+        ),
+        Command(
+            "finish",
+            _finish,
+            usage="[flags]",
+            text="""
+            Finish an upgrade, once all members run the new release.
+
+            The members first compare their data. Then they start to use the formats of the new release, and the old
+            release can no longer start on their data directories; 'coord upgrade lower' takes this back. An upgrade
+            also finishes by itself after a day: see --finish-upgrade-after of 'coord serve'. The exit status is 0
+            when every member is done, and 1 if the cluster refuses. Releases 0.3 and 0.4 have the same formats, so
+            there is nothing to finish between them.
+            """,
+            examples="coord upgrade finish",
+        ),
+        Command(
+            "lower",
+            _lower,
+            usage="[flags]",
+            text="""
+            Take 'coord upgrade finish' back, so that the old release can be installed again.
+
+            Quotas, limits of users and registered keys are dropped, and the command prints how to set them again.
+
+            For a release before 0.3, the command reads all data and refuses values above 3 MiB.
+            The exit status is 0 when every data directory is ready for the old release, and 1 if the cluster refuses.
+            """,
+            examples="coord upgrade lower --to 0.1",
+            flags=(
+                Flag(
+                    "to",
+                    "Release to go back to, such as 0.1. Without this flag the cluster version falls by one.",
+                    "",
+                    release_value,
+                    "VERSION",
+                ),
+            ),
+        ),
+    ),
+)

@@ -1,0 +1,232 @@
+"""How far an upgrade is, what comes next, and what blocks it. Pure: it works on the members' statuses."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from attrs import frozen
+
+from coord import __version__
+from coord.cli.commands.hosts.upgrade.members import ClusterView, MemberStatus
+from coord.client.responses import Alarm, HashKVResponse, StatusResponse
+from coord.errors import Kind, kind_of
+from coord.protocol.features import RELEASES
+from coord.protocol.release import known_by, numbers_of
+from coord.tools.member_names import word_for
+from coord.types import AlarmType
+
+CLUSTER: Final = "cluster"
+"""The subject of a finding that is about no single member."""
+_HOUR_S: Final = 3600
+
+
+@frozen
+class Finding:
+    """What keeps the next node from being replaced: whom it is about, what is wrong, and what to do."""
+
+    member: str
+    problem: str
+    remedy: str
+
+
+@frozen
+class Goal:
+    """The release that all members are to run; `wanted` is what the user said, nothing for the newest there is."""
+
+    release: str
+    wanted: str = ""
+
+    @staticmethod
+    def of(view: ClusterView, wanted: str) -> Goal:
+        """Return what a command is to bring the members to."""
+        newest = max([__version__, *(status.version for _, status in view.answers)], key=numbers_of)
+        return Goal(wanted or newest, wanted)
+
+    def is_met_by(self, status: StatusResponse) -> bool:
+        """Return True if a member runs it: every 0.1.x is the 0.1 that was asked for."""
+        numbers = numbers_of(self.release)
+        return numbers_of(status.version)[: len(numbers)] == numbers
+
+    def is_below(self, version: int) -> bool:
+        """Return True if it does not know a cluster version."""
+        return bool(self.wanted) and known_by(self.wanted) < version
+
+
+def needed_by(status: StatusResponse, view: ClusterView) -> str:
+    """Return the release without which a member is refused by the others, who finished an upgrade; else nothing."""
+    version = view.cluster_version
+    return RELEASES.get(version, __version__) if status.known_version < version else ""
+
+
+def is_version_unrecorded(status: StatusResponse, view: ClusterView) -> bool:
+    """Return True if a data directory has not recorded the cluster version yet. That takes a second, and space."""
+    return status.cluster_version == view.cluster_version != status.needed_version
+
+
+def waits_for(found: MemberStatus, view: ClusterView, goal: Goal) -> str:
+    """Return what a member waits for, nothing if it is done."""
+    status = found.status
+    if status is None:
+        return f"its start: {found.why}"
+    if release := needed_by(status, view):
+        return f"coord {release}"
+    if not status.leader_id:
+        return "a leader"
+    if goal.is_below(view.cluster_version):
+        return "'coord upgrade lower'"
+    if is_version_unrecorded(status, view):
+        return f"space on its disk, to note cluster version {view.cluster_version}"
+    if not goal.is_met_by(status):
+        return f"coord {goal.release}"
+    if status.known_version > view.cluster_version:
+        return f"cluster version {status.known_version}"
+    return ""
+
+
+def next_step(view: ClusterView, goal: Goal) -> tuple[str, bool]:
+    """Return what to do next, and whether that is nothing."""
+    answers = view.answers
+    for found in view.members:
+        if found.status is None:
+            return f"start {found.name}, which {found.failure}", False
+    for found, status in answers:
+        # Nothing else helps: no leader reaches it, and the cluster version is not lowered without it.
+        if release := needed_by(status, view):
+            return f"install coord {release} on {found.name} at once: the others refuse coord {status.version}", False
+    if view.leader is None:
+        return "wait for a leader; 'coord endpoint status --cluster' shows what each member says", False
+    if goal.is_below(view.cluster_version):
+        return f"'coord upgrade lower --to {goal.release}', then install coord {goal.release} node by node", False
+    if late := [found.name for found, status in answers if is_version_unrecorded(status, view)]:
+        return (
+            f"free space on the disk of {', '.join(late)}: it is to note cluster version {view.cluster_version}",
+            False,
+        )
+    if left := to_replace(view, goal):
+        to = f" --to {goal.wanted}" if goal.wanted else ""
+        then = f", then on {', '.join(left[1:])}" if left[1:] else ""
+        return f"install coord {goal.release} on {left[0]}{then}; 'coord upgrade check{to}' tells when", False
+    releases = " and ".join(sorted({status.version for _, status in answers}, key=numbers_of))
+    known = min(status.known_version for _, status in answers)
+    if known > view.cluster_version and not goal.is_below(known):
+        if differ := next((error for _, status in answers for error in status.errors if _is_corrupt(error)), ""):
+            return f"'coord upgrade check' shows what is in the way: {differ}", False
+        soon_s = view.leader.rises_in_s
+        by_itself = f", or wait: it happens by itself in {rough_duration(soon_s)}" if soon_s >= 0 else ""
+        return f"'coord upgrade finish', since all run coord {releases}{by_itself}", False
+    return f"nothing, all run coord {releases}", True
+
+
+def to_replace(view: ClusterView, goal: Goal) -> list[str]:
+    """Return the members that run another release, the leader last: it transfers leadership when it stops."""
+    leader_id = view.leader.header.member_id if view.leader else 0
+    others = [
+        (found.member.id == leader_id, found.name) for found, status in view.answers if not goal.is_met_by(status)
+    ]
+    return [name for _, name in sorted(others)]
+
+
+def findings(
+    view: ClusterView,
+    goal: Goal,
+    lags: Mapping[int, int],
+    hashes: Mapping[int, HashKVResponse | str],
+    alarms: Sequence[Alarm],
+) -> list[Finding]:
+    """Return all that keeps the next node from being replaced, member by member, then what is about several."""
+    found = [
+        finding for member in view.members for finding in _member_findings(member, view, lags.get(member.member.id, 0))
+    ]
+    if view.leader is None:
+        found.append(Finding(CLUSTER, "has no leader", "start the members that are down"))
+    names = {member.member.id: member.name for member in view.members}
+    found += [_of_alarm(names.get(one.member_id, f"{one.member_id:x}"), one.alarm) for one in alarms]
+    found += _differing(view, names, hashes)
+    if goal.is_below(view.cluster_version):
+        problem = f"has version {view.cluster_version}, which coord {goal.release} does not know"
+        found.append(Finding(CLUSTER, problem, f"'coord upgrade lower --to {goal.release}'"))
+    for member, status in view.answers:
+        if is_version_unrecorded(status, view):
+            problem = f"its data directory does not say yet that the cluster has version {view.cluster_version}"
+            found.append(Finding(member.name, problem, "free space on its disk, if this lasts"))
+        elif goal.is_below(status.needed_version):
+            problem = f"its data directory needs coord {RELEASES.get(status.needed_version, status.version)}"
+            found.append(Finding(member.name, problem, f"'coord upgrade lower --to {goal.release}'"))
+    return found
+
+
+def _member_findings(found: MemberStatus, view: ClusterView, lacking: int) -> Iterator[Finding]:
+    status = found.status
+    if status is None:
+        remedy = "start it" if found.endpoint else f"start it, or {_removal(view, found.member.id)}"
+        yield Finding(found.name, found.failure, remedy)
+        return
+    if not known_by(status.version):
+        problem = f"runs coord {status.version}, and this command is of {__version__}"
+        yield Finding(found.name, problem, "ask with the 'coord' of that release")
+    if release := needed_by(status, view):
+        yield Finding(
+            found.name, f"is refused by the others, since it runs coord {status.version}", f"install coord {release}"
+        )
+        return  # What else it lacks follows from that.
+    if lacking:
+        yield Finding(found.name, f"lacks {lacking} entries of the log", "wait until it has caught up")
+    if found.member.becomes_voter:
+        yield Finding(found.name, "is being brought up to date, and has no vote yet", "wait until it votes")
+    if view.leader is not None:
+        # What follows etcd's texts is the reason. Alarms are reported separately.
+        # A program's certificate is no fault of a member, and its warning lasts for months.
+        for error in status.errors:
+            if (kind := kind_of(error)) not in (Kind.ALARM, Kind.CORRUPT, Kind.CLIENT_CERTIFICATE):
+                by_hand = "fix that first, or go on after 'coord snapshot save'"
+                yield Finding(found.name, error, by_hand if kind is Kind.BACKUP_FAILED else "wait until that is over")
+
+
+def _removal(view: ClusterView, member_id: int) -> str:
+    members = {found.member.id: found.member for found in view.members}
+    return f"'coord member remove {word_for(list(members.values()), members[member_id])}'"
+
+
+def _is_corrupt(error: str) -> bool:
+    return kind_of(error) is Kind.CORRUPT
+
+
+def _of_alarm(name: str, alarm: AlarmType) -> Finding:
+    if alarm is AlarmType.CORRUPT:
+        return Finding(name, "has the alarm CORRUPT", "replace what differs, then 'coord alarm disarm'")
+    return Finding(name, f"has the alarm {alarm.name}", "free space on it, or raise its quota")
+
+
+def _differing(
+    view: ClusterView, names: Mapping[int, str], hashes: Mapping[int, HashKVResponse | str]
+) -> Iterator[Finding]:
+    """Compare the members' hashes, and name those that differ from the majority."""
+    by_member = {}
+    for member, hashed in hashes.items():
+        if isinstance(hashed, str):
+            yield Finding(names[member], f"does not report its hash ({hashed})", "try again")
+        else:
+            by_member[member] = hashed.hash, hashed.compact_revision
+    if len({compact_revision for _, compact_revision in by_member.values()}) > 1:
+        yield Finding(CLUSTER, "is compacted while its members are compared", "try again")
+        return
+    if len(set(by_member.values())) <= 1:
+        return
+    usual, count = Counter(by_member.values()).most_common(1)[0]
+    if 2 * count <= len(by_member):
+        everybody = ", ".join(names[member] for member in by_member)
+        yield Finding(everybody, "hold different keys", "find out which is right: 'coord endpoint hashkv --cluster'")
+        return
+    for member, answer in by_member.items():
+        if answer != usual:
+            remedy = f"replace it: {_removal(view, member)}, then 'coord member add'"
+            yield Finding(names[member], "holds other keys than the others", remedy)
+
+
+def rough_duration(seconds: int) -> str:
+    """Return a duration for people: `23h`, `5m`, `40s`."""
+    if seconds >= 2 * _HOUR_S:
+        return f"{seconds // _HOUR_S}h"
+    return f"{seconds // 60}m" if seconds >= 120 else f"{seconds}s"

@@ -1,0 +1,230 @@
+"""`coord txn`: compares, then operations for success and for failure, read from standard input."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from coord.cli.command import Command
+from coord.cli.commands.keys.delete import DELETE_FLAGS, parse_delete
+from coord.cli.commands.keys.get import GET_FLAGS, parse_get
+from coord.cli.commands.keys.put import PUT_FLAGS, parse_put
+from coord.cli.flags import Flag, Parsed, parse, plain_int
+from coord.cli.global_flags import Settings
+from coord.cli.stdin import Lines
+from coord.cli.stdio import report_ignored, show
+from coord.client import op
+from coord.client.txn import Compare, Operation
+from coord.tools.errors import EXIT_INPUT, SHOWN_MAX, CommandError, bad_arguments
+from coord.tools.quoting import quote, unquote
+from coord.types import CompareResult, CompareTarget
+
+T = TypeVar("T")
+
+_BLANKS: Final = " \t\r\n\f\v"
+"""Other spaces of Unicode belong to a word."""
+_WORD: Final = re.compile(r"""(?:"(?:[^"\\]++|\\.)*+"|'[^']*+')(?!\S)|([^'"\s]\S*+)|(\S++)""", re.ASCII)
+"""The first group is a word without quotes. The second is one whose quotes do not close, or not at its end."""
+_QUOTED: Final = re.compile(r'\s*+("(?:[^"\\]++|\\.)*+"|`[^`]*+`)')
+_RELATION: Final = re.compile(r"\)\s*(\S+)")
+_WORDS_MAX: Final = 1_000
+_LINES_MAX: Final = 10_000
+"""No node takes more in a part of a transaction."""
+_TARGETS: Final = {
+    "ver": CompareTarget.VERSION,
+    "version": CompareTarget.VERSION,
+    "c": CompareTarget.CREATE,
+    "create": CompareTarget.CREATE,
+    "m": CompareTarget.MOD,
+    "mod": CompareTarget.MOD,
+    "val": CompareTarget.VALUE,
+    "value": CompareTarget.VALUE,
+    "lease": CompareTarget.LEASE,
+}
+_RELATIONS: Final = {
+    "=": CompareResult.EQUAL,
+    "!=": CompareResult.NOT_EQUAL,
+    ">": CompareResult.GREATER,
+    "<": CompareResult.LESS,
+}
+_COMPARE_HINT: Final = 'a compare reads: mod("key") > "0"; fields: create, mod, version, value, lease; = != > <'
+_OPERATION_HINT: Final = "an operation reads: put <key> <value>, get <key> or del <key>, each with its flags"
+
+
+def split_words(line: str) -> list[str]:
+    """Return the words of a line; quotes keep spaces inside one word, and double quotes know escapes.
+
+    Raises `CommandError` for an escape that does not exist, and for quotes that do not enclose a whole word.
+    """
+    words: list[str] = []
+    for match in _WORD.finditer(line):
+        word, plain, broken = match[0], match[1], match[2]
+        if broken:
+            raise _bad_input(
+                f"the quotes do not enclose a whole word: {word}", "close them, and leave a blank after them"
+            )
+        if len(words) == _WORDS_MAX:
+            raise _bad_input(f"a line has more than {_WORDS_MAX} words", "a value of several words stands in quotes")
+        if word[0] == '"':
+            try:
+                words.append(os.fsdecode(unquote(word)))
+            except ValueError as error:
+                raise CommandError(f"{error}: {word}", status=EXIT_INPUT) from None
+        else:
+            words.append(plain or word[1:-1])
+    return words
+
+
+def parse_words(words: list[str], flags: Sequence[Flag]) -> Parsed:
+    """Read the words of a line as `parse` does, and report what is ignored. Raises `CommandError`."""
+    parsed = parse(words, flags)
+    if "help" in parsed.given:
+        raise CommandError("a line takes no -h or --help")
+    report_ignored(parsed.ignored)
+    return parsed
+
+
+def parse_compare(line: str) -> Compare:
+    """Read one compare, such as `value("key") = "blue"`; raises `CommandError`."""
+    name, parenthesis, text = line.partition("(")
+    if not parenthesis:
+        raise _bad_input(f"malformed comparison: {line}", _COMPARE_HINT)
+    key, relation, operand, rest = _compare_parts(text)
+    if rest:  # S42
+        raise _bad_input(f"the line goes on after its comparison: {rest}", "each compare has a line of its own")
+    if rest is None:
+        got = f"{name}({quote(key[:SHOWN_MAX])}) {relation} {quote(operand)}"
+        raise _bad_input(f"malformed comparison: {line}; got {got}", _COMPARE_HINT)
+    target = _TARGETS.get(name)
+    if target is None:
+        raise _bad_input(f"malformed comparison: {line} (unknown target {name})", _COMPARE_HINT)
+    if relation not in _RELATIONS:
+        raise _bad_input(f"malformed comparison: {line} (unknown operator {relation})", _COMPARE_HINT)
+    value: int | bytes = operand
+    if target is not CompareTarget.VALUE:
+        try:
+            value = plain_int(os.fsdecode(operand), 16 if target is CompareTarget.LEASE else 10)
+        except ValueError:
+            raise _bad_input(f"invalid txn compare request: {line}", "here a number is compared") from None
+    return Compare(target, _RELATIONS[relation], key, value)
+
+
+def _compare_parts(text: str) -> tuple[bytes, str, bytes, str | None]:
+    """Return key, relation and operand of `"key") = "value"` as far as they can be read, and the rest if all could."""
+    key, relation, operand = b"", "", b""
+    with suppress(ValueError):
+        if match := _QUOTED.match(text):
+            key = unquote(match[1])
+            if match := _RELATION.match(text, match.end()):
+                relation = match[1]
+                if match := _QUOTED.match(text, match.end()):
+                    return key, relation, unquote(match[1]), text[match.end() :].strip(_BLANKS)
+    return key, relation, operand, None
+
+
+def parse_operation(line: str) -> Operation:
+    """Read one operation, such as `put key value --prev-kv`; raises `CommandError`."""
+    words = split_words(line)
+    if len(words) < 2:
+        raise _bad_input(f"invalid txn compare request: {line}", _OPERATION_HINT)
+    kinds = [kind for kind in ("put", "get", "del") if kind.startswith(words[0])]
+    if len(kinds) != 1:
+        raise _bad_input(f"invalid txn request: {line}", _OPERATION_HINT)
+    flags = {"put": PUT_FLAGS, "get": GET_FLAGS, "del": DELETE_FLAGS}[kinds[0]]
+    try:
+        parsed = parse_words(words[1:], flags)
+    except CommandError as failure:
+        raise _bad_input(f"invalid txn request: {line}", f"{failure.text}; {_OPERATION_HINT}") from None
+    if kinds[0] == "put":
+        return op.put(**parse_put(parsed, may_read_stdin=False))
+    if kinds[0] == "get":
+        get = parse_get(parsed)
+        if parsed.on("print-value-only"):
+            report_ignored(["--print-value-only is ignored in a transaction"])
+        return op.get(get.key, **get.options)
+    return op.delete(**parse_delete(parsed))
+
+
+def _bad_input(text: str, hint: str) -> CommandError:
+    return CommandError(text, status=EXIT_INPUT, hint=hint)
+
+
+def _read_part(source: Lines, read: Callable[[str], T]) -> list[T]:
+    """Read lines up to an empty one."""
+    found: list[T] = []
+    while True:
+        raw = source.next()
+        if not raw.endswith(b"\n"):
+            raise _bad_input("EOF", "compares, success and failure requests each end with an empty line")
+        line = os.fsdecode(raw).strip(_BLANKS)
+        if not line:
+            return found
+        if len(found) == _LINES_MAX:
+            raise _bad_input(f"a part of the transaction has more than {_LINES_MAX} lines", "split the transaction")
+        found.append(read(line))
+
+
+def _check_end(source: Lines) -> None:
+    """S42: what follows the transaction would be lost."""
+    has_more = source.has_more()
+    if has_more:
+        raise _bad_input(
+            f"the transaction ends in line {source.number}, and more follows: nothing was sent",
+            "'coord txn' runs one transaction, and each of its three parts ends at the first empty line",
+        )
+    if has_more is None:
+        report_ignored([f"standard input is still open: what follows line {source.number} is ignored"])
+
+
+def read_transaction(prompt: Callable[[bytes], None]) -> tuple[list[Compare], list[Operation], list[Operation]]:
+    """Read the three parts from standard input. Raises `CommandError`."""
+    source = Lines()
+    prompt(b"compares:\n")
+    when = _read_part(source, parse_compare)
+    prompt(b"success requests (get, put, del):\n")
+    then = _read_part(source, parse_operation)
+    prompt(b"failure requests (get, put, del):\n")
+    orelse = _read_part(source, parse_operation)
+    _check_end(source)
+    return when, then, orelse
+
+
+def _txn(line: Parsed, settings: Settings) -> None:
+    if line.words:
+        raise bad_arguments("txn command does not accept argument", "the transaction is read from standard input")
+    printer = settings.printer("txn")
+    when, then, orelse = read_transaction(show if line.on("interactive") else lambda _: None)
+    with settings.writer() as client:
+        response = client.txn(when=when, then=then, orelse=orelse)
+    show(printer.txn(response))
+
+
+txn = Command(
+    "txn",
+    _txn,
+    usage="[flags]",
+    text="""
+    Run a transaction: compare, then put, get and delete, all at one revision.
+
+    Standard input has three parts, each followed by an empty line: compares, operations to run if all of them hold,
+    and operations to run otherwise. Each has a line of its own, and nothing may follow the third part. Prints SUCCESS
+    or FAILURE for the part that ran, then the answer to each operation after an empty line.
+
+      compare     create("key") = "0"
+                  mod("key") > "5"
+                  version("key") != "1"
+                  value("key") = "blue"
+                  lease("key") = "694d71ddacfda227"
+                  (for a key that does not exist create, mod and version are 0)
+      operation   put <key> <value>, get <key>, del <key>, with the flags of these commands;
+                  double quotes keep spaces, and allow \\n, \\t, \\x00 and \\u00e9
+    """,
+    examples="""
+    coord txn -i                             # asks for each part
+    printf 'create("job/1") = "0"\\n\\nput job/1 mine\\n\\nget job/1\\n\\n' | coord txn
+    """,
+    flags=(Flag("interactive", "Ask for each part.", short="i"),),
+)

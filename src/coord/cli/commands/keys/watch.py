@@ -1,0 +1,284 @@
+"""`coord watch`: one watch of the command line, or many from standard input (`-i`), each with a command to run."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import threading
+from collections.abc import Mapping, Sequence
+from queue import Empty, SimpleQueue
+from typing import Final, NoReturn
+
+from attrs import evolve, frozen
+
+from coord.cli.command import Command
+from coord.cli.commands.keys.txn import parse_words, split_words
+from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments
+from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.output.jsonl import JsonLinesPrinter
+from coord.cli.output.printer import Printer, WatchEvents
+from coord.cli.stdin import TEXT_BYTES_MAX, read_line
+from coord.cli.stdio import exit_when_reader_closes, report_ignored, show, show_message
+from coord.client.responses import Batch, Header
+from coord.client.sync.client import BlockingClient
+from coord.client.sync.watch import BlockingWatch
+from coord.errors import ApiError, Compacted
+from coord.tools.errors import EXIT_ARGUMENTS, EXIT_INPUT, EXIT_INTERRUPTED, CommandError, bad_arguments
+from coord.tools.quoting import quote
+from coord.types import Event, Revision
+
+FLAGS: Final = (
+    Flag("prefix", "Watch all keys that begin with <key>; an empty <key> means every key."),
+    Flag("rev", "Start with the changes of this revision; 0 is now.", 0, int_value, "REVISION"),
+    Flag("prev-kv", "Also print the previous key and value."),
+    Flag("progress-notify", "Print a line from time to time while nothing changes."),
+)
+_KEY_VARIABLE: Final = "COORD_WATCH_KEY"
+_END_VARIABLE: Final = "COORD_WATCH_RANGE_END"
+_TYPE_VARIABLE: Final = "COORD_WATCH_EVENT_TYPE"
+_BAD_NUMBER: Final = "bad number of arguments"
+_NO_COMMAND: Final = "bad number of arguments (found separator --, but no commands)"
+_CONFLICT: Final = "bad number of arguments (found conflicting environment key)"
+_POLL_S: Final = 0.1
+"""How long an interactive watch may take to notice that progress is asked for."""
+
+
+@frozen
+class WatchArguments:
+    """What a `watch` asks for. `command` is run for each event."""
+
+    key: bytes
+    range_end: bytes | None
+    is_prefix: bool
+    since: int
+    prev_kv: bool
+    progress_notify: bool
+    command: Sequence[str]
+
+
+def parse_watch(line: Parsed, environ: Mapping[str, str]) -> WatchArguments:
+    """Read what to watch; the environment may name the key. Raises `CommandError` if the arguments are wrong."""
+    words = list(line.words)
+    command: list[str] = []
+    if line.after_dashes is not None:
+        if not line.after_dashes:
+            raise bad_arguments(_NO_COMMAND, "coord watch <key> -- <command> [arguments]")
+        command = words[-line.after_dashes :]
+        words = words[: -line.after_dashes]
+    key, range_end = _keys_in(environ)
+    if range_end and not key:
+        raise bad_arguments(f"{_KEY_VARIABLE} is empty but got {_END_VARIABLE}={quote(range_end)}")
+    if key and words:
+        raise bad_arguments(_CONFLICT, f"unset {_KEY_VARIABLE}, or give no key")
+    if key:
+        words = [key, *([range_end] if range_end else [])]
+    if not words:
+        raise bad_arguments(_BAD_NUMBER, "coord watch <key> [range_end]")
+    refuse_extra_arguments(
+        evolve(line, words=tuple(words)), 2, "a command stands behind --, and each key is a watch of its own"
+    )
+    if len(words) == 2 and line.on("prefix"):
+        raise bad_arguments("`range_end` and `--prefix` are mutually exclusive")
+    return WatchArguments(
+        os.fsencode(words[0]) or b"\0" * (not line.on("prefix")),
+        os.fsencode(words[1]) if len(words) == 2 else None,
+        line.on("prefix"),
+        line.number("rev"),
+        line.on("prev-kv"),
+        line.on("progress-notify"),
+        command,
+    )
+
+
+def _keys_in(environ: Mapping[str, str]) -> tuple[str, str]:
+    """Return the key and the range end that the environment asks to watch."""
+    key = environ.get(_KEY_VARIABLE, "")
+    if _TYPE_VARIABLE in environ and key.startswith('"'):
+        # An outer watch runs this command, and tells it the key that has changed.
+        return "", ""
+    return key, environ.get(_END_VARIABLE, "")
+
+
+class _WatchPrinter:
+    """Prints one watch as it goes on, and runs its command."""
+
+    def __init__(
+        self, client: BlockingClient, arguments: WatchArguments, printer: Printer, lock: threading.Lock
+    ) -> None:
+        self._arguments = arguments
+        self._printer = printer
+        self._lock = lock
+        self.progress_requests: SimpleQueue[None] = SimpleQueue()
+        try:
+            self._watch: BlockingWatch = client.watch(
+                arguments.key,
+                prefix=arguments.is_prefix,
+                range_end=arguments.range_end,
+                since=arguments.since,
+                prev_kv=arguments.prev_kv,
+                progress_notify=arguments.progress_notify,
+            )
+        except Compacted as error:
+            self._report_canceled(error, client.status().header)
+
+    def follow(self, poll_s: float | None = None) -> None:
+        """Print until the node ends the watch, which raises `CommandError`.
+
+        With `poll_s`, check that often for a progress request.
+        """
+        while True:
+            try:
+                self._show(self._watch.next(poll_s))
+            except TimeoutError:
+                self._request_progress()
+            except ApiError as error:
+                self._report_canceled(error, self._watch.header(Revision(0)))
+
+    def _request_progress(self) -> None:
+        try:
+            self.progress_requests.get_nowait()
+        except Empty:
+            return
+        self._watch.request_progress()
+
+    def _show(self, batch: Batch) -> None:
+        header = self._watch.header(batch.revision)
+        with self._lock:
+            if not batch.events and not isinstance(self._printer, JsonLinesPrinter):
+                show(b"progress notify: %d\n" % batch.revision)
+            show(self._printer.watch(WatchEvents(header, batch)))
+        if self._arguments.command:
+            for event in batch.events:
+                self._run(event, batch.revision)
+
+    def _run(self, event: Event, revision: Revision) -> None:
+        command = self._arguments.command
+        environ = {
+            **os.environ,
+            "COORD_WATCH_REVISION": str(revision),
+            _TYPE_VARIABLE: quote(event.type.name),
+            _KEY_VARIABLE: quote(event.kv.key),
+            "COORD_WATCH_VALUE": quote(event.kv.value),
+        }
+        shown = "[" + " ".join(quote(word) for word in command) + "]"
+        try:
+            status = subprocess.run(command, env=environ, stdin=subprocess.DEVNULL, check=False).returncode
+        except FileNotFoundError:
+            why = f"exec: {quote(command[0])}: executable file not found in $PATH"
+        except OSError as error:
+            why = f"exec: {quote(command[0])}: {error.strerror}"
+        else:
+            if status == 0:
+                return
+            why = f"exit status {status}" if status > 0 else f"signal {-status}"
+        show_message(f"command {shown} error ({why})")
+        raise CommandError("")
+
+    def _report_canceled(self, error: ApiError, header: Header) -> NoReturn:
+        compact_revision = error.compact_revision if isinstance(error, Compacted) else 0
+        events = WatchEvents(header, Batch(Revision(0), ()), True, compact_revision)
+        with self._lock:
+            show_message(f"watch was canceled ({error.text})")
+            show(self._printer.watch(events))
+        hint = f"begin at revision {compact_revision} or later: --rev={compact_revision}" if compact_revision else ""
+        raise CommandError("watch is canceled by the server", status=EXIT_INTERRUPTED, hint=hint) from error
+
+
+def _watch(line: Parsed, settings: Settings) -> None:
+    printer = settings.printer("watch")
+    if line.on("interactive"):
+        refuse_extra_arguments(line, 0, "with -i, each watch is a line of standard input")
+        report_ignored(
+            f"--{flag.name} is ignored with -i: add it to a line" for flag in FLAGS if flag.name in line.given
+        )
+        with settings.client(is_lasting=True) as client:
+            _InteractiveWatches(client, printer).run()
+        return
+    arguments = parse_watch(line, os.environ)
+    exit_when_reader_closes()
+    with settings.client(is_lasting=True) as client:
+        _WatchPrinter(client, arguments, printer, threading.Lock()).follow()
+
+
+class _InteractiveWatches:
+    """Watches named on standard input; each has a thread that prints it."""
+
+    def __init__(self, client: BlockingClient, printer: Printer) -> None:
+        self._client = client
+        self._printer = printer
+        self._lock = threading.Lock()
+        self._watchers: list[_WatchPrinter] = []
+
+    def run(self) -> None:
+        """Read lines until there are no more, which is an error as in etcdctl; Ctrl-C is the normal end."""
+        while (raw := read_line(TEXT_BYTES_MAX)).endswith(b"\n"):
+            self._handle_line(os.fsdecode(raw).rstrip("\r\n"))
+        raise CommandError("Error reading watch request line: EOF", status=EXIT_INPUT)
+
+    def _handle_line(self, text: str) -> None:
+        words = split_words(text)
+        if not words:
+            self._refuse(f"Invalid command: {text} (watch and progress supported)")
+        elif words[0] == "progress" and len(words) > 1:
+            self._refuse(f"Invalid command {text} (progress takes no arguments)")
+        elif words[0] == "progress":
+            for watcher in self._watchers:
+                watcher.progress_requests.put(None)
+        elif words[0] != "watch":
+            self._refuse(f"Invalid command {text} (only support watch)")
+        elif len(words) < 2 and not _keys_in(os.environ)[0]:
+            self._refuse(f"Invalid command {text} (command type or key is not provided)")
+        else:
+            self._begin(words[1:])
+
+    def _begin(self, words: list[str]) -> None:
+        try:
+            line = parse_words(words, FLAGS)
+        except CommandError as failure:
+            failure.status = EXIT_ARGUMENTS
+            raise
+        arguments = parse_watch(line, os.environ)
+        with cluster_errors():
+            watcher = _WatchPrinter(self._client, arguments, self._printer, self._lock)
+        self._watchers.append(watcher)
+        threading.Thread(target=self._follow, args=(watcher,), daemon=True).start()
+
+    def _follow(self, watcher: _WatchPrinter) -> None:
+        try:
+            watcher.follow(_POLL_S)
+        except CommandError as failure:
+            self._watchers.remove(watcher)
+            if not failure.text:
+                # A command failed: that ends all, as it does without -i.
+                os._exit(failure.status)
+
+    def _refuse(self, text: str) -> None:
+        with self._lock:
+            show_message(text)
+
+
+watch = Command(
+    "watch",
+    _watch,
+    usage="<key> [range_end] [flags] [-- command [arguments]]",
+    text="""
+    Print changes of a key, or of all keys from <key> up to but without [range_end], as they happen.
+
+    Prints PUT or DELETE, the key and the value, each on its own line. After a lost connection the watch goes on
+    without a gap.
+
+    A command after '--' runs for every change. It finds the change in COORD_WATCH_REVISION, COORD_WATCH_EVENT_TYPE,
+    COORD_WATCH_KEY and COORD_WATCH_VALUE; all but the revision are quoted. It may run 'coord watch' itself.
+
+    Without <key> the watch takes it from COORD_WATCH_KEY and COORD_WATCH_RANGE_END. With -i it reads lines such as
+    'watch <key> [flags]' and 'progress' from standard input.
+    """,
+    examples="""
+    coord watch cfg/color
+    coord watch cfg/ --prefix                # every key that begins with cfg/
+    coord watch cfg/ --prefix --rev=1        # all of the history, then on
+    coord watch cfg/ --prefix -w jsonl       # an object a line
+    coord watch cfg/color -- sh -c 'echo "$COORD_WATCH_KEY is now $COORD_WATCH_VALUE"'
+    """,
+    flags=(Flag("interactive", "Read watches from standard input.", short="i"), *FLAGS),
+)

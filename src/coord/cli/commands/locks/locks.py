@@ -1,0 +1,174 @@
+"""`coord locks`: who holds which lock, who waits for it, and how to take it away."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Sequence
+from typing import Any, Final
+
+from coord.cli.command import Command
+from coord.cli.confirmation import confirm
+from coord.cli.flags import Flag, Parsed, plain_int, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.output.json import document
+from coord.cli.output.locks import as_object, as_text, holder_text, layout, lock_object, share_of, why_no_holder
+from coord.cli.signals import Interrupted, interruptible
+from coord.cli.stdio import exit_when_reader_closes, show, show_message
+from coord.client.admin.locks import LockRequest, LocksResponse
+from coord.client.sync.client import BlockingClient
+from coord.errors import CoordError, FenceLost, ResourceExhausted
+from coord.printable import printable
+from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.wait import may_pass
+
+_POLL_S: Final = 0.5
+"""Between two lists: often enough for a person, and little work for the node."""
+_KEYS_SHOWN: Final = 20
+
+
+def _locks(line: Parsed, settings: Settings) -> None:
+    settings.printer("report")
+    is_break = list(line.words[:1]) == ["break"]
+    if len(line.words) != 2 if is_break else len(line.words) > 1:
+        raise bad_arguments("locks takes one prefix, or break and one name", "coord locks break jobs/nightly")
+    if wrong := [flag for flag in (("watch",) if is_break else ("yes", "lease")) if flag in line.given]:
+        use = "coord locks [PREFIX]" if is_break else "coord locks break NAME"
+        raise bad_arguments(f"--{wrong[0]} does not fit here", f"it belongs to '{use}'")
+    name = os.fsencode(line.words[-1]) if line.words else b""
+    with settings.client(exactly_once=is_break) as client:
+        if is_break:
+            _break(client, name, line, settings)
+        elif line.on("watch"):
+            _follow(client, name, settings)
+        else:
+            show(_listing(client.locks(name), name, settings))
+
+
+def _listing(response: LocksResponse, prefix: bytes, settings: Settings, *, is_update: bool = False) -> bytes:
+    if settings.format == "jsonl" and not is_update:
+        if response.more:
+            show_message("there are more locks: give a longer prefix")
+        return b"".join(document(lock_object(lock)) for lock in response.locks)
+    if settings.is_json:
+        return document({"locks": [lock_object(lock) for lock in response.locks], "more": response.more})
+    return layout(response, prefix, as_table=settings.format == "table", with_time=is_update)
+
+
+def _follow(client: BlockingClient, prefix: bytes, settings: Settings) -> None:
+    """Print the locks, and again whenever a holder or a waiter has changed."""
+    exit_when_reader_closes()
+    before: object = None
+    is_stale = False
+    try:
+        with interruptible():
+            while True:
+                try:
+                    response = client.locks(prefix)
+                except CoordError as error:
+                    if before is None or not may_pass(error):
+                        raise
+                    if not is_stale:
+                        why = error if isinstance(error, ResourceExhausted) else "the cluster does not answer"
+                        show_message(f"{why}: these are the last known locks")
+                    is_stale = True
+                else:
+                    state = [
+                        (lock.holder_count, [(one.key, one.fence, one.value) for one in (*lock.holders, *lock.waiters)])
+                        for lock in response.locks
+                    ]
+                    if state != before or is_stale:
+                        show(_listing(response, prefix, settings, is_update=True))
+                    before, is_stale = state, False
+                threading.Event().wait(_POLL_S)
+    except Interrupted:
+        return
+
+
+def _break(client: BlockingClient, name: bytes, line: Parsed, settings: Settings) -> None:
+    holder = _chosen_holder(client, name, line.text("lease"))
+    lease = holder.lease.id
+    locks = client.locks(lease=lease).locks
+    contenders = {one.key for lock in locks for one in (*lock.holders, *lock.waiters)}
+    keys = [key for key in client.lease_time_to_live(lease, keys=True).keys if key not in contenders]
+    others = [one for lock in locks if (one := share_of(lock, lease, holder.key))]
+    others += [f"the key {as_text(key)}" for key in keys[:_KEYS_SHOWN]]
+    if len(keys) > _KEYS_SHOWN:
+        others.append(f"{len(keys) - _KEYS_SHOWN} more keys")
+    role = "held or awaited" if holder.may_hold else "held"
+    plan = [
+        f"{as_text(name)} is {role} by {holder_text(holder.lease)}, with fence {holder.fence}.",
+        f"Breaking it ends that session (lease {lease:016x})" + (", and with it:" if others else ", and nothing else."),
+        *(f"  {one}" for one in others),
+    ]
+    _show_plan(plan, is_for_program=settings.is_json)
+    confirm(line, "End the session?", takes_pipe=True)  # releases have let scripts answer so
+    try:
+        client.break_lock(holder)
+    except FenceLost:
+        hint = "run the command again to see who holds it now"
+        raise CommandError(
+            "that session has lost or released the lock meanwhile: nothing was ended", hint=hint
+        ) from None
+    done: dict[str, Any] = {"name": as_text(name), "broken": as_object(holder), "also_ended": others}
+    show(document(done) if settings.is_json else b"The session has ended.\n")
+
+
+def _chosen_holder(client: BlockingClient, name: bytes, lease: str) -> LockRequest:
+    try:
+        chosen = plain_int(lease, 16) if lease else 0
+    except ValueError:
+        raise bad_arguments("--lease takes the id of a lease in hex", "'coord locks' prints the ids") from None
+    locks = [lock for lock in client.locks(name, lease=chosen).locks if lock.name == name]
+    holders = [one for lock in locks for one in lock.holders if chosen in (0, one.lease.id)]
+    holders += [one for lock in locks for one in lock.waiters if one.may_hold and one.lease.id == chosen]
+    for lock in locks:
+        if not chosen and not lock.holders:
+            first = lock.waiters[0]
+            hint = "break the lock that the older key belongs to, or delete that key"
+            if first.may_hold:
+                hint = f"to end the session of {holder_text(first.lease)} anyway, add --lease={first.lease.id:016x}"
+            raise CommandError(f"nothing was ended. {why_no_holder(lock)}", hint=hint)
+    if not holders:
+        who = f"lease {chosen:016x} does not hold" if chosen else "nobody holds"
+        raise CommandError(f"{who} the lock {as_text(name)}", hint="'coord locks' lists the locks that you may see")
+    if len({one.lease.id for one in holders}) > 1:
+        hint = "choose one with --lease: 'coord locks' prints the ids"
+        raise CommandError(f"{len(holders)} sessions hold {as_text(name)}", hint=hint)
+    return holders[0]
+
+
+def _show_plan(plan: Sequence[str], *, is_for_program: bool) -> None:
+    for text in map(printable, plan):
+        if is_for_program:
+            show_message(text)
+        else:
+            show(f"{text}\n".encode())
+
+
+locks = Command(
+    "locks",
+    _locks,
+    usage="[prefix] [flags] | break <name> [flags]",
+    text="""
+    List locks, semaphores and elections: who holds each, since when, and who waits, in order.
+
+    Those of etcd's clients are listed too, if they are stored as Go's client stores them. With --watch it looks twice
+    a second, and prints the list again when it has changed.
+
+    'coord locks break <name>' ends the session of the holder. It first says what else ends with that session, and
+    asks. If the lock changes hands meanwhile, nothing is ended. If its state is unknown,
+    --lease must name the session.
+    """,
+    examples="""
+    coord locks
+    coord locks jobs/ --watch
+    coord locks -w json
+    coord locks break jobs/nightly
+    """,
+    flags=(
+        Flag("watch", "Go on, and print the list again after each change."),
+        Flag("yes", "With break: do not ask."),
+        Flag("lease", "With break: the holder's lease, if several hold the lock.", "", text_value, "ID"),
+    ),
+)

@@ -1,0 +1,149 @@
+"""`coord queue put` and `coord queue work` give queues to scripts."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Sequence
+from typing import Final
+
+from coord.cli.command import Command
+from coord.cli.commands.locks.queues import put_back
+from coord.cli.flags import Flag, Parsed, duration_value, int_value, list_value, refuse_extra_arguments
+from coord.cli.global_flags import Settings
+from coord.cli.item_command import ItemCommand
+from coord.cli.output.printer import Report
+from coord.cli.signals import TTL, ttl_of
+from coord.cli.stdin import read_value
+from coord.cli.stdio import show
+from coord.cli.waiting import Warnings
+from coord.client.recipes.queue.claim import ATTEMPTS, RETRY_DELAYS_S
+from coord.client.recipes.queue.layout import is_id
+from coord.client.recipes.supervisor.slots import GRACE_S
+from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.guardian.launcher import check_executable
+
+_CONCURRENCY_MAX: Final = 100
+"""Each command takes several files, and `select` in its guardian takes none above 1023."""
+_PUT_USAGE: Final = "<queue> [<item>] [flags]     (without <item> it is read from standard input)"
+_WORK_USAGE: Final = "<queue> [flags] -- command [arguments]"
+
+
+def _name_in(words: Sequence[str], hint: str) -> bytes:
+    if not (words and words[0]):
+        raise bad_arguments("the name of the queue is missing", hint)
+    return os.fsencode(words[0])
+
+
+def _put(line: Parsed, settings: Settings) -> None:
+    name = _name_in(line.words, "echo item | coord queue put <queue>")
+    if line.on("all") or (line.words[1:] and all(is_id(os.fsencode(word)) for word in line.words[1:])):
+        _put_back_as_in_0_5(line, settings)
+        return
+    refuse_extra_arguments(line, 2, "an item of several words stands in quotes")
+    printer = settings.printer("report")
+    if len(line.words) == 2:
+        value = os.fsencode(line.words[1])
+    elif not (value := read_value()):
+        raise bad_arguments("standard input is empty", "an empty item is written '': coord queue put <queue> ''")
+    with settings.client(exactly_once=True) as client:
+        client.queue(name).put(value, delay=line.seconds("delay"))
+    show(printer.report(Report("items", (), (), {"put": 1}, ["OK"])))
+
+
+def _put_back_as_in_0_5(line: Parsed, settings: Settings) -> None:
+    """There `put` was short for `put-back`, and scripts may rely on that."""
+    try:
+        if "delay" in line.given:
+            raise bad_arguments("put-back takes no --delay")
+        put_back(line, settings)
+    except CommandError as failure:
+        if not line.on("all") and failure.__cause__ is None:
+            failure.hint = "with ids, put is short for put-back: give a new item of that form by standard input"
+        raise
+
+
+def _work(line: Parsed, settings: Settings) -> None:
+    usage = f"coord queue work {_WORK_USAGE}"
+    if len(line.words) < 2 or line.after_dashes not in (None, len(line.words) - 1):
+        raise bad_arguments("work takes one queue and a command", usage)
+    name = _name_in(line.words, usage)
+    concurrency = line.number("concurrency")
+    if not 1 <= concurrency <= _CONCURRENCY_MAX:
+        raise bad_arguments(f"--concurrency takes 1 to {_CONCURRENCY_MAX}, not {concurrency}")
+    try:
+        delays_s = [duration_value(text) for text in line.texts("retry-delays")]
+    except ValueError as error:
+        raise bad_arguments(f"--retry-delays: {error}", "give durations such as 0s,30s,5m") from None
+    limit_s = line.seconds("time-limit") if "time-limit" in line.given else None
+    if limit_s is not None and limit_s <= 0:
+        raise bad_arguments("--time-limit takes more than 0s", "without this flag there is no limit")
+    check_executable(line.words[1:])
+    # Otherwise the supervisor would log a traceback for each exit status.
+    logging.basicConfig(handlers=[Warnings()])
+    with settings.client(exactly_once=True, is_lasting=True) as client:
+        supervisor = client.supervisor(ttl=ttl_of(line), grace=line.seconds("grace"))
+        with ItemCommand(line.words[1:], supervisor.stop) as command:
+            supervisor.queue(
+                name,
+                command.run,
+                concurrency=concurrency,
+                attempts=line.number("attempts"),
+                retry_delays=delays_s,
+                time_limit=limit_s,
+            )
+            supervisor.main()
+
+
+put = Command(
+    "put",
+    _put,
+    usage=_PUT_USAGE,
+    text="""
+    Put an item at the end of a queue.
+
+    With --all, or with ids of 16 hexadecimal digits as arguments, it is short for put-back. So give an item that may
+    have this form by standard input.
+    """,
+    examples="""
+    coord queue put images < 7.png
+    coord queue put mail 'remind ann' --delay 1h
+    """,
+    flags=(
+        Flag("delay", "Let the item wait for this time.", 0.0, duration_value, "DURATION"),
+        Flag("all", "As for put-back."),
+    ),
+)
+
+work = Command(
+    "work",
+    _work,
+    usage=_WORK_USAGE,
+    text="""
+    Run a command for each item of a queue.
+
+    The item is the command's standard input. Status 0 removes the item. Any other end uses an attempt, and after the
+    last one the item is set aside. COORD_QUEUE_ATTEMPT has the number of the attempt. COORD_LOCK_KEY and
+    COORD_LOCK_REV have the fence, and the command is ended when its item is lost, as under 'coord lock'.
+
+    It outlasts outages, and runs until SIGTERM or Ctrl-C. Then commands may finish within the grace period.
+    """,
+    examples="""
+    coord queue work mail -- sendmail -t
+    coord queue work images --concurrency 4 --time-limit 5m -- ./resize.sh
+    """,
+    flags=(
+        Flag("concurrency", "How many commands may run at a time.", 1, int_value, "N"),
+        Flag("attempts", "How often an item is tried before it is set aside.", ATTEMPTS, int_value, "N"),
+        Flag(
+            "retry-delays",
+            "How long an item waits after each failure. The last one repeats.",
+            tuple(f"{delay_s}s" for delay_s in RETRY_DELAYS_S),
+            list_value,
+            "DURATION,…",
+        ),
+        Flag("time-limit", "End a command after this time. That uses an attempt.", 0.0, duration_value, "DURATION"),
+        Flag("grace", "How long commands may go on after SIGTERM or Ctrl-C.", GRACE_S, duration_value, "DURATION"),
+        TTL,
+    ),
+)

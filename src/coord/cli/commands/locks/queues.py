@@ -1,0 +1,108 @@
+"""`coord queues` counts the items of queues, and `coord queue` handles those that were set aside."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from attrs import asdict
+
+from coord.cli.command import Command, Group
+from coord.cli.commands.history.output import Output, value_text
+from coord.cli.flags import Flag, Parsed, refuse_extra_arguments
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import Report
+from coord.cli.output.rows import go_duration
+from coord.cli.stdio import show
+from coord.client.recipes.queue.inspect import QueueCounts
+from coord.client.recipes.queue.layout import is_id
+from coord.client.sync import for_commands
+from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.quoting import quote
+
+_HEADER: Final = ("name", ">waiting", ">delayed", ">running", ">set aside", ">oldest")
+_WHERE_IDS_ARE: Final = "'coord queue set-aside' lists the ids"
+
+
+def _queues(line: Parsed, settings: Settings) -> None:
+    refuse_extra_arguments(line, 1)
+    printer = settings.printer("report")
+    with settings.client() as client:
+        found = {name: client.queue(name).counts() for name in map(os.fsencode, line.words)}
+        found = found or for_commands.queue_counts(client)
+    named = [(name.decode("utf-8", "backslashreplace"), counts) for name, counts in found.items()]
+    rows, items = [_row(*one) for one in named], [{"name": name, **asdict(counts)} for name, counts in named]
+    show(printer.report(Report("queues", _HEADER, rows, {}, [] if rows else ["No queue was found."], items)))
+
+
+def _row(name: str, counts: QueueCounts) -> list[str]:
+    oldest = "" if counts.oldest_age_s is None else go_duration(round(counts.oldest_age_s))
+    return [name, *map(str, (counts.waiting, counts.delayed, counts.running, counts.set_aside)), oldest]
+
+
+def _set_aside(line: Parsed, settings: Settings) -> None:
+    if len(line.words) != 1:
+        raise bad_arguments("set-aside takes the name of one queue", "coord queue set-aside mail")
+    name, output, count, after = os.fsencode(line.words[0]), Output(settings, "items"), 0, ""
+    with settings.client() as client:
+        while page := client.queue(name).list_set_aside(after=after):
+            for item in page:
+                why = f"attempts: {item.attempts}, last error: {item.error}" if item.error else "no error is on record"
+                output.row(f"{item.id}  {value_text(item.value)}  {why}", asdict(item))
+            count, after = count + len(page), page[-1].id
+    output.end([] if count else [f"The queue {quote(name)} has set no item aside."], count=count)
+
+
+def put_back(line: Parsed, settings: Settings) -> None:
+    """Run `coord queue put-back`."""
+    if not line.words or (len(line.words) > 1) == line.on("all"):
+        raise bad_arguments("put-back takes a queue, and either ids or --all", "coord queue put-back mail --all")
+    printer, name, ids = settings.printer("report"), os.fsencode(line.words[0]), set(line.words[1:])
+    if wrong := [one for one in sorted(ids) if not is_id(os.fsencode(one))]:
+        raise bad_arguments(f"put-back takes ids of 16 hexadecimal digits, not {wrong[0]!r:.40}", _WHERE_IDS_ARE)
+    with settings.client(exactly_once=True) as client:
+        count = client.queue(name).put_back(sorted(ids) or None)
+    show(printer.report(Report("items", (), (), {"put_back": count}, [f"Items that were put back: {count}"])))
+    if count < len(ids):
+        raise CommandError(f"{len(ids) - count} of these items are not set aside in {quote(name)}", hint=_WHERE_IDS_ARE)
+
+
+queues = Command(
+    "queues",
+    _queues,
+    usage="[name]",
+    text="""
+    Count the items of a queue, or of each queue that you may read.
+
+    An item waits for a worker, is delayed until a later time, runs, or was set aside after its last attempt. OLDEST is
+    the age of the first item that waits.
+    """,
+    examples="coord queues\ncoord queues mail -w json",
+)
+
+queue = Group(
+    "queue",
+    text="Put items into a queue, work on them, and put failed ones back.",
+    lazy={
+        "put": ("coord.cli.commands.locks.queue_work:put", "Put an item at the end of a queue."),
+        "work": ("coord.cli.commands.locks.queue_work:work", "Run a command for each item of a queue."),
+    },
+    newer=[("put",)],
+    commands=(
+        Command(
+            "set-aside",
+            _set_aside,
+            usage="<queue>",
+            text="List the items that were set aside, with their id, value and last error.",
+            examples="coord queue set-aside mail",
+        ),
+        Command(
+            "put-back",
+            put_back,
+            usage="<queue> (<id>... | --all)",
+            text="Put items that were set aside back into their queue. Their attempts start anew.",
+            examples="coord queue put-back mail --all",
+            flags=(Flag("all", "Take all items that were set aside."),),
+        ),
+    ),
+)

@@ -1,0 +1,79 @@
+"""`coord du`: what fills the store."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from coord.cli.command import Command
+from coord.cli.commands.users.quota import known_quotas
+from coord.cli.flags import Flag, Parsed, int_value, refuse_extra_arguments
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import Report
+from coord.cli.output.quotas import quota_object, quota_sentence, share_of
+from coord.cli.output.rows import show_size
+from coord.cli.stdio import show
+from coord.client.admin.listings import Usage
+from coord.limits import LISTED_MAX
+from coord.tools.errors import bad_arguments
+from coord.types import UsageKind
+
+_HEADER = ("prefix", ">keys", ">bytes", ">old versions", ">history")
+
+
+def _row(label: str, one: Usage) -> list[str]:
+    return [label, f"{one.keys:,}", show_size(one.size_bytes), f"{one.old_versions:,}", show_size(one.history_bytes)]
+
+
+def _object(one: Usage) -> dict[str, Any]:
+    named = {"prefix": one.name.decode(errors="backslashreplace"), "kind": one.kind.name.lower()}
+    history = {"old_versions": one.old_versions, "history_bytes": one.history_bytes}
+    return {**named, "keys": one.keys, "bytes": one.size_bytes, **history}
+
+
+def _du(line: Parsed, settings: Settings) -> None:
+    refuse_extra_arguments(line, 1)
+    printer = settings.printer("report")
+    prefix, depth, limit = line.words[0] if line.words else "", line.number("depth"), line.number("limit")
+    if depth < 1:
+        raise bad_arguments("--depth takes a number from 1 on")
+    if not 1 <= limit <= LISTED_MAX:
+        raise bad_arguments(f"--limit takes a number from 1 to {LISTED_MAX}")
+    is_timeout_given = "command-timeout" in line.given or "COORD_COMMAND_TIMEOUT" in os.environ
+    timeout = settings.command_timeout_s if is_timeout_given else None
+    with settings.client() as client:
+        response = client.disk_usage(os.fsencode(prefix), depth=depth, limit=limit, timeout=timeout)
+        below = os.fsencode(client.namespace + prefix)
+        quotas = [one for one in known_quotas(client) if one.prefix.startswith(below) or below.startswith(one.prefix)]
+    rows = [_row(os.fsdecode(one.name) + "*" * (one.kind is UsageKind.GROUP), one) for one in response.rows]
+    words = [f"The total includes {response.left_out:,} smaller rows: see --limit."] * bool(response.left_out)
+    if rows:
+        rows.append(_row("(total)", response.total))
+    else:
+        words = [f"No key that you may read begins with {prefix}." if prefix else "There is no key that you may read."]
+    summary = {"revision": response.header.revision, "total": _object(response.total), "left_out": response.left_out}
+    summary["quotas"] = list(map(quota_object, quotas))
+    words += map(quota_sentence, sorted(quotas, key=share_of, reverse=True)[:limit])
+    show(printer.report(Report("prefixes", _HEADER, rows, summary, words, [_object(one) for one in response.rows])))
+
+
+du = Command(
+    "du",
+    _du,
+    usage="[PREFIX] [flags]",
+    text="""
+    Show keys and bytes by prefix, the largest first.
+
+    KEYS and BYTES are what lives. HISTORY is what a compaction would free. Keys without a further / are summed up by
+    the beginning of their names, as in user:* or job*. A user sees only the keys that it may read. Without
+    --command-timeout, this may take two minutes.
+
+    The quotas of these keys follow, the fullest first. A quota counts only keys and values, and BYTES also some 20
+    bytes of each key's revisions.
+    """,
+    examples="coord du\ncoord du /registry/ --depth 2",
+    flags=(
+        Flag("depth", "Go so many folders below the prefix.", 1, int_value, "N", short="d"),
+        Flag("limit", "Show at most so many rows.", 30, int_value, "N"),
+    ),
+)

@@ -1,0 +1,138 @@
+"""`coord kubernetes`: what the pods and the Jobs of the Helm chart run."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from coord.atomic_file import write_atomically
+from coord.cli.command import Command, Group
+from coord.cli.commands.backups.snapshot.files import compare, open_snapshot
+from coord.cli.commands.backups.snapshot.restore import founders_of
+from coord.cli.commands.nodes.serve import OPTION_FLAGS, load_settings, run_node
+from coord.cli.flags import Flag, Parsed, duration_value, int_value, refuse_extra_arguments, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.stdio import show_message
+from coord.client.connection.profile import render_profile
+from coord.config import ServeConfig
+from coord.disk import RealDisk
+from coord.store.offline.policy import IN_POD
+from coord.store.offline.restore import restore
+from coord.store.snapshot.contents import Contents
+from coord.tools.errors import CommandError, bad_arguments, file_errors
+from coord.tools.kubernetes.api import ApiServer
+from coord.tools.kubernetes.hooks import Hook, Values
+from coord.tools.kubernetes.pod import LiveValues, Pod, settings_of_pod
+from coord.tools.kubernetes.release import Release, root_profile
+
+_ROOT_PROFILE: Final = "root.toml"
+
+
+def _release(line: Parsed) -> Release:
+    refuse_extra_arguments(line)
+    namespace, _, name = line.text("release").partition("/")
+    if not namespace or not name:
+        raise bad_arguments("--release takes NAMESPACE/NAME", "the chart gives it: install that with 'helm install'")
+    return Release(name, namespace)
+
+
+def _member(line: Parsed, settings: Settings) -> None:
+    release = _release(line)
+    ca = Path(line.text("ca-dir"))
+    values = LiveValues(Path(line.text("values-dir")))
+    try:
+        size = values.size
+    except (OSError, ValueError) as error:
+        raise CommandError(f"the chart's ConfigMap is not in {values.directory}: {error}") from None
+    with file_errors():
+        config = load_settings({**settings_of_pod(release, line.text("name"), size, ca), **line.given}, os.environ)
+        root = root_profile(ca, f"https://127.0.0.1:{config.listen_client_urls[0].port}")
+        write_atomically(Path(line.text("run-dir"), _ROOT_PROFILE), render_profile(root), 0o600)
+    pod = Pod(config, release, values, _restore)
+    try:
+        run_node(config, line.ignored, platform=pod)
+    finally:
+        with file_errors():
+            pod.change_data()
+
+
+def _restore(config: ServeConfig, file: Path, path: Path) -> Contents:
+    random64 = partial(random.SystemRandom().randrange, 1, 2**64)
+    with open_snapshot(str(file)) as (read, name):
+        contents = restore(RealDisk(), read, name, path, founders_of(config, IN_POD), random64)
+        compare(read, path)
+    return contents
+
+
+def _teams_value(text: str) -> dict[str, Any]:
+    teams = json.loads(text)
+    if not isinstance(teams, dict) or not all(isinstance(team, dict) for team in teams.values()):
+        raise ValueError("allowed is a JSON object with an object for each team")
+    return teams
+
+
+def _run_hook(step: Callable[[Hook], None], line: Parsed, settings: Settings) -> None:
+    release = _release(line)
+    values = Values(line.number("size"), line.given.get("teams", {}), line.text("ca-secret"), line.text("template"))
+    deadline = time.monotonic() + line.seconds("timeout")
+    step(Hook(release, values, ApiServer.of_pod(os.environ), Path(line.text("run-dir")), deadline, show_message))
+
+
+_COMMON: Final = (
+    Flag("release", "The namespace and the name of the Helm release.", "", text_value, "NAMESPACE/NAME"),
+    Flag("run-dir", "A directory in memory, for keys.", "/run/coord", text_value, "DIR"),
+)
+
+
+def _hook(name: str, step: Callable[[Hook], None], text: str) -> Command:
+    return Command(
+        name,
+        partial(_run_hook, step),
+        usage="--release=NAMESPACE/NAME [flags]",
+        text=text,
+        examples=f"""coord kubernetes {name} --release=coord/coord --teams='{{"shop": {{"namespace": "shop/"}}}}'""",
+        flags=(
+            *_COMMON,
+            Flag("size", "The value size.", 3, int_value, "N"),
+            Flag("teams", "The value teams.", None, _teams_value, "JSON"),
+            Flag("ca-secret", "The value caSecret.", "", str, "NAME"),
+            Flag("template", "A hash of the new pod template. If it differs, the pods will restart.", "", str, "HASH"),
+            Flag("timeout", "How long to wait in all.", 600.0, duration_value, "DURATION"),
+        ),
+        has_global_flags=False,
+    )
+
+
+kubernetes = Group(
+    "kubernetes",
+    text="Run a pod or a Job of the Helm chart. The chart gives these commands their flags.",
+    commands=(
+        Command(
+            "member",
+            _member,
+            usage="--release=NAMESPACE/NAME --name=POD [flags]",
+            text="""
+            Run the node of a pod, with TLS and auto-rejoin.
+
+            It takes the flags of 'coord serve' too. It writes root's profile to root.toml in --run-dir.
+            """,
+            examples="coord kubernetes member --release=coord/coord --name=coord-0",
+            flags=(
+                *_COMMON,
+                Flag("ca-dir", "Where the Secret with the CA is mounted.", "/etc/coord-ca", text_value, "DIR"),
+                Flag("values-dir", "Where the ConfigMap is mounted.", "/etc/coord-values", text_value, "DIR"),
+                *OPTION_FLAGS,
+            ),
+            has_global_flags=False,
+            has_log=True,
+        ),
+        _hook("prepare", Hook.prepare, "Check the values, create the CA, and add or remove members."),
+        _hook("finish", Hook.finish, "Enable authentication, and give each team its user and its Secret."),
+    ),
+)

@@ -1,0 +1,159 @@
+"""`coord serve`: one node in the foreground. The options are those of `coord.config`."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from coord.cli.command import Command
+from coord.cli.flags import Flag, Parsed, bool_text, text_value
+from coord.cli.global_flags import Settings
+from coord.config import OPTIONS, ServeConfig, load, read_file
+from coord.errors import ConfigError
+from coord.host_files import HostFiles
+from coord.printable import join_lines
+from coord.protocol.ca_state import CaState
+from coord.tools.errors import CommandError, bad_arguments
+
+if TYPE_CHECKING:
+    from coord.server.platform import Platform
+
+OPTION_FLAGS = [
+    Flag(option.name, option.help, option.default, text_value if option.metavar else bool_text, option.metavar)
+    for option in OPTIONS
+]
+_FALLBACK = Flag(
+    "fallback-client-urls",
+    "For an image's default command: listen here without TLS, unless listen-client-urls, a config file or a "
+    "certificate is set. It is only a flag.",
+    "",
+    text_value,
+    "URLS",
+)
+
+
+class _ServeCommand(Command):
+    """Under systemd, whatever is refused before the node starts is a wrong setting."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        with _reported_to_systemd():
+            return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> None:
+        with _reported_to_systemd():
+            super().invoke(ctx)
+
+
+@contextmanager
+def _reported_to_systemd() -> Iterator[None]:
+    try:
+        yield
+    except CommandError as failure:
+        from coord.server.failure import refuse_service
+
+        if failure.text and (status := refuse_service(failure.text, os.environ)):
+            raise CommandError("", status=status) from None
+        raise
+
+
+def _serve(line: Parsed, settings: Settings) -> None:
+    if line.words:
+        raise bad_arguments(f"coord serve takes no arguments, but got {' '.join(line.words)}")
+    try:
+        config = load_settings(line.given, os.environ)
+    except ConfigError as error:
+        raise CommandError(str(error), hint="Run 'coord serve --help' for all options.") from None
+    # A pipe can be read only once.
+    is_file = Path(config.config_file).is_file()
+    run_node(config, line.ignored, (lambda: load_settings(line.given, os.environ)) if is_file else None)
+
+
+def load_settings(given: Mapping[str, object], environ: Mapping[str, str]) -> ServeConfig:
+    """Return the settings of a node with these flags. Raises `ConfigError`."""
+    flags = {option.name: given[option.name] for option in OPTIONS if option.name in given}
+    config = load(flags, environ, read_file)
+    is_set_up = "listen-client-urls" in config.sources or config.config_file or config.cert_file or config.auto_tls
+    if is_set_up or _FALLBACK.name not in given:
+        return config
+    advertised = ",".join(map(str, config.advertise_client_urls))
+    flags |= {"listen-client-urls": given[_FALLBACK.name], "advertise-client-urls": advertised, "insecure": "true"}
+    return load(flags, environ, read_file)
+
+
+def run_node(
+    config: ServeConfig,
+    ignored: Sequence[str],
+    load_again: Callable[[], ServeConfig] | None = None,
+    platform: Platform | None = None,
+) -> None:
+    """Run a node until it stops. `ignored` says what on the command line has no effect. Raises `CommandError`."""
+    # A reload must not end a node that starts, waits or stops. The import takes most of a second.
+    signal.signal(signal.SIGHUP, lambda *_: None)
+    from coord.server.main import run
+    from coord.server.start.etcd_runbooks import why_refused
+
+    if lines := why_refused(config):
+        raise CommandError(join_lines(lines))
+    ca = (Path(config.peer_trusted_ca_file), Path(config.ca_key_file)) if config.ca_key_file else None
+    make = partial(make_certificate, ca=ca, host=config.host_files)
+    status = run(config, make, ignored, load_again, make_successor, platform)
+    if status:
+        # The log has the reason.
+        raise CommandError("", status=status)
+
+
+def make_certificate(
+    directory: Path, hosts: Iterable[str], days: int, ca: tuple[Path, Path] | None = None, host: HostFiles | None = None
+) -> None:
+    """Make the node's own certificate. `ca` has the files of the cluster's CA. Raises `ConfigError`."""
+    try:
+        from coord.tools.certs.cluster_ca import sign_node
+        from coord.tools.certs.files import make_self_signed
+
+        if ca is None:
+            make_self_signed(directory, hosts, days)
+        else:
+            sign_node(*ca, directory, hosts, days, host)
+    except CommandError as failure:
+        why = f"{failure.text}; {failure.hint}" if failure.hint else failure.text
+        raise ConfigError(f"the node cannot make its certificate: {why}") from None
+
+
+def make_successor(state: CaState) -> tuple[str, str, str]:
+    """Make the cluster's next CA. Raises `ConfigError`."""
+    try:
+        from coord.tools.certs.cluster_ca import new_successor
+
+        return new_successor(state)
+    except CommandError as failure:
+        raise ConfigError(f"the node cannot make a CA: {failure.text}") from None
+
+
+serve = _ServeCommand(
+    "serve",
+    _serve,
+    usage="[flags]",
+    text="""
+    Run a node in the foreground.
+
+    Without flags it is a cluster of its own on 127.0.0.1:7379, with its data in ./coord.data. SIGTERM or Ctrl-C shuts
+    it down gracefully. Each flag can also be a variable, such as COORD_DATA_DIR for --data-dir, or a line in the TOML
+    file of --config-file. A flag overrides a variable, and a variable overrides the file. SIGHUP reloads
+    certificates and log-level.
+    """,
+    examples="""
+    coord serve
+    coord serve --data-dir=/var/lib/coord --auto-compaction-retention=1h
+    coord serve --config-file=/etc/coord/coord.toml
+    """,
+    flags=[*OPTION_FLAGS, _FALLBACK],
+    has_global_flags=False,
+    has_log=True,
+)

@@ -1,1 +1,0 @@
-"""The commands for the past of keys: `coord history`, `coord diff` and `coord revert`."""

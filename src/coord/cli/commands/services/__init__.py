@@ -1,0 +1,1 @@
+"""The commands that register and find services."""

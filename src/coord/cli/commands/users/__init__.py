@@ -1,0 +1,1 @@
+"""The commands for users, their limits and their certificates."""

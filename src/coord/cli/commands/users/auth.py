@@ -1,0 +1,176 @@
+"""`coord auth`: enable, check, disable, status, reset-root."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+from coord.cli.command import Command, Group
+from coord.cli.commands.users.user import INTERACTIVE, new_password
+from coord.cli.flags import Flag, Parsed, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import Report
+from coord.cli.recent_logins import recent_logins
+from coord.cli.stdio import show
+from coord.errors import FailedPrecondition, Kind
+from coord.protocol.passwords import RESET_FILE, SALT_BYTES, hash_password
+from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.wait import Wait
+
+_RESET_TIMEOUT_S: Final = 30.0
+"""Enough for an election and a write on a slow network. The file must not stay for a later start."""
+
+
+def _enable(line: Parsed, settings: Settings) -> None:
+    _refuse_words(line, "enable")
+    printer = settings.printer("auth_change")
+    insecure = line.on("insecure")
+    with settings.client() as client:
+        try:
+            response = client.auth_enable(insecure=insecure)
+        except FailedPrecondition as error:
+            if error.kind is not Kind.NO_ROOT_ROLE:
+                raise
+            client.user_grant("root", "root")
+            response = client.auth_enable(insecure=insecure)
+    show(printer.auth_change("Authentication Enabled", response))
+
+
+def _disable(line: Parsed, settings: Settings) -> None:
+    _refuse_words(line, "disable")
+    settings.change_auth(lambda client: client.auth_disable(), "Authentication Disabled")
+
+
+def _status(line: Parsed, settings: Settings) -> None:
+    _refuse_words(line, "status")
+    printer = settings.printer("auth_status")
+    with settings.client() as client:
+        response = client.auth_status()
+    show(printer.auth_status(response))
+
+
+def _check(line: Parsed, settings: Settings) -> None:
+    _refuse_words(line, "check")
+    printer = settings.printer("report")
+    found = [one for one in recent_logins(settings)[1] if not one.client.is_known]
+    rows = [
+        (
+            one.member,
+            one.client.address,
+            one.client.program,
+            one.client.user,
+            str(one.client.connections),
+            "" if one.client.connections else f"{one.client.left_s} s ago",
+            one.others,
+        )
+        for one in found
+    ]
+    columns = ("member", "address", "program", "unknown user", "connections", "left", "users from there")
+    is_safe = not any(one.client.connections for one in found)
+    words = ["nobody is connected without a user: 'coord auth enable' stops no program"]
+    if not is_safe:
+        words = ["these have no user, and 'coord auth enable' would keep them out:"]
+    elif found:
+        words = ["nobody is connected without a user, but these were lately:"]
+    if settings.format == "simple":
+        report = Report("clients", (), (), {}, [*words, *(one.description for one in found)])
+    else:
+        report = Report("clients", columns, rows, {"safe": is_safe}, words)
+    show(printer.report(report))
+    if not is_safe:
+        raise CommandError("")
+
+
+def _reset_root(line: Parsed, settings: Settings) -> None:
+    _refuse_words(line, "reset-root")
+    directory = Path(line.text("data-dir"))
+    identity = next(filter(Path.exists, (directory / "identity", directory / "member/coord/identity")), None)
+    if identity is None:
+        raise CommandError(f"{directory} is no data directory", hint="name that of the node: --data-dir=DIR")
+    hashed = hash_password(new_password(line, "root"), os.urandom(SALT_BYTES))
+    reset_file, draft = directory / RESET_FILE, directory / f"{RESET_FILE}.part"
+    try:
+        draft.unlink(missing_ok=True)
+        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+            # After sudo, the node could not read a file of root's.
+            os.fchown(file.fileno(), identity.stat().st_uid, -1)
+            file.write(hashed)
+        draft.replace(reset_file)
+    except OSError as error:
+        raise CommandError(f"{directory}: {error.strerror}", hint="run this as the node's user") from None
+    if not Wait(_RESET_TIMEOUT_S).until(lambda: not reset_file.exists()):
+        reset_file.unlink(missing_ok=True)
+        raise CommandError(
+            "the node has not taken the new password", hint="it must run, and its cluster needs a leader"
+        )
+    show(b"Password updated\n")
+
+
+def _refuse_words(line: Parsed, name: str) -> None:
+    if line.words:
+        raise bad_arguments(f"auth {name} command does not accept any arguments")
+
+
+auth = Group(
+    "auth",
+    text="Enable or disable authentication. While it is enabled, each user has the permissions of its roles.",
+    commands=(
+        Command(
+            "enable",
+            _enable,
+            usage="[flags]",
+            text="""
+            Enable authentication.
+
+            First add the user root with a password. Clients that already log in notice nothing.
+            """,
+            examples="""
+            coord user add root
+            coord auth enable
+            coord --user root get --prefix ''
+            """,
+            flags=(
+                Flag(
+                    "insecure",
+                    "Also if members speak without TLS. Then somebody in their network can do everything.",
+                ),
+            ),
+        ),
+        Command(
+            "check",
+            _check,
+            usage="",
+            text="""
+            Show who is connected to any member without a user, or was within the last hour.
+
+            The exit status is 1 if somebody is connected whom 'coord auth enable' would keep out. An etcd client with
+            several endpoints names its user to one of them: see which users come from its address.
+            """,
+            examples="coord auth check -w table",
+        ),
+        Command(
+            "disable",
+            _disable,
+            usage="",
+            text="Disable authentication. Users and roles stay.",
+            examples="coord --user root auth disable",
+        ),
+        Command(
+            "reset-root",
+            _reset_root,
+            usage="--data-dir=DIR [flags]",
+            text="""
+            Give root a new password, on the host of any member that runs.
+
+            You need no login, but permission to write to the node's data directory. Logins with the old password end.
+            """,
+            examples="coord auth reset-root --data-dir=/var/lib/coord",
+            flags=(Flag("data-dir", "The data directory of the node.", "./coord.data", text_value, "DIR"), INTERACTIVE),
+            has_global_flags=False,
+        ),
+        Command(
+            "status", _status, usage="", text="Show whether authentication is enabled.", examples="coord auth status"
+        ),
+    ),
+)

@@ -1,0 +1,157 @@
+"""`coord ca`: replace the CA of a cluster from `coord init`, and print it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from coord.cli.command import Command, Group
+from coord.cli.commands.users.cert_keys import addresses_of
+from coord.cli.flags import Flag, Parsed, duration_value, refuse_extra_arguments
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import text_lines
+from coord.cli.recent_logins import recent_logins
+from coord.cli.stdio import show, show_message
+from coord.printable import printable
+from coord.protocol.ca_state import Phase
+from coord.protocol.invites import parse_record
+from coord.tools.errors import CommandError
+from coord.tools.setup.rotation import CaStatus, settled, take_step
+
+if TYPE_CHECKING:
+    from coord.client.sync.client import BlockingClient
+
+_WAIT_S: Final = 30.0
+_HOW: Final = (
+    "  - each profile: 'coord profile refresh FILE'; running programs take it up",
+    "  - etcd's clients, and all else with a CA file: the output of 'coord ca show'",
+    "  - each client certificate: a new one from 'coord cert client', and 'coord cert register'",
+)
+
+
+def _rotate(line: Parsed, settings: Settings) -> None:
+    refuse_extra_arguments(line)
+    wait_s = line.seconds("wait")
+    with settings.client() as client:
+        status = settled(client, wait_s)
+        if line.on("yes"):
+            _end(client, status, wait_s)
+        elif status.phase is Phase.DONE:
+            _begin(client, status, wait_s)
+        else:
+            _check_members(status)
+            lines = [
+                "All members have the new CA. No node can see which CA a client has, so these may need the old one:"
+            ]
+            lines += [f"  - {printable(one)}" for one in _dependents(client, settings, status)] or ["  none was found"]
+            show(text_lines([*lines, "Give them the new one:", *_HOW]))
+            raise CommandError("the old CA has not ended", hint="'coord ca rotate --yes' ends it")
+
+
+def _begin(client: BlockingClient, status: CaStatus, wait_s: float) -> None:
+    show_message("Making a new CA, and giving it to the members")
+    status = take_step(client, status, wait_s)
+    _warn_of_missing(status)
+    head = "The cluster has a new CA, and the old one still works. Now give the new one to the clients:"
+    show(text_lines([head, *_HOW, "Then run 'coord ca rotate' again, to end the old CA."]))
+
+
+def _end(client: BlockingClient, status: CaStatus, wait_s: float) -> None:
+    """It never begins a rotation, so a repeated call does no harm."""
+    if not status.rank[0]:
+        raise CommandError("no rotation has begun, so --yes has nothing to end", hint="run 'coord ca rotate' first")
+    had_both = status.phase is Phase.TRUSTED
+    while status.phase is not Phase.DONE:
+        _check_members(status)
+        show_message(
+            "Ending the old CA" if status.phase is Phase.SIGNING else "Letting the new CA sign for the members"
+        )
+        status = take_step(client, status, wait_s)
+    _warn_of_missing(status)
+    lines = ["The old CA has ended. Save the new one: a copy from before the rotation is of no use."]
+    if had_both:
+        lines.append("Profiles and CA files still trust it beside the new one. Refresh them once more.")
+    show(text_lines([*lines, *map(printable, _stale_files(status))]))
+
+
+def _check_members(status: CaStatus) -> None:
+    if status.missing:
+        hint = "start it, or remove it with 'coord member remove'; then run this again"
+        raise CommandError(f"the old CA cannot end while a member may need it: {status.why_missing}", hint=hint)
+
+
+def _warn_of_missing(status: CaStatus) -> None:
+    for one in status.missing:
+        show_message(printable(f"Warning: {one.name} follows by itself when it is back: {one.problem}"))
+
+
+def _dependents(client: BlockingClient, settings: Settings, status: CaStatus) -> Iterator[str]:
+    hosts, seen = addresses_of(client.member_list().members), dict[str, str]()
+    for caller in recent_logins(settings)[1]:
+        who = caller.client
+        # The profile of root on a member follows by itself.
+        if who.user not in ("root", "") or who.address.strip("[]") not in hosts:
+            user = f"user {who.user}" if who.user else "no user"
+            seen[f"{user}: {who.program or 'a program'} from {who.address}"] = who.user
+    yield from sorted(seen)
+    for user in client.user_list().names:
+        if user != "root" and user not in seen.values() and not parse_record(user):
+            yield f"user {user}: not seen within an hour"
+    for record in filter(None, map(parse_record, client.role_list().names)):
+        if record[1] > time.time():
+            yield f"the join token for {record[0]}: 'coord invite' makes another"
+    yield from _stale_files(status)
+
+
+def _stale_files(status: CaStatus) -> Iterator[str]:
+    for one in status.members:
+        if one.hint:
+            yield f"{one.name} has old files, which only other programs and release 0.4 read. Run there: {one.hint}"
+
+
+def _show(line: Parsed, settings: Settings) -> None:
+    refuse_extra_arguments(line)
+    with settings.client() as client:
+        show(settled(client, _WAIT_S).for_clients.encode())
+
+
+ca = Group(
+    "ca",
+    text="Replace the CA of a cluster from 'coord init'.",
+    commands=(
+        Command(
+            "rotate",
+            _rotate,
+            usage="[flags]",
+            text="""
+            Give the cluster a new CA, and then end the old one.
+
+            The first call gives all members a new CA, and clients of the old one go on. The next call names who may
+            still need the old CA. With --yes, it ends the old CA, unless a member is down. No node restarts. It needs
+            the role root and a quorum. After a failure or Ctrl-C, the same command finishes the job.
+            """,
+            examples="""
+            coord ca rotate
+            coord profile refresh shop.toml      # each profile
+            coord ca rotate                      # who may still need the old CA?
+            coord ca rotate --yes
+            """,
+            flags=(
+                Flag("yes", "End the old CA. This never begins a rotation."),
+                Flag("wait", "How long each step may wait for the members.", _WAIT_S, duration_value, "DURATION"),
+            ),
+        ),
+        Command(
+            "show",
+            _show,
+            usage="[flags]",
+            text="""
+            Print the CA file that clients need now.
+
+            It needs the role root. During a rotation, the file works before and after the end of the old CA.
+            """,
+            examples="coord ca show > ca.crt",
+        ),
+    ),
+)

@@ -1,0 +1,225 @@
+"""`coord cert`: make a CA and certificates, and check existing ones.
+
+`cryptography` is loaded when a command runs, and not for its help.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from coord.cli.command import Command, Group
+from coord.cli.commands.users import cert_keys
+from coord.cli.flags import Flag, Parsed, days_value, text_value
+from coord.cli.global_flags import GLOBAL_FLAGS, Settings
+from coord.cli.output.printer import Report, text_lines
+from coord.cli.stdio import show
+from coord.printable import printable
+from coord.redaction import redact
+from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, read_client, read_cluster, read_days, read_hosts
+from coord.tools.errors import CommandError, bad_arguments
+
+if TYPE_CHECKING:
+    from coord.tools.certs.issue import KeyPair
+
+
+def _ca(line: Parsed, settings: Settings) -> None:
+    if line.words:
+        raise bad_arguments(f"coord cert ca takes no arguments, but got {line.words[0]}")
+    days = read_days(line.number("days"))
+    from coord.tools.certs.files import CA
+    from coord.tools.certs.issue import make_ca
+
+    _write(line, {CA: make_ca(datetime.now(UTC), days)})
+
+
+def _node(line: Parsed, settings: Settings) -> None:
+    if not line.words:
+        raise bad_arguments("coord cert node needs a name", hint="for example: coord cert node n1 10.0.0.5 n1.example")
+    hosts, days = read_hosts(line.words), read_days(line.number("days"))
+    from coord.tools.certs.files import read_ca
+    from coord.tools.certs.issue import make_node
+
+    now = datetime.now(UTC)
+    ca = read_ca(Path(line.text("dir")), now)
+    _write(line, {line.words[0]: make_node(ca, line.words[0], hosts, now, days)})
+
+
+def _cluster(line: Parsed, settings: Settings) -> None:
+    nodes, days = read_cluster(line.words), read_days(line.number("days"))
+    from coord.tools.certs.files import read_or_make_ca
+    from coord.tools.certs.issue import make_node
+
+    now = datetime.now(UTC)
+    ca, made = read_or_make_ca(Path(line.text("dir")), now)
+    _write(line, made | {name: make_node(ca, name, hosts, now, days) for name, hosts in nodes.items()})
+
+
+def _client(line: Parsed, settings: Settings) -> None:
+    name, days = read_client(line.words), read_days(line.number("days"))
+    from coord.tools.certs.cluster_ca import read_signers
+    from coord.tools.certs.issue import make_client
+    from coord.tools.setup.layout import Layout
+
+    now, directory = datetime.now(UTC), Path(line.text("dir"))
+    ca_files = Layout.within(directory).current_ca()
+    _write(line, {name: make_client(read_signers(*ca_files, now)[1], name, now, days)}, ca_files[0])
+    if (directory / "setup.json").exists():
+        path = directory / f"{name}.crt"
+        show(text_lines([f"A cluster from 'coord init' accepts it after 'coord cert register {path}'."]))
+
+
+def _write(line: Parsed, pairs: dict[str, KeyPair], current_ca: Path | None = None) -> None:
+    """Write the files of all `pairs`, by their names, and list them."""
+    from coord.tools.certs.describe import names
+    from coord.tools.certs.files import CA, pair_paths, write_all
+
+    directory = Path(line.text("dir"))
+    write_all(directory, pairs, replace=line.on("force"))
+    lines = []
+    for name, pair in pairs.items():
+        path, key_path = pair_paths(directory, name)
+        hosts = ", ".join(names(pair.certificate))
+        for_hosts = f", for {hosts}" if hosts else ""
+        lines.append(f"{path}, {key_path}: valid until {pair.certificate.not_valid_after_utc:%Y-%m-%d}{for_hosts}")
+    ca_path, ca_key_path = pair_paths(directory, CA)
+    if CA in pairs:
+        lines.append(f"Keep {ca_key_path} secret, and off the nodes: it makes certificates.")
+    if pairs.keys() - {CA}:
+        lines.append(f"Copy each pair to its machine, with {current_ca or ca_path}.")
+        lines.append("A key is readable by its owner alone: give it to the user who needs it, as by 'chown coord'.")
+    show(text_lines(lines))
+
+
+def _show(line: Parsed, settings: Settings) -> None:
+    from coord.tools.certs.describe import describe
+    from coord.tools.certs.files import load_with_key_and_ca
+
+    directory = Path(line.text("dir"))
+    paths = [Path(word) for word in line.words] or sorted(directory.glob("*.crt"))
+    if not paths:
+        raise CommandError(f"{directory} has no certificates", hint="name files, or another directory with --dir")
+    ca = Path(line.text("ca")) if line.text("ca") else None
+    printer, items, words = settings.printer("report"), [], []
+    for path in paths:
+        try:
+            found = list(describe(load_with_key_and_ca(path, ca), datetime.now(UTC)))
+        except CommandError as failure:
+            # The other files are still checked.
+            found = [({}, [redact(failure.text)])]
+        for facts, problems in found:
+            items.append({"file": redact(str(path)), **facts, "wrong": problems})
+            pairs = [*facts.items(), *(("wrong", problem) for problem in problems)]
+            words += [redact(str(path)), *(f"  {label:<10}{text}" for label, text in pairs)]
+    are_good = not any(item["wrong"] for item in items)
+    show(printer.report(Report("certificates", ("file",), (), {"good": are_good}, [*map(printable, words)], items)))
+    if not are_good:
+        raise CommandError("")
+
+
+_FORMAT: Final = next(flag for flag in GLOBAL_FLAGS if flag.name == "write-out")
+_DIR: Final = Flag("dir", "Directory of the certificates and keys.", "certs", text_value, "DIR")
+_FORCE: Final = Flag("force", "Replace files that exist.")
+_DAYS: Final = Flag("days", "How long it is valid, at most as long as the CA.", CERTIFICATE_DAYS, days_value, "DAYS")
+
+cert = Group(
+    "cert",
+    text="""
+    Make certificates for TLS, and check them.
+
+    A CA signs the certificates of nodes and clients. Whoever has its file ca.crt can verify them.
+
+    A cluster from 'coord init' makes its certificates by itself, and accepts others once they are registered.
+    """,
+    commands=(
+        Command(
+            "ca",
+            _ca,
+            usage="[flags]",
+            text="""
+            Make a CA (certificate authority), which signs certificates.
+
+            Every node and client needs its certificate, ca.crt. Only 'coord cert' needs its key, ca.key. If --force
+            replaces a CA, renew all certificates, because the new one did not sign them.
+            """,
+            examples="""
+            coord cert ca
+            coord cert ca --dir /secure/certs --days 1825
+            """,
+            flags=(_DIR, Flag("days", "How long it is valid.", CA_DAYS, days_value, "DAYS"), _FORCE),
+            has_global_flags=False,
+        ),
+        Command(
+            "node",
+            _node,
+            usage="NAME [HOST…] [flags]",
+            text="""
+            Make the certificate of a node.
+
+            It is valid for NAME and each HOST: the names and addresses by which clients and other nodes reach this
+            node. localhost, 127.0.0.1 and ::1 are always among them. A node also presents it to other nodes, as their
+            client. The files are NAME.crt and NAME.key. To renew them, repeat the command with --force.
+            """,
+            examples="""
+            coord cert node n1 10.0.0.5 n1.example
+            coord cert node n1 10.0.0.5 n1.example --force    # renews it
+            coord cert node coord '*.coord.default.svc'
+            """,
+            flags=(_DIR, _DAYS, _FORCE),
+            has_global_flags=False,
+        ),
+        Command(
+            "cluster",
+            _cluster,
+            usage="NAME=HOST,… [flags]",
+            text="""
+            Make the certificates of all nodes at once, and a CA if there is none.
+
+            Give the value of --initial-cluster, or hosts in place of its URLs. To give a node several hosts, repeat its
+            name. The certificates are those of 'coord cert node'.
+            """,
+            examples="""
+            coord cert cluster n1=10.0.0.5,n2=10.0.0.6,n3=10.0.0.7
+            coord cert cluster n1=https://10.0.0.5:7380,n1=n1.example
+            """,
+            flags=(_DIR, _DAYS, _FORCE),
+            has_global_flags=False,
+        ),
+        Command(
+            "client",
+            _client,
+            usage="NAME [flags]",
+            text="""
+            Make the certificate of a client.
+
+            NAME is its common name, which identifies it to nodes. The files are NAME.crt and NAME.key.
+            """,
+            examples="""
+            coord cert client alice
+            coord cert client alice --days 90
+            """,
+            flags=(_DIR, _DAYS, _FORCE),
+            has_global_flags=False,
+        ),
+        Command(
+            "show",
+            _show,
+            usage="[FILE…] [flags]",
+            text="""
+            Show what certificates say, and what is wrong with them.
+
+            Without FILE it shows all in --dir. It compares NAME.crt with the key in NAME.key, and with the CA in
+            ca.crt, if they are in the same directory. It also tries them as a node does. The exit status is 1 if
+            anything is wrong.
+            """,
+            examples="""
+            coord cert show
+            coord cert show /etc/coord/n1.crt --ca /etc/ssl/company.pem
+            """,
+            flags=(_DIR, Flag("ca", "File with the CAs that may have signed them.", "", text_value, "FILE"), _FORMAT),
+            has_global_flags=False,
+        ),
+        *cert_keys.COMMANDS,
+    ),
+)

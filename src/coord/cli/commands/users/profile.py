@@ -1,0 +1,67 @@
+"""`coord profile refresh`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from coord.cli.command import Command, Group
+from coord.cli.current_profile import changes, current_profile, settings_for
+from coord.cli.flags import Parsed
+from coord.cli.global_flags import Settings, cluster_errors
+from coord.cli.output.printer import text_lines
+from coord.cli.stdio import show
+from coord.client.connection.profile import Profile, read_profile
+from coord.errors import ConnectionFailed
+from coord.tools.errors import CommandError, bad_arguments, file_errors
+from coord.tools.profile_file import update_profile
+
+_NOT_ITS_OWN = ("user", "password", "cert", "key", "insecure-skip-tls-verify")
+
+
+def _refresh(line: Parsed, settings: Settings) -> None:
+    file = line.words[0] if line.words else settings.profile.path
+    if len(line.words) > 1 or not file:
+        raise bad_arguments("profile refresh takes one profile", "coord profile refresh app.toml")
+    if flag := next((name for name in _NOT_ITS_OWN if name in line.given), ""):
+        raise bad_arguments(f"a profile is refreshed with its own permissions and checks, so leave out --{flag}")
+    if Path(file).exists() and not Path(file).is_file():
+        raise bad_arguments(f"{file} is no regular file")
+    with cluster_errors():
+        saved = read_profile(file)
+    given = Profile(settings.given.endpoints, settings.given.cacert)
+    known = (*given.endpoints, *saved.endpoints) if settings.follows_members else given.endpoints or saved.endpoints
+    try:
+        current = current_profile(settings_for(saved.overridden_by(given), settings), known)
+    except CommandError as failure:
+        if isinstance(failure.__cause__, ConnectionFailed):
+            failure.hint = "if its hosts are gone, name a member with --endpoints; if its CA has ended, add --cacert"
+        raise
+    values = changes(saved, current)
+    with file_errors():
+        update_profile(Path(saved.path), values)
+    ca = ", and the cluster's current CA" * ("cacert" in values)
+    show(text_lines([f"{file} has the endpoints {', '.join(current.endpoints)}{ca}"]))
+
+
+profile = Group(
+    "profile",
+    text="Keep a profile current.",
+    commands=(
+        Command(
+            "refresh",
+            _refresh,
+            usage="[<file>] [flags]",
+            text="""
+            Write the current members and CAs of its cluster into a profile.
+
+            It needs only that profile's own permissions. Without a file, it is the profile that commands use.
+            Running programs take it up by themselves. With --follow-members=false, it adds no members.
+            """,
+            examples="""
+            coord profile refresh shop.toml
+            coord profile refresh shop.toml --endpoints 10.0.0.9:7379   # all its hosts are gone
+            coord profile refresh shop.toml --cacert ca.crt             # its CA has ended
+            """,
+        ),
+    ),
+)

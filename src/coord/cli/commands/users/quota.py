@@ -1,0 +1,142 @@
+"""`coord quota`: set, list and remove the quotas of prefixes."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+
+from coord.cli.command import Command, Group
+from coord.cli.flags import Flag, Parsed, refuse_extra_arguments, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import Report
+from coord.cli.output.quotas import QUOTA_HEADER, quota_object, quota_row, share_of
+from coord.cli.stdio import show
+from coord.client.admin.quotas import Quota
+from coord.client.sync.client import BlockingClient
+from coord.errors import Unimplemented
+from coord.limits import QUOTA_LIMIT_MAX
+from coord.sizes import size_bytes, size_text
+from coord.tools.errors import CommandError, bad_arguments
+from coord.tools.quoting import quote
+from coord.tools.wait import Wait
+
+
+def limit_of(line: Parsed, flag: str) -> int | None:
+    """Return the value of `--keys`, or of a flag with a size. Raises `CommandError`."""
+    if flag not in line.given:
+        return None
+    text = line.text(flag)
+    with suppress(ValueError):
+        if (flag != "keys" or text.isdigit()) and 1 <= (limit := size_bytes(text)) <= QUOTA_LIMIT_MAX:
+            return limit
+    example = "a number above 0, such as 100000" if flag == "keys" else "a size above 0, such as 100Mi"
+    raise bad_arguments(f"--{flag} takes {example}, not {quote(text[:40])}")
+
+
+def known_quotas(client: BlockingClient) -> list[Quota]:
+    """Return the quotas that the user may see. A node of an earlier release has none."""
+    try:
+        return client.quota_list().quotas
+    except Unimplemented:
+        return []
+
+
+def add_quota(client: BlockingClient, prefix: str, bytes_max: int) -> None:
+    """Set the quota of a new user's prefix. Others may depend on one that exists, so that stays."""
+    found = next((one for one in known_quotas(client) if one.prefix == os.fsencode(prefix)), None)
+    if found is None:
+        client.quota_set(os.fsencode(prefix), bytes_max=bytes_max)
+    elif found.bytes_max != bytes_max:
+        raise CommandError(f"the prefix {prefix} has another quota", hint="leave out --quota, or use 'coord quota set'")
+
+
+def command_of(one: Quota) -> str:
+    """Return the command that sets a quota."""
+    flags = [f"--bytes {size_text(one.bytes_max)}"] if one.bytes_max else []
+    flags += [f"--keys {one.keys_max}"] if one.keys_max else []
+    return " ".join(("coord quota set", *flags, "--", shlex.quote(os.fsdecode(one.prefix))))
+
+
+def _prefix(line: Parsed, command: str) -> bytes:
+    refuse_extra_arguments(line, 1)
+    if not line.words:
+        raise bad_arguments(f"quota {command} needs a prefix", f"for example: coord quota {command} shop/")
+    return os.fsencode(line.words[0])
+
+
+def _report(quotas: Sequence[Quota], words: Sequence[str]) -> Report:
+    return Report("quotas", QUOTA_HEADER, list(map(quota_row, quotas)), {}, words, list(map(quota_object, quotas)))
+
+
+def _set(line: Parsed, settings: Settings) -> None:
+    prefix, bytes_max, keys_max = _prefix(line, "set"), limit_of(line, "bytes"), limit_of(line, "keys")
+    if bytes_max is None and keys_max is None:
+        raise bad_arguments("a quota needs --bytes or --keys", "'coord quota remove' removes one")
+    printer = settings.printer("report")
+    with settings.client() as client:
+        before = [one for one in known_quotas(client) if one.prefix == prefix]
+        client.quota_set(prefix, bytes_max=bytes_max, keys_max=keys_max)
+        wait = Wait()
+        while (found := [one for one in known_quotas(client) if one.prefix == prefix]) and found[0].is_counting:
+            wait.pause()
+    words = [
+        f"The limit on {unit} is removed, because --{unit} was not given."
+        for one in before
+        for unit, old, new in (("bytes", one.bytes_max, bytes_max), ("keys", one.keys_max, keys_max))
+        if old and not new
+    ]
+    words += ["It is full: writes that add to it are refused." for one in found if share_of(one) >= 1]
+    show(printer.report(_report(found, words)))
+
+
+def _list(line: Parsed, settings: Settings) -> None:
+    refuse_extra_arguments(line)
+    printer = settings.printer("report")
+    with settings.client() as client:
+        quotas = client.quota_list().quotas
+    show(printer.report(_report(quotas, [] if quotas else ["There is no quota on keys that you may use."])))
+
+
+def _remove(line: Parsed, settings: Settings) -> None:
+    prefix, printer = _prefix(line, "remove"), settings.printer("report")
+    with settings.client() as client:
+        client.quota_remove(prefix)
+    summary = {"removed": prefix.decode(errors="backslashreplace")}
+    show(printer.report(Report("quotas", (), (), summary, [f"The quota of {line.words[0]} is removed."])))
+
+
+quota = Group(
+    "quota",
+    text="Limit the current keys and values below a prefix. Only the role root may set and remove quotas.",
+    commands=(
+        Command(
+            "set",
+            _set,
+            usage="PREFIX [flags]",
+            text="""
+            Set the limits of a prefix, in place of those that it had.
+
+            A write that would exceed a limit is refused. Deletes and writes that shrink always work, and locks and
+            queues have an allowance. Prefixes can be nested: a write must fit into each quota above its keys.
+            The command returns when the keys that exist are counted.
+            """,
+            examples="coord quota set shop/ --bytes 100Mi --keys 100000",
+            flags=(
+                Flag("bytes", "The most bytes of keys and values, such as 100Mi.", "", text_value, "SIZE"),
+                Flag("keys", "The most keys.", "", text_value, "N"),
+            ),
+        ),
+        Command(
+            "list",
+            _list,
+            usage="",
+            text="Show the use of each quota beside its limits. A user sees its own.",
+            examples="coord quota list",
+        ),
+        Command(
+            "remove", _remove, usage="PREFIX", text="Remove the quota of a prefix.", examples="coord quota remove shop/"
+        ),
+    ),
+)

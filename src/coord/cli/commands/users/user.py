@@ -1,0 +1,312 @@
+"""`coord user`: add, delete, get, list, limit, passwd, grant-role, revoke-role."""
+
+from __future__ import annotations
+
+import shlex
+from contextlib import suppress
+from pathlib import Path
+
+from coord.cli.command import Command, Group
+from coord.cli.commands.users.quota import limit_of
+from coord.cli.commands.users.user_limit import limit, limit_value
+from coord.cli.flags import Flag, Parsed, list_value, text_value
+from coord.cli.global_flags import Settings
+from coord.cli.output.printer import text_lines
+from coord.cli.passwords import ask_password, clean_password, read_password
+from coord.cli.recent_logins import recent_logins
+from coord.cli.stdio import show, show_message
+from coord.cli.user_profile import add_user, is_printed, renew_password
+from coord.client.responses import AuthResponse
+from coord.client.sync.client import BlockingClient
+from coord.errors import Unimplemented
+from coord.protocol.user_limits import Limits
+from coord.tools.errors import bad_arguments
+from coord.tools.users.declaration import User
+from coord.types import PermissionType
+
+_GRANTS = {"prefix": PermissionType.READWRITE, "read-prefix": PermissionType.READ}
+
+
+def _words(line: Parsed, name: str, count: int) -> tuple[str, ...]:
+    if len(line.words) != count:
+        what = ("no arguments", "user name as its argument", "user name and role name as its argument")[count]
+        raise bad_arguments(f"user {name} command requires {what}", f"see 'coord user {name} --help'")
+    return line.words
+
+
+def new_password(line: Parsed, name: str) -> str:
+    """Ask for a new password, or read a line of the standard input."""
+    if not line.on("interactive"):
+        password = read_password()
+    else:
+        hint = "with --interactive=false, it is one line of standard input"
+        password = ask_password(f"Password of {name}: ", hint)
+        if password != ask_password(f"Type password of {name} again for confirmation: ", hint):
+            raise bad_arguments("given passwords are different")
+    if not password:
+        raise bad_arguments("empty password")
+    return password
+
+
+def _add(line: Parsed, settings: Settings) -> None:
+    (word,) = _words(line, "add", 1)
+    name, colon, password = word.partition(":")
+    password = clean_password(password)
+    if bool(password) + bool(line.text("new-user-password")) + line.on("no-password") > 1:
+        raise bad_arguments("<name>:<password>, --new-user-password and --no-password exclude each other")
+    file = line.text("save-profile")
+    # The flag names the new user's namespace. This command itself takes whole keys.
+    namespace, settings = line.text("namespace"), settings.whole_cluster
+    if namespace[-1:].isalnum():
+        raise bad_arguments(f"the namespace {namespace} would include those that begin so", f"write {namespace}/")
+    grants = {namespace: PermissionType.READWRITE} if namespace else {}
+    grants |= {prefix: allows for flag, allows in _GRANTS.items() for prefix in line.texts(flag)}
+    for flag in ("save-profile", "namespace", *_GRANTS):
+        if flag in line.given and not (line.given[flag] and all(line.given[flag])):
+            raise bad_arguments(f"--{flag} is empty", "for example: --namespace app/ --save-profile app.toml")
+    bytes_max, own = limit_of(line, "quota"), [namespace] if namespace else line.texts("prefix")
+    if bytes_max and len(own) != 1:
+        raise bad_arguments("--quota needs --namespace, or one --prefix", "'coord quota set' limits any prefix")
+    quota = (own[0], bytes_max) if bytes_max else None
+    write_bytes = limit_value(line, "write_bytes") if "write-bytes" in line.given else None
+    if write_bytes and name == "root":
+        raise bad_arguments("the user root has no limits", "leave out --write-bytes")
+    if file and line.on("no-password"):
+        raise bad_arguments("a profile needs a password", "leave out --no-password, and the user gets a random one")
+    if line.on("no-password"):
+        password = ""
+    elif not colon:
+        password = clean_password(line.text("new-user-password"))
+        if not password and not (file and line.on("interactive")):
+            password = new_password(line, name)
+    elif not password:
+        raise bad_arguments("empty password")
+    if not name:
+        raise bad_arguments("empty user name is not allowed")
+    if file or grants or write_bytes:
+        _add_with_permissions(
+            settings,
+            User(name, password, grants, Limits(write_bytes=write_bytes or 0), namespace=namespace),
+            file,
+            quota,
+        )
+    else:
+        settings.change_auth(lambda client: client.user_add(name, password), f"User {name} created")
+
+
+def _add_with_permissions(settings: Settings, user: User, file: str, quota: tuple[str, int] | None) -> None:
+    printer = settings.printer("auth_change")
+    with settings.client() as client:
+        left = add_user(client, settings, user, file, quota)
+        response = AuthResponse(client.auth_status().header)
+    text = f"User {user.name} " + ("exists, and has more permissions than this line gives" if left else "created")
+    if is_printed(file):
+        show_message(text)
+    else:
+        show(printer.auth_change(text + f", with its profile in {file}" * bool(file), response))
+    for change in left:
+        show_message(f"To match this line, change the {change.subject}: {change.text}. 'coord apply' does that")
+
+
+def _password(line: Parsed, settings: Settings) -> None:
+    (name,) = _words(line, "passwd", 1)
+    keeps, ends = line.on("keep-old"), line.on("end-old")
+    if keeps and ends:
+        raise bad_arguments("`--keep-old` and `--end-old` flags are mutually exclusive")
+    if "save-profile" in line.given:
+        _password_with_profile(line, settings, name)
+        return
+    password = "" if ends else new_password(line, name)
+    if ends:
+        settings.change_auth(lambda client: client.user_end_old_password(name), "Old password ended")
+    else:
+        settings.change_auth(lambda client: client.user_password(name, password, keep_old=keeps), "Password updated")
+
+
+def _password_with_profile(line: Parsed, settings: Settings, name: str) -> None:
+    if not (file := line.text("save-profile")):
+        raise bad_arguments("--save-profile is empty", f"for example: --save-profile {name}.toml")
+    if line.on("end-old") or line.given.get("keep-old") is False:
+        raise bad_arguments("--save-profile keeps the old password", "end it with --end-old alone, afterwards")
+    password, printer = "" if line.on("interactive") else new_password(line, name), settings.printer("auth_change")
+    namespace, settings = line.text("namespace"), settings.whole_cluster
+    # Only a profile knows its namespace, so a new file may lack it.
+    may_lack_namespace = not namespace and (is_printed(file) or not Path(file).exists())
+    with settings.client() as client:
+        is_new = renew_password(client, settings, name, password, file, namespace)
+        response = AuthResponse(client.auth_status().header)
+    text = f"Password updated, with the profile in {file}" if is_new else f"{file} has the newest password already"
+    validity = f"The old one is valid until 'coord user passwd {name} --end-old'"
+    if is_printed(file):
+        show_message(f"Password updated. {validity}")
+    else:
+        show(printer.auth_change(f"{text}. {validity}", response))
+    if may_lack_namespace:
+        new = "The profile" if is_printed(file) else file
+        show_message(f"{new} is new, and has no namespace. If the old profile has one, copy that line into it")
+
+
+def _delete(line: Parsed, settings: Settings) -> None:
+    (name,) = _words(line, "delete", 1)
+    left = 0
+
+    def delete(client: BlockingClient) -> AuthResponse:
+        nonlocal left
+        with suppress(Unimplemented):
+            left = client.user_leases(name).count
+        return client.user_delete(name)
+
+    settings.change_auth(delete, f"User {name} deleted")
+    if left:
+        show_message(
+            f"its leases stay until they expire: 'coord lease revoke --of-user {shlex.quote(name)}' ends all {left}"
+        )
+
+
+def _get(line: Parsed, settings: Settings) -> None:
+    (name,) = _words(line, "get", 1)
+    printer = settings.printer("user")
+    with settings.client() as client:
+        response = client.user_get(name)
+        # With --detail, etcdctl prints a title and empty lines in all of its formats.
+        has_title = line.on("detail") and settings.format != "jsonl"
+        show(text_lines([f"User: {name}"]) if has_title else printer.user(name, response))
+        for role in response.names if line.on("detail") else ():
+            show(b"\n" * has_title + settings.printer("role").role(role, client.role_get(role)))
+        has_old = settings.format == "simple" and _has_old_password(client, name)
+    if has_old:
+        used = [one.description for one in recent_logins(settings, name)[1] if one.client.is_password_old]
+        show(text_lines([f"Old password: {'; '.join(used) or 'not used lately'}"]))
+
+
+def _has_old_password(client: BlockingClient, name: str) -> bool:
+    try:
+        return client.client_list(user=name).has_old_password
+    except Unimplemented:
+        return False
+
+
+def _list(line: Parsed, settings: Settings) -> None:
+    _words(line, "list", 0)
+    printer = settings.printer("names")
+    with settings.client() as client:
+        response = client.user_list()
+    show(printer.names("users", response))
+
+
+def _grant(line: Parsed, settings: Settings) -> None:
+    name, role = _words(line, "grant-role", 2)
+    settings.change_auth(lambda client: client.user_grant(name, role), f"Role {role} is granted to user {name}")
+
+
+def _revoke(line: Parsed, settings: Settings) -> None:
+    name, role = _words(line, "revoke-role", 2)
+    settings.change_auth(lambda client: client.user_revoke(name, role), f"Role {role} is revoked from user {name}")
+
+
+INTERACTIVE = Flag("interactive", "Ask for the password. With =false, it is a line of the standard input.", True)
+
+user = Group(
+    "user",
+    text="Add, change and delete users. They take effect after 'coord auth enable'.",
+    newer=[("limit",)],
+    commands=(
+        Command(
+            "add",
+            _add,
+            usage="<name>[:<password>] [flags]",
+            text="""
+            Add a user. It may do nothing until it has a role.
+
+            With --namespace, it may read and write the keys below that prefix, by a role of its name. Its profile puts
+            the prefix before every key, so its programs need not know it.
+
+            --quota bounds a team's current keys, and --write-bytes their history. Without that limit, one team can cut
+            the history of all others short. 'coord user limit' changes it, and has further limits.
+
+            Without a password, the user can only log in with a certificate of this name.
+            """,
+            examples="""
+            coord user add alice
+            coord user add shop --namespace shop/ --quota 100Mi --write-bytes 16Ki --save-profile shop.toml
+            echo "$SECRET" | coord user add alice --interactive=false
+            coord user add alice --no-password           # by certificate
+            """,
+            flags=(
+                INTERACTIVE,
+                Flag("new-user-password", "The password of the new user.", "", text_value, "PASSWORD"),
+                Flag("no-password", "The user has no password."),
+                Flag("prefix", "Let it read and write these keys, by a role of its name.", (), list_value, "PREFIX,…"),
+                Flag("read-prefix", "Let it read these keys, by the same role.", (), list_value, "PREFIX,…"),
+                Flag("quota", "Limit the bytes below its namespace or prefix, such as 100Mi.", "", text_value, "SIZE"),
+                Flag("write-bytes", "Limit the bytes that it writes a second, such as 16Ki.", "", text_value, "SIZE"),
+                Flag(
+                    "save-profile",
+                    "Write its profile; - prints it. The password is random unless given.",
+                    "",
+                    text_value,
+                    "FILE",
+                ),
+            ),
+        ),
+        Command(
+            "delete",
+            _delete,
+            usage="<name>",
+            text="Delete a user, and end its logins.",
+            examples="coord user delete bob",
+        ),
+        Command(
+            "get",
+            _get,
+            usage="<name> [flags]",
+            text="Show the roles of a user, and who still uses its old password or has done so within the last hour.",
+            examples="coord user get alice --detail",
+            flags=(Flag("detail", "Show also what each role allows."),),
+        ),
+        limit,
+        Command("list", _list, usage="", text="List all users.", examples="coord user list"),
+        Command(
+            "passwd",
+            _password,
+            usage="<name> [flags]",
+            text="""
+            Set the password of a user. Logins with the old one end.
+
+            To change without a gap, keep the old one until 'coord user get' shows that no program uses it any more.
+            """,
+            examples="""
+            coord user passwd alice
+            coord user passwd shop --save-profile shop.toml
+            coord user passwd alice --keep-old
+            coord user passwd alice --end-old
+            """,
+            flags=(
+                INTERACTIVE,
+                Flag("keep-old", "Both passwords are valid, until you end the old one."),
+                Flag("end-old", "End the old password, and set no new one."),
+                Flag(
+                    "save-profile",
+                    "Write its profile, with a random password; - prints it. Keeps the old.",
+                    "",
+                    text_value,
+                    "FILE",
+                ),
+            ),
+        ),
+        Command(
+            "grant-role",
+            _grant,
+            usage="<name> <role>",
+            text="Give a role to a user.",
+            examples="coord user grant-role alice app",
+        ),
+        Command(
+            "revoke-role",
+            _revoke,
+            usage="<name> <role>",
+            text="Take a role from a user.",
+            examples="coord user revoke-role alice app",
+        ),
+    ),
+)

@@ -1,0 +1,144 @@
+"""The requests for a cluster's locks and services, and their responses."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from attrs import evolve, frozen
+
+from coord.client.fence import KeyFence
+from coord.client.program.misuse import true_with_warning
+from coord.client.requests import Request, lease_revoke
+from coord.client.responses import Header, LeaseRevokeResponse
+from coord.client.txn import Key, integer, key_bytes
+from coord.protocol.ops import Method
+from coord.types import Holder, LeaseId
+
+
+@frozen
+class LeaseStatus:
+    """A lease with the whole seconds that it has left. `holder` is None if it was granted before cluster version 3."""
+
+    id: LeaseId
+    ttl_s: int
+    granted_ttl_s: int
+    holder: Holder | None
+
+
+@frozen
+class LockRequest:
+    """A session that holds a lock, or waits for it. `value` is the beginning of its key's value.
+
+    `since_ms` is the Unix time at which it got the lock, or began to wait. It is 0 if that is unknown.
+    """
+
+    key: bytes
+    fence: int
+    since_ms: int
+    value: bytes
+    lease: LeaseStatus
+    mode: str
+    """`read` or `write` in a read-write lock, and otherwise empty."""
+    behind: bytes = b""
+    """For a waiter that only etcd's rule holds back: an older key below the name, if the user may read it."""
+    may_hold: bool = False
+    """True for such a waiter if its kind of client is not known. A client of coord would hold the lock."""
+
+
+@frozen
+class LockStatus:
+    """A lock, an election or a semaphore. `kind` is `lock`, `election`, `semaphore` or `read_write`.
+
+    The waiters are in the order of their arrival. The counts include those that a long list leaves out.
+    """
+
+    name: bytes
+    kind: str
+    permits: int
+    holders: list[LockRequest]
+    waiters: list[LockRequest]
+    holder_count: int
+    waiter_count: int
+
+
+@frozen
+class LocksResponse:
+    """Locks by name. `more` is True if further ones were left out. `now_ms` is the leader's Unix time."""
+
+    header: Header
+    locks: list[LockStatus]
+    more: bool
+    now_ms: int
+
+    def __bool__(self) -> bool:
+        return bool(self.locks) or true_with_warning("test `.locks`")
+
+
+@frozen
+class InstanceStatus:
+    """An instance of a service. `metadata` is None if it is too large for a list."""
+
+    address: str
+    metadata: Mapping[str, Any] | None
+    lease: LeaseStatus
+
+
+@frozen
+class ServiceStatus:
+    """A service. `count` includes the instances that a long list leaves out."""
+
+    name: bytes
+    instances: list[InstanceStatus]
+    count: int
+
+
+@frozen
+class ServicesResponse:
+    """Services by name. `more` is True if further ones were left out."""
+
+    header: Header
+    services: list[ServiceStatus]
+    more: bool
+
+
+def locks(prefix: Key, lease: int = 0) -> Request[LocksResponse]:
+    """Ask for the locks whose names begin with `prefix`."""
+    return Request(False, Method.LOCKS, [_prefix(prefix), integer(lease)], _locks)
+
+
+def break_lock(holder: LockRequest) -> Request[LeaseRevokeResponse]:
+    """Revoke a holder's lease, if its key still has this fence (S27)."""
+    return evolve(lease_revoke(holder.lease.id), fence=KeyFence(holder.key, holder.fence))
+
+
+def services(prefix: Key) -> Request[ServicesResponse]:
+    """Ask for the services whose names begin with `prefix`."""
+    return Request(False, Method.SERVICES, [_prefix(prefix)], _services)
+
+
+def _prefix(prefix: Key) -> bytes:
+    return b"" if prefix in ("", b"") else key_bytes(prefix)
+
+
+def _lease(wire: Any) -> LeaseStatus:
+    return LeaseStatus(wire[0], wire[1], wire[2], Holder.from_wire(wire[3]))
+
+
+def _requests(wire: Any) -> list[LockRequest]:
+    return [LockRequest(one[0], one[1], one[2], one[3], _lease(one[4]), *one[5:8]) for one in wire]
+
+
+def _locks(header: Header, wire: Any) -> LocksResponse:
+    found = [LockStatus(one[0], one[1], one[2], _requests(one[3]), _requests(one[4]), *one[5:7]) for one in wire[0]]
+    return LocksResponse(header, found, wire[1], wire[2])
+
+
+def _instance(wire: Any) -> InstanceStatus:
+    return InstanceStatus(wire[0], json.loads(wire[1]) if wire[1] else None, _lease(wire[2]))
+
+
+def _services(header: Header, wire: Any) -> ServicesResponse:
+    found = [ServiceStatus(one[0], list(map(_instance, one[1])), one[2]) for one in wire[0]]
+    return ServicesResponse(header, found, wire[1])

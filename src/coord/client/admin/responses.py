@@ -1,0 +1,280 @@
+"""The responses to calls that inspect or administer a cluster. Import them from `responses.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from attrs import field, frozen
+
+from coord.client.header import Header
+from coord.client.program.misuse import true_with_warning
+from coord.errors import Kind, not_current
+from coord.protocol.entries import Member
+from coord.types import AlarmType, Holder, LeaseId, PermissionType
+
+
+@frozen
+class CompactResponse:
+    """The answer to a compaction: older revisions can no longer be read."""
+
+    header: Header
+
+
+@frozen
+class LeaseTimeToLiveResponse:
+    """The state of a lease: `ttl_s` is the remaining time, or -1 if there is no such lease.
+
+    `keys` are the attached keys, if they were asked for. `holder` is None if it is unknown, or if the user may read
+    none of the keys.
+    """
+
+    header: Header
+    id: LeaseId
+    ttl_s: int
+    granted_ttl_s: int
+    keys: list[bytes]
+    holder: Holder | None = field(default=None, eq=False)
+
+    def __bool__(self) -> bool:
+        return self.ttl_s >= 0 or true_with_warning("test `.ttl_s >= 0`")
+
+
+@frozen
+class SnapshotResponse:
+    """A chunk of a backup. It is empty if the node has not made it yet: ask again.
+
+    `size` is that of the whole file. It is 0 at first, then an estimate, and exact with the last chunk.
+    """
+
+    header: Header
+    id: int
+    size: int
+    piece: bytes
+
+
+@frozen
+class LeaseLeasesResponse:
+    """The ids of all leases."""
+
+    header: Header
+    leases: list[LeaseId]
+
+
+@frozen
+class StatusResponse:
+    """The state of one member; sizes are in bytes.
+
+    The first release does not send the fields from `cluster_version` on.
+    """
+
+    header: Header
+    version: str
+    db_size: int
+    db_size_in_use: int
+    db_size_quota: int
+    leader_id: int
+    raft_index: int
+    raft_term: int
+    raft_applied_index: int
+    errors: list[str]
+    is_learner: bool
+    cluster_version: int = 1
+    """The version of the formats that the members write."""
+    known_version: int = 1
+    """The newest cluster version that this member's release knows."""
+    needed_version: int = 1
+    """The cluster version that a release must know to start on this member's data directory."""
+    rises_in_s: int = -1
+    """Seconds until the leader raises the cluster version; below 0 if it will not, or if this member does not lead."""
+    backup_age_s: int = -1
+    """Age in seconds of the last backup that this member made by schedule; -1 if there is none."""
+    plain_links: int = -1
+    """How many clients and members are connected to this member without TLS; -1 if it does not report that."""
+    state: str = ""
+    """The member's state, such as `serving` or `joining`; empty if it does not report that."""
+
+
+@frozen
+class ClusterVersionResponse:
+    """The new cluster version."""
+
+    header: Header
+    version: int
+
+
+@frozen
+class MemberAddResponse:
+    """`member` is the new member, which is always a learner at first; `members` are all members."""
+
+    header: Header
+    member: Member
+    members: list[Member]
+
+
+@frozen
+class MemberRemoveResponse:
+    """`members` are the remaining members."""
+
+    header: Header
+    members: list[Member]
+
+
+@frozen
+class MemberUpdateResponse:
+    """`members` are all members."""
+
+    header: Header
+    members: list[Member]
+
+
+@frozen
+class MemberPromoteResponse:
+    """`members` are all members."""
+
+    header: Header
+    members: list[Member]
+
+
+@frozen
+class MoveLeaderResponse:
+    """`leader_id` is the new leader."""
+
+    header: Header
+    leader_id: int
+
+
+@frozen
+class HashKVResponse:
+    """A hash of the history from `compact_revision` to `hash_revision`. It is the same on all members."""
+
+    header: Header
+    hash: int
+    compact_revision: int
+    hash_revision: int
+
+
+@frozen
+class Alarm:
+    """An alarm that a member raised; it applies to the whole cluster."""
+
+    member_id: int
+    alarm: AlarmType
+
+
+@frozen
+class AlarmResponse:
+    """The alarms that are active, or that were disarmed."""
+
+    header: Header
+    alarms: list[Alarm]
+
+    def __bool__(self) -> bool:
+        return bool(self.alarms) or true_with_warning("test `.alarms`")
+
+
+@frozen
+class AuthResponse:
+    """The change of users or roles is in force."""
+
+    header: Header
+
+
+@frozen
+class AuthStatusResponse:
+    """`enabled` is True if authentication is enabled. `revision` rises with each change of users and roles."""
+
+    header: Header
+    enabled: bool
+    revision: int
+
+    def __bool__(self) -> bool:
+        return self.enabled or true_with_warning("test `.enabled`")
+
+
+@frozen
+class ConnectedClient:
+    """The connections of a program from one address. With 0 `connections`, the last one ended `left_s` seconds ago."""
+
+    user: str
+    """Empty if it named none."""
+    address: str
+    program: str
+    """The `name` that it gave to `connect`; `gRPC` or `JSON` for etcd's clients."""
+    connections: int
+    left_s: int
+    is_known: bool
+    """True if there is such a user."""
+    is_password_old: bool
+    """It logged in with a password that `keep_old` has kept."""
+
+
+@frozen
+class ClientListResponse:
+    """The clients of one member. `has_old_password` says whether the user that was asked for has one."""
+
+    header: Header
+    has_old_password: bool
+    clients: list[ConnectedClient]
+
+
+@frozen
+class NamesResponse:
+    """The names of users or roles, in order."""
+
+    header: Header
+    names: list[str]
+
+
+@frozen
+class Permission:
+    """What a role may do with a key, or with an interval if `range_end` is not empty."""
+
+    type: PermissionType
+    key: bytes
+    range_end: bytes
+
+
+@frozen
+class RoleResponse:
+    """The permissions of a role, in the order of the keys. `root` needs none."""
+
+    header: Header
+    permissions: list[Permission]
+
+
+@frozen
+class Health:
+    """The result of a health check. `error` says why the endpoint is not healthy.
+
+    `took_s` is how long the check took. `cluster_id` is 0 if the endpoint did not say it.
+    """
+
+    endpoint: str
+    is_healthy: bool
+    took_s: float
+    error: str
+    cluster_id: int = 0
+
+    def __bool__(self) -> bool:
+        return self.is_healthy or true_with_warning("test `.is_healthy`")
+
+
+def why_not_current(status: StatusResponse) -> str:
+    """Return why a member does not keep up, or "". With a hung disk, it may still answer reads for a while (S43)."""
+    return next((text for text in status.errors if text.startswith(not_current("").text)), "")
+
+
+def why_unhealthy(status: StatusResponse) -> str:
+    """Return why a member that answers reads is not healthy, or ""."""
+    return why_not_current(status) or next((text for text in status.errors if text.startswith(Kind.SPLIT_BRAIN)), "")
+
+
+def describe_alarms(found: Sequence[Alarm]) -> str:
+    """Return the alarms as text; empty if there are none."""
+    return ", ".join(f"alarm {alarm.alarm.name} of member {alarm.member_id:x}" for alarm in found)
+
+
+def alarms(wire: Sequence[Sequence[Any]]) -> list[Alarm]:
+    """Decode a list of alarms."""
+    return [Alarm(item[0], AlarmType(item[1])) for item in wire]

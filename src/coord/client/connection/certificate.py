@@ -1,0 +1,33 @@
+"""Warns in a program's log before its certificate expires."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from coord.client.program.log import LOG
+from coord.runtime.loop import Loop
+from coord.transport.tls.context import Tls, read_pem
+from coord.transport.tls.der import blocks
+from coord.transport.tls.expiry import DAY_S, Expiry, expiry_of
+from coord.transport.tls.inline import InlineTls
+
+
+async def warn_of_expiry(loop: Loop, settings: Callable[[], object]) -> None:
+    """Check now and then daily the certificate that the next connection would use. Open ones outlast its expiry."""
+    while True:
+        tls = settings()
+        if isinstance(tls, Tls) and (expiry := _read(tls)) is not None and time.time() >= expiry.warn_at:
+            LOG.warning("this program's certificate (%s) %s: renew it", tls.cert_file, expiry.describe(time.time()))
+        await loop.sleep(DAY_S)
+
+
+def _read(tls: Tls) -> Expiry | None:
+    pem = dict(tls.texts).get(tls.cert_file, "").encode() if isinstance(tls, InlineTls) else b""
+    # The dial reports a file that is wrong. A pipe gives its text once, and the dial needs that.
+    with suppress(OSError, TypeError):
+        if not pem and Path(tls.cert_file).is_file():
+            pem = read_pem(tls.cert_file)
+    return expiry_of(next(blocks(pem, b"CERTIFICATE"), b""))

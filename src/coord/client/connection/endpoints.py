@@ -1,0 +1,376 @@
+"""Endpoints: how they are written, the order in which they are tried, and the pauses between."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Collection, Sequence
+from random import Random
+from typing import Final
+
+from attrs import define, evolve, field, frozen
+
+from coord.client.program.log import LOG
+from coord.errors import ConnectionCause, ConnectionFailed
+from coord.redaction import hide_login, refuse_secret
+from coord.transport.resolver import address_of, is_resolving
+
+PORT_DEFAULT: Final = 7379
+ENDPOINTS_DEFAULT: Final = f"127.0.0.1:{PORT_DEFAULT}"
+VARIABLE: Final = "COORD_ENDPOINTS"
+BACKOFF_FIRST_S: Final = 0.025
+"""A fraction of the fastest failover."""
+BACKOFF_MAX_S: Final = 2.0
+"""A cluster that returns is found well within the default TTL."""
+REFUSAL_PAUSE_MAX_S: Final = 0.2
+"""About as long as the fastest failover."""
+STAGGER_S: Final = 0.25
+"""If an endpoint has not said hello by then, the next one is tried as well. The first to say hello is used."""
+ANOTHER_TRY_S: Final = 0.5
+"""A refused call is not sent again if it has less time left than this. The answer could come too late, and then it
+would be unknown whether a write was applied.
+"""
+REFUSALS_BEFORE_MOVING: Final = 2
+"""After this many refusals in a row, the client changes to another node."""
+NO_PROFILE: Final = "this client has no profile: if the cluster has given you one, name that file in COORD_PROFILE"
+_MENDED_BY_PROFILE: Final = frozenset(
+    {ConnectionCause.TLS_REQUIRED, ConnectionCause.CERTIFICATE_REQUIRED, ConnectionCause.CERTIFICATE_REFUSED}
+)
+_SCHEMES: Final = {"http": False, "ws": False, "https": True, "wss": True}
+
+
+@frozen
+class Endpoint:
+    """An address where a node serves clients."""
+
+    host: str
+    port: int
+    is_tls: bool = False
+    address: tuple[str, int] | None = None
+    """One address of the name `host`. The certificate and the `Host` header are still those of the name."""
+
+    def __str__(self) -> str:
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{host}:{self.port}"
+
+    @property
+    def given(self) -> Endpoint:
+        """The endpoint as the program gave it."""
+        return self if self.address is None else evolve(self, address=None)
+
+    @property
+    def text(self) -> str:
+        """The endpoint as `parse_endpoint` takes it."""
+        return "https://" * self.is_tls + self.description
+
+    @property
+    def description(self) -> str:
+        """The endpoint with its address, for the log."""
+        return str(self) if self.address is None else f"{self} at {self.address[0]}"
+
+
+@frozen
+class Failure:
+    """Why the last try of an endpoint has failed."""
+
+    cause: ConnectionCause
+    text: str
+
+
+_NOT_TRIED: Final = Failure(ConnectionCause.TIMED_OUT, "not tried yet")
+_NO_ANSWER: Final = Failure(ConnectionCause.TIMED_OUT, "no answer yet")
+
+
+def parse_endpoint(text: str) -> Endpoint:
+    """Parse `host:port`, `[v6]:port`, or an `http(s)://` or `ws(s)://` URL. The default port is 7379.
+
+    `NAME:PORT at ADDRESS` is one address of a name. Raises `ValueError`, which says what is wrong.
+    """
+    _refuse_login(text)
+    if (shown := hide_login(text, text.strip())) != text:
+        raise ValueError(f"endpoint {shown!r}: what follows the colon is not a port, expected 1 to 65535")
+    name, is_one, chosen = text.strip().partition(" at ")
+    if is_one:
+        endpoint = parse_endpoint(name)
+        if not address_of(chosen.partition("%")[0], endpoint.port):
+            raise ValueError(f"endpoint {text!r}: {chosen!r} is not an IP address")
+        return evolve(endpoint, address=(chosen, endpoint.port))
+    scheme, separator, rest = text.strip().rpartition("://")
+    if separator and scheme.lower() not in _SCHEMES:
+        raise ValueError(f"endpoint {text!r}: unknown scheme {scheme!r}, use one of {', '.join(_SCHEMES)}")
+    address = rest.rstrip("/")
+    if address.startswith("["):
+        host, closed, tail = address[1:].partition("]")
+        port_text = tail.removeprefix(":")
+        if not closed or (tail and not tail.startswith(":")):
+            raise ValueError(f"endpoint {text!r}: an IPv6 address is written [address]:port")
+    else:
+        host, _, port_text = address.partition(":")
+        if ":" in port_text:
+            raise ValueError(f"endpoint {text!r}: an IPv6 address is written [address]:port")
+    if not host or "/" in address:
+        raise ValueError(f"endpoint {text!r}: expected host:port")
+    if not port_text and address.endswith(":"):
+        raise ValueError(f"endpoint {text!r}: the port is missing after the colon")
+    if port_text and not (port_text.isascii() and port_text.isdigit() and 0 < int(port_text) < 65536):
+        raise ValueError(f"endpoint {text!r}: {port_text!r} is not a port, expected 1 to 65535")
+    return Endpoint(host, int(port_text) if port_text else PORT_DEFAULT, _SCHEMES.get(scheme.lower(), False))
+
+
+def over_tcp(urls: Sequence[str]) -> list[str]:
+    """Return the client URLs of a member without its Unix sockets, which only etcd's clients dial."""
+    return [url for url in urls if not url.startswith(("unix:/", "unixs:/"))]
+
+
+def _refuse_login(text: str) -> None:
+    """Refuse an endpoint with a secret, or with a user, who may have a password. Do not repeat it."""
+    refuse_secret("an endpoint", text)
+    if "@" in text:
+        raise ValueError("an endpoint has no user and no password: give them by --user, or as user= and password=")
+
+
+def parse_endpoints(endpoints: str | Sequence[str] | None) -> list[Endpoint]:
+    """Parse the endpoints in a comma-separated string, or in a sequence of strings. Duplicates are left out.
+
+    None means those in `COORD_ENDPOINTS`, or a node on this machine. Raises `ValueError` if there is none, or if one is
+    wrong.
+    """
+    if endpoints is None:
+        if not (text := os.environ.get(VARIABLE, "").strip()):
+            return [parse_endpoint(ENDPOINTS_DEFAULT)]
+        try:
+            return parse_endpoints(text)
+        except ValueError as error:
+            raise ValueError(f"{VARIABLE}: {error}") from None
+    texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+    # A comma in a password would make an endpoint of its first part.
+    _refuse_login("".join(texts))
+    found = list(dict.fromkeys(parse_endpoint(text) for text in texts if text.strip()))
+    if not found:
+        raise ValueError("no endpoint given, expected for example 127.0.0.1:7379")
+    return found
+
+
+def backoff_s(attempt: int, random: Random, longest_s: float = BACKOFF_MAX_S) -> float:
+    """Return the pause before try number `attempt`, from 1 on. It doubles up to a limit, and varies by ± 50 %.
+
+    Without the variation, all clients of a dead node would call the next one at the same moments.
+    """
+    full: float = min(BACKOFF_FIRST_S * 2 ** min(attempt - 1, 16), longest_s)
+    return full * random.uniform(0.5, 1.5)
+
+
+def refusal_pause_s(attempt: int, random: Random) -> float:
+    """Return the pause before a refused call is sent again; it is short, because an election is short."""
+    return backoff_s(attempt, random, REFUSAL_PAUSE_MAX_S)
+
+
+@define(eq=False)
+class Rotation:
+    """Chooses which endpoint to try next.
+
+    The client starts with a random endpoint, so that clients spread over the members, and then tries them in turn. The
+    leader's endpoint comes first once it is known.
+    """
+
+    endpoints: list[Endpoint]
+    """As the program gave them, or as they follow from its profile."""
+    random: Random
+    targets: list[Endpoint] = field(init=False)
+    """What is dialed: the endpoints, with each name that was looked up replaced by its addresses."""
+    failures: dict[Endpoint, Failure] = field(factory=dict)
+    """Why the last try of each endpoint failed. An endpoint that was reached since is not in it."""
+    leader_id: int = 0
+    is_closed: bool = False
+    """The client ends its connections itself."""
+    was_reached: bool = False
+    """An endpoint has served this client, so its settings were right once."""
+    follows_members: bool = False
+    """The client learns endpoints, so two of them may well reach one member."""
+    lacks_profile: bool = False
+    """Neither the program nor its environment has said which profile to use, or that there is none."""
+    _not_ready: dict[Endpoint, str] = field(factory=dict)
+    _members: dict[Endpoint, int] = field(factory=dict)
+    _next: int = 0
+    _failed_in_row: int = 0
+
+    def __attrs_post_init__(self) -> None:
+        self.targets = list(self.endpoints)
+        self._next = self.random.randrange(len(self.targets))
+
+    def targets_of(self, given: Endpoint) -> list[Endpoint]:
+        """Return what is dialed for an endpoint that the program gave."""
+        return [target for target in self.targets if given in (target, target.given)]
+
+    def resolved(self, given: Endpoint, addresses: Collection[tuple[str, int]]) -> None:
+        """Note the addresses that a name has now. Each is an endpoint, because each may be another member."""
+        known = [target for target in self.targets_of(given) if target.address in addresses]
+        # Name servers may give all clients the same order.
+        new = [evolve(given, address=address) for address in self.random.sample(sorted(addresses), len(addresses))]
+        own = list(dict.fromkeys((*known, *new)))
+        self.targets = [target for one in self.endpoints for target in (own if one == given else self.targets_of(one))]
+        self._prune()
+
+    def replace(self, endpoints: list[Endpoint]) -> None:
+        """Go on with other endpoints. A new one is tried next, and without a pause."""
+        new = [one for one in endpoints if one not in self.endpoints]
+        self.targets = [target for one in endpoints for target in self.targets_of(one) or [one]]
+        self.endpoints = endpoints
+        if new:
+            self._next, self._failed_in_row = self.random.choice(list(map(self.targets.index, new))), 0
+        self._prune()
+
+    def _prune(self) -> None:
+        for table in (self.failures, self._not_ready, self._members):
+            for gone in table.keys() - self.targets:
+                del table[gone]
+
+    def same_member(self, endpoint: Endpoint, member_id: int) -> list[Endpoint]:
+        """Return the addresses that reach the member at an endpoint too, such as those of its name in both families."""
+        others = self._members if self.follows_members else self.targets_of(endpoint.given)
+        return [one for one in others if member_id and self._members.get(one) == member_id]
+
+    def member_at(self, endpoint: Endpoint) -> int:
+        """Return the member that last answered at `endpoint`, or 0."""
+        return self._members.get(endpoint, 0)
+
+    def has_failed(self, endpoint: Endpoint) -> bool:
+        """Return whether the last try of `endpoint` that has ended was in vain."""
+        return self.failures.get(endpoint, _NO_ANSWER) is not _NO_ANSWER
+
+    def next_endpoint(self, avoid: Collection[Endpoint] = ()) -> Endpoint:
+        """Return the endpoint to try now. One of `avoid` is used only if there is no other."""
+        if self.leader_id and not self._failed_in_row:
+            for endpoint, member_id in tuple(self._members.items()):
+                if member_id == self.leader_id and endpoint not in avoid:
+                    return endpoint
+        for _ in self.targets:
+            endpoint = self.targets[self._next % len(self.targets)]
+            self._next += 1
+            if endpoint not in avoid:
+                break
+        return endpoint
+
+    def dialing(self, endpoint: Endpoint) -> None:
+        """Note that `endpoint` is being tried."""
+        self.failures.setdefault(endpoint, _NO_ANSWER)
+
+    def is_leader(self, endpoint: Endpoint) -> bool:
+        """Return whether `endpoint` is known to be the leader's."""
+        return bool(self.leader_id) and self._members.get(endpoint) == self.leader_id
+
+    def leader_candidate(self) -> Endpoint | None:
+        """Return the leader's endpoint, or one whose member is not known yet. None if no leader is known."""
+        if not self.leader_id:
+            return None
+        leading = (endpoint for endpoint in self.targets if self.is_leader(endpoint))
+        unknown = (endpoint for endpoint in self.targets if endpoint not in self._members)
+        return next(leading, None) or next(unknown, None)
+
+    def reached(self, endpoint: Endpoint, member_id: int) -> None:
+        """Note that `endpoint` answered, as `member_id`."""
+        level = logging.WARNING if self.rounds else logging.INFO
+        LOG.log(level, "connected to %s", endpoint.description)
+        self._members[endpoint] = member_id
+        self.was_reached = True
+        self.failures.pop(endpoint, None)
+        self._not_ready.clear()
+        self._failed_in_row = 0
+
+    def failed(
+        self,
+        endpoint: Endpoint,
+        reason: str,
+        cause: ConnectionCause = ConnectionCause.UNREACHABLE,
+        *,
+        is_standby: bool = False,
+    ) -> None:
+        """Note that `endpoint` could not be reached, or was lost, and why.
+
+        The failure of a standby does not lengthen the next pause, because the next call must be served at once.
+        """
+        self.failures[endpoint] = Failure(cause, reason)
+        self._not_ready.pop(endpoint, None)
+        if not is_standby:
+            self._failed_in_row += 1
+        if not self.is_closed:
+            LOG.info("%s cannot be used: %s", endpoint.description, reason)
+            if not is_standby and self._failed_in_row == len(self.targets):
+                LOG.warning("no endpoint can be reached; the client goes on trying: %s", self.explain())
+
+    def not_ready(self, endpoint: Endpoint, reason: str) -> None:
+        """Note that `endpoint` was reached but does not accept clients yet, and why; call it after `failed`."""
+        self._not_ready[endpoint] = reason
+
+    @property
+    def why_not_ready(self) -> str:
+        """What a node said that was reached but does not accept clients yet; empty if there is none."""
+        return next(iter(self._not_ready.values()), "")
+
+    @property
+    def rounds(self) -> int:
+        """How often all endpoints have failed since one was last reached."""
+        return self._failed_in_row // len(self.targets)
+
+    def pause_s(self) -> float:
+        """Return the pause before the next try. It is 0 until each endpoint was tried once.
+
+        A node that does not accept clients yet may do so soon. So it is tried more often than one that is down.
+        """
+        if not self.rounds:
+            return 0.0
+        return refusal_pause_s(self.rounds, self.random) if self._not_ready else backoff_s(self.rounds, self.random)
+
+    def cause_of(self, given: Endpoint) -> ConnectionCause:
+        """Return why an endpoint that the program gave cannot be used.
+
+        An address at which nobody listens says least: `localhost` has two, and most nodes listen at one.
+        """
+        causes = [self.failures.get(target, _NOT_TRIED).cause for target in self.targets_of(given)]
+        return min(causes, key=lambda cause: (cause is ConnectionCause.UNREACHABLE, not cause.may_pass))
+
+    @property
+    def may_pass(self) -> bool:
+        """True if waiting can bring a connection.
+
+        A client that has worked also outlasts wrong certificates and schemes: the nodes may be amid a rotation.
+        """
+        causes = set(map(self.cause_of, self.endpoints))
+        if self.was_reached:
+            return causes != {ConnectionCause.OTHER_CLUSTER}
+        return any(cause.may_pass for cause in causes)
+
+    @property
+    def is_hopeless(self) -> bool:
+        """True if a new client need not try until its timeout.
+
+        During a deploy, a proxy without a route answers as a server of another protocol does.
+        """
+        return not self.may_pass and ConnectionCause.OTHER_PROTOCOL not in map(self.cause_of, self.endpoints)
+
+    def error(self, summary: str) -> ConnectionFailed:
+        """Return the error that names each endpoint, and why it cannot be used."""
+        causes = {str(given): self.cause_of(given) for given in self.endpoints}
+        text = f"{summary}: {self.explain()}"
+        is_unconfigured = ENDPOINTS_DEFAULT in causes or not _MENDED_BY_PROFILE.isdisjoint(causes.values())
+        if self.lacks_profile and is_unconfigured and not self.was_reached:
+            text += f"; {NO_PROFILE}"
+        return ConnectionFailed(text, causes=causes, may_pass=self.may_pass)
+
+    def explain(self) -> str:
+        """Return a line that names each endpoint, and why it cannot be used."""
+        parts = []
+        for given in self.endpoints:
+            reasons = {target.description: self._why(target) for target in self.targets_of(given)}
+            if len(distinct := set(reasons.values())) == 1:
+                reasons = {str(given): distinct.pop()}
+            parts += [f"{where}: {why}" for where, why in reasons.items()]
+        if self.follows_members:
+            parts += [f"{one} (learned): {self._why(one)}" for one in self.failures if one not in self.targets]
+        return "; ".join(parts)
+
+    def _why(self, endpoint: Endpoint) -> str:
+        failure = self.failures.get(endpoint, _NOT_TRIED)
+        if failure is _NO_ANSWER and endpoint.address is None and is_resolving(endpoint.host, endpoint.port):
+            return f"{failure.text} from the name server"
+        return failure.text

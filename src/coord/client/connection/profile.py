@@ -1,0 +1,195 @@
+"""Profiles: one TOML file with the endpoints of a cluster, its CA, and the credentials of a user."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from attrs import evolve, field, frozen
+
+from coord.client.connection.endpoints import parse_endpoints
+from coord.redaction import hide_login, redact, redacted_repr, refuse_secret
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from coord.transport.tls.context import Tls
+
+VARIABLE: Final = "COORD_PROFILE"
+HOST_PROFILE: Final = "/etc/coord/client.toml"
+"""The profile of root on a member. Only commands look for it: a program must not become root unasked."""
+NAMESPACE_BYTES_MAX: Final = 128
+_FILE_BYTES_MAX: Final = 1 << 20
+_PEM_KEYS: Final = ("cacert", "cert", "key")
+_TEXT_KEYS: Final = ("namespace", "user", "password", "members-file", *_PEM_KEYS)
+"""In the order of a file. One that is cut short must not have a login without its namespace."""
+_PEM_MARK: Final = "-----BEGIN "
+
+
+@frozen
+class Profile:
+    """How to reach a cluster. `cacert`, `cert` and `key` are each a text in PEM format, or the path of a file."""
+
+    endpoints: tuple[str, ...]
+    cacert: str = field(default="", repr=redacted_repr)
+    cert: str = field(default="", repr=redacted_repr)
+    key: str = field(default="", repr=False)
+    user: str = field(default="", repr=redacted_repr)
+    password: str = field(default="", repr=False)
+    members_file: str = ""
+    """The `--members-file` of a node on this host. `read_profile` adds its members, and prefers `HostFiles`."""
+    namespace: str | None = field(default=None, kw_only=True)
+    """None if it is not set. An empty one overrides that of a file."""
+    path: str = field(default="", eq=False)
+    """The file that it was read from, if any."""
+    requires_tls: bool = field(default=False, eq=False)
+    """True if the file has only `https://` endpoints. Other endpoints must not get its password in plain text."""
+
+    def overridden_by(self, given: Profile) -> Profile:
+        """Return this profile with all that `given` sets. Parts of two identities are never mixed."""
+        has_certificate = bool(given.cert or given.key)
+        # A login counts before a certificate, so the profile's user would hide a given certificate.
+        user = given.user or ("" if has_certificate else self.user)
+        return evolve(
+            self,
+            endpoints=given.endpoints or self.endpoints,
+            cacert=given.cacert or self.cacert,
+            cert=given.cert if has_certificate else self.cert,
+            key=given.key if has_certificate else self.key,
+            user=user,
+            password=given.password or (self.password if user == self.user else ""),
+            namespace=self.namespace if given.namespace is None else given.namespace,
+        )
+
+    def tls(self, *, verify: bool = True) -> Tls | None:
+        """Return how the client uses TLS, or None if the scheme of each endpoint decides."""
+        if verify and not (self.cacert or self.cert or self.key or self.requires_tls):
+            return None
+        from coord.transport.tls.context import Tls  # only here: it loads OpenSSL
+        from coord.transport.tls.inline import InlineTls
+
+        values = {"cacert": self.cacert, "cert": self.cert, "key": self.key}
+        names = [f"{key} of {self.path}" if _PEM_MARK in value else value for key, value in values.items()]
+        texts = tuple((name, value) for name, value in zip(names, values.values(), strict=True) if name != value)
+        options: dict[str, Any] = {"ca_file": names[0], "cert_file": names[1], "key_file": names[2], "verify": verify}
+        return InlineTls(texts=texts, **options) if texts else Tls(**options)
+
+
+def read_profile(path: str | os.PathLike[str]) -> Profile:
+    """Read a profile. Raises `ValueError`, which names the file and what is wrong, and repeats no secret."""
+    import tomllib  # only here: most commands start faster without these
+    from pathlib import Path
+
+    refuse_secret("the path of the profile", os.fsdecode(path))
+    try:
+        file = Path(path).expanduser().absolute()
+        with file.open("rb") as opened:
+            data = opened.read(_FILE_BYTES_MAX + 1)
+        if len(data) > _FILE_BYTES_MAX:
+            raise ValueError("it has more than 1 MiB: name a TOML file with endpoints and credentials")
+        table = tomllib.loads(data.decode("utf-8-sig"))
+        texts, endpoints = _texts_in(table), _endpoints_in(table)
+        requires_tls = all(endpoint.is_tls for endpoint in parse_endpoints(endpoints))
+    except OSError as error:
+        raise ValueError(hide_login(f"profile {redact(str(path))}: {error.strerror}", str(path))) from None
+    except UnicodeError:
+        raise ValueError(f"profile {path}: it is no text in UTF-8") from None
+    except tomllib.TOMLDecodeError as error:
+        raise ValueError(f"profile {path}: it is no TOML: {error}") from None
+    except (ValueError, RuntimeError) as error:
+        raise ValueError(f"profile {path}: {error}") from None
+    for key in _PEM_KEYS:
+        if texts[key] and _PEM_MARK not in texts[key]:
+            texts[key] = str(file.parent / texts[key])
+    if members_file := texts.pop("members-file"):
+        from coord.members_file import read_members
+
+        # A copy of the profile works where that file cannot be read.
+        with suppress(ValueError):
+            listed = [url for member in read_members(file.parent / members_file).values() for url in member.client_urls]
+            endpoints = tuple(dict.fromkeys((*endpoints, *listed)))
+        # A copy may lie on a host of another cluster, and must not become root there.
+        if file.resolve().with_name("coord.toml").exists():
+            texts |= _texts_of_host(file.parent / members_file, has_certificate=bool(texts["cert"]))
+    given: dict[str, Any] = texts | {"namespace": texts["namespace"] or None}
+    return Profile(endpoints, **given, members_file=members_file, path=str(file), requires_tls=requires_tls)
+
+
+def check_namespace(namespace: str) -> str:
+    """Return a namespace, which may be empty. Raises `ValueError`."""
+    if not namespace.isprintable() or namespace != namespace.strip() or len(namespace.encode()) > NAMESPACE_BYTES_MAX:
+        raise ValueError(
+            f"a namespace is printable text of at most {NAMESPACE_BYTES_MAX} bytes without a space at either end, "
+            "such as shop/"
+        )
+    return namespace
+
+
+def _texts_of_host(members_file: Path, *, has_certificate: bool) -> dict[str, str]:
+    """Return what has replaced a profile's own texts on a member's host, as far as it can be read."""
+    from coord.host_files import HostFiles
+
+    host, found = HostFiles(members_file), {}
+    with suppress(OSError, ValueError):
+        found["cacert"] = pem_of(str(host.ca))
+    if has_certificate:
+        with suppress(OSError, ValueError):
+            found |= {"cert": pem_of(str(host.root)), "key": pem_of(str(host.key))}
+    return found
+
+
+def _texts_in(table: Mapping[str, Any]) -> dict[str, str]:
+    if unknown := sorted(table.keys() - {"endpoints", *_TEXT_KEYS}):
+        raise ValueError(
+            f"{redacted_repr(unknown[0])} is no key of a profile: it takes endpoints, {', '.join(_TEXT_KEYS)}"
+        )
+    texts = {key: table.get(key, "") for key in _TEXT_KEYS}
+    for key, text in texts.items():
+        if not isinstance(text, str):
+            raise ValueError(f"{key} must be a text in quotes")
+        # A damaged key must not be taken for a path, which messages repeat.
+        if key in _PEM_KEYS and _PEM_MARK not in text and not text.isprintable():
+            raise ValueError(f"{key} must be a path, or a text that begins with {_PEM_MARK.strip()}")
+    check_namespace(texts["namespace"])
+    for key, needed in (("cert", "key"), ("key", "cert"), ("password", "user")):
+        if texts[key] and not texts[needed]:
+            raise ValueError(f"it has {key}, so it needs {needed} too")
+    return texts
+
+
+def _endpoints_in(table: Mapping[str, Any]) -> tuple[str, ...]:
+    found = table.get("endpoints")
+    found = found.split(",") if isinstance(found, str) else found
+    if not isinstance(found, list) or not all(isinstance(text, str) for text in found):
+        raise ValueError('it needs a line such as: endpoints = ["https://10.0.0.1:7379"]')
+    return tuple(filter(None, map(str.strip, found)))
+
+
+def render_profile(profile: Profile) -> str:
+    """Return the text of a profile's file. It has secrets, so only its owner should be able to read the file."""
+    lines = [
+        "# A profile of coord: name this file in COORD_PROFILE. Whoever can read it has its user's permissions.",
+        f"endpoints = {render_value(profile.endpoints)}",
+        *(f"{key} = {_quoted(text)}" for key in _TEXT_KEYS if (text := getattr(profile, key.replace("-", "_")))),
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def render_value(value: str | Sequence[str]) -> str:
+    """Return the value of a key in TOML."""
+    return _quoted(value) if isinstance(value, str) else f"[{', '.join(map(_quoted, value))}]"
+
+
+def _quoted(text: str) -> str:
+    text = text.replace("\\", "\\\\").replace('"', '\\"')
+    text = "".join(one if one.isprintable() or one == "\n" else f"\\U{ord(one):08x}" for one in text)
+    return f'"""\n{text}"""' if "\n" in text else f'"{text}"'
+
+
+def pem_of(value: str) -> str:
+    """Return the text of a profile's `cacert`, `cert` or `key`, also if that is a path. Raises `OSError`."""
+    from coord.transport.tls.context import read_pem
+
+    return value if not value or _PEM_MARK in value else read_pem(value).decode("ascii", "ignore")

@@ -1,0 +1,170 @@
+"""The profile of a running client. It is read again, and the last good one stays while the file is broken."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from attrs import define, field
+
+from coord.client.connection.endpoints import VARIABLE as ENDPOINTS_VARIABLE
+from coord.client.connection.endpoints import Endpoint, parse_endpoints
+from coord.client.connection.profile import VARIABLE, Profile, check_namespace, read_profile
+from coord.client.core.credentials import Credentials
+from coord.client.core.known_endpoints import KnownEndpoints
+from coord.client.program.log import LOG
+
+if TYPE_CHECKING:
+    from coord.transport.tls.context import ReloadingContext, Tls
+
+PROFILE_LOG: Final = LOG.getChild("profile")
+FOLLOW_VARIABLE: Final = "COORD_FOLLOW_MEMBERS"
+NAMESPACE_VARIABLE: Final = "COORD_NAMESPACE"
+_BOOLEANS: Final = {"": True, "true": True, "t": True, "1": True, "false": False, "f": False, "0": False}
+_KEPT: Final = "the client keeps its last good profile: %s"
+
+
+@define(eq=False, getstate_setstate=False)
+class ProfileFile:
+    """`profile` is the one in effect: the file, with what `given` overrides. `credentials` follow it."""
+
+    profile: Profile
+    given: Profile
+    """The arguments of the client."""
+    verify: bool
+    follows_members: bool
+    credentials: Credentials = field(init=False)
+    endpoints: KnownEndpoints = field(init=False)
+    writes: int = field(init=False, default=0)
+    """How often `reload` has found that the file was written."""
+    is_replaced: bool = field(init=False, default=False)
+    """True once `reload` has found another profile in the file, or a broken one."""
+    _written_ns: int = field(init=False)
+    _context: ReloadingContext | None = field(init=False, default=None)
+    _error: str = field(init=False, default="")
+
+    def __attrs_post_init__(self) -> None:
+        self.credentials = Credentials(self.profile.user, self.profile.password)
+        self.endpoints = KnownEndpoints(parse_endpoints(self.profile.endpoints))
+        self._written_ns = _written_ns(self.profile.path)
+
+    def __fspath__(self) -> str:
+        """Commands pass this object where programs pass a path."""
+        return self.profile.path
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Another process gets what this one has learned, but no token and no TLS context."""
+        arguments = self.profile, self.given, self.verify, self.follows_members
+        return ProfileFile, arguments, (None, {"endpoints": self.endpoints})
+
+    @property
+    def tls(self) -> Tls | None:
+        """How the client uses TLS now."""
+        return self.profile.tls(verify=self.verify)
+
+    def tls_context(self) -> ReloadingContext | Tls | None:
+        """Return what makes the TLS context of a connection. It outlasts broken files, if they were good once."""
+        if self._context is None:
+            with suppress(ValueError):
+                self._context = _context_of(self.tls)
+        return self._context or self.tls
+
+    def reload(self) -> None:
+        """Read the file again."""
+        if not self._written_ns:
+            return  # a pipe gives its text once, and to open it again could block
+        try:
+            written_ns = _written_ns(self.profile.path)
+            if not written_ns:
+                raise ValueError(f"profile {self.profile.path}: the file is gone")
+            self._adopt(read_profile(self.profile.path).overridden_by(self.given))
+        except ValueError as error:
+            if self._error != str(error):
+                PROFILE_LOG.warning(_KEPT, error)
+            self._error = str(error)
+            self.is_replaced = True
+        else:
+            self.writes += written_ns != self._written_ns
+            self._written_ns, self._error = written_ns, ""
+
+    def _adopt(self, new: Profile) -> None:
+        old = self.profile
+        if new == old:
+            return
+        if lost := _lost_part(old, new):
+            raise ValueError(f"profile {new.path}: it has no {lost} any more; if that is meant, restart this program")
+        if new.namespace != old.namespace:
+            # Its locks and watches are in the old one, and the new login may have no permission there.
+            raise ValueError(f"profile {new.path}: its namespace has changed; if that is meant, restart this program")
+        endpoints = parse_endpoints(new.endpoints)
+        if (tls := new.tls(verify=self.verify)) != self.tls:
+            self._context = _context_of(tls)
+        if new.user != old.user:
+            self.credentials.token = ""
+        self.credentials.user, self.credentials.password = new.user, new.password
+        self.profile, self.endpoints.given = new, endpoints
+        self.is_replaced = True
+        PROFILE_LOG.info("the profile %s has changed", new.path)
+
+
+def _written_ns(path: str) -> int:
+    """Return when a regular file was last written, or 0 for all else. Images often set the time 0."""
+    with suppress(OSError):
+        return os.stat(path).st_mtime_ns | 1 if os.path.isfile(path) else 0  # noqa: PTH113, PTH116  # pathlib loads slowly
+    return 0
+
+
+def _lost_part(old: Profile, new: Profile) -> str:
+    """The first lines of a file that is being written are a valid profile too, but one with less protection."""
+    if (old.password or old.cert) and not (new.password or new.cert):
+        return "password or cert"
+    if old.cacert and not new.cacert:
+        return "cacert"
+    return "TLS" if old.tls() and not new.tls() else ""
+
+
+def _context_of(tls: Tls | None) -> ReloadingContext | None:
+    if tls is None:
+        return None
+    from coord.transport.tls.context import ReloadingContext  # only here: it loads OpenSSL
+
+    files = [file for file in (tls.ca_file, tls.cert_file, tls.key_file) if file]
+    return ReloadingContext(tls.context, files, lambda why: PROFILE_LOG.warning(_KEPT, why))
+
+
+def with_profile(
+    path: str | os.PathLike[str] | ProfileFile | None,
+    endpoints: str | Sequence[str] | None,
+    tls: Tls | None,
+    credentials: Credentials,
+    follow_members: bool | None = None,
+    namespace: str | None = None,
+) -> tuple[list[Endpoint], Tls | None, Credentials, str, ProfileFile | None]:
+    """Return the arguments of a client, completed by the profile that it or `COORD_PROFILE` names, and that profile."""
+    if isinstance(path, ProfileFile):  # a command has applied its own rules
+        return path.endpoints.in_use, path.tls, path.credentials, path.profile.namespace or "", path
+    if namespace is None:
+        namespace = os.environ.get(NAMESPACE_VARIABLE, "").strip() or None
+    if namespace is not None:
+        check_namespace(namespace)
+    path = os.environ.get(VARIABLE, "").strip() if path is None else path
+    if not path:
+        return parse_endpoints(endpoints), tls, credentials, namespace or "", None
+    found, texts = read_profile(path), []
+    if endpoints is not None or os.environ.get(ENDPOINTS_VARIABLE, "").strip():
+        texts = [endpoint.text for endpoint in parse_endpoints(endpoints)]
+    files = ("", "", "") if tls is None else (tls.ca_file, tls.cert_file, tls.key_file)
+    cacert, cert, key = (os.fspath(file or "") for file in files)
+    given = Profile(tuple(texts), cacert, cert, key, credentials.user, credentials.password, namespace=namespace)
+    follows = not texts and (_follows_by_default() if follow_members is None else follow_members)
+    file = ProfileFile(found.overridden_by(given), given, tls is None or tls.verify, follows)
+    return file.endpoints.in_use, file.tls or tls, file.credentials, file.profile.namespace or "", file
+
+
+def _follows_by_default() -> bool:
+    text = os.environ.get(FOLLOW_VARIABLE, "").strip().lower()
+    if text not in _BOOLEANS:
+        raise ValueError(f"{FOLLOW_VARIABLE} must be true or false")
+    return _BOOLEANS[text]

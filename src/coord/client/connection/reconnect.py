@@ -1,0 +1,540 @@
+"""Connects a client, logs it in, and reconnects it. With several endpoints, it also keeps a standby connection."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from attrs import define, evolve, field
+
+from coord.client.connection.endpoints import STAGGER_S, Endpoint, backoff_s
+from coord.client.connection.name import client_name
+from coord.client.connection.profile_file import ProfileFile
+from coord.client.core.calls import Connection
+from coord.client.core.retry import (
+    ATTEMPT_TIMEOUT_S_MAX,
+    EndpointUnusable,
+    error_of,
+    is_clear_refusal,
+    knows,
+    other_cluster,
+)
+from coord.client.driver import Driver
+from coord.client.program.log import LOG
+from coord.errors import (
+    ApiError,
+    ConnectionCause,
+    ConnectionFailed,
+    CoordError,
+    ProtocolViolation,
+    Unauthenticated,
+    Unimplemented,
+)
+from coord.limits import HANDSHAKE_TIMEOUT_S, SERVER_MESSAGE_BYTES_MAX, TOKEN_TTL_S_DEFAULT
+from coord.protocol import client_protocol as protocol
+from coord.protocol.ops import RECEIVING_VERSION, SUBPROTOCOL, Method
+from coord.runtime.loop import Event, Nursery
+from coord.transport.link import CLOSE_TRY_LATER, Link, LinkClosed, LinkFailed
+from coord.transport.resolver import address_of, numeric
+from coord.transport.tcp import resolve
+from coord.transport.websocket.dial import open_link
+
+if TYPE_CHECKING:
+    from coord.client.connection.profile_tracker import ProfileTracker
+    from coord.transport.tls.context import ReloadingContext, Tls
+
+Dial = Callable[[Endpoint, float], Awaitable[Link]]
+"""Opens a link to an endpoint within this many seconds. Raises `LinkFailed`."""
+
+STANDBY_RETRY_S: Final = 2.0
+"""Nobody waits for a standby, so a member that is down is dialed seldom."""
+NEAR_RETRY_S: Final = 20.0
+"""Between two searches for a near member. A client that is far from all members searches in vain each time."""
+REDIAL_PAUSE_S: Final = 0.5
+"""Between two connections that replace open ones. Without a leader, each new one would be replaced at once."""
+DIALS_MAX: Final = 8
+"""At one endpoint and one time. If a balancer sends one in three to a lost host, all hang once in 6 561 times."""
+_NEXT_DIAL_S: Final = 1.0
+"""Times the number of dials so far. A node may be slow just because all its clients dial."""
+_NEXT_DIAL_DIVISOR: Final = 6
+"""The next dial waits at most for the time that a session has left, divided by this."""
+_OTHER_SCHEME_TIMEOUT_S: Final = 1.0
+_REPLACED: Final = (
+    "cluster %x at %s has replaced cluster %x, and this client goes on with it. %s, up to revision %d, may be missing "
+    "there"
+)
+_AUTHENTICATE: Final = int(Method.AUTHENTICATE)
+
+
+async def dial_websocket(endpoint: Endpoint, timeout: float, tls: Tls | ReloadingContext | None = None) -> Link:
+    """Open a WebSocket to a node. Raises `LinkFailed`."""
+    if endpoint.is_tls and tls is None:
+        from coord.transport.tls.context import Tls  # imported late, because it loads OpenSSL
+
+        tls = Tls()
+    return await open_link(
+        endpoint.host,
+        endpoint.port,
+        subprotocol=SUBPROTOCOL,
+        timeout=timeout,
+        max_message_bytes=SERVER_MESSAGE_BYTES_MAX,
+        tls=tls,
+        address=endpoint.address,
+    )
+
+
+def dial_with(profile: ProfileFile | None, dial: Dial) -> Dial:
+    """Return `dial`, or what takes its place for the TLS settings that a profile has now."""
+    context = None if profile is None else profile.tls_context()
+    return dial if context is None else partial(dial_websocket, tls=context)
+
+
+async def _after_other_scheme(error: LinkFailed, endpoint: Endpoint, *, had_tls: bool) -> LinkFailed:
+    """Return why a server has hung up. A proxy without a node does that, but so does etcd at a wrong scheme.
+
+    Only the other scheme tells them apart. Its handshake has no certificate or login of this client.
+    """
+    from coord.transport.tls.context import Tls
+
+    other = evolve(endpoint, is_tls=False), _OTHER_SCHEME_TIMEOUT_S, None if had_tls else Tls(verify=False)
+    try:
+        (await dial_websocket(*other)).abort()
+    except LinkFailed as second:
+        if second.cause.may_pass or second.cause in (ConnectionCause.TLS_REQUIRED, ConnectionCause.TLS_UNSUPPORTED):
+            return error
+    # A node would have said which scheme it wants.
+    return LinkFailed(f"{error}, but it answers {'without' if had_tls else 'with'} TLS", ConnectionCause.OTHER_PROTOCOL)
+
+
+class LoginRefused(Exception):
+    """Carries the `error` with which a node refuses the user."""
+
+    def __init__(self, error: ApiError) -> None:
+        super().__init__(error)
+        self.error = error
+
+
+def _cause_of(error: CoordError) -> ConnectionCause:
+    """Return why the hellos or the login have failed on an open link."""
+    if isinstance(error, EndpointUnusable):
+        return error.cause
+    if isinstance(error, ApiError):
+        return ConnectionCause.BUSY if is_clear_refusal(error) else ConnectionCause.FORBIDDEN
+    is_busy = isinstance(error, LinkClosed) and error.code == CLOSE_TRY_LATER
+    return ConnectionCause.BUSY if is_busy else ConnectionCause.UNREACHABLE
+
+
+@define(eq=False)
+class Reconnector:
+    """Opens connections for a driver while its tasks run."""
+
+    driver: Driver
+    nursery: Nursery
+    name: str
+    dial: Dial
+    connected: Event
+    """Set by the first connection, or when it is refused."""
+    profile: ProfileFile | None = None
+    _tracker: ProfileTracker | None = None
+    _refreshing: set[Endpoint] = field(factory=set)
+    """The names whose addresses are being looked up again."""
+    _checking_password: set[Endpoint] = field(factory=set)
+    """Where a login with the password is under way."""
+    _has_standby_task: bool = False
+    _has_readers_task: bool = False
+    _has_near_task: bool = False
+
+    def start(self) -> None:
+        """Start all tasks of the client."""
+        self.driver.dial_readers = self._start_readers
+        self.driver.dial_near = self._start_near
+        if self.profile is not None:
+            from coord.client.connection.profile_tracker import ProfileTracker  # only here: other clients start faster
+
+            spare = partial(self._open, timeout=HANDSHAKE_TIMEOUT_S, is_standby=True)
+            self._tracker = ProfileTracker(self.driver, self.nursery, self.profile, spare, self._start_standby)
+            self._tracker.start()
+        self.nursery.start_soon(self.driver.pump)
+        self.nursery.start_soon(self.driver.run_timer)
+        self.nursery.start_soon(self._keep_active)
+        if self.driver.core.credentials.user:
+            self.nursery.start_soon(self._refresh_token)
+        self._start_standby()
+        if self._tls() is not None:
+            from coord.client.connection.certificate import warn_of_expiry  # only here: it loads OpenSSL
+
+            self.nursery.start_soon(warn_of_expiry, self.driver.loop, self._tls)
+
+    def _tls(self) -> object:
+        return getattr(self.dial, "keywords", {}).get("tls") if self.profile is None else self.profile.tls
+
+    def _start_standby(self) -> None:
+        if not self._has_standby_task and len(self.driver.core.rotation.targets) > 1:
+            self._has_standby_task = True
+            self.nursery.start_soon(self._keep_standby)
+
+    def _start_readers(self) -> None:
+        if not self._has_readers_task and not self.driver.is_closed:
+            self._has_readers_task = True
+            self.nursery.start_soon(self._dial_readers)
+
+    async def _dial_readers(self) -> None:
+        """Try each member that has no connection, and pause."""
+        driver, rotation = self.driver, self.driver.core.rotation
+        for endpoint in rotation.random.sample(rotation.targets, len(rotation.targets)):
+            reached = {one.member_id for one in driver.core.connections}
+            if driver.wants_reader and rotation.member_at(endpoint) not in reached:
+                await self._open_further(endpoint)
+        await driver.loop.sleep(STANDBY_RETRY_S * rotation.random.uniform(0.5, 1.5))
+        self._has_readers_task = False
+
+    def _start_near(self) -> None:
+        if not self._has_near_task and self._has_standby_task and self.driver.near_reads.wants_connection:
+            self._has_near_task = True
+            self.nursery.start_soon(self._dial_near)
+
+    async def _dial_near(self) -> None:
+        """Try all members that have no connection, and pause. The driver keeps only one that is much nearer."""
+        driver = self.driver
+        rotation = driver.core.rotation
+        # By then a command has ended, or a probe has shown that only the hello was slow.
+        await driver.loop.sleep(STAGGER_S)
+        if driver.near_reads.wants_connection:
+            reached = {one.member_id for one in driver.core.connections if not one.has_failed}
+            async with driver.loop.nursery() as nursery:
+                for endpoint in rotation.targets:
+                    if rotation.member_at(endpoint) not in reached:
+                        nursery.start_soon(self._open_further, endpoint)
+            await driver.loop.sleep(NEAR_RETRY_S * rotation.random.uniform(0.75, 1.25))
+        self._has_near_task = False
+
+    async def _open_further(self, endpoint: Endpoint) -> None:
+        target = await self._target_of(endpoint, HANDSHAKE_TIMEOUT_S, is_standby=True)
+        if target is not None:
+            await self._open(target, HANDSHAKE_TIMEOUT_S, is_standby=True)
+
+    async def _keep_active(self) -> None:
+        driver = self.driver
+        try:
+            while True:
+                if not driver.needs_connection:
+                    await driver.changed.park()
+                    continue
+                if len(driver.core.rotation.targets) == 1:
+                    # Refusals mostly end with an election, which is not worth a new connection from every client.
+                    await driver.wait_until(lambda: not self._is_refused(), driver.changed.park, ATTEMPT_TIMEOUT_S_MAX)
+                is_redial = driver.is_connected and driver.needs_connection
+                await self._connect_to_fastest()
+                if is_redial:
+                    await self._pause_while_connected(REDIAL_PAUSE_S * driver.core.rotation.random.uniform(0.5, 1.5))
+        except self.driver.loop.cancelled:
+            # `asyncio.run` cancels all tasks at its end. Then no task sends calls or ends them at their deadlines, and
+            # the release of a lock would wait forever.
+            self.driver.close()
+            raise
+
+    def _is_refused(self) -> bool:
+        active = self.driver.core.active
+        return active is not None and active.is_responsive and active.has_failed
+
+    async def _pause_while_connected(self, seconds: float) -> None:
+        await self.driver.wait_until(lambda: not self.driver.is_connected, self.driver.changed.park, seconds)
+
+    async def _connect_to_fastest(self) -> None:
+        """Open a connection to the endpoint that says hello first, so that a silent one delays nobody.
+
+        That may be the endpoint of a connection that does not serve: a balancer may have dropped the flow, or may
+        choose another member. Each step has the time that a node allows for a handshake.
+        """
+        driver, rotation = self.driver, self.driver.core.rotation
+        dialing: set[Endpoint] = set()
+        attempt_ended = driver.loop.event()
+        async with driver.loop.nursery() as nursery:
+
+            async def attempt(endpoint: Endpoint) -> None:
+                target = await self._target_of(endpoint, HANDSHAKE_TIMEOUT_S, is_standby=driver.is_connected)
+                dialing.discard(endpoint)
+                if target is not None and target not in dialing:
+                    dialing.add(target)
+                    await self._open_hedged(target, nursery.cancel_scope.cancel)
+                    dialing.discard(target)
+                attempt_ended.set()
+
+            tries = 0
+            # The need may pass meanwhile. A dial that has begun goes on, or a slow one would never end (S45).
+            while driver.needs_connection or dialing:
+                if driver.is_connected:
+                    await self._pause_while_connected(backoff_s(tries, rotation.random) if tries else 0.0)
+                else:
+                    await driver.loop.sleep(rotation.pause_s())
+                if self._tracker is not None:
+                    self._tracker.reload()
+                used = {one.endpoint for one in driver.core.connections if one.is_leaving or not tries}
+                endpoint = rotation.next_endpoint(dialing | used if set(rotation.targets) - dialing - used else dialing)
+                if endpoint not in dialing and driver.needs_connection:
+                    tries += 1
+                    dialing.add(endpoint)
+                    nursery.start_soon(attempt, endpoint)
+                attempt_ended = driver.loop.event()
+                with driver.loop.within(STAGGER_S):
+                    await attempt_ended.wait()
+
+    async def _open_hedged(self, target: Endpoint, on_open: Callable[[], object]) -> None:
+        """Dial an endpoint, and dial it again while that first dial hangs. `on_open` has to cancel this.
+
+        A balancer goes on choosing a lost host for a while. Such a dial hangs for longer than a session has left, but
+        the next one may reach another member. The first is not given up for that, because it may only be slow (S45).
+        """
+        driver = self.driver
+
+        async def dial() -> None:
+            if await self._open(target, HANDSHAKE_TIMEOUT_S, is_standby=driver.is_connected):
+                on_open()
+
+        async def dial_again() -> None:
+            for dials in range(1, DIALS_MAX):
+                pause_s = min(dials * _NEXT_DIAL_S, driver.lease_remaining_s() / _NEXT_DIAL_DIVISOR)
+                await driver.loop.sleep(max(pause_s, STAGGER_S))
+                if driver.needs_connection and target not in self._checking_password:
+                    nursery.start_soon(dial)
+
+        async with driver.loop.nursery() as nursery:
+            nursery.start_soon(dial_again)
+            await dial()
+            nursery.cancel_scope.cancel()
+
+    async def _keep_standby(self) -> None:
+        driver = self.driver
+        core = driver.core
+        while True:
+            if core.active is None or driver.needs_connection:
+                await driver.changed.park()
+                continue
+            standby = driver.standby
+            leading = core.rotation.leader_candidate() if driver.seeks_leader else None
+            if standby is not None and not standby.has_failed and leading is None:
+                await driver.changed.park()
+                continue
+            used = {core.active.endpoint} if standby is None else {core.active.endpoint, standby.endpoint}
+            used.update(core.rotation.same_member(core.active.endpoint, core.active.member_id))
+            endpoint = leading or core.rotation.next_endpoint(used)
+            target = None
+            if endpoint not in used:
+                target = await self._target_of(endpoint, HANDSHAKE_TIMEOUT_S, is_standby=True)
+            is_used = target is not None and await self._open(target, HANDSHAKE_TIMEOUT_S, is_standby=True)
+            if not is_used or (standby is not None and driver.seeks_leader):
+                await self.driver.loop.sleep(STANDBY_RETRY_S * core.rotation.random.uniform(0.5, 1.5))
+
+    async def _target_of(self, endpoint: Endpoint, timeout: float, *, is_standby: bool) -> Endpoint | None:
+        """Return what to dial for an endpoint: for a name, one of its addresses. None if the lookup has failed."""
+        rotation, given = self.driver.core.rotation, endpoint.given
+        # A simulated network has names of its own.
+        if getattr(self.dial, "func", self.dial) is not dial_websocket or address_of(given.host, given.port):
+            return endpoint
+        if endpoint.address is not None:
+            # The known addresses are dialed meanwhile, so a name server that fails causes no outage.
+            if given in rotation.endpoints and given not in self._refreshing:
+                self._refreshing.add(given)
+                self.nursery.start_soon(self._refresh, given)
+            return endpoint
+        rotation.dialing(given)
+        why, cause = f"no answer from the name server within {timeout:g} s", ConnectionCause.TIMED_OUT
+        try:
+            with self.driver.loop.within(timeout):
+                await self._look_up(given)
+                return next(iter(rotation.targets_of(given)), None)  # the profile may have changed meanwhile
+        except OSError as error:
+            why, cause = error.strerror or str(error), ConnectionCause.UNREACHABLE
+        rotation.failed(given, why, cause, is_standby=is_standby)
+        return None
+
+    async def _refresh(self, given: Endpoint) -> None:
+        with suppress(OSError):
+            await self._look_up(given)
+        self._refreshing.discard(given)
+
+    async def _look_up(self, given: Endpoint) -> None:
+        self.driver.core.rotation.resolved(given, set(map(numeric, await resolve(given.host, given.port))))
+        self._start_standby()
+
+    async def _open(self, endpoint: Endpoint, timeout: float, *, is_standby: bool) -> bool:
+        core, rotation = self.driver.core, self.driver.core.rotation
+        rotation.dialing(endpoint)
+        if isinstance(core.refusal, ConnectionFailed):
+            core.refusal = None  # the files may be new, so later calls wait for this try
+        began = self.driver.now()
+        try:
+            link = await dial_with(self.profile, self.dial)(endpoint, timeout)
+        except LinkFailed as error:
+            failure = error
+            if error.has_hung_up and not rotation.was_reached:
+                had_tls = endpoint.is_tls or "tls" in getattr(self.dial, "keywords", ())
+                failure = await _after_other_scheme(error, endpoint, had_tls=had_tls)
+            rotation.failed(endpoint, str(failure).removeprefix(f"{endpoint}: "), failure.cause, is_standby=is_standby)
+            if self._tracker is not None:
+                self._tracker.unreachable(endpoint)
+            # A new client fails at once if waiting cannot help. Its first try may end before its first call begins.
+            if not rotation.was_reached and rotation.is_hopeless:
+                self._refuse(rotation.error("no endpoint reached"))
+            return False
+        is_kept = False
+        try:
+            is_kept = await self._handshake(Connection(endpoint), link, timeout, began)
+        except (LinkClosed, ProtocolViolation) as error:
+            rotation.failed(endpoint, str(error), cause := _cause_of(error), is_standby=is_standby)
+            if isinstance(error, LinkClosed) and cause is ConnectionCause.BUSY:
+                rotation.not_ready(endpoint, error.reason)
+        except LoginRefused as refused:
+            rotation.failed(endpoint, refused.error.text, _cause_of(refused.error), is_standby=is_standby)
+            if is_clear_refusal(refused.error):
+                rotation.not_ready(endpoint, refused.error.text)
+            elif not is_standby and not (self._tracker and self._tracker.is_patient and rotation.was_reached):
+                self._refuse(refused.error)
+        finally:
+            if not is_kept:
+                link.abort()
+        return is_kept
+
+    def _refuse(self, error: CoordError) -> None:
+        self.driver.core.reject_all(error)
+        self.driver.dispatch()
+        self.driver.changed.unpark_all()
+        self.connected.set()
+
+    async def _handshake(self, connection: Connection, link: Link, timeout: float, began: float) -> bool:
+        """Exchange hellos; return whether the connection is used. Raises `LinkClosed`, `ProtocolViolation`."""
+        core, tracker = self.driver.core, self._tracker
+        sent_at = self.driver.now()
+        link.send(protocol.hello(client_name(self.name), core.cluster_id, RECEIVING_VERSION))
+        messages: list[bytes] = []
+        with self.driver.loop.within(timeout):
+            messages = await link.recv_many()
+        if not messages:
+            raise EndpointUnusable(f"no hello within {timeout:g} s", ConnectionCause.TIMED_OUT)
+        connection.round_trips_s = (self.driver.now() - sent_at,)
+        hello = protocol.decode_message(messages[0])
+        if not isinstance(hello, protocol.ServerHello):
+            raise ProtocolViolation("the first message is not a hello")
+        if self._follow(hello, connection.endpoint):
+            # S17, S38: the node has refused this connection, as that of another cluster. On the next one, writes with
+            # the old client's id are refused too, and the client registers again.
+            self.driver.abort_links()  # S49: not one more write goes to the former cluster
+            raise ProtocolViolation("another cluster has taken the place of this client's: connect again")
+        if core.cluster_id and hello.cluster_id != core.cluster_id:
+            raise other_cluster(core.cluster_id, hello.cluster_id)
+        core.cluster_id = hello.cluster_id  # 0 while the node has no cluster yet
+        connection.member_id, connection.hello = hello.member_id, hello
+        core.has_pages = knows(hello, Method.RANGE_PAGE)
+        if not self.connected.is_set():
+            # TCP and the WebSocket take a round trip each.
+            core.note_round_trip((self.driver.now() - began) / 2)
+            self.driver.note_handshake(self.driver.now() - began)
+        if core.credentials.user:
+            messages += await self._log_in_in_turn(connection.endpoint, link, hello, timeout)
+            if not self.connected.is_set():
+                self.driver.note_handshake(self.driver.now() - began)
+        core.rotation.reached(connection.endpoint, hello.member_id)
+        channel = self.driver.opened(connection, link)
+        self.nursery.start_soon(self.driver.read, channel, messages[1:])
+        if not self._is_redundant(connection) and self.driver.assign_role(connection):
+            if tracker is not None:
+                tracker.opened(connection)
+            self.connected.set()
+        else:
+            connection.is_leaving = connection.is_standby = True
+            link.close()
+        return True
+
+    def _follow(self, hello: protocol.ServerHello, endpoint: Endpoint) -> bool:
+        """Go on with the cluster of a hello if it replaces this client's, and return whether it does (S49)."""
+        core = self.driver.core
+        tracker = self._tracker
+        known = core.cluster_id
+        if tracker is not None and known not in (0, hello.cluster_id):
+            tracker.reload()
+            if not tracker.file.endpoints.may_have_successor(endpoint.given):
+                return False
+        revision = core.revision
+        has_written = core.sequencer.has_id
+        if not core.follow(hello, is_chosen=tracker is not None and tracker.is_chosen(endpoint)):
+            return False
+        loss = "Its acknowledged writes" if has_written else "What it has read"
+        LOG.warning(_REPLACED, hello.cluster_id, endpoint, known, loss, revision)
+        return True
+
+    async def _log_in_in_turn(
+        self, endpoint: Endpoint, link: Link, hello: protocol.ServerHello, timeout: float
+    ) -> list[bytes]:
+        """Send an endpoint one password at a time. Each costs the node a slow hash, and it counts the wrong ones."""
+        while endpoint in self._checking_password:
+            await self.driver.loop.sleep(STAGGER_S)
+        if not self.driver.core.credentials.token:
+            self._checking_password.add(endpoint)
+        try:
+            return await self._log_in(link, hello, timeout)
+        finally:
+            self._checking_password.discard(endpoint)
+
+    def _is_redundant(self, connection: Connection) -> bool:
+        """Return whether the active connection reaches the same member by another address. Both would fail together."""
+        active, rotation = self.driver.core.active, self.driver.core.rotation
+        if active is None or active.is_degraded or active.endpoint == connection.endpoint:
+            return False
+        return connection.endpoint in rotation.same_member(active.endpoint, active.member_id)
+
+    async def _log_in(self, link: Link, hello: protocol.ServerHello, timeout: float) -> list[bytes]:
+        """Authenticate, and return the messages that came beside the answer.
+
+        Raises `LoginRefused`, `LinkClosed`, `ProtocolViolation`.
+        """
+        core, credentials, tracker = self.driver.core, self.driver.core.credentials, self._tracker
+        others: list[bytes] = []
+        while True:
+            if tracker is not None and not credentials.token and (refusal := tracker.why_not_log_in()):
+                raise LoginRefused(refusal)
+            token, arguments = credentials.token, credentials.arguments()
+            request = (core.next_id(), _AUTHENTICATE, protocol.milliseconds(timeout), arguments)
+            link.send(protocol.requests_frame([request]))
+            answer = None
+            with self.driver.loop.within(timeout):
+                while answer is None:
+                    for data in await link.recv_many():
+                        message = protocol.decode_message(data) if answer is None else None
+                        if answer is None and not isinstance(message, protocol.LeaderNotice | protocol.MembersNotice):
+                            answer = message
+                        else:
+                            others.append(data)
+            if answer is None:
+                raise EndpointUnusable(f"no answer to the login within {timeout:g} s", ConnectionCause.TIMED_OUT)
+            if not isinstance(answer, protocol.Frame):
+                raise ProtocolViolation("the node stops")
+            reply = answer.items[0]
+            error = error_of(reply, hello) if len(reply) > 3 and reply[3] is not None else None
+            if tracker is not None:
+                tracker.note_login(arguments, error)
+            if token and isinstance(error, Unauthenticated):
+                if tracker is not None:
+                    tracker.token_refused()
+                credentials.token = ""
+                continue
+            # The first release has no authentication.
+            if error is not None and not isinstance(error, Unimplemented):
+                raise LoginRefused(error)
+            credentials.token = reply[2] or ""
+            core.refusal = None
+            return others
+
+    async def _refresh_token(self) -> None:
+        """Get a new token long before the old one expires, so that a client can reconnect with it after days."""
+        core = self.driver.core
+        while True:
+            await self.driver.loop.sleep(TOKEN_TTL_S_DEFAULT * core.rotation.random.uniform(0.3, 0.5))
+            try:
+                call = await self.driver.call(False, _AUTHENTICATE, core.credentials.arguments(), None)
+                core.credentials.token = call.reply[2]
+            except Unauthenticated:
+                core.credentials.token = ""
+            except CoordError:
+                continue  # the old one is still valid at the next attempt

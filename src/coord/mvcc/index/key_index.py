@@ -1,0 +1,586 @@
+"""The key index: the positions of each key's records.
+
+The state of a key is packed into bytes, in dicts of bytes. The garbage collector skips these. With a million keys in
+tuples or lists, a full collection would stop the event loop for 0.1 s. There are many small dicts, because growing one
+dict of a million keys takes 70 ms.
+
+The last older positions of a key are in the same bytes, before its state. Cache misses are most of the cost of a
+put among many keys, and so everything it needs is in one place.
+
+A packed state ends with the size of the key and its value, or 0 for a delete. So a quota reads no record (S53),
+and neither does a list that has to send its size first.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property, partial
+from itertools import chain, filterfalse
+from operator import getitem
+from struct import Struct, unpack
+from typing import Final
+
+from attrs import frozen
+
+from coord.mvcc.backend import Position
+from coord.mvcc.index.list_cache import ListCache
+from coord.mvcc.index.sorted_keys import BLOCK_KEYS_MAX, SortedKeys
+from coord.mvcc.records import encode_record
+
+SHARDS: Final = 64
+_MASK: Final = SHARDS - 1
+_TWO_BLOCKS_KEYS: Final = 2 * BLOCK_KEYS_MAX
+
+State = tuple[int, int, int, int, int]
+"""`(mod, sub, create, version, lease)` of a key's newest record. Version 0 means deleted."""
+MOD, SUB, CREATE, VERSION, LEASE = range(5)
+"""The places in a `State`. A named tuple would cost each lookup a call."""
+
+Found = tuple[bytes, Position, int, int]
+"""`(key, position, create, version)` of a record. The last two are 0 if only the record has them."""
+
+_STATE: Final = Struct(">QIQQQ4x")
+"""A packed state. It is big-endian, so that the bytes sort by position. The top bit of `sub` marks a delete."""
+_SIZED: Final = Struct(">QIQQQI")
+"""The same with its size."""
+_STATE_BYTES: Final = _STATE.size
+POSITION: Final = Struct(">QI")
+"""An older position. A state begins with the same fields."""
+_POSITION_BYTES: Final = POSITION.size
+_REST: Final = Struct(">QQQ4x")
+"""The rest of a state: `(create, version, lease)`."""
+_REST_BYTES: Final = _REST.size
+_PAST: Final = slice(None, -_STATE_BYTES)
+_NEWEST: Final = slice(-_STATE_BYTES, None)
+_POSITIONS: Final = slice(None, -_REST_BYTES)
+_FULL_BYTES: Final = _STATE_BYTES + 8 * _POSITION_BYTES
+"""The size of a state with as many older positions as stay with it, oldest first."""
+DELETED: Final = 1 << 31
+"""The bit of a packed `sub` that marks a delete."""
+_MODS: Final = [Struct(">" + "Q4x" * count) for count in range(33)]
+"""Unpacks the revisions of many packed positions in one call, which is much faster."""
+_MOD: Final = slice(-40, -32)
+_CREATE: Final = slice(-28, -20)
+_VERSION: Final = slice(-20, -12)
+_SIZE: Final = slice(-4, None)
+_NO_VERSION: Final = bytes(8)
+_OFFSETS: Final = {"mod": 0, "create": 12, "version": 20, "lease": 28}
+"""Where the numbers of eight bytes begin in a packed state."""
+
+
+@frozen
+class KeyStates:
+    """Live keys with their packed states: all that a keys-only range returns.
+
+    It stands for a list of records with empty values. These are encoded only if somebody iterates over it.
+    """
+
+    keys: list[bytes]
+    states: bytes
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+    def __iter__(self) -> Iterator[bytes]:
+        for key, (mod, _, create, version, lease) in zip(self.keys, _STATE.iter_unpack(self.states), strict=True):
+            yield encode_record(key, create, mod, version, lease, b"")
+
+    def __getitem__(self, part: slice) -> KeyStates:
+        begin, end, _ = part.indices(len(self.keys))
+        if end - begin == len(self.keys):
+            return self
+        return KeyStates(self.keys[begin:end], self.states[begin * _STATE_BYTES : end * _STATE_BYTES])
+
+    def __add__(self, later: KeyStates) -> KeyStates:
+        return KeyStates(self.keys + later.keys, self.states + later.states)
+
+    @cached_property
+    def key_sizes(self) -> list[int]:
+        """The length of each key."""
+        return list(map(len, self.keys))
+
+    def with_states(self, states: Mapping[int, bytes]) -> KeyStates:
+        """Return the same keys, with other packed states at some places."""
+        joined = bytearray(self.states)
+        for place, state in states.items():
+            joined[place * _STATE_BYTES : (place + 1) * _STATE_BYTES] = state
+        return KeyStates(self.keys, bytes(joined))
+
+    def positions(self) -> Sequence[bytes]:
+        """Return the positions of the records, packed as `POSITION`."""
+        return unpack(f"{_POSITION_BYTES}s{_REST_BYTES}x" * len(self.keys), self.states)
+
+    def sizes(self) -> Sequence[int]:
+        """Return the bytes of each key and its value."""
+        return unpack(">" + f"{_STATE_BYTES - 4}xI" * len(self.keys), self.states)
+
+    def columns(self, name: str) -> list[bytes]:
+        """Return the number `name` of all keys as eight columns. Column `n` has byte `n` of each, the lowest first."""
+        return [self.states[_OFFSETS[name] + place :: _STATE_BYTES] for place in reversed(range(8))]
+
+
+class KeyIndex:
+    """The positions of all records that are not compacted away, by key."""
+
+    __slots__ = ("_cache", "_dead", "_history", "_keys_changed_at", "_states", "keys", "past_counts", "restores")
+
+    def __init__(self) -> None:
+        self._states: list[dict[bytes, bytes]] = [{} for _ in range(SHARDS)]
+        """The newest state of each key, after its last older positions."""
+        self._history: list[dict[bytes, bytearray]] = [{} for _ in range(SHARDS)]
+        """The positions before those, for keys with many."""
+        self.keys = SortedKeys(markers=SortedKeys())
+        """The live keys. Locks and queues leave many deleted keys until the next compaction, and these must not slow
+        them down."""
+        self._dead = SortedKeys()
+        """Deleted keys that older revisions still have."""
+        self._cache = ListCache(_STATE_BYTES)
+        self._keys_changed_at = 0
+        """No key was created or deleted after this revision."""
+        self.restores = 0
+        """How many changes were undone."""
+        self.past_counts: dict[tuple[int, bytes | None], tuple[bytes, int]] = {}
+        """`(start, count)` by `(revision, end)`, of the intervals that `counts.py` has counted last."""
+
+    def __len__(self) -> int:
+        return sum(map(len, self._states))
+
+    def latest(self, key: bytes) -> State | None:
+        """Return the state of a key, deleted or not, or None if it is unknown."""
+        packed = self._states[hash(key) & _MASK].get(key)
+        return None if packed is None else unpack_state(packed)
+
+    def state(self, key: bytes) -> State | None:
+        """Return the state of a live key, or None."""
+        packed = self._states[hash(key) & _MASK].get(key)
+        if packed is None:
+            return None
+        state: State = _STATE.unpack_from(packed, -_STATE_BYTES)
+        return state if state[VERSION] else None
+
+    def current(self, key: bytes) -> Position | None:
+        """Return the position of a live key's newest record, or None."""
+        state = self.state(key)
+        return None if state is None else (state[MOD], state[SUB])
+
+    def size(self, key: bytes) -> int:
+        """Return the bytes of a key and its value, or 0 if it is absent."""
+        return size_of(self._states[hash(key) & _MASK].get(key))
+
+    def total_size(self, keys: Sequence[bytes]) -> int:
+        """Return the bytes of live keys and their values."""
+        shards = self._states
+        return sum(sizes_of(map(getitem, [shards[one & _MASK] for one in map(hash, keys)], keys)))
+
+    def put(
+        self, key: bytes, mod: int, sub: int = 0, lease: int = 0, size: int = 0
+    ) -> tuple[int, int, int, bytes | None]:
+        """Set the state of a key that was put at `(mod, sub)`. The old one becomes history.
+
+        Returns `(create, version, old_lease, packed)`: the new revision and version, the lease that the key had, and
+        its old state for `unpack_state`. If this raises, the key has not changed.
+        """
+        if self._cache.starts:
+            self._cache.drop(key)
+        states = self._states[hash(key) & _MASK]
+        old = states.get(key)
+        if old is None:
+            self.keys.add(key, mod)
+            states[key] = _SIZED.pack(mod, sub, mod, 1, lease, size)
+            self._keys_changed_at = mod
+            return mod, 1, 0, None
+        create, version, old_lease = _REST.unpack_from(old, -_REST_BYTES)
+        if not version:
+            self._dead.remove(key)
+            self.keys.add(key, mod)
+            self._keys_changed_at = create = mod
+        version += 1
+        if len(old) < _FULL_BYTES:
+            states[key] = old[_POSITIONS] + _SIZED.pack(mod, sub, create, version, lease, size)
+        else:
+            self._push_state(hash(key) & _MASK, key, _SIZED.pack(mod, sub, create, version, lease, size))
+        return create, version, old_lease, old
+
+    def delete(self, key: bytes, mod: int, sub: int = 0) -> tuple[int, bytes] | None:
+        """Mark a key as deleted at `(mod, sub)`. Return its old lease and packed state, or None if it is absent."""
+        shard = hash(key) & _MASK
+        old = self._states[shard].get(key)
+        if old is None or old[_VERSION] == _NO_VERSION:
+            return None
+        if self._cache.starts:
+            self._cache.drop(key)
+        self.keys.remove(key)
+        self._dead.add(key, mod)
+        self._keys_changed_at = mod
+        self._push_state(shard, key, _STATE.pack(mod, sub | DELETED, 0, 0, 0))
+        return _REST.unpack_from(old, -_REST_BYTES)[2], old
+
+    def _push_state(self, shard: int, key: bytes, packed: bytes) -> None:
+        """Set a packed state. The old one becomes history."""
+        states = self._states[shard]
+        old = states.get(key)
+        if old is None:
+            states[key] = packed
+        elif len(old) < _FULL_BYTES:
+            states[key] = old[_POSITIONS] + packed
+        else:
+            past = self._history[shard].setdefault(key, bytearray())
+            past += old[_POSITIONS]
+            states[key] = packed
+
+    def restore(self, key: bytes, old: State | None, size: int = 0) -> None:
+        """Undo the last `put` or `delete` of this key."""
+        self.restores += 1
+        self._cache.drop(key)
+        shard = hash(key) & _MASK
+        if old is None:
+            del self._states[shard][key]
+            self.keys.remove(key)
+            return
+        packed = self._states[shard][key]
+        if (not old[VERSION]) != (packed[_VERSION] == _NO_VERSION):
+            before, after = (self._dead, self.keys) if old[VERSION] else (self.keys, self._dead)
+            before.remove(key)
+            after.add(key, self._keys_changed_at)
+            if old[VERSION]:
+                self.keys.backdate(key, old[CREATE])
+        past = packed[_PAST]
+        if past:
+            past = past[:-_POSITION_BYTES]
+        else:
+            # There were too many positions, and they moved to the history with the last one.
+            older = self._history[shard][key]
+            del older[-_POSITION_BYTES:]
+            if not older:
+                del self._history[shard][key]
+        self._states[shard][key] = past + pack_state(old, size)
+
+    def load(self, records: Iterable[tuple[bytes, State, int]]) -> None:
+        """Add `(key, state, size)` of records in revision order, when the node starts.
+
+        Call `finish_load` afterwards, because the keys are not sorted yet.
+        """
+        for key, state, size in records:
+            self._push_state(hash(key) & _MASK, key, pack_state(state, size))
+
+    def finish_load(self, newest: int) -> None:
+        """Sort the keys after the last `load`. This takes a third of the time of adding them one by one.
+
+        `newest` is the revision of the last record.
+        """
+        self.keys, self._dead = self._ordered(are_dead=False), self._ordered(are_dead=True)
+        self._keys_changed_at = newest
+
+    def _ordered(self, *, are_dead: bool) -> SortedKeys:
+        states = chain.from_iterable(shard.items() for shard in self._states)
+        keys = sorted(key for key, state in states if (state[_VERSION] == _NO_VERSION) is are_dead)
+        return SortedKeys.of(keys, partial(self._bounds, _MOD if are_dead else _CREATE), with_markers=not are_dead)
+
+    def _bounds(self, part: slice, keys: Iterable[bytes]) -> tuple[int, int]:
+        """Return the lowest and the highest number in that part of the keys' states."""
+        shards = self._states
+        numbers = [shards[hash(key) & _MASK][key][part] for key in keys]
+        return int.from_bytes(min(numbers), "big"), int.from_bytes(max(numbers), "big")
+
+    def has_same_keys(self, revision: int) -> bool:
+        """Return True if the keys that lived at `revision` are known to be those that live now."""
+        return revision >= self._keys_changed_at
+
+    def may_have_other_keys(self, start: bytes, end: bytes | None, revision: int) -> bool:
+        """Return False if no key of `[start, end)` was created or deleted after a revision that is not compacted."""
+        for among in (self.keys, self._dead):
+            # The first and the last block may have changed by keys outside. Any other has changed by keys inside.
+            keys = among.slice(start, end, _TWO_BLOCKS_KEYS + 1, revision)
+            if len(keys) > _TWO_BLOCKS_KEYS or any(self.is_written_after(key, revision) for key in keys):
+                return True
+        return False
+
+    def is_written_after(self, key: bytes, revision: int) -> bool:
+        """Return whether a key was put or deleted after a revision that is not compacted."""
+        state = self.latest(key)
+        return state is not None and state[MOD] > revision
+
+    def slice(self, start: bytes, end: bytes | None, count: int, revision: int) -> list[bytes]:
+        """Return up to `count` keys of `[start, end)` in order, with all that existed at `revision` or later."""
+        live = self.keys.slice(start, end, count)
+        if self.has_same_keys(revision):
+            return live
+        # Keys that were deleted later may have existed then.
+        dead = self._dead.slice(start, live[-1] if len(live) == count else end, count, revision)
+        return sorted([*live, *dead])[:count] if dead else live
+
+    def list_at(
+        self, start: bytes, end: bytes | None, count: int, revision: int
+    ) -> tuple[KeyStates, list[int], bytes | None]:
+        """Return what `states_at` does for the keys of `[start, stop)` that lived at `revision`, and `stop`.
+
+        `stop` is below `end` if more than `count` keys would have to be looked at.
+        """
+        keys: list[bytes] = []
+        parts: list[bytes] = []
+        changed: list[int] = []
+        while True:
+            some, states, stop = self._cache.get(start, end, count, revision)
+            work = 0
+            if some is None:
+                some, stop, work = self._living(start, stop, count, revision)
+                found, newer = self.states_at(some, revision)
+                states = found.states
+                changed += [len(keys) + place for place in newer]
+                if not newer and self.has_same_keys(revision):
+                    self._cache.add(start, stop, some, states, revision)
+            keys += some
+            parts.append(states)
+            count -= max(len(some), work)
+            if count <= 0 or stop is None or stop == end:
+                return KeyStates(keys, b"".join(parts)), changed, stop
+            start = stop
+
+    def _living(
+        self, start: bytes, end: bytes | None, count: int, revision: int
+    ) -> tuple[list[bytes], bytes | None, int]:
+        """Return the keys of `[start, stop)` that lived at `revision`, `stop`, and how many were near later changes."""
+        keys = self.keys.slice(start, end, count)
+        stop = keys[-1] + b"\0" if len(keys) == count else end
+        if self.has_same_keys(revision):
+            return keys, stop, 0
+        created, near, stop = self.near_changes(start, stop, revision, count)
+        if stop is not None:
+            del keys[bisect_left(keys, stop) :]
+        if near:
+            keys = sorted([*filterfalse(set(created).__contains__, keys), *self.keys_at(near, revision)])
+        return keys[:count], keys[count] if len(keys) > count else stop, len(near)
+
+    def stored_keys(self, start: bytes, end: bytes | None, count: int) -> list[bytes]:
+        """Return up to `count` keys of `[start, end)` in order, with the deleted ones that still have records."""
+        return self.slice(start, end, count, -1)
+
+    def positions_kept(self, key: bytes, compacted: int, revision: int) -> bytes:
+        """Return a key's positions up to `revision` that a `prune` at `compacted` keeps, packed, the oldest first."""
+        shard = hash(key) & _MASK
+        packed = self._states[shard].get(key, b"")
+        if key in self._history[shard]:
+            packed = bytes(self._history[shard][key]) + packed
+        held = max(len(packed) - _REST_BYTES, 0) // _POSITION_BYTES
+        end = _count_at(packed, held, revision)
+        return packed[_count_unreachable(packed, end, compacted) * _POSITION_BYTES : end * _POSITION_BYTES]
+
+    def count_part(self, start: bytes, end: bytes | None, revision: int, keys_max: int) -> tuple[int, bytes | None]:
+        """Return `(count, stop)`: so many keys of `[start, stop)` lived at `revision`.
+
+        Only the keys near later changes are looked at. `stop` is below `end` if those are more than `keys_max`.
+        """
+        created, near, stop = self.near_changes(start, end, revision, keys_max)
+        return self.keys.count(start, stop) - len(created) + len(self.keys_at(near, revision)), stop
+
+    def near_changes(
+        self, start: bytes, end: bytes | None, revision: int, keys_max: int
+    ) -> tuple[list[bytes], list[bytes], bytes | None]:
+        """Return `(live, all, stop)`: keys of `[start, stop)`, with each that was created or deleted after `revision`.
+
+        `stop` is below `end` if there are more than `keys_max`.
+        """
+        created = self.keys.slice(start, end, keys_max, revision)
+        near = sorted(created + self._dead.slice(start, end, keys_max, revision))[:keys_max]
+        if len(near) == keys_max:
+            end = near[-1] + b"\0"
+            del created[bisect_left(created, end) :]
+        return created, near, end
+
+    def create_revision(self, key: bytes) -> int:
+        """Return the create revision of a live key."""
+        create: int = _REST.unpack_from(self._states[hash(key) & _MASK][key], -_REST_BYTES)[0]
+        return create
+
+    def forget(self, keys: Iterable[bytes]) -> None:
+        """Remove the keys that `prune` has dropped."""
+        for key in keys:
+            self._dead.remove(key)
+
+    def found_at(self, keys: Iterable[bytes], revision: int) -> list[Found]:
+        """Return the keys that exist at `revision`, with their positions and what else is known."""
+        states, unpack = self._states, _STATE.unpack_from
+        found: list[Found] = []
+        for key in keys:
+            packed = states[hash(key) & _MASK].get(key)
+            if packed is None:
+                continue
+            mod, sub, create, version, _ = unpack(packed, -_STATE_BYTES)
+            if mod <= revision:
+                if version:
+                    found.append((key, (mod, sub), create, version))
+            elif (position := self.position_at(key, revision)) is not None:
+                found.append((key, position, 0, 0))
+        return found
+
+    def positions_at(self, keys: Iterable[bytes], revision: int) -> list[Position]:
+        """Return only the positions of what `found_at` finds. Most ranges need no more."""
+        states, unpack = self._states, POSITION.unpack_from
+        positions: list[Position] = []
+        for key in keys:
+            packed = states[hash(key) & _MASK].get(key)
+            if packed is None:
+                continue
+            mod, sub = position = unpack(packed, -_STATE_BYTES)
+            if mod > revision:
+                older = self.position_at(key, revision)
+                if older is not None:
+                    positions.append(older)
+            elif sub < DELETED:
+                positions.append(position)
+        return positions
+
+    def keys_at(self, keys: Iterable[bytes], revision: int) -> list[bytes]:
+        """Return only the keys of what `found_at` finds."""
+        states, later = self._states, POSITION.pack(revision + 1, 0)
+        living: list[bytes] = []
+        for key in keys:
+            packed = states[hash(key) & _MASK].get(key)
+            if packed is None:
+                continue
+            is_unchanged = packed[-_STATE_BYTES:] < later
+            if packed[_VERSION] != _NO_VERSION if is_unchanged else self.position_at(key, revision):
+                living.append(key)
+        return living
+
+    def states_at(self, keys: list[bytes], revision: int) -> tuple[KeyStates, list[int]]:
+        """Return known keys with their newest states, and the places of those that are newer than `revision`."""
+        shards = self._states
+        # In short loops the processor overlaps the cache misses.
+        states = list(map(getitem, [shards[one & _MASK] for one in map(hash, keys)], keys))
+        if len(joined := b"".join(states)) > len(states) * _STATE_BYTES:
+            states = [state[_NEWEST] for state in states]
+            joined = b"".join(states)
+        found, later = KeyStates(keys, joined), POSITION.pack(revision + 1, 0)
+        if max(states, default=b"") < later:
+            return found, []
+        return found, [place for place, state in enumerate(states) if state >= later]
+
+    def position_at(self, key: bytes, revision: int) -> Position | None:
+        """Return the position of the key's newest record at `revision`, or None if the key does not exist then."""
+        position, deleted = self.newest_at(key, revision)
+        return None if deleted else position
+
+    def newest_at(self, key: bytes, revision: int) -> tuple[Position | None, bool]:
+        """Return the key's newest position at or below `revision`, and whether it is a delete."""
+        shard = hash(key) & _MASK
+        packed = self._states[shard].get(key)
+        if packed is None:
+            return None, False
+        mod, sub, _, version, _ = unpack_state(packed)
+        if mod <= revision:
+            return (mod, sub), not version
+        past: bytes | bytearray = packed[_PAST]
+        if not past or POSITION.unpack_from(past)[0] > revision:
+            past = self._history[shard].get(key, b"")
+        count = _count_at(past, len(past) // _POSITION_BYTES, revision)
+        if not count:
+            return None, False
+        mod, sub = POSITION.unpack_from(past, (count - 1) * _POSITION_BYTES)
+        return (mod, sub & ~DELETED), sub >= DELETED
+
+    @property
+    def keys_changed_at(self) -> int:
+        """No key was created or deleted after this revision."""
+        return self._keys_changed_at
+
+    def deletes_after(self, key: bytes, revisions: Sequence[int]) -> Iterator[int]:
+        """Yield the revision of the key's first delete after each of the sorted `revisions`, each once."""
+        shard = hash(key) & _MASK
+        packed = self._states[shard].get(key)
+        if packed is None or POSITION.unpack_from(packed, -_STATE_BYTES)[0] <= revisions[0]:
+            return
+        past = bytes(self._history[shard].get(key, b"")) + packed[_POSITIONS]
+        held, asked = len(past) // _POSITION_BYTES, 0
+        while asked < len(revisions):
+            for place in range(_count_at(past, held, revisions[asked]), held):
+                mod, sub = POSITION.unpack_from(past, place * _POSITION_BYTES)
+                if sub >= DELETED:
+                    break
+            else:
+                return
+            yield mod
+            asked = bisect_left(revisions, mod, asked + 1)
+
+    def keys_with_history(self) -> Iterator[list[bytes]]:
+        """Yield, shard by shard, the keys that may have positions to prune."""
+        for states, history in zip(self._states, self._history, strict=True):
+            yield [
+                key
+                for key, state in states.items()
+                if len(state) > _STATE_BYTES or state[_VERSION] == _NO_VERSION or key in history
+            ]
+
+    def prune(self, keys: Iterable[bytes], revision: int) -> tuple[bytearray, list[bytes]]:
+        """Remove the history of these keys that a compaction at `revision` makes unreachable.
+
+        Returns its positions, packed as `POSITION`, and the keys that it dropped, for `forget`. The newest position at
+        or below `revision` stays, unless it is a delete below it. So a watch from the compacted revision still finds a
+        delete there.
+        """
+        dead, gone = bytearray(), list[bytes]()
+        all_states, all_history = self._states, self._history
+        for key in keys:
+            shard = hash(key) & _MASK
+            states, history = all_states[shard], all_history[shard]
+            packed = states.get(key)
+            if packed is None:
+                continue
+            if key in history:
+                packed = bytes(history.pop(key)) + packed
+            held = (len(packed) - _REST_BYTES) // _POSITION_BYTES
+            count = _count_unreachable(packed, held, revision)
+            kept_from = count * _POSITION_BYTES
+            dead += packed[:kept_from]
+            if count == held:
+                gone.append(key)
+                del states[key]
+                continue
+            more = len(packed) - kept_from - _FULL_BYTES
+            if more > 0:
+                history[key] = bytearray(packed[kept_from : kept_from + more])
+                kept_from += more
+            states[key] = packed[kept_from:]
+        return dead, gone
+
+
+def unpack_state(packed: bytes) -> State:
+    """Return the state in packed bytes."""
+    mod, sub, create, version, lease = _STATE.unpack_from(packed, -_STATE_BYTES)
+    return mod, sub & ~DELETED, create, version, lease
+
+
+def pack_state(state: State, size: int = 0) -> bytes:
+    """Return a state as the index keeps it."""
+    mod, sub, create, version, lease = state
+    return _SIZED.pack(mod, sub, create, version, lease, size) if version else _STATE.pack(mod, sub | DELETED, 0, 0, 0)
+
+
+def size_of(packed: bytes | None) -> int:
+    """Return the bytes of the key and the value of a packed state, or 0 if the key is absent."""
+    return 0 if packed is None else int.from_bytes(packed[_SIZE])
+
+
+def sizes_of(states: Iterable[bytes | None]) -> Iterator[int]:
+    """Return `size_of` for each, with no call in Python."""
+    return map(int.from_bytes, [b"" if packed is None else packed[_SIZE] for packed in states])
+
+
+def _count_unreachable(packed: bytes, held: int, revision: int) -> int:
+    """Return how many of the first `held` packed positions a compaction at `revision` removes."""
+    count = _count_at(packed, held, revision)
+    if count:
+        mod, sub = POSITION.unpack_from(packed, (count - 1) * _POSITION_BYTES)
+        if sub < DELETED or mod == revision:
+            count -= 1
+    return count
+
+
+def _count_at(packed: bytes | bytearray, held: int, revision: int) -> int:
+    """Return how many of the first `held` packed positions are at or below `revision`."""
+    if held < len(_MODS):
+        return bisect_right(_MODS[held].unpack_from(packed), revision)
+    return bisect_right(
+        range(held), revision, key=lambda place: int(POSITION.unpack_from(packed, place * _POSITION_BYTES)[0])
+    )

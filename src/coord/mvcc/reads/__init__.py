@@ -1,0 +1,1 @@
+"""Reads of many keys at one revision: ranges, counts, lists and sums."""

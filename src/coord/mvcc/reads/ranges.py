@@ -1,0 +1,397 @@
+"""Reads ranges at one revision, with etcd's filters, orders, limits and special cases."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Generator, Iterator, Sequence
+from itertools import accumulate
+from typing import Any, Final, TypeVar
+
+from attrs import evolve
+
+from coord import errors
+from coord.codec import array_head, uint
+from coord.limits import RANGE_PAGE_BYTES, RANGE_SLICE_BYTES, RANGE_SLICE_KEYS, REPLY_BYTES_MAX
+from coord.mvcc.backend import Position
+from coord.mvcc.index.key_index import Found, KeyIndex, KeyStates, pack_state
+from coord.mvcc.index.sorted_keys import Search
+from coord.mvcc.reads.counts import count_keys
+from coord.mvcc.reads.sorting import Runs
+from coord.mvcc.records import VALUE, decode_record, encode_record
+from coord.mvcc.slicing import Steps
+from coord.protocol.ranges import RangeRequest
+from coord.types import SortOrder, SortTarget
+
+Read = Callable[[Sequence[Position]], list[bytes]]
+"""Returns records that exist."""
+RangeResult = tuple[list[bytes], bool, int]
+"""`(records, more, count)`. As in etcd, `count` ignores the limit and the filters."""
+_READ_RECORDS: Final = 32
+"""The most records that are read at once. Their size is not known in advance, so they are few."""
+SEARCH_LIMIT_MAX: Final = 100
+SEARCH_BLOCKS_MIN: Final = 3
+"""A smaller interval is scanned faster than searched, because a search reads whole blocks."""
+RangeSteps = Steps[RangeResult]
+Batch = list[bytes] | KeyStates
+RangeSlices = Generator[Batch, None, tuple[bool, int]]
+"""Yields the records of a range in order, some at a time, and returns `(more, count)`. An empty list is a pause."""
+_Result = TypeVar("_Result")
+_Pause = TypeVar("_Pause")
+_Pauses = Generator[list[bytes], None, _Result]
+"""A part of `RangeSlices` that yields no records."""
+
+
+def is_in_key_order(request: RangeRequest) -> bool:
+    """Return True if a range needs no sorting, and so no memory for each of its keys."""
+    return request.sort_target == SortTarget.KEY and request.sort_order != SortOrder.DESCEND
+
+
+def encode_range(result: RangeResult) -> bytes:
+    """Return the encoded result of a range."""
+    records, more, count = result
+    tail = (b"\xf5" if more else b"\xf4", uint(count))
+    return b"".join((b"\x83", array_head(len(records)), *records, *tail))
+
+
+def _slice_sizes(wanted: int) -> Iterator[int]:
+    """Yield how many keys to take from the index at each step, for a range that expects to need `wanted`, or all."""
+    # A few more make up for keys that were created later.
+    count = wanted + wanted // 8 + 8 if wanted > 0 else RANGE_SLICE_KEYS
+    while True:
+        yield (count := min(count, RANGE_SLICE_KEYS))
+        count *= 2
+
+
+class RangeReader:
+    """Reads ranges from an index. `compacted` returns the compacted revision."""
+
+    __slots__ = ("_compacted", "_index", "_read")
+
+    def __init__(self, index: KeyIndex, read: Read, compacted: Callable[[], int]) -> None:
+        self._index = index
+        self._read = read
+        self._compacted = compacted
+
+    def pin(self, request: RangeRequest, revision: int) -> int:
+        """Return the revision to read at. `revision` is that of the store. Raises `compacted` and `future_revision`."""
+        wanted = request.revision
+        if wanted > revision:
+            raise errors.future_revision()
+        if wanted <= 0:
+            wanted = revision
+        self._check_compacted(wanted)
+        return wanted
+
+    def slices(self, request: RangeRequest, revision: int) -> RangeSlices:
+        """Read a range of any size at a fixed revision.
+
+        A step reads up to `RANGE_SLICE_KEYS` keys, and stops at the record that passes `RANGE_SLICE_BYTES`. Entries
+        may be applied between steps without a change of the result. If compaction passes the revision, the range
+        raises `compacted`, and never ends as if it were whole (S7).
+        """
+        if request.count_only:
+            return self._only_count(request, revision)
+        if not is_in_key_order(request):
+            return self._sorted(request, revision)
+        if request.keys_only and request.range_end and not request.has_filter:
+            return self._only_keys(request, revision)
+        return self._in_key_order(request, revision)
+
+    def steps(self, request: RangeRequest, revision: int) -> RangeSteps:
+        """Collect the slices of a range for one reply. Raises `answer_too_large`."""
+        slices = self.slices(request, revision)
+        records: list[bytes] = []
+        total = 0
+        while True:
+            try:
+                batch = list(next(slices))
+            except StopIteration as stop:
+                more, count = stop.value
+                return records, more, count
+            size = sum(map(len, batch))
+            total += size
+            if total > REPLY_BYTES_MAX:
+                raise errors.answer_too_large()
+            records += batch
+            if not batch:
+                yield
+
+    def page(self, request: RangeRequest, revision: int) -> RangeSteps:
+        """Collect the first slices of a range in key order. `more` is True if the page or the limit left keys out."""
+        count, limit = (yield from self._count(request, revision, None)), max(request.limit, 0)
+        records: list[bytes] = []
+        size_bytes, more = 0, False
+        # One more key shows whether there are more. The slices are left there, before they count the rest.
+        for batch in map(list, self.slices(evolve(request, limit=limit and limit + 1), revision)):
+            if not batch:
+                yield
+                continue
+            if more := size_bytes >= RANGE_PAGE_BYTES:
+                break
+            records += batch
+            size_bytes += sum(map(len, batch))
+            if more := 0 < limit < len(records):
+                break
+        return records[: limit or None], more, count
+
+    def _check_compacted(self, revision: int) -> None:
+        if revision < self._compacted():
+            raise errors.compacted(self._compacted())
+
+    def _keys(self, request: RangeRequest, revision: int, wanted: int = 0) -> Iterator[list[bytes]]:
+        """Yield slices of keys, with all that exist at the revision. The caller expects to need `wanted`, or all."""
+        if not request.range_end:
+            yield [request.key]
+            return
+        start, end = request.interval
+        for count in _slice_sizes(wanted):
+            if keys := self._index.slice(start, end, count, revision):
+                yield keys
+            if len(keys) < count:
+                return
+            start = keys[-1] + b"\0"
+
+    def _found(self, keys: list[bytes], revision: int) -> list[Found]:
+        """Return the keys that exist at the revision, with their positions. S7: each step checks for compaction."""
+        self._check_compacted(revision)
+        return self._index.found_at(keys, revision)
+
+    def _positions(self, keys: list[bytes], revision: int) -> list[Position]:
+        """Return only the positions of what `_found` finds."""
+        self._check_compacted(revision)
+        return self._index.positions_at(keys, revision)
+
+    def _living(self, keys: list[bytes], revision: int) -> list[bytes]:
+        """Return only the keys of what `_found` finds."""
+        self._check_compacted(revision)
+        return self._index.keys_at(keys, revision)
+
+    def _count(self, request: RangeRequest, revision: int, pause: _Pause) -> Generator[_Pause, None, int]:
+        if not request.range_end:
+            return len(self._living([request.key], revision))
+        return (yield from self._paused(count_keys(self._index, *request.interval, revision), revision, pause))
+
+    def _paused(self, steps: Steps[_Result], revision: int, pause: _Pause) -> Generator[_Pause, None, _Result]:
+        while True:
+            self._check_compacted(revision)
+            try:
+                next(steps)
+            except StopIteration as stop:
+                result: _Result = stop.value
+                return result
+            yield pause
+
+    def _only_count(self, request: RangeRequest, revision: int) -> RangeSlices:
+        return False, (yield from self._count(request, revision, list[bytes]()))
+
+    def _only_keys(self, request: RangeRequest, revision: int) -> RangeSlices:
+        start, end = request.interval
+        count, sizes = 0, _slice_sizes(request.limit)
+        while True:
+            self._check_compacted(revision)
+            found, changed, stop = self._index.list_at(start, end, next(sizes), revision)
+            count += len(found)
+            if 0 < request.limit < count:
+                found = found[: request.limit - count]
+                yield from self._batches(found, changed[: bisect_left(changed, len(found))], revision)
+                return True, (yield from self._count(request, revision, list[bytes]()))
+            yield from self._batches(found, changed, revision)
+            if stop is None or stop == end:
+                return False, count
+            start = stop
+            yield []
+
+    def _in_key_order(self, request: RangeRequest, revision: int) -> RangeSlices:
+        count = taken = 0
+        # The chosen items are keys if only those are wanted, or else positions.
+        read: Callable[[list[Any], int], Iterator[Batch]] = self._states if request.keys_only else self._records
+        for number, keys in enumerate(self._keys(request, revision, 0 if request.has_filter else request.limit)):
+            if number:
+                yield []
+            if request.has_filter:
+                found = self._found(keys, revision)
+                count += len(found)
+                found = yield from self._filtered(request, found, revision)
+                chosen: list[Any] = [key if request.keys_only else position for key, position, _, _ in found]
+            else:
+                chosen = self._living(keys, revision) if request.keys_only else self._positions(keys, revision)
+                count += len(chosen)
+            left = request.limit - taken if request.limit > 0 else len(chosen)
+            taken += len(chosen)
+            yield from read(chosen[:left], revision)
+            if left < len(chosen):
+                return True, (yield from self._count(request, revision, list[bytes]()))
+        return False, count
+
+    def _sorted(self, request: RangeRequest, revision: int) -> RangeSlices:
+        count = passed = 0
+        limit = request.limit if request.limit > 0 else None
+        # As in etcd, without an order, a target other than the key sorts only the first `limit + 1` keys.
+        cut_first = request.sort_order == SortOrder.NONE and limit is not None and not request.has_filter
+        runs = Runs(request.sort_order == SortOrder.DESCEND, limit, lambda position: self._value(position, revision))
+        # A run has no room for a key. So if only keys are wanted, it gets their places in this list as its positions.
+        names: list[bytes] | None = [] if request.keys_only and request.sort_target != SortTarget.VALUE else None
+        candidates = None if cut_first else (yield from self._candidates(request, revision))
+        for number, keys in enumerate(candidates or self._keys(request, revision)):
+            if number:
+                yield []
+            found = self._found(keys, revision)
+            count += len(found)
+            if cut_first and limit is not None:
+                found = found[: max(0, limit + 1 - passed)]
+            found = yield from self._filtered(request, found, revision)
+            if names is None:
+                positions = [position for _, position, _, _ in found]
+            else:
+                positions = [(place, 0) for place in range(passed, passed + len(found))]
+                names += [key for key, _, _, _ in found]
+            yield from self._add_runs(runs, request.sort_target, found, positions, passed, revision)
+            passed += len(found)
+        if candidates is not None:
+            passed = count = yield from self._count(request, revision, list[bytes]())
+        for positions in runs.merged():
+            if not positions:
+                yield []
+            elif names is not None:
+                yield from self._states([names[place] for place, _ in positions], revision)
+            else:
+                for batch in self._records(positions, revision):
+                    yield (
+                        [encode_record(*decode_record(one)[:VALUE], b"") for one in batch]
+                        if request.keys_only
+                        else batch
+                    )
+        return limit is not None and passed > limit, count
+
+    def _candidates(self, request: RangeRequest, revision: int) -> _Pauses[Iterator[list[bytes]] | None]:
+        """Return slices of a few keys that include the answer to a sorted range, or None if all must be read.
+
+        A queue asks for its oldest keys again and again. A scan would make it slower the more it is behind.
+        """
+        if request.sort_target != SortTarget.CREATE or not 0 < request.limit <= SEARCH_LIMIT_MAX or request.has_filter:
+            return None
+        index = self._index
+        if index.keys.count_blocks(*request.interval) < SEARCH_BLOCKS_MIN:
+            return None
+        search = Search(*request.interval, request.limit, revision, request.sort_order == SortOrder.DESCEND)
+        found = yield from self._paused(index.keys.search(search, index.create_revision), revision, list[bytes]())
+        return None if found is None else self._with_deleted(request, sorted(found), search)
+
+    def _with_deleted(self, request: RangeRequest, found: list[bytes], search: Search) -> Iterator[list[bytes]]:
+        """Yield slices with `found`, and with the keys that the search missed because they were deleted since."""
+        start = search.start
+        restores = self._index.restores
+        while not self._index.has_same_keys(search.revision):
+            if self._index.restores != restores:
+                # A half-applied delete hid keys from the search. Now it is undone, so they are not among the deleted.
+                yield from self._keys(evolve(request, key=start), search.revision)
+                return
+            _, near, stop = self._index.near_changes(start, search.end, search.revision, RANGE_SLICE_KEYS)
+            if stop is None or stop == search.end:
+                found = sorted({*found, *near})
+                break
+            cut = bisect_left(found, stop)
+            yield sorted({*found[:cut], *near})
+            start, found = stop, found[cut:]
+        yield found
+
+    def _add_runs(
+        self, runs: Runs, target: int, found: list[Found], positions: list[Position], first: int, revision: int
+    ) -> _Pauses[None]:
+        """Sort the keys of one step. `first` is the number of keys before them."""
+        if target == SortTarget.VALUE:
+            begin = 0
+            for batch in self._records(positions, revision):
+                if batch:
+                    runs.add_values([decode_record(one)[VALUE] for one in batch], positions[begin : begin + len(batch)])
+                    begin += len(batch)
+                else:
+                    yield []
+        elif target == SortTarget.KEY:
+            runs.add_numbers(range(first, first + len(found)), positions)
+        elif target == SortTarget.MOD:
+            runs.add_numbers([mod for _, (mod, _), _, _ in found], positions)
+        else:
+            found = yield from self._with_versions(found, revision)
+            runs.add_numbers([one[2] if target == SortTarget.CREATE else one[3] for one in found], positions)
+
+    def _states(self, keys: list[bytes], revision: int) -> Iterator[Batch]:
+        """Yield keys that exist at the revision, with their states."""
+        self._check_compacted(revision)
+        return self._batches(*self._index.states_at(keys, revision), revision)
+
+    def _batches(self, found: KeyStates, changed: list[int], revision: int) -> Iterator[Batch]:
+        """Yield keys with their states at the revision, and a pause after each `RANGE_SLICE_BYTES`.
+
+        The index has the newest state of a key. A record is read only if its key has `changed` since the revision.
+        """
+        if changed:
+            older = yield from self._older_states([found.keys[place] for place in changed], revision)
+            found = found.with_states(dict(zip(changed, older, strict=True)))
+        while sum(found.key_sizes) > RANGE_SLICE_BYTES:
+            count = bisect_left(list(accumulate(found.key_sizes)), RANGE_SLICE_BYTES) + 1
+            yield found[:count]
+            if found := found[count:]:
+                yield []
+        if found:
+            yield found
+
+    def _older_states(self, keys: list[bytes], revision: int) -> _Pauses[list[bytes]]:
+        positions = self._positions(keys, revision)
+        states: list[bytes] = []
+        for batch in self._records(positions, revision):
+            for key, create, _, version, lease, value in map(decode_record, batch):
+                states.append(pack_state((*positions[len(states)], create, version, lease), len(key) + len(value)))
+            if not batch:
+                yield []
+        return states
+
+    def _records(self, positions: Sequence[Position], revision: int) -> Iterator[list[bytes]]:
+        """Yield the records at `positions`, with a pause after each `RANGE_SLICE_BYTES`."""
+        begin, at_once = 0, _READ_RECORDS // 8
+        while begin < len(positions):
+            self._check_compacted(revision)
+            batch: list[bytes] = []
+            left = RANGE_SLICE_BYTES
+            while left > 0 and begin < len(positions):
+                read = self._read(positions[begin : begin + at_once])
+                size = sum(map(len, read))
+                at_once = max(1, min(_READ_RECORDS, RANGE_SLICE_BYTES * len(read) // size))
+                while size - len(read[-1]) >= left:
+                    # These are read again, so that a client that reads slowly keeps little in memory.
+                    size -= len(read.pop())
+                batch += read
+                begin += len(read)
+                left -= size
+            yield batch
+            if left <= 0:
+                yield []
+
+    def _filtered(self, request: RangeRequest, found: list[Found], revision: int) -> _Pauses[list[Found]]:
+        """Return what passes the request's filters."""
+        low, high = request.min_mod_revision, request.max_mod_revision
+        if low or high:
+            found = [one for one in found if low <= one[1][0] and (not high or one[1][0] <= high)]
+        low, high = request.min_create_revision, request.max_create_revision
+        if low or high:
+            found = yield from self._with_versions(found, revision)
+            found = [one for one in found if low <= one[2] and (not high or one[2] <= high)]
+        return found
+
+    def _with_versions(self, found: list[Found], revision: int) -> _Pauses[list[Found]]:
+        """Return `found` with all create revisions and versions.
+
+        They come from the index if possible. Each waiter for a lock filters by its create revision, and reading a queue
+        of a thousand records would take 10 ms.
+        """
+        known: dict[bytes, tuple[int, int]] = {}
+        for batch in self._records([position for _, position, create, _ in found if not create], revision):
+            for key, create, _, version, _, _ in map(decode_record, batch):
+                known[key] = create, version
+            if not batch:
+                yield []
+        return [one if one[2] else (one[0], one[1], *known[one[0]]) for one in found] if known else found
+
+    def _value(self, position: Position, revision: int) -> bytes:
+        self._check_compacted(revision)
+        return decode_record(self._read((position,))[0])[VALUE]

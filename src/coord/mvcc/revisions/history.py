@@ -1,0 +1,88 @@
+"""Reads records in the order of their writes, to rebuild the index and to find past events."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from coord.codec import decode_trusted
+from coord.mvcc.apply_result import RawEvent
+from coord.mvcc.backend import Backend, Position
+from coord.mvcc.index.key_index import MOD, KeyIndex, State
+from coord.mvcc.records import decode_record
+from coord.mvcc.sessions.leases import LeaseTable
+from coord.mvcc.slicing import Steps
+from coord.types import EventType
+
+Stored = tuple[int, int, bytes]
+"""`(revision, sub, record)`."""
+
+LOAD_SLICE_RECORDS: Final = 2_500
+_PUT: Final = int(EventType.PUT)
+_DELETE: Final = int(EventType.DELETE)
+
+
+def read_slice(backend: Backend, start: Position, last: int, count: int) -> tuple[list[Stored], Position | None]:
+    """Return about `count` records from `start` to the end of revision `last`, and the position of the next if any.
+
+    A large record counts once for each KiB. S39: a revision can have any size, so a slice may end within one.
+    """
+    found: list[Stored] = []
+    weight = 0
+    for item in backend.scan(start[0], last, start[1]):
+        if weight >= count:
+            return found, item[:2]
+        found.append(item)
+        weight += 1 + (len(item[2]) >> 10)
+    return found, None
+
+
+def slices(backend: Backend, first: int, last: int, count: int) -> Iterator[list[Stored]]:
+    """Yield the records of the revisions `first … last` in slices. The store may change between two of them."""
+    start: Position | None = (first, 0)
+    while start is not None:
+        found, start = read_slice(backend, start, last, count)
+        yield found
+
+
+def load_records(backend: Backend, index: KeyIndex, leases: LeaseTable, revision: int) -> Steps[None]:
+    """Rebuild the index and the keys of leases from all records. Yields every few thousand."""
+    attached: dict[bytes, int] = {}
+    count = 0
+    for found in slices(backend, 0, revision, LOAD_SLICE_RECORDS):
+        states: list[tuple[bytes, State, int]] = []
+        for mod, sub, record in found:
+            key, create, _, version, lease, value = decode_trusted(record)
+            states.append((key, (mod, sub, create, version, lease), len(key) + len(value)))
+            if lease:
+                attached[key] = lease
+            elif attached:
+                attached.pop(key, None)
+        index.load(states)
+        count += len(found)
+        yield
+    backend.check_record_count(count)
+    index.finish_load(revision)
+    for key, lease in attached.items():
+        leases.move(key, 0, lease)
+
+
+def events_of(records: Iterable[Stored], index: KeyIndex) -> Iterator[tuple[int, list[RawEvent]]]:
+    """Yield `(revision, events)` for each revision of these records."""
+    current = 0
+    events: list[RawEvent] = []
+    for mod, _, record in records:
+        if mod != current:
+            if events:
+                yield current, events
+            current, events = mod, []
+        key, create, _, version, _, _ = decode_record(record)
+        previous = None if create == mod else index.position_at(key, mod - 1)
+        events.append((key, _PUT if version else _DELETE, record, previous))
+    if events:
+        yield current, events
+
+
+def written_after(index: KeyIndex, keys: Iterable[bytes], revision: int) -> list[bytes]:
+    """Return those of these keys that were put or deleted after a revision."""
+    return [key for key in keys if (state := index.latest(key)) is not None and state[MOD] > revision]

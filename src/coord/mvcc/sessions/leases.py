@@ -1,0 +1,287 @@
+"""Leases: their TTL, their keys and their checkpoints.
+
+This module has no clock. Only the leader's lessor knows deadlines, and it ends a lease by an entry (S22). A checkpoint
+comes by an entry too. It is the remaining time of a lease that missed a renewal (S23).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from heapq import merge
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from coord.limits import LOCK_NOTES_BYTES_PER_LEASE
+from coord.mvcc.slicing import SliceBudget, Steps
+from coord.protocol.locks import prefix_of
+from coord.types import Holder
+
+LeaseVersion = tuple[int, int]
+"""The index that granted a lease, and how many keys were attached since."""
+NEVER: Final[LeaseVersion] = (0, 0)
+_RUN_KEYS: Final = 4_096
+_NOTE_BYTES: Final = 24
+
+
+class LockNote(NamedTuple):
+    """What a lease's row says of one of its contenders, beyond the key (`mvcc/sessions/locks.py`)."""
+
+    fence: int
+    permits: int = 0
+    """How many may hold it, or 0 if its client has not said that."""
+    since_ms: int = 0
+    is_held: bool = False
+    """True if `since_ms` is when it got the lock, and not when it began to wait."""
+    is_election: bool = False
+
+
+LiveNotes = dict[int, tuple[dict[bytes, LockNote], int]]
+"""By lease: the notes of the keys that it still has, and their size."""
+
+
+class LeaseTable:
+    """All leases. The keys of a lease are found in the records, and not stored again."""
+
+    __slots__ = (
+        "_attachments",
+        "_granted",
+        "_keys",
+        "_notes",
+        "_remaining",
+        "_ttl",
+        "by_user",
+        "holders",
+        "large",
+        "named",
+        "saved",
+        "sessions",
+    )
+
+    def __init__(self) -> None:
+        self._granted: dict[int, int] = {}
+        self._ttl: dict[int, int] = {}
+        self._remaining: dict[int, int] = {}
+        self._keys: dict[int, dict[bytes, None]] = {}
+        self._attachments: dict[int, int] = {}
+        """How often a key was attached to a lease."""
+        self.large: set[int] = set()
+        """Leases that have, or once had, too many keys to check in one step. It can differ between members."""
+        self.holders: dict[int, Holder] = {}
+        self.by_user: dict[str, dict[int, None]] = {}
+        """The leases whose holder has a user. That user may have been deleted."""
+        self.sessions: dict[int, str] = {}
+        """Those among them that are sessions of coord's client, with their users."""
+        self._notes: dict[int, dict[bytes, LockNote]] = {}
+        self.named: dict[bytes, dict[bytes, None]] = {}
+        """The keys that are named after their lease, by their prefix. So locks are found among any number of keys."""
+        self.saved: set[bytes] = set()
+        """Prefixes in `named` whose notes a compaction found complete. The next skips them, which changes no result."""
+
+    def __len__(self) -> int:
+        return len(self._ttl)
+
+    def __contains__(self, lease: int) -> bool:
+        return lease in self._ttl
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(sorted(self._ttl))
+
+    def grant(self, lease: int, ttl_s: int, index: int) -> None:
+        """Add a new lease. `index` is that of the entry that grants it."""
+        self._ttl[lease] = ttl_s
+        self._granted[lease] = index
+
+    def set_holder(self, lease: int, holder: Holder, *, is_session: bool) -> None:
+        """Note who has asked for a new lease."""
+        self.holders[lease] = holder
+        if holder.user:
+            self.by_user.setdefault(holder.user, {})[lease] = None
+            if is_session:
+                self.sessions[lease] = holder.user
+
+    def existed_at(self, lease: int, index: int) -> bool:
+        """Return True if this lease existed at `index`. An earlier lease with the same id does not count."""
+        granted = self._granted.get(lease)
+        return granted is not None and granted <= index
+
+    def ttl_s(self, lease: int) -> int | None:
+        """Return the granted TTL, or None if there is no such lease."""
+        return self._ttl.get(lease)
+
+    def row(self, lease: int) -> list[Any]:
+        """Return the stored form of a lease: its TTL, the index that granted it, its checkpoint, holder and notes.
+
+        That of a session ends with True.
+        """
+        row: list[Any] = [self._ttl[lease], self._granted[lease], self.remaining_ms(lease)]
+        holder, notes = self.holders.get(lease), self._notes.get(lease, {})
+        if holder is not None or notes:
+            row += holder and holder.to_wire(), [[key, *note] for key, note in notes.items()]
+            return [*row, True] if lease in self.sessions else row
+        return row if row[2] else row[:2]
+
+    def load(self, lease: int, row: Sequence[Any]) -> None:
+        """Load a stored lease."""
+        ttl_s, index, *rest = row
+        self.grant(lease, ttl_s, index)
+        if rest:
+            self.checkpoint(lease, rest[0])
+        if len(rest) > 2:
+            if holder := Holder.from_wire(rest[1]):
+                self.set_holder(lease, holder, is_session=len(rest) > 3)
+            if rest[2]:
+                self._notes[lease] = {key: LockNote(*note) for key, *note in rest[2]}
+
+    def note_of(self, lease: int, key: bytes, fence: int) -> LockNote:
+        """Return the note of a contender, or an empty one."""
+        note = self._notes.get(lease, {}).get(key)
+        return note if note is not None and note.fence == fence else LockNote(fence)
+
+    def note(self, lease: int, key: bytes, note: LockNote, live: LiveNotes) -> bool:
+        """Keep a note, and drop those of deleted keys. Return False if the row is full: then nothing changes.
+
+        Calls may share `live` while no key changes. Then only the first for a lease goes through all its notes.
+        """
+        if lease in live:
+            notes, size_bytes = live[lease]
+        elif lease in self._notes:
+            notes = {other: old for other, old in self._notes[lease].items() if other in self._keys[lease]}
+            size_bytes = sum(map(len, notes)) + _NOTE_BYTES * len(notes)
+            live[lease] = notes, size_bytes
+        else:
+            notes, size_bytes = {}, 0
+        if key not in notes:
+            size_bytes += len(key) + _NOTE_BYTES
+        if size_bytes > LOCK_NOTES_BYTES_PER_LEASE:
+            return False
+        notes[key] = note
+        if self.saved:
+            self.saved.discard(prefix_of(key))
+        self._notes[lease], live[lease] = notes, (notes, size_bytes)
+        return True
+
+    def notes(self) -> list[dict[bytes, LockNote]]:
+        """Return the notes of each lease by key. Some may be of deleted keys."""
+        return list(self._notes.values())
+
+    def forget_holders(self) -> list[int]:
+        """Drop all holders and notes, for a lower cluster version. Return the leases that had any."""
+        leases = sorted(self.holders.keys() | self._notes.keys())
+        self.holders, self._notes, self.saved, self.by_user = {}, {}, set(), {}
+        return leases
+
+    def forget_sessions(self) -> list[int]:
+        """Make all sessions plain leases, for a lower cluster version. Return them."""
+        leases, self.sessions = sorted(self.sessions), {}
+        return leases
+
+    def prefixes_named_after(self, lease: int) -> list[bytes]:
+        """Return the prefixes below which a lease has a key with its id."""
+        own, keys = b"%x" % lease, self._keys.get(lease, {})
+        if len(keys) > len(self.named):
+            return [prefix for prefix in self.named if prefix + own in keys]
+        suffix, end = b"/" + own, -len(own)
+        return [key[:end] for key in keys if key.endswith(suffix)]
+
+    def key_count(self, lease: int) -> int:
+        """Return how many keys are attached."""
+        return len(self._keys.get(lease, ()))
+
+    def checkpoint(self, lease: int, remaining_ms: int) -> None:
+        """Save the remaining time of a lease, or 0 if it was renewed."""
+        if remaining_ms:
+            self._remaining[lease] = remaining_ms
+        else:
+            self._remaining.pop(lease, None)
+
+    def remaining_ms(self, lease: int) -> int:
+        """Return the remaining time in the checkpoint, or 0 if there is none."""
+        return self._remaining.get(lease, 0)
+
+    def copy(self) -> Iterable[tuple[int, int, int, int]]:
+        """Return a copy: each lease with its TTL, the index that granted it, and its checkpoint or 0.
+
+        Lists take a third of the time of copying the tables, which have the same order.
+        """
+        leases, remaining = list(self._ttl), self._remaining.copy()
+        left = (remaining.get(lease, 0) for lease in leases)
+        return zip(leases, list(self._ttl.values()), list(self._granted.values()), left, strict=True)
+
+    def keys(self, lease: int) -> list[bytes]:
+        """Return the attached keys in order."""
+        return sorted(self._keys.get(lease, ()))
+
+    def keys_in_steps(self, lease: int, budget: SliceBudget) -> Steps[Iterable[bytes]]:
+        """Return the attached keys in order. To sort a million at once would take a second, so runs are merged."""
+        keys = list(self._keys.get(lease, ()))
+        runs: list[list[bytes]] = []
+        for begin in range(0, len(keys), _RUN_KEYS):
+            runs.append(sorted(keys[begin : begin + _RUN_KEYS]))
+            if budget.should_yield(len(runs[-1]) >> 3):
+                yield
+        return runs[0] if len(runs) == 1 else merge(*runs)
+
+    def has(self, lease: int, key: bytes) -> bool:
+        """Return True if the key is attached to the lease."""
+        return key in self._keys.get(lease, ())
+
+    def attached(self, lease: int) -> Iterable[bytes]:
+        """Return the attached keys in any order, which can differ between members."""
+        return self._keys.get(lease, ())
+
+    def version(self, lease: int) -> LeaseVersion:
+        """Return the version of a lease. It stays the same until a key is attached."""
+        return self._granted.get(lease, 0), self._attachments.get(lease, 0)
+
+    def count_since(self, lease: int, since: LeaseVersion) -> int:
+        """Return how many keys `attached_since` has."""
+        granted, count = self.version(lease)
+        return min(count - since[1] if since[0] == granted else count, len(self._keys.get(lease, ())))
+
+    def attached_since(self, lease: int, since: LeaseVersion) -> Iterator[bytes]:
+        """Return at least the keys that were attached after a version."""
+        granted, count = self.version(lease)
+        return islice(reversed(self._keys.get(lease, {})), count - since[1] if since[0] == granted else count)
+
+    def move(self, key: bytes, old: int, new: int) -> None:
+        """Move a key from the lease `old` to `new`. 0 is no lease."""
+        if old == new:
+            return
+        # Each lock and unlock comes here, so operators stand in for calls.
+        name, slash, own = key.rpartition(b"/")
+        prefix, named = name + slash, self.named
+        if prefix in self.saved:
+            self.saved.remove(prefix)
+        if old in self._keys and key in (keys := self._keys[old]):
+            del keys[key]
+            if not keys:
+                del self._keys[old]
+            if prefix in named and key in named[prefix]:
+                del named[prefix][key]
+                if not named[prefix]:
+                    del named[prefix]
+        if new:
+            if new not in self._keys:
+                self._keys[new] = {}
+            keys = self._keys[new]
+            keys[key] = None
+            if len(keys) > _RUN_KEYS:
+                self.large.add(new)
+            self._attachments[new] = self._attachments.get(new, 0) + 1
+            if slash and own == b"%x" % new:
+                if prefix not in named:
+                    named[prefix] = {}
+                named[prefix][key] = None
+
+    def revoke(self, lease: int) -> None:
+        """Remove a lease. Its keys must be deleted already."""
+        del self._ttl[lease], self._granted[lease]
+        self._attachments.pop(lease, None)
+        self.large.discard(lease)
+        self._remaining.pop(lease, None)
+        if (holder := self.holders.pop(lease, None)) is not None and holder.user:
+            self.sessions.pop(lease, None)
+            del self.by_user[holder.user][lease]
+            if not self.by_user[holder.user]:
+                del self.by_user[holder.user]
+        self._notes.pop(lease, None)

@@ -1,0 +1,62 @@
+"""Finds the contenders that are first by coord's rule (S25), and may still wait by etcd's.
+
+A client of etcd waits for every older key below `name/`, also for those of a lock `name/a`. Its key looks the same.
+A lease that a client of coord has granted proves nothing, since anybody can use it. Only a note on the key does.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container
+from typing import Final, NamedTuple
+
+from coord.mvcc.index.key_index import CREATE
+from coord.mvcc.sessions.locks import Contender, LockQueue, Locks
+from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
+from coord.protocol.locks import LockKind, interval_of, prefix_of
+
+_USER_AGENT: Final = re.compile(r"\w/\d+\.\d")
+"""As in `grpc-go/1.59.0` or `curl/8.5.0`."""
+
+
+class Obstacle(NamedTuple):
+    """An older key that a contender waits for. Without `is_certain`, it may as well hold the lock."""
+
+    key: bytes
+    is_certain: bool
+
+
+def is_of_etcd_client(locks: Locks, one: Contender) -> bool:
+    """Return True if a contender's lease was granted to a client that is named by a user agent."""
+    holder = locks.leases.holders.get(one.lease)
+    return bool(holder and _USER_AGENT.search(holder.name))
+
+
+def obstacles(
+    locks: Locks, queue: LockQueue, etcd_calls: Container[bytes], budget: SliceBudget
+) -> Steps[dict[Contender, Obstacle]]:
+    """Return what is ahead of those that `queue` takes for holders. `etcd_calls` has keys of known callers."""
+    found: dict[Contender, Obstacle] = {}
+    for place, one in enumerate(queue.contenders[: queue.held]):
+        if not locks.leases.note_of(one.lease, one.key, one.fence).permits:
+            is_etcd = one.key in etcd_calls or is_of_etcd_client(locks, one)
+            if place and is_etcd:
+                found[one] = Obstacle(queue.contenders[0].key, True)  # etcd's rule has one holder
+            elif not place and (is_etcd or not one.mode) and (key := (yield from _older_key(locks, one, budget))):
+                found[one] = Obstacle(key, is_etcd)
+        if place and budget.should_yield(1):
+            yield
+    return found
+
+
+def _older_key(locks: Locks, one: Contender, budget: SliceBudget) -> Steps[bytes]:
+    start, end = interval_of(prefix_of(one.key), LockKind.ETCD)
+    has_more = locks.has_other_keys(start)
+    while has_more and (keys := locks.index.keys.slice(start, end, slice_keys())):
+        for key in keys:
+            if (state := locks.index.state(key)) is not None and state[CREATE] < one.fence:
+                return key
+        start, has_more = keys[-1] + b"\0", len(keys) == slice_keys()
+        if budget.should_yield(len(keys)):
+            yield
+    return b""

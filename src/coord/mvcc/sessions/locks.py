@@ -1,0 +1,324 @@
+"""Who holds a lock and who waits for it, as the keys say (S25). Nothing here runs when a lock is taken or released.
+
+A waiter becomes the holder without a write of its own. So history says since when it holds: from the revision at which
+the last key ahead of it was deleted. A compaction would remove that, so it first saves the time in the lease's row.
+
+S47: there can be any number of locks and contenders, so all are read in slices. Requests wait for a compaction, so it
+skips what it can. The rows that it stores must not depend on that (S15).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from heapq import merge
+from itertools import islice, repeat
+from typing import Final, NamedTuple
+
+from attrs import define, frozen
+
+from coord.limits import LOCKS_NOTED_PER_COMPACTION
+from coord.mvcc.backend import Backend
+from coord.mvcc.index.key_index import CREATE, LEASE, KeyIndex
+from coord.mvcc.records import decode_record
+from coord.mvcc.sessions.leases import LeaseTable, LiveNotes, LockNote
+from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
+from coord.protocol.locks import READ, WRITE, LockKind, contender_key, interval_of, prefix_of
+
+INSTANCES: Final = b"/instance/"
+_NO_LOCKS: Final = (INSTANCES, b"/party/")
+"""The instances of a service and the parties of a double barrier are named after their leases too."""
+_SIDES: Final = (b"/" + READ, b"/" + WRITE)
+_AMBIGUOUS: Final = _NO_LOCKS + _SIDES
+_RUN: Final = 16_384
+"""So many names are sorted at once."""
+
+LockId = tuple[bytes, bool]
+"""A name, and whether it is that of a read-write lock. A plain lock of the same name is another one."""
+_Save = Callable[[int, bytes, LockNote, int, bool], None]
+"""Takes a lease, its key, the old note, a time, and whether the key holds its lock."""
+
+
+class Contender(NamedTuple):
+    """A key in the queue of a lock. `mode` is `read`, `write` or empty."""
+
+    fence: int
+    key: bytes
+    lease: int
+    mode: str
+
+
+@frozen
+class LockQueue:
+    """The contenders of a lock, the oldest first. The first `held` of them hold it."""
+
+    name: bytes
+    kind: str
+    permits: int
+    contenders: list[Contender]
+    held: int
+
+
+def prefixes_of(lock: LockId) -> dict[str, bytes]:
+    """Return the prefixes of a lock's contenders, by mode."""
+    name, is_read_write = lock
+    return {"read": name + _SIDES[0], "write": name + _SIDES[1]} if is_read_write else {"": name + b"/"}
+
+
+@define
+class Locks:
+    """Reads locks. `time_ms` returns the Unix time of a revision, or 0."""
+
+    backend: Backend
+    index: KeyIndex
+    leases: LeaseTable
+    time_ms: Callable[[int], int]
+
+    def names(self, prefixes: list[bytes], budget: SliceBudget) -> Steps[Iterator[LockId]]:
+        """Return the locks with contenders below `prefixes`, in order. A read-write lock can come twice in a row."""
+        runs: list[Iterable[LockId]] = []
+        noted: set[bytes] | None = None
+        for begin in range(0, len(prefixes), _RUN):
+            some = prefixes[begin : begin + _RUN]
+            plain = [one[:-1] for one in some if not one.endswith(_AMBIGUOUS)]
+            if len(plain) < len(some):
+                noted = (yield from self._noted_as_plain(budget)) if noted is None else noted
+                plain += [one[:-1] for one in some if one in noted]
+                sides = [one[: one.rfind(b"/", 0, -1)] for one in some if one.endswith(_SIDES) and one not in noted]
+                runs.append(zip(sorted(sides), repeat(True)))
+            runs.append(zip(sorted(plain), repeat(False)))
+            if budget.should_yield(len(some) >> 2):
+                yield
+        return merge(*runs)
+
+    def lock_of(self, prefix: bytes, lease: int) -> LockId | None:
+        """Return the lock that a lease's key below `prefix` contends for, or None if it is something else."""
+        if not prefix.endswith(_AMBIGUOUS) or self._has_permits(contender_key(prefix, lease)):
+            return prefix[:-1], False
+        return (prefix_of(prefix[:-1])[:-1], True) if prefix.endswith(_SIDES) else None
+
+    def of_lease(self, lease: int, budget: SliceBudget) -> Steps[Iterator[LockId]]:
+        """Return the locks that a lease holds or waits for, as `names` does."""
+        prefixes, at_once, runs = self.leases.prefixes_named_after(lease), slice_keys(), []
+        for begin in range(0, len(prefixes), at_once):
+            some = prefixes[begin : begin + at_once]
+            runs.append(sorted(filter(None, [self.lock_of(prefix, lease) for prefix in some])))
+            if budget.should_yield(len(some)):
+                yield
+        return merge(*runs)
+
+    def queue(self, lock: LockId, budget: SliceBudget, limit: int | None = None) -> Steps[LockQueue]:
+        """Return a lock's queue. Keys that are created between two slices are left out, since they come last.
+
+        With `limit`, only so many keys of each mode are read: those that this member has known for the longest time.
+        """
+        named = self.leases.named
+        sides = [(mode, list(islice(named.get(prefix, ()), limit))) for mode, prefix in prefixes_of(lock).items()]
+        newest, contenders, own, is_election = self.index.keys_changed_at, [], {}, False
+        for mode, keys in sides:
+            is_long = len(keys) > slice_keys()
+            for key in keys:
+                if (state := self.index.state(key)) is not None and state[CREATE] <= newest and state[LEASE]:
+                    contenders.append(Contender(state[CREATE], key, state[LEASE], mode))
+                    note = self.leases.note_of(state[LEASE], key, state[CREATE])
+                    own[key], is_election = note.permits, is_election or note.is_election
+                budget.work += 1
+                if is_long and budget.should_yield():
+                    yield
+        contenders.sort()
+        if lock[1]:
+            readers = next((place for place, one in enumerate(contenders) if one.mode == "write"), len(contenders))
+            return LockQueue(lock[0], "read_write", 1, contenders, min(readers or 1, len(contenders)))
+        # Each contender waits by its own number of permits. One without a note is taken to agree with the others.
+        permits = max(own.values(), default=0) or 1
+        held = next((place for place, one in enumerate(contenders) if place >= (own[one.key] or permits)), len(own))
+        kind = "semaphore" if permits > 1 else "election" if is_election else "lock"
+        return LockQueue(lock[0], kind, permits, contenders, held)
+
+    def has_other_keys(self, prefix: bytes) -> bool:
+        """Return True if a key below `prefix` is no contender there. Clients of etcd wait for such a key too."""
+        keys, count = self.index.keys, len(self.leases.named.get(prefix, ()))
+        start, end = interval_of(prefix, LockKind.ETCD)
+        # A short slice is several times as fast as a count.
+        return (len(keys.slice(start, end, count + 1)) if count < slice_keys() else keys.count(start, end)) > count
+
+    def since_ms(self, queue: LockQueue, count: int, compacted: int, budget: SliceBudget) -> Steps[list[int]]:
+        """Return since when each of the first `count` contenders holds the lock, or waits for it. 0 is unknown."""
+        asked = queue.contenders[:count]
+        notes = yield from self._notes(asked, budget)
+        open_ones = [one for one, note in zip(asked[: queue.held], notes, strict=False) if not note.is_held]
+        gone = (yield from self._departures(queue, open_ones, compacted, budget)) if open_ones else []
+        writers, times = [one for one in gone if one[2] != "read"], []
+        for place, (one, note) in enumerate(zip(asked, notes, strict=True)):
+            revision = 0
+            if place < queue.held and not note.is_held:
+                rivals = writers if one.mode == "read" else gone
+                # It had to see so many leave that fewer than `permits` were ahead. `place` of those are still there.
+                if (spared := max(queue.permits - 1 - place, 0)) < len(rivals):
+                    ends = (deleted for deleted, created, _ in rivals if created < one.fence < deleted)
+                    revision = next(islice(ends, spared, None), 0)
+                    budget.work += len(rivals) >> 5
+            times.append(self.time_ms(revision) if revision else self._arrived_ms(note, compacted))
+            if budget.should_yield(1):
+                yield
+        return times
+
+    def queued_ms(self, one: Contender) -> int:
+        """Return since when a waiter waits, or 0."""
+        return self._note(one).since_ms or self.time_ms(one.fence)
+
+    def save_times(self, compacted: int, next_compacted: int, budget: SliceBudget) -> Steps[set[int]]:
+        """Note the times that the next compaction removes. Return the leases whose rows have changed."""
+        changed, searched, live = set[int](), 0, LiveNotes()
+
+        def save(lease: int, key: bytes, note: LockNote, since_ms: int, is_held: bool) -> None:
+            new = LockNote(note.fence, note.permits, since_ms, is_held and since_ms > 0, note.is_election)
+            if new != note and self.leases.note(lease, key, new, live):
+                changed.add(lease)
+
+        for lock in (yield from self.names((yield from self._unsaved(next_compacted, budget)), budget)):
+            if (is_searched := self._save_uncontended(lock, compacted, next_compacted, save)) is None:
+                is_searched = yield from self._save_queue(lock, compacted, next_compacted, save, budget)
+            if (searched := searched + is_searched) == LOCKS_NOTED_PER_COMPACTION:
+                # Beyond the bound, "unknown" is saved. The time at which a holder began to wait would be a wrong one.
+                for later in (yield from self.names((yield from self._maybe_outdated(budget)), budget)):
+                    if later > lock:
+                        yield from self._save_queue(later, None, next_compacted, save, budget)
+                    if budget.should_yield(1):
+                        yield
+                break
+            if budget.should_yield(1 + 3 * is_searched):
+                yield
+        return changed
+
+    def _unsaved(self, next_compacted: int, budget: SliceBudget) -> Steps[list[bytes]]:
+        """Return at least the prefixes of the locks that have times to save."""
+        named, saved, state_of = self.leases.named, self.leases.saved, self.index.state
+        prefixes = [one for one in named if one not in saved]
+        # The newest locks come last. Those that are newer than the compaction lose nothing by it.
+        while prefixes and not prefixes[-1].endswith(_SIDES):
+            for key in named[prefixes[-1]]:
+                if (state := state_of(key)) is None or state[CREATE] < next_compacted:
+                    return prefixes
+                if budget.should_yield(1):
+                    yield
+            prefixes.pop()
+        return prefixes
+
+    def _mark_saved(self, lock: LockId) -> None:
+        # The roles on one side of a read-write lock also change with the keys of the other.
+        if not lock[1] and not (prefix := lock[0] + b"/").endswith(_SIDES):
+            self.leases.saved.add(prefix)
+
+    def _save_uncontended(self, lock: LockId, compacted: int, next_compacted: int, save: _Save) -> bool | None:
+        """Do what `_save_queue` does, in a fraction of its time. Return None if the lock has or had other keys."""
+        name, named = lock[0], self.leases.named
+        prefixes = (name + _SIDES[0], name + _SIDES[1]) if lock[1] else (name + b"/",)
+        keys = named.get(prefixes[0]) or named[prefixes[-1]]
+        if len(keys) > 1 or named.get(prefixes[-1], keys) is not keys:
+            return None
+        (key,) = keys
+        if (state := self.index.state(key)) is None or state[CREATE] >= next_compacted:
+            return False
+        note = self.leases.note_of(state[LEASE], key, state[CREATE])
+        if note.is_held:
+            self._mark_saved(lock)
+            return False
+        if self.index.stored_keys(prefixes[0], prefixes[-1] + b"g", 2) != [key]:
+            return None
+        save(state[LEASE], key, note, self._arrived_ms(note, compacted), True)
+        return True
+
+    def _save_queue(
+        self, lock: LockId, compacted: int | None, next_compacted: int, save: _Save, budget: SliceBudget
+    ) -> Steps[bool]:
+        """Save the times of a lock, and return whether any was missing. Without `compacted`, none is searched."""
+        queue = yield from self.queue(lock, budget)
+        old = [one for one in queue.contenders if one.fence < next_compacted]
+        notes = yield from self._notes(old, budget)
+        if all(note.since_ms and note.is_held == (place < queue.held) for place, note in enumerate(notes)):
+            if len(old) == len(queue.contenders):
+                self._mark_saved(lock)
+            return False
+        times = None if compacted is None else (yield from self.since_ms(queue, len(old), compacted, budget))
+        for place, (one, note) in enumerate(zip(old, notes, strict=True)):
+            is_held = place < queue.held
+            since_ms = times[place] if times else note.since_ms * (note.is_held == is_held)
+            save(one.lease, one.key, note, since_ms, is_held)
+            if budget.should_yield(1):
+                yield
+        return True
+
+    def _maybe_outdated(self, budget: SliceBudget) -> Steps[list[bytes]]:
+        """Return the prefixes of the locks in which a contender with a saved time may have changed its role."""
+        named, found = self.leases.named, set[bytes]()
+        for notes in self.leases.notes():
+            for key, note in notes.items():
+                if note.since_ms and (prefix := prefix_of(key)) not in self.leases.saved and prefix in named:
+                    sides = [prefix]
+                    if prefix.endswith(_SIDES):
+                        name = prefix_of(prefix[:-1])
+                        sides = [side for side in (name + READ, name + WRITE) if side in named]
+                    if not note.is_held or len(sides) > 1 or len(named[prefix]) > 1:
+                        found.update(sides)
+            if budget.should_yield(1 + (len(notes) >> 2)):
+                yield
+        return list(found)
+
+    def _noted_as_plain(self, budget: SliceBudget) -> Steps[set[bytes]]:
+        """Return the prefixes of locks named like `x/party` or `x/read`. Only a note tells them from those recipes."""
+        named, found = self.leases.named, set[bytes]()
+        for notes in self.leases.notes():
+            for key, note in notes.items():
+                is_claimed = note.permits and (prefix := prefix_of(key)).endswith(_AMBIGUOUS)
+                if is_claimed and key in named.get(prefix, ()) and self._has_permits(key):
+                    found.add(prefix)
+            if budget.should_yield(1 + (len(notes) >> 2)):
+                yield
+        return found
+
+    def _arrived_ms(self, note: LockNote, compacted: int) -> int:
+        return note.since_ms or (self.time_ms(note.fence) if note.fence >= compacted else 0)
+
+    def _notes(self, contenders: list[Contender], budget: SliceBudget) -> Steps[list[LockNote]]:
+        notes, at_once = list[LockNote](), slice_keys()
+        for begin in range(0, len(contenders), at_once):
+            notes += map(self._note, contenders[begin : begin + at_once])
+            if budget.should_yield((len(notes) - begin) >> 2):
+                yield
+        return notes
+
+    def _has_permits(self, key: bytes) -> bool:
+        state = self.index.state(key)
+        return state is not None and self.leases.note_of(state[LEASE], key, state[CREATE]).permits > 0
+
+    def _note(self, one: Contender) -> LockNote:
+        return self.leases.note_of(one.lease, one.key, one.fence)
+
+    def _departures(
+        self, queue: LockQueue, holders: list[Contender], compacted: int, budget: SliceBudget
+    ) -> Steps[list[tuple[int, int, str]]]:
+        """Return `(deleted, created, mode)` of the contenders that `holders` found when they came, the last first."""
+        found: set[tuple[int, int, str]] = set()
+        arrivals = sorted({max(one.fence, compacted) for one in holders})
+        for mode, prefix in prefixes_of((queue.name, queue.kind == "read_write")).items():
+            start, end = interval_of(prefix)
+            while keys := self.index.slice(start, end, slice_keys(), arrivals[0]):
+                start = keys[-1] + b"\0"
+                for key in keys:
+                    if key.find(b"/", len(prefix)) >= 0:
+                        continue
+                    for deleted in self.index.deletes_after(key, arrivals):
+                        if created := self._created(prefix, key, deleted):
+                            found.add((deleted, created, mode))
+                if budget.should_yield(len(keys)):
+                    yield
+                if len(keys) < slice_keys():
+                    break
+        return sorted(found, reverse=True)
+
+    def _created(self, prefix: bytes, key: bytes, deleted: int) -> int:
+        """Return the create revision that a key had before a delete, or 0 if it was no contender."""
+        if (position := self.index.position_at(key, deleted - 1)) is None:
+            return 0
+        _, created, _, _, lease, _ = decode_record(self.backend.read(*position))
+        return created if key == contender_key(prefix, lease) else 0

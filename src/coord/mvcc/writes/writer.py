@@ -1,0 +1,222 @@
+"""Changes of keys. Each write is a draft until it is committed, and can be undone as a whole (S15)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from operator import add
+from typing import Any
+
+from coord.errors import NodeError
+from coord.mvcc.apply_result import Changes, PutRun
+from coord.mvcc.backend import Backend, Position
+from coord.mvcc.index.key_index import LEASE, MOD, KeyIndex, State, size_of, unpack_state
+from coord.mvcc.records import VALUE, decode_record, encode_record, encode_tombstone
+from coord.mvcc.sessions.leases import LeaseTable
+from coord.mvcc.slicing import SliceBudget, Steps
+from coord.protocol.intervals import interval
+from coord.types import EventType
+
+_PUT = int(EventType.PUT)
+_DELETE = int(EventType.DELETE)
+DELETE_SLICE_KEYS = 2_000
+_COMMIT_RECORDS = 8_000
+_COPY_BYTES_KEPT = 256
+"""A reference to a value takes about as much memory as a value of this size."""
+
+Growth = tuple[bytes, int, int]
+"""`(key, bytes, keys)`: what a change adds to the current keys and values. The numbers can be negative."""
+
+
+class Writer:
+    """Applies the changes of one write at a time. They share one revision.
+
+    `revision` is the committed one of the store. The open draft is at the next one. Each change counts its work in
+    `budget`, and the caller yields when a slice is full.
+    """
+
+    __slots__ = ("_backend", "_stored", "budget", "draft", "index", "leases", "revision")
+
+    def __init__(self, backend: Backend, index: KeyIndex, leases: LeaseTable, budget: SliceBudget) -> None:
+        self._backend = backend
+        self.index = index
+        self.leases = leases
+        self.budget = budget
+        self.revision = 1
+        self.draft: list[Any] = []
+        """The changes of the open draft, as `Changes.items`. The position of a change is its `sub`."""
+        self._stored = 0
+        """How many of them are in the backend already."""
+
+    def read(self, revision: int, sub: int) -> bytes:
+        """Return the record at a position, possibly from the open draft."""
+        if revision > self.revision:
+            record = self.draft[4 * sub + 2]
+            return record if type(record) is bytes else bytes(record())
+        return self._backend.read(revision, sub)
+
+    def read_many(self, positions: Sequence[Position]) -> list[bytes]:
+        """Return the records at positions, possibly from the open draft."""
+        if not self.draft or not positions or max(positions)[0] <= self.revision:
+            return self._backend.read_many(positions)
+        return [self.read(*position) for position in positions]
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the newest record of a live key, including the draft, or None."""
+        position = self.index.current(key)
+        record = None if position is None else self.read(*position)
+        self.budget.work += 1 + (len(record or b"") >> 10)
+        return record
+
+    def put(self, key: bytes, value: bytes, lease: int = 0) -> None:
+        """Set a key. The lease must exist or be 0."""
+        draft, mod = self.draft, self.revision + 1
+        create, version, old_lease, packed = self.index.put(key, mod, len(draft) >> 2, lease, len(key) + len(value))
+        # S15: the draft has the change before anything else can raise, so that `rollback` finds it.
+        draft += (key, _PUT, b"", packed)
+        if old_lease != lease:
+            self.leases.move(key, old_lease, lease)
+        record = draft[-2] = encode_record(key, create, mod, version, lease, value)
+        self.budget.work += 1 + (len(record) >> 10)
+
+    def put_copy(self, key: bytes, value: bytes, lease: int) -> None:
+        """Set a key to `value`, which it has already: a put with `ignore_value`.
+
+        S39: a request of a few bytes copies a whole value, and an entry can have thousands of them. So neither the
+        draft nor the events keep the record. It is made again from the old one when the draft is committed.
+        """
+        source = self.index.current(key)
+        self.put(key, value, lease)
+        if len(value) > _COPY_BYTES_KEPT:
+            self.draft[-2] = partial(self._copy_record, key, self.index.latest(key), source)
+
+    def _copy_record(self, key: bytes, state: Any, source: Any) -> bytes:
+        mod, _, create, version, lease = state
+        return encode_record(key, create, mod, version, lease, decode_record(self.read(*source))[VALUE])
+
+    def delete(self, key: bytes) -> bool:
+        """Delete a key. Return whether it existed."""
+        draft, mod = self.draft, self.revision + 1
+        self.budget.work += 1 + (len(key) >> 10)
+        tombstone = encode_tombstone(key, mod)
+        if (old := self.index.delete(key, mod, len(draft) >> 2)) is None:
+            return False
+        old_lease, packed = old
+        draft += (key, _DELETE, tombstone, packed)
+        if old_lease:
+            self.leases.move(key, old_lease, 0)
+        return True
+
+    def keys_in(self, key: bytes, range_end: bytes) -> Iterator[bytes]:
+        """Yield the live keys of an interval. The caller may delete each."""
+        self.budget.work += 4
+        start, end = interval(key, range_end)
+        while keys := self.index.keys.slice(start, end, DELETE_SLICE_KEYS):
+            yield from keys
+            start = keys[-1] + b"\0"
+
+    def growth(self) -> Iterator[Growth]:
+        """Yield what the open draft adds to each key that it changes."""
+        draft, size = self.draft, self.index.size
+        for place in range(0, len(draft), 4):
+            key, packed = draft[place], draft[place + 3]
+            # Only the first change of a key has its state from before the draft.
+            if packed is None or unpack_state(packed)[MOD] <= self.revision:
+                before, after = size_of(packed), size(key)
+                yield key, after - before, (after > 0) - (before > 0)
+
+    def adds_more(self, bytes_max: int) -> Steps[bool]:
+        """Return True if the open draft makes the live keys and values larger by more than `bytes_max`."""
+        added = 0
+        for _, added_bytes, _ in self.growth():
+            added += added_bytes
+            if self.budget.should_yield(1):
+                yield
+        return added > bytes_max
+
+    def lasting_growth(self) -> Steps[int]:
+        """Return how many bytes the open draft adds to the keys without a lease, and their values."""
+        draft = self.draft
+        added = 0
+        for place in range(0, len(draft), 4):
+            key, packed = draft[place], draft[place + 3]
+            before = None if packed is None else unpack_state(packed)
+            if before is None or before[MOD] <= self.revision:
+                added += _lasting(self.index.state(key), self.index.size(key)) - _lasting(before, size_of(packed))
+            if self.budget.should_yield(1):
+                yield
+        return added
+
+    def put_each(self, keys: Sequence[bytes], values: Sequence[bytes]) -> PutRun:
+        """Put keys without a lease, with one revision each. For many, this is faster than `put` and `commit`.
+
+        If a bug raises an error, the result has fewer puts than keys. The failed put and all after it have changed
+        nothing (S15).
+        """
+        put, leases = self.index.put, self.leases
+        first = self.revision + 1
+        key, mod, old = b"", first, None
+        records: list[bytes] = []
+        old_states: list[bytes | None] = []
+        sizes = map(add, map(len, keys), map(len, values))
+        try:
+            for mod, (key, value, size) in enumerate(zip(keys, values, sizes, strict=True), first):
+                create, version, lease, old = put(key, mod, 0, 0, size)
+                if lease:
+                    leases.move(key, lease, 0)
+                records.append(encode_record(key, create, mod, version, 0, value))
+                old_states.append(old)
+        except (NodeError, MemoryError):
+            raise
+        except Exception:
+            self.revision = mod - 1
+            self._undo(key, old)
+        self._backend.extend(first, records)
+        self.budget.work += len(records) >> 1
+        self.revision = first + len(records) - 1
+        return PutRun(first, keys, values, records, old_states)
+
+    def commit(self) -> Changes | None:
+        """Commit a draft that has changes, and return them. The revision rises.
+
+        Of a large draft, this stores only a slice, and returns None. Yield, and call it again.
+        """
+        draft, append, revision = self.draft, self._backend.append, self.revision + 1
+        begin, end = self._stored, len(draft) >> 2
+        if is_large := end - begin > _COMMIT_RECORDS:
+            end = self._stored = begin + _COMMIT_RECORDS
+        for sub in range(begin, end):
+            record = draft[4 * sub + 2]
+            if type(record) is bytes:
+                append(revision, sub, record)
+                continue
+            append(revision, sub, record := record())
+            draft[4 * sub + 2] = partial(self._backend.read, revision, sub)
+            if self.budget.should_yield(len(record) >> 10):
+                self._stored = sub + 1
+                return None
+        if is_large:
+            return None
+        self.revision, self.draft, self._stored = revision, [], 0
+        return Changes(revision, draft)
+
+    def rollback(self) -> Steps[None]:
+        """Undo the draft, in the index and the leases."""
+        draft = self.draft
+        while draft:
+            self._undo(draft[-4], draft[-1])
+            del draft[-4:]
+            if self.budget.should_yield(1):
+                yield
+
+    def _undo(self, key: bytes, packed: bytes | None) -> None:
+        """Undo the last change of a key. If an error has prevented the change, nothing is done."""
+        old = None if packed is None else unpack_state(packed)
+        state = self.index.latest(key)
+        if state is not None and state != old and state[MOD] > self.revision:
+            self.index.restore(key, old, size_of(packed))
+            self.leases.move(key, state[LEASE], 0 if old is None else old[LEASE])
+
+
+def _lasting(state: State | None, size_bytes: int) -> int:
+    return 0 if state is None or state[LEASE] else size_bytes

@@ -1,0 +1,192 @@
+"""Answers `coord join`: anybody gets the CA's certificate. The first host with a valid token becomes a learner."""
+
+from __future__ import annotations
+
+import hmac
+import json
+import time
+from collections import OrderedDict
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import unquote
+
+import trio
+from attrs import define, field
+
+from coord.config import ServeConfig, Url
+from coord.config.addresses import parse_url
+from coord.errors import Code
+from coord.limits import FINGERPRINT_BYTES, JOIN_FAILURE_PAUSE_S, JOIN_FAILURES_FREE, LOGIN_FAILURES_KEPT
+from coord.node.node import Node
+from coord.observe.metrics import Metrics
+from coord.protocol.features import REGISTERED_KEYS
+from coord.protocol.invites import Token, claim_hash, parse_token
+from coord.protocol.ops import Method, Op
+from coord.server.clients.admission import address_of
+from coord.server.own_requests import ask_own_node, reply_of_own_node
+from coord.server.tls.ca_files import read_ca_state
+from coord.transport.http import HttpRequest, HttpResponse, RefusedError
+from coord.transport.tls.context import certificates_in, read_pem
+
+_TIMEOUT_S: Final = 20.0
+_DIAL_S: Final = 5.0
+_ANOTHER: Final = "'coord invite' on a member makes another"
+
+
+@define
+class AttemptLimit:
+    """A leaky bucket for each address. An attempt counts before it is judged, so parallel ones gain nothing."""
+
+    _empty_at: OrderedDict[str, float] = field(factory=OrderedDict)
+
+    def admit(self, address: str, now: float) -> bool:
+        """Count an attempt, or return False if the address has to wait."""
+        empty_at = max(self._empty_at.get(address, now), now) + JOIN_FAILURE_PAUSE_S
+        if empty_at - now > JOIN_FAILURES_FREE * JOIN_FAILURE_PAUSE_S:
+            return False
+        self._empty_at[address] = empty_at
+        self._empty_at.move_to_end(address)
+        if len(self._empty_at) > LOGIN_FAILURES_KEPT:
+            self._empty_at.popitem(last=False)
+        return True
+
+    def refund(self, address: str) -> None:
+        """Take back an attempt whose token was right, or was not judged."""
+        if address in self._empty_at:
+            self._empty_at[address] -= JOIN_FAILURE_PAUSE_S
+
+
+@define(eq=False)
+class JoinService:
+    """Serves `JOIN_PATH`. The router logs each refusal, so no text here repeats a token."""
+
+    config: ServeConfig
+    node: Node
+    metrics: Metrics
+    _attempts: AttemptLimit = field(factory=AttemptLimit)
+
+    async def answer(self, request: HttpRequest, peer: str) -> HttpResponse:
+        """Answer a request that came by TLS. Raises `RefusedError`."""
+        if request.method == "GET":
+            peer_url = str(self.config.initial_advertise_peer_urls[0])
+            ca, earlier = certificates_in(_read(self.config.ca_files[0])), ""
+            with suppress(OSError, ValueError):
+                if (state := read_ca_state(self.config)).step:
+                    ca, earlier = state.for_clients, "".join(state.certificates[1:])
+            return _json(ca=ca, earlier_ca=earlier, time=time.time(), peer_url=peer_url, timers_ms=self._timers_ms())
+        if request.method != "POST":
+            raise RefusedError(405, "this path is for 'coord join'", ("Allow", "GET, POST"))
+        if not self._attempts.admit(address_of(peer), trio.current_time()):
+            pause = "Retry-After", f"{JOIN_FAILURE_PAUSE_S:.0f}"
+            raise RefusedError(429, "too many wrong join tokens came from this address: try again later", pause)
+        with trio.move_on_after(_TIMEOUT_S):
+            return await self._redeem(request.headers, peer)
+        raise RefusedError(503, "the cluster does not answer")
+
+    def _timers_ms(self) -> dict[str, int]:
+        """Return the timers that the operator has set, for the new host to take."""
+        timers_ms = {
+            "heartbeat-interval": self.config.heartbeat_interval_ms,
+            "election-timeout": self.config.election_timeout_ms,
+            "suspicion-timeout": self.config.suspicion_timeout_ms,
+        }
+        return {name: ms for name, ms in timers_ms.items() if name in self.config.sources}
+
+    async def _redeem(self, headers: dict[str, str], peer: str) -> HttpResponse:
+        node = self.node
+        try:
+            token = parse_token(headers["authorization"].removeprefix("Bearer "))
+            claim, name = headers["coord-claim"], unquote(headers["coord-name"])
+            url = parse_url(headers["coord-peer-url"]).plain
+            host_key = bytes.fromhex(headers.get("coord-key", ""))
+        except (KeyError, ValueError):
+            token = None
+        if token is None or len(host_key) not in (0, FINGERPRINT_BYTES):
+            raise RefusedError(400, "this is no request of 'coord join'")
+        # After a linearizable read, this member knows of each token that was made, used or revoked before.
+        if error := await ask_own_node(node.service, self.metrics, Method.MEMBER_LIST, True):
+            self._attempts.refund(address_of(peer))
+            raise RefusedError(503, error.text)
+        claim = claim_hash(claim, str(url) if REGISTERED_KEYS.is_on(node.machine.version) else "", token.replaces)
+        self._is_claimed(token, claim)
+        self._attempts.refund(address_of(peer))
+        self._check_free(token, name, url)
+        await self._dial(url)
+        _read(self.config.ca_files[1])  # or the token would be spent in vain
+        # A user is added once, so the log decides a race. Its hash tells the winner's second try from another host.
+        error = await ask_own_node(node.service, self.metrics, Op.USER_ADD, token.record(node.cluster_id), claim)
+        if not self._is_claimed(token, claim):
+            raise RefusedError(503, "the token's use was not recorded" if error is None else error.text)
+        if host_key and REGISTERED_KEYS.is_on(node.machine.version):
+            await self._add_learner(token, url, host_key)
+        node.log("cluster.token.used", name=name, url=str(url), peer=peer)
+        keys = node.keyring.newest
+        # The key is read only now: from the addition on, a rotation waits for the new host.
+        return _json(ca_key=_read(self.config.ca_files[1]), member_keys="" if keys.keys is None else keys.to_text())
+
+    async def _add_learner(self, token: Token, url: Url, host_key: bytes) -> None:
+        """S52: only this gives the new host any power. Each step can be repeated."""
+        members = self.node.machine.members
+        found = next((one.id for one in members.values() if str(url) in one.peer_urls and one.id != token.replaces), 0)
+        if token.replaces in members:
+            await self._change(Method.MEMBER_REMOVE, [token.replaces])
+        if not found:
+            (found, *_), _ = await self._change(Method.MEMBER_ADD, [f"https://{url.authority}"], True)
+        await self._change(Method.MEMBER_KEY, found, host_key)
+        # By this grant the leader tells the learner from one that an operator has added after a failed join.
+        record = token.record(self.node.cluster_id)
+        await self._change(Op.USER_GRANT, record, record)
+
+    async def _change(self, method: int, *arguments: Any) -> Any:
+        _, result, error = await reply_of_own_node(self.node.service, self.metrics, method, *arguments)
+        if error is not None:
+            raise RefusedError(409 if error.code is Code.FAILED_PRECONDITION else 503, error.text)
+        return result
+
+    def _is_claimed(self, token: Token, claim: str) -> bool:
+        """Return whether this claim has the token already. Raises `RefusedError` if it cannot get the token."""
+        auth, record = self.node.machine.auth, token.record(self.node.cluster_id)
+        if not auth.is_enabled:  # any client could have made the role
+            raise RefusedError(403, "join tokens need authentication: run 'coord auth enable' on a member")
+        if token.expires_at <= time.time():
+            raise RefusedError(403, f"the join token has expired: {_ANOTHER}")
+        user, removed = auth.users.get(record), self.node.machine.removed
+        if record not in auth.roles and token.maker in removed:
+            text = f"the join token was used already, or has ended when its maker, member {token.maker:x}, was removed"
+            raise RefusedError(403, f"{text}: {_ANOTHER}")
+        if record not in auth.roles or (user is not None and not hmac.compare_digest(user.password, claim)):
+            more = "; a token that was made without a member's profile also ends with any removal"
+            text = f"the join token was used already, revoked, or never made: {_ANOTHER}"
+            raise RefusedError(403, text + more * bool(removed and not token.maker))
+        return user is not None
+
+    def _check_free(self, token: Token, name: str, url: Url) -> None:
+        node = self.node
+        for member in node.machine.members.values():
+            if member.id == token.replaces and (member.id == node.member_id or node.peers.is_reachable(member.id)):
+                raise RefusedError(409, f"{member.name} is running, and only a dead member is replaced: stop it first")
+            is_in_the_way = member.incarnation if str(url) in member.peer_urls else member.name == name
+            if is_in_the_way and member.id != token.replaces:
+                remedy = f"choose another, or take a token from 'coord invite --replace {member.name}'"
+                raise RefusedError(409, f"the member {member.name} has this address or name: {remedy}")
+
+    async def _dial(self, url: Url) -> None:
+        """Find a firewall or a wrong address before the token is spent. The command listens there meanwhile."""
+        try:
+            with trio.fail_after(_DIAL_S):
+                await (await trio.open_tcp_stream(url.host, url.port)).aclose()
+        except (OSError, trio.TooSlowError):
+            remedy = "check --address, and open that port in the firewall"
+            raise RefusedError(409, f"{self.node.name} cannot reach {url.authority}: {remedy}") from None
+
+
+def _read(file: Path) -> str:
+    try:
+        return read_pem(file).decode("ascii", "ignore")
+    except OSError as error:
+        raise RefusedError(503, f"the node cannot read {file}: {error.strerror}") from None
+
+
+def _json(**items: object) -> HttpResponse:
+    return HttpResponse(200, json.dumps(items).encode(), "application/json", (("Cache-Control", "no-store"),))

@@ -1,0 +1,113 @@
+"""Serves the web page at `/ui`, and keeps its connections from writing if the page is read-only."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
+from importlib.resources import files
+from importlib.resources.abc import Traversable
+from typing import Any, Final
+
+from attrs import define
+
+from coord.errors import PermissionDenied
+from coord.protocol.id_run import Ids
+from coord.protocol.requests import Trait, methods_with
+from coord.server.clients.connection import Connection
+from coord.transport.http import HttpRequest, HttpResponse
+
+PATH: Final = "/ui"
+_POLICY: Final = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
+    "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
+)
+"""With Trusted Types and no policy for them, the browser refuses to parse any string as HTML. `form-action` keeps a
+password out of the URL, even if no script handles the form."""
+_HEADERS: Final = (
+    ("Content-Security-Policy", _POLICY),
+    ("X-Frame-Options", "DENY"),
+    ("Cross-Origin-Opener-Policy", "same-origin"),
+    ("Cross-Origin-Resource-Policy", "same-origin"),
+    ("Referrer-Policy", "no-referrer"),
+    # After an upgrade, a browser must not mix the modules of two releases.
+    ("Cache-Control", "no-cache"),
+)
+_CONTENT_TYPES: Final = {
+    "html": "text/html; charset=utf-8",
+    "css": "text/css; charset=utf-8",
+    "js": "text/javascript; charset=utf-8",
+    "svg": "image/svg+xml",
+}
+_TO_PAGE: Final = HttpResponse(302, b"the page is at /ui\n", headers=(("Location", f".{PATH}"), ("Vary", "Accept")))
+_NO_FILE: Final = HttpResponse(404, b"no such file: the page is at /ui\n", headers=_HEADERS)
+_OFF: Final = HttpResponse(404, b"this node serves no page: see --ui\n")
+
+READING: Final = methods_with(Trait.READING)
+"""What a read-only page may ask. A new method is refused until its row allows it, because some change things."""
+
+
+@define
+class Ui:
+    """The files of the page. `mode` is the value of `--ui`."""
+
+    mode: str
+
+    def __attrs_post_init__(self) -> None:
+        # Read at the start: `pip install` may replace the files while this release still runs.
+        _responses(self.mode)
+
+    def answer(self, request: HttpRequest) -> HttpResponse | None:
+        """Return a file of the page, or None if the request is for something else."""
+        if request.method not in ("GET", "HEAD"):
+            return None
+        if request.path == PATH or request.path.startswith(f"{PATH}/"):
+            return _responses(self.mode).get(request.path, _OFF if self.mode == "off" else _NO_FILE)
+        if request.path == "/" and self.mode != "off" and "text/html" in request.headers.get("accept", "").lower():
+            return _TO_PAGE
+        return None
+
+
+@cache
+def _responses(mode: str) -> Mapping[str, HttpResponse]:
+    """Return the answers by path. A request only looks into this table, so no path can lead to another file."""
+    if mode == "off":
+        return {}
+    bodies = dict(_read(files("coord") / "ui", PATH))
+    index = bodies.pop(f"{PATH}/index.html").replace(b'data-ui="on"', f'data-ui="{mode}"'.encode())
+    page = HttpResponse(200, index, _CONTENT_TYPES["html"], _HEADERS)
+    # All links are relative, because a proxy may put a path in front. Without the last slash, they begin one level up.
+    above = HttpResponse(200, index.replace(b'="./', f'=".{PATH}/'.encode()), _CONTENT_TYPES["html"], _HEADERS)
+    return {PATH: above, f"{PATH}/": page, f"{PATH}/index.html": page} | {
+        path: HttpResponse(200, body, _CONTENT_TYPES[path.rpartition(".")[2]], _HEADERS)
+        for path, body in bodies.items()
+    }
+
+
+def _read(directory: Traversable, path: str) -> Iterator[tuple[str, bytes]]:
+    for entry in directory.iterdir():
+        if entry.is_dir():
+            yield from _read(entry, f"{path}/{entry.name}")
+        elif entry.name.rpartition(".")[2] in _CONTENT_TYPES:
+            yield f"{path}/{entry.name}", entry.read_bytes()
+
+
+class ReadOnlyConnection(Connection):
+    """Serves a page under `--ui read-only`. The node sees none of its writes."""
+
+    __slots__ = ()
+
+    def submit_writes(self, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> bool:
+        """Refuse all writes."""
+        self._deny([request_id for request_id, _ in ids])
+        return False
+
+    def submit_requests(self, requests: Sequence[tuple[int, int, int, list[Any]]]) -> None:
+        """Pass on the requests that only read, and refuse the others."""
+        super().submit_requests([request for request in requests if request[1] in READING])
+        if denied := [request[0] for request in requests if request[1] not in READING]:
+            self._deny(denied)
+
+    def _deny(self, ids: list[int]) -> None:
+        # The answer to an id that is open would be taken for that of the other request.
+        error = PermissionDenied("coord: this node's page is read-only: see --ui")
+        self.refuse([0 if request_id in self.open else request_id for request_id in ids], error)

@@ -1,0 +1,1 @@
+"""What a node's process tells about itself: metrics, saved events, load, and the watchdog of systemd."""

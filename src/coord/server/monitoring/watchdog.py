@@ -1,0 +1,81 @@
+"""Feeds the watchdog of systemd, and logs when the process was paused or is overloaded."""
+
+from __future__ import annotations
+
+from attrs import define, field
+
+from coord.node.inspect.status import why_stalled
+from coord.node.node import Node
+from coord.observe.log import Log
+from coord.observe.sdnotify import Notifier
+from coord.observe.stalls import StallCauses
+from coord.server.monitoring.overload import PERIOD_S, Overload, busy_s
+
+_SAMPLE_INTERVAL_S = 0.09
+"""Just below the usual heartbeat interval, so that no heartbeat is skipped."""
+_STATUS_INTERVAL_S = 1.0
+"""People read the status, in `systemctl status`."""
+_PAUSE_S = 0.4
+"""A longer pause can cost a leader its term, so it is logged."""
+_DISK_STALL_S = 5.0
+"""After this time in one write, systemd's `WatchdogSec` begins to run out. That setting decides."""
+
+
+@define
+class Watchdog:
+    """Feeds systemd's watchdog while the loop turns, the disk answers and the ticks come."""
+
+    node: Node
+    notifier: Notifier
+    log: Log
+    stalls: StallCauses = field(factory=StallCauses)
+    _overload: Overload = field(init=False)
+    _next_sample: float = 0.0
+    _next_check: float = 0.0
+    _next_status: float = 0.0
+    _next_feed: float = 0.0
+
+    def __attrs_post_init__(self) -> None:
+        self._overload = Overload(lambda count: self.node.logins.connected.busiest(count), self.log)
+        now = self.node.env.clock()
+        self._next_check, self._next_status = now + PERIOD_S, now + _STATUS_INTERVAL_S
+        self.stalls.sample()
+
+    def on_tick(self, now: float, late_s: float) -> None:
+        """Do what is due. A timer of its own would be a fifth of an idle node's cost."""
+        if late_s > _PAUSE_S:
+            self.log("loop.wake.delayed", **why_stalled(self.node, late_s))
+        if now < self._next_sample:
+            return
+        self._next_sample = now + _SAMPLE_INTERVAL_S
+        self.stalls.sample()
+        self.log.pump()
+        if now >= self._next_check:
+            self._next_check = now + PERIOD_S
+            self._overload.check(now, busy_s())
+        if now >= self._next_status:
+            self._next_status = now + _STATUS_INTERVAL_S
+            self.notifier.status(self.status())
+        if (interval_s := self.notifier.watchdog_interval_s) is not None and now >= self._next_feed:
+            self._next_feed = now + interval_s / 2
+            self._feed()
+
+    def _feed(self) -> None:
+        node = self.node
+        writing_s = node.log_writer.writing_for_s
+        # S48, S54: if the storage of all members stalls, they still renew leases. Killed, none could start again.
+        if writing_s > _DISK_STALL_S and node.disk_health.is_stuck_alone:
+            self.log("loop.watchdog.withheld", reason=f"the log has been writing for {writing_s:.1f} s")
+        else:
+            self.notifier.watchdog()
+
+    def status(self) -> str:
+        """Return one line for `systemctl status`: what this member does, whom it misses, and its warnings."""
+        node = self.node
+        role = node.raft.role.name.lower() if node.leader_id else "no leader"
+        missing = node.readiness.missing()
+        misses = f" misses={','.join(missing)}" if missing else ""
+        if node.leader_id and (why := node.readiness.why_not_ready()) is not None:
+            misses += f" ({why.text.removeprefix('etcdserver: ')})"
+        state = f"{role} term={node.raft_term} commit={node.raft.log.committed} revision={node.revision}{misses}"
+        return "; ".join([state, *node.warnings.values()])

@@ -1,0 +1,1 @@
+"""What a node's process checks, and waits for, before it reads its data."""

@@ -1,0 +1,105 @@
+"""The process of a node that waits before it reads its data.
+
+An empty one waits until it is decided how it enters its cluster (S1). One whose cluster has stopped waits until that is
+chosen again (S49).
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from functools import partial
+
+import trio
+from attrs import define
+
+from coord.config import ServeConfig
+from coord.node.identity.stopped_member import StoppedMember
+from coord.node.members.founding import FoundingGuard
+from coord.node.members.start import Start, Waiting
+from coord.node.peers.timeouts import PeerTimeouts
+from coord.observe.log import Log
+from coord.server.monitoring.metrics_listener import MetricsListener, answer_while_starting
+from coord.server.peers.peer_listener import PeerListener
+from coord.server.platform import Platform
+from coord.server.tls.settings import NodeTls
+from coord.transport.http import HttpRequest, HttpResponse
+
+
+def peer_timeouts_of(config: ServeConfig) -> PeerTimeouts:
+    """Return how long a node with these settings waits for other members."""
+    return PeerTimeouts(config.heartbeat_interval_ms / 1000, config.election_timeout_ms / 1000)
+
+
+@define(eq=False)
+class WaitingProcess:
+    """Gives the first step of a start its ports and signals, and answers health checks meanwhile."""
+
+    start: Start
+    config: ServeConfig
+    tls: NodeTls
+    log: Log
+    metrics_listener: MetricsListener
+    platform: Platform
+
+    async def run(self) -> bool:
+        """Wait until this member may read its data. Return False if the process must end instead."""
+        self.metrics_listener.pages = self._pages
+        with trio.CancelScope() as waiting:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._stop_on_signal, waiting)
+                nursery.start_soon(self.metrics_listener.serve)
+                why_not = partial(self.platform.why_not_found, self.start.flags.member_id)
+                guard = FoundingGuard(why_not, partial(self._restore, waiting))
+                await self.start.wait_for_cluster(self._listen, guard)
+                nursery.cancel_scope.cancel()
+        return not waiting.cancel_called
+
+    async def _restore(self, scope: trio.CancelScope) -> None:
+        if await self.platform.try_restore(self.log):
+            self.log("node.shutdown.started", reason="the next start takes the restored data")
+            scope.cancel()
+
+    async def _stop_on_signal(self, scope: trio.CancelScope) -> None:
+        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+            self.log("node.shutdown.started", reason=signal.Signals(await anext(signals)).name)
+        scope.cancel()
+
+    def _pages(self, request: HttpRequest) -> HttpResponse:
+        return answer_while_starting(request, state=self.start.life_cycle.state)
+
+    @asynccontextmanager
+    async def _listen(self, member: Waiting) -> AsyncIterator[None]:
+        """Answer at all ports until the block ends."""
+        empty = f"{self.config.name} has an empty data directory"
+        hint = f"{empty}, and serves no clients yet: /readyz says why"
+        if isinstance(member, StoppedMember):
+            hint = f"{member.why}; /readyz says more"
+
+        def pages(request: HttpRequest) -> HttpResponse:
+            why = f"{member.why}. {member.remedy}" if isinstance(member, StoppedMember) else f"{empty}: {member.why}"
+            why = self.platform.advise("", {"reason": why})["reason"]
+            return answer_while_starting(request, why, self.start.life_cycle.state)
+
+        config, tls, monitors = self.config, self.tls, self.metrics_listener
+        hosts = (*(url.host for url in config.initial_advertise_peer_urls), *config.host_whitelist)
+        peers = PeerListener(member, self.log, peer_timeouts_of(config), hosts, tls=tls.members)
+        # The wait can be long, and a probe that finds the client port closed would have the process restarted.
+        context = None if tls.metrics is None else tls.metrics.context
+        # Clients with passwords must hear of the stop, and not of a missing certificate. /readyz tells anybody as much.
+        tells_all = isinstance(member, StoppedMember) and config.client_cert_optional
+        requires_certificate = monitors.requires_certificate and not tells_all
+        clients = MetricsListener(self.log, context, requires_certificate, monitors.allowed, pages, hint)
+        # etcd's clients spread their calls over all addresses that shake hands, and repeat no write that is refused.
+        clients.accepts_http2 = False
+        with closing(clients):
+            clients.listen(config.listen_client_urls)
+            peers.listen(config.listen_peer_urls)
+            monitors.pages = pages
+            async with trio.open_nursery() as nursery:
+                await nursery.start(peers.serve)
+                nursery.start_soon(clients.serve)
+                yield
+                nursery.cancel_scope.cancel()
+        monitors.pages = self._pages

@@ -1,0 +1,113 @@
+"""Checks at a node's start that its data, backups and archive can be written, and that they will stay.
+
+The first backup may be a day away, and files in a private /var/tmp look good until the unit stops.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from pathlib import Path, PurePath
+from typing import Final
+
+import trio
+from attrs import frozen
+
+from coord.disk import disk_error, remedy_for
+from coord.errors import DataDirError
+from coord.node.ports import Worker
+from coord.node.storage.worker import run_on_worker
+from coord.observe.log import Log
+from coord.observe.metrics import Metrics
+from coord.server.start.mounts import missing_mount
+from coord.store.data_directory import IDENTITY_NAME
+
+RETRY_S: Final = 10.0
+"""The pause between checks of a directory that has a fault. A good one is checked once."""
+_TEMPORARY: Final = ("/tmp", "/var/tmp", "/run", "/dev/shm")
+"""`PrivateTmp=`, `RuntimeDirectory=` and `RemoveIPC=` empty these when a unit stops. Else a boot or a timer does."""
+
+
+@frozen
+class Host:
+    """What a node knows of its host's directories. Only a service is judged: by hand, /tmp is good for a trial."""
+
+    is_service: bool
+    fstab: Path = Path("/etc/fstab")
+    mountinfo: Path = Path("/proc/self/mountinfo")
+
+    def bare_mount_point(self, path: Path) -> PurePath | None:
+        """Return where the disk of `path` should be mounted, if it is not."""
+        try:
+            tables = [os.fsdecode(file.read_bytes()) for file in (self.fstab, self.mountinfo)]
+        except OSError:
+            return None
+        return missing_mount(Path(os.path.realpath(path)), *tables)
+
+    def why_unmounted(self, path: Path) -> str:
+        """Return what to do if the disk of `path` is not mounted, or else nothing."""
+        if self.is_service and (point := self.bare_mount_point(path)):
+            return (
+                f"{self.fstab} has a disk for {point}, which is not mounted: mount it, add RequiresMountsFor={point} "
+                "to the systemd unit, and restart it"
+            )
+        return ""
+
+    def why_temporary(self, path: Path) -> str:
+        """Return what to do if systemd will delete what is in `path`, or else nothing."""
+        real = Path(os.path.realpath(path))
+        for place in _TEMPORARY if self.is_service else ():
+            if real.is_relative_to(place) and not real.is_relative_to("/run/media"):
+                return (
+                    f"systemd deletes what is in {place}, with PrivateTmp= at each stop: choose a directory in "
+                    f"/var/lib instead of {path}, and name it in StateDirectory= of the unit"
+                )
+        return ""
+
+    def check_data_is_mounted(self, path: Path) -> None:
+        """Raise `DataDirError` if a node would begin anew on a bare mount point (S1).
+
+        The node ends instead of waiting, because the unit's view of the mounts is made at its start.
+        """
+        if not os.path.lexists(path / IDENTITY_NAME) and (why := self.why_unmounted(path)):
+            raise DataDirError(f"{path} has no data, and {why}")
+
+
+@frozen
+class DirectoryCheck:
+    """Reports faults of directories in the log, in a metric, and in the `warnings` of `endpoint status`."""
+
+    host: Host
+    metrics: Metrics
+    warnings: dict[str, str]
+    log: Log
+
+    async def run(self, setting: str, path: Path, worker: Worker) -> None:
+        """Check the directory of a setting until it is good. Its disk may hang, so its own `worker` touches it."""
+        reported = ""
+        while why := await run_on_worker(worker, lambda: self._find_fault(setting, path)):
+            if why != reported:
+                reported = why
+                self.metrics.server_directory_unusable[setting] = 1
+                self.warnings[setting] = f"{setting}: {why}"
+                self.log("node.directory.unusable", setting=setting, reason=why)
+            await trio.sleep(RETRY_S)
+        self.metrics.server_directory_unusable[setting] = 0
+        if self.warnings.pop(setting, ""):
+            self.log("node.directory.usable", setting=setting)
+
+    def _find_fault(self, setting: str, path: Path) -> str:
+        faults = [self.host.why_unmounted(path), self.host.why_temporary(path)]
+        # The node has just written its data directory, and a full disk there has an alarm of its own.
+        if setting != "data-dir":
+            faults.insert(1, _why_unwritable(path, may_create=setting == "archive-dir"))
+        return "; ".join(filter(None, faults))
+
+
+def _why_unwritable(path: Path, *, may_create: bool) -> str:
+    place = path.parent if may_create and not os.path.lexists(path) else path
+    try:
+        tempfile.TemporaryFile(dir=place, prefix=".").close()
+    except OSError as error:
+        return f"{disk_error('write to', path, error)}{remedy_for(error)}"
+    return ""

@@ -1,0 +1,115 @@
+"""A file that is no snapshot is refused with what it is, and with the command that takes it."""
+
+from __future__ import annotations
+
+import gzip
+from pathlib import Path
+
+import pytest
+
+from coord.cli.commands.backups.snapshot.download import to_file
+from coord.cli.main import main
+from coord.disk import ReadOnlyDisk
+from coord.store.offline.reader import open_member
+from tests.cli.runners import clean_environ, run_here
+from tests.etcd.files.files import real
+from tests.kill_points import kill_at_every_step
+from tests.store.offline.directories import make_directory
+from tests.store.offline.test_restore import make_snapshot
+
+
+@pytest.mark.parametrize(
+    ("data", "message"),
+    [
+        (gzip.compress(b"x", mtime=0), "it is compressed\ngunzip <"),
+        (b"age-encryption.org/v1\n", "it is encrypted\nage -d"),
+        (b'{"key":"a","value":"b"}\n', "it has keys as text\ncoord import"),
+        (b"hello", "it does not begin like a snapshot"),
+        (b"", "it is empty"),
+    ],
+)
+def test_a_file_that_is_no_snapshot_is_refused_with_its_type(
+    data: bytes, message: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    file = tmp_path / "file"
+    file.write_bytes(data)
+    for line in (["verify", str(file)], ["restore", str(file), f"--data-dir={tmp_path / 'data'}"]):
+        assert main(["snapshot", *line]) == 1
+        error = capfd.readouterr().err
+        assert error.startswith(f"Error: {file} is no")
+        assert message in error
+    assert list(tmp_path.iterdir()) == [file]
+
+
+def test_a_data_directory_is_recovered_and_not_restored(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    make_directory(tmp_path / "n1")
+    for name in ("n1", "n1/store/data.mdb"):
+        assert main(["snapshot", "restore", str(tmp_path / name), f"--data-dir={tmp_path / 'data'}"]) == 1
+        assert "coord recover" in capfd.readouterr().err
+
+
+def test_a_backup_is_restored_and_not_imported(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    file, _ = make_snapshot(tmp_path)
+    assert main(["import", str(file)]) == 3
+    assert "makes a new cluster: coord snapshot restore" in capfd.readouterr().err
+
+
+def test_etcds_flags_can_increase_the_revision_bump(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    bump = 7 * 10**15
+    file, rig = make_snapshot(tmp_path)
+    flags = [f"--bump-revision={bump}", "--mark-compacted", "--initial-memory-map-size=1024"]
+    assert main(["snapshot", "restore", str(file), f"--data-dir={tmp_path / 'data'}", *flags]) == 0
+    revision = rig.machine.revision + bump
+    said = capfd.readouterr().out
+    assert f"The revision is now {revision}." in said
+    assert "ahead of the clock" in said
+    with open_member(ReadOnlyDisk(), tmp_path / "data") as survivor:
+        assert (survivor.machine.revision, survivor.machine.compact_revision) == (revision, revision)
+
+
+@pytest.mark.parametrize(
+    ("flag", "message"),
+    [("--wal-dir=wal", "keeps its log in the data directory"), (f"--bump-revision={2**63 - 1}", "at most")],
+)
+def test_an_unsupported_flag_of_etcd_is_refused_and_changes_nothing(
+    flag: str, message: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    file, _ = make_snapshot(tmp_path)
+    assert main(["snapshot", "restore", str(file), f"--data-dir={tmp_path / 'data'}", flag])
+    assert message in capfd.readouterr().err
+    assert not (tmp_path / "data").exists()
+
+
+def test_an_etcd_snapshot_is_read_from_a_pipe_and_bad_input_is_named(tmp_path: Path) -> None:
+    words = ["snapshot", "restore", "-", f"--data-dir={tmp_path / 'data'}"]
+    for data, message in ((gzip.compress(real("3.5")), b"it is compressed"), (real("3.5")[:50_000], b"is cut off")):
+        status, _, error = run_here(words, clean_environ(), data)
+        assert (status, message in error) == (1, True)
+    assert b"Restored 503 keys" in run_here(words, clean_environ(), real("3.5"))[1]
+
+
+@pytest.mark.parametrize(
+    ("name", "message"), [("missing/file", "No such file or directory"), ("-", "cannot go to a pipe")]
+)
+def test_an_export_reports_an_unwritable_destination(
+    name: str, message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    file, _ = make_snapshot(tmp_path)
+    monkeypatch.setattr(
+        "coord.cli.commands.backups.import_export.to_etcd_file.fetch", lambda *_, **__: iter([file.read_bytes()])
+    )
+    monkeypatch.chdir(tmp_path)
+    assert main(["export", f"--etcd={name}"])
+    assert message in capfd.readouterr().err
+
+
+def test_a_killed_save_leaves_the_file_before_or_a_whole_one(tmp_path: Path) -> None:
+    data = make_snapshot(tmp_path)[0].read_bytes()
+    path = tmp_path / "saved"
+    path.write_bytes(b"before")
+    found = set()
+    for _ in kill_at_every_step(lambda: to_file(iter([data[:100], data[100:]]), path)):
+        found.add(path.read_bytes())
+        path.write_bytes(b"before")
+    assert found == {b"before", data}
+    assert not list(tmp_path.glob(".saved*")), "the next save takes what a killed one has left"
