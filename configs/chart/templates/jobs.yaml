@@ -35,6 +35,7 @@ rules:
   - {apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: {{ toJson $names }}}
   {{- if eq $namespace $.Release.Namespace }}
   - {apiGroups: [apps], resources: [statefulsets], verbs: [get], resourceNames: [{{ $.Release.Name }}]}
+  - {apiGroups: [apps], resources: [statefulsets/scale], verbs: [update], resourceNames: [{{ $.Release.Name }}]}
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

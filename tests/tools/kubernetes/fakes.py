@@ -17,11 +17,15 @@ class FakeApi:
     def run(self, size: int = 3, ready: int = 3, update: str = "1") -> None:
         self.running = {
             "metadata": {"annotations": {"coord/size": str(size), "coord/template": "old"}},
+            "spec": {"replicas": size},
             "status": {"readyReplicas": ready, "currentRevision": "1", "updateRevision": update},
         }
 
     def stateful_set(self, namespace: str, name: str) -> Any:
         return self.running
+
+    def scale(self, namespace: str, name: str, replicas: int) -> None:
+        self.running["spec"]["replicas"] = replicas
 
     def secret(self, namespace: str, name: str) -> dict[str, str] | None:
         return self.secrets.get((namespace, name))

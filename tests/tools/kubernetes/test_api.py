@@ -23,7 +23,7 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(data)
 
-    do_POST = do_GET  # noqa: N815
+    do_POST = do_PUT = do_GET  # noqa: N815
 
     def log_message(self, *_: object) -> None:
         pass
@@ -56,6 +56,14 @@ def test_secrets_are_read_and_created(served) -> None:
     assert api.secret("n", "s") is None
     assert api.stateful_set("n", "s") is None
     assert server.asked[1] == "/apis/apps/v1/namespaces/n/statefulsets/s"
+
+
+def test_a_stateful_set_is_scaled(served) -> None:
+    server, api = served
+    server.answer = 200, {}
+    api.scale("n", "s", 5)
+    scale = {"metadata": {"name": "s"}, "spec": {"replicas": 5}}
+    assert server.asked == ("PUT", "/apis/apps/v1/namespaces/n/statefulsets/s/scale", "Bearer t0ken", scale)
 
 
 @pytest.mark.parametrize(("status", "error"), [(403, NotYet), (404, NotYet), (409, NotYet), (422, CommandError)])

@@ -131,6 +131,23 @@ def test_members_leave_in_one_step_before_their_pods(site: Site) -> None:
     assert site.said == ["member locks-3: remove", "member locks-4: remove"]
 
 
+def test_the_pods_follow_the_members_so_that_helm_finds_no_conflict(site: Site) -> None:
+    site.install()
+    site.cluster.errors = [Unavailable("no leader")]
+    with pytest.raises(CommandError, match="no leader"):
+        site.hook(size=5).prepare()
+    assert site.api.running["spec"] == {"replicas": 3}
+    site.hook(size=5).prepare()
+    assert site.api.running["spec"] == {"replicas": 5}
+
+
+def test_an_upgrade_undoes_kubectl_scale(site: Site) -> None:
+    site.install()
+    site.api.scale("infra", "locks", 4)
+    site.hook().prepare()
+    assert site.api.running["spec"] == {"replicas": 3}
+
+
 def test_members_are_added_through_refusals_that_pass(site: Site) -> None:
     site.install()
     site.cluster.errors = [Unavailable("no leader"), Unavailable("no leader"), FailedPrecondition("too many learners")]

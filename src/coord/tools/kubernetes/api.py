@@ -32,6 +32,9 @@ class Api(Protocol):
     def stateful_set(self, namespace: str, name: str) -> Mapping[str, Any] | None:
         """Return a StatefulSet, if it exists."""
 
+    def scale(self, namespace: str, name: str, replicas: int) -> None:
+        """Set the number of a StatefulSet's pods."""
+
     def secret(self, namespace: str, name: str) -> dict[str, str] | None:
         """Return the texts of a Secret, if it exists."""
 
@@ -59,6 +62,11 @@ class ApiServer:
     def stateful_set(self, namespace: str, name: str) -> Mapping[str, Any] | None:
         """See `Api`."""
         return self._request("GET", f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}")
+
+    def scale(self, namespace: str, name: str, replicas: int) -> None:
+        """See `Api`."""
+        scale = {"metadata": {"name": name}, "spec": {"replicas": replicas}}
+        self._request("PUT", f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}/scale", json.dumps(scale))
 
     def secret(self, namespace: str, name: str) -> dict[str, str] | None:
         """See `Api`."""

@@ -81,6 +81,10 @@ class Hook:
                 raise CommandError(f"at most {LEARNERS_MAX} members can be added at once", hint="set size=5 first")
             with self._connect(root) as client:
                 self._repeat(partial(self._resize, client))
+        # After one `kubectl scale`, kubectl owns the field `replicas` for good. Helm 4 would then refuse to change it,
+        # with the members changed already. It does accept a field that has the value that it wants.
+        if running["spec"]["replicas"] != self.values.size:
+            self._repeat(partial(self.api.scale, self.release.namespace, self.release.name, self.values.size))
 
     def finish(self) -> None:
         """Apply the teams, and wait until each pod is a voter. Raises `CommandError`."""
