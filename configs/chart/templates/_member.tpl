@@ -30,8 +30,6 @@ spec:
         # Not the volume's root: the pod keeps other directories beside it.
         - --data-dir=/var/lib/coord/data
         - --backup-dir=/backups
-        - --listen-client-urls=https://0.0.0.0:7379
-        - --listen-peer-urls=https://0.0.0.0:7380
         - --listen-metrics-urls=http://0.0.0.0:7381
         - {{ print "--host-whitelist=" (concat $hosts .Values.hostNames | join ",") | quote }}
         {{- range $name, $value := .Values.settings }}

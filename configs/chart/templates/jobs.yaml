@@ -82,6 +82,7 @@ spec:
             - --release={{ $.Release.Namespace }}/{{ $.Release.Name }}
             - --size={{ $.Values.size }}
             - {{ print "--teams=" (toJson $teams) | include "coord.argument" }}
+            - {{ print "--settings=" ($.Values.settings | default dict | toJson) | include "coord.argument" }}
             - {{ print "--ca-secret=" ($.Values.caSecret | default "") | quote }}
             - --template={{ include "coord.member" $ | sha256sum }}
             - --timeout={{ int64 $.Values.jobTimeoutSeconds }}s

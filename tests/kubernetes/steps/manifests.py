@@ -7,7 +7,7 @@ from tests.kubernetes import images, manual, pods, release
 from tests.kubernetes.release import KUBECTL
 from tests.kubernetes.shell import sh
 
-_NEW_KEY = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90"
+_NEW_KEY = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650"
 _SIGNED = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth"
 
 

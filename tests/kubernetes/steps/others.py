@@ -14,9 +14,9 @@ from .image import RANDOM_UID
 
 
 def own_ca() -> None:
-    """With a CA as cert-manager makes it by default, and with a uid as OpenShift gives it."""
+    """With a CA as cert-manager makes it, and with a uid as OpenShift gives it."""
     release.start_anew()
-    sh(f"""cd {RUN}; openssl req -x509 -newkey rsa:2048 -nodes -days 90 -subj /CN=own -keyout own.key -out own.crt \
+    sh(f"""cd {RUN}; openssl req -x509 -newkey rsa:2048 -nodes -days 3650 -subj /CN=own -keyout own.key -out own.crt \
             -addext keyUsage=critical,keyCertSign,digitalSignature,keyEncipherment
         {KUBECTL} create secret tls own --cert=own.crt --key=own.key""")
     before = release.secret("coord", "own")

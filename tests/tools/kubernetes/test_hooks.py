@@ -1,6 +1,7 @@
 """What the chart's Jobs create, change, wait for and refuse. `tests/integration/test_pod.py` has a real member."""
 
 import math
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -8,11 +9,13 @@ import pytest
 from coord.errors import FailedPrecondition, PermissionDenied, Unavailable
 from coord.protocol.entries import Member
 from coord.tools.certs.cluster_ca import new_ca
+from coord.tools.certs.issue import make_ca
 from coord.tools.errors import CommandError
 from coord.tools.kubernetes import hooks
 from coord.tools.kubernetes.hooks import Hook, Values
 from coord.tools.kubernetes.release import Release
 from coord.tools.kubernetes.teams import Teams
+from tests.cli.runners import clean_environ, run_here
 from tests.tools.kubernetes.fakes import FakeApi, FakeCluster
 
 RELEASE = Release("locks", "infra")
@@ -78,6 +81,30 @@ def test_an_own_ca_is_waited_for_and_checked(site: Site) -> None:
     site.api.secrets["infra", "own"] = dict(zip(("tls.crt", "tls.key"), new_ca(), strict=True))
     site.hook(ca_secret="own").prepare()
     assert CA not in site.api.secrets
+
+
+def test_a_ca_that_expires_soon_is_refused_but_does_not_block_an_upgrade(site: Site) -> None:
+    ca = make_ca(datetime.now(UTC), 90)
+    site.api.secrets["infra", "own"] = {"tls.crt": ca.certificate_pem().decode(), "tls.key": ca.key_pem().decode()}
+    with pytest.raises(CommandError, match="the teams' profiles would end with it"):
+        site.hook(ca_secret="own").prepare()
+    site.api.run()
+    site.hook(ca_secret="own").prepare()
+
+
+@pytest.mark.parametrize(
+    ("settings", "said"),
+    [
+        ('{"election-timeout": "soon"}', '--election-timeout is "soon"'),
+        ("[]", "allowed is a JSON object"),
+        ('{"audit": true, "snapshot-count": 2000000, "tls-min-version": "TLS1.3"}', "only in a Job of the chart"),
+    ],
+)
+def test_settings_are_checked_before_any_request(settings: str, said: str) -> None:
+    environ = clean_environ(KUBERNETES_SERVICE_HOST="")
+    status, _, stderr = run_here(["kubernetes", "prepare", "--release=a/b", f"--settings={settings}"], environ)
+    assert status
+    assert said in stderr.decode()
 
 
 def test_a_bad_team_changes_nothing(site: Site) -> None:

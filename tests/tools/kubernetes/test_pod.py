@@ -107,8 +107,7 @@ def test_advice_has_the_size_of_now(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("pod", "state", "members"), [("locks-2", "new", 3), ("locks-4", "existing", 4)])
 def test_a_pod_beyond_the_size_founds_nothing(pod: str, state: str, members: int) -> None:
     settings = settings_of_pod(RELEASE, pod, 3, Path("/ca"))
-    listen = {"listen-client-urls": "https://0.0.0.0:7379", "listen-peer-urls": "https://0.0.0.0:7380"}
-    config = load(settings | listen, {}, str)
+    config = load(settings, {}, str)
     assert (config.initial_cluster_state, len(config.initial_cluster)) == (state, members)
     assert config.auto_rejoin
     assert settings["initial-advertise-peer-urls"] == f"https://{pod}.locks-peers.infra.svc:7380"

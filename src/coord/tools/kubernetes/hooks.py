@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -22,6 +23,7 @@ from coord.errors import CoordError, FailedPrecondition
 from coord.limits import LEARNERS_MAX
 from coord.protocol.entries import Member
 from coord.tools.certs.cluster_ca import new_ca
+from coord.tools.certs.files import read_certificates
 from coord.tools.errors import CommandError, file_errors
 from coord.tools.kubernetes.api import Api, NotYet
 from coord.tools.kubernetes.release import CA_CERTIFICATE, CA_KEY, Release, root_profile
@@ -34,6 +36,8 @@ SIZE_ANNOTATION: Final = "coord/size"
 """The value `size` of the running release. `kubectl scale` changes only the replicas."""
 TEMPLATE_ANNOTATION: Final = "coord/template"
 """A hash of the StatefulSet's pod template."""
+_CA_DAYS_MIN: Final = 180
+"""A CA of cert-manager lasts 90 days by default."""
 _PAUSE_S: Final = 1.0
 _CALL_TIMEOUT_S: Final = 10.0
 
@@ -71,6 +75,7 @@ class Hook:
         running = self._repeat(self._running)
         root = self._repeat(partial(self._root, may_create=not running))
         if not running:
+            self._check_ca_lasts()
             return
         annotations = running["metadata"]["annotations"]
         if annotations.get(TEMPLATE_ANNOTATION) != self.values.template:
@@ -153,6 +158,15 @@ class Hook:
             why = error.text.replace(f"{self.work}/", "")
             hint = f"it needs the certificate of a CA in {CA_CERTIFICATE}, and its key in {CA_KEY}"
             raise CommandError(f"the Secret {namespace}/{name} cannot be used: {why}", hint=hint) from None
+
+    def _check_ca_lasts(self) -> None:
+        """A renewal reaches the members. But the teams' Secrets have a copy of the CA, and are never replaced."""
+        end = read_certificates(self.work / CA_CERTIFICATE)[0].not_valid_after_utc
+        if end < datetime.now(UTC) + timedelta(days=_CA_DAYS_MIN):
+            hint = "give it ten years; with cert-manager, set duration: 87600h"
+            raise CommandError(
+                f"the CA expires on {end:%Y-%m-%d}, and the teams' profiles would end with it", hint=hint
+            )
 
     def _connect(self, root: Profile) -> BlockingClient:
         return connect_sync(root.endpoints, timeout=_CALL_TIMEOUT_S, tls=root.tls(), profile="")

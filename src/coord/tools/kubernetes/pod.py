@@ -63,6 +63,8 @@ def settings_of_pod(release: Release, pod: str, size: int, ca: Path) -> dict[str
         "initial-cluster-state": state,
         "initial-advertise-peer-urls": release.peer_url(pod),
         "advertise-client-urls": release.client_url(pod),
+        "listen-client-urls": "https://0.0.0.0:7379",
+        "listen-peer-urls": "https://0.0.0.0:7380",
         "auto-rejoin": "true",
         "ca-key-file": str(ca / CA_KEY),
         "peer-trusted-ca-file": str(ca / CA_CERTIFICATE),

@@ -6,7 +6,7 @@ import json
 import os
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -22,6 +22,7 @@ from coord.cli.stdio import show_message
 from coord.client.connection.profile import render_profile
 from coord.config import ServeConfig
 from coord.disk import RealDisk
+from coord.errors import ConfigError
 from coord.store.offline.policy import IN_POD
 from coord.store.offline.restore import restore
 from coord.store.snapshot.contents import Contents
@@ -77,8 +78,24 @@ def _teams_value(text: str) -> dict[str, Any]:
     return teams
 
 
+def _settings_value(text: str) -> dict[str, str]:
+    if not isinstance(settings := json.loads(text), dict):
+        raise ValueError("allowed is a JSON object")
+    return {name: value if isinstance(value, str) else json.dumps(value) for name, value in settings.items()}
+
+
+def _check_settings(release: Release, settings: Mapping[str, str]) -> None:
+    """Otherwise a pod would fail at each start, while Helm reports a success."""
+    of_pod = settings_of_pod(release, release.pods(1)[0], 1, Path())
+    try:
+        load_settings({**of_pod, **settings}, {})
+    except ConfigError as error:
+        raise CommandError(str(error), hint="correct the chart's value settings; nothing was changed") from None
+
+
 def _run_hook(step: Callable[[Hook], None], line: Parsed, settings: Settings) -> None:
     release = _release(line)
+    _check_settings(release, line.given.get("settings", {}))
     values = Values(line.number("size"), line.given.get("teams", {}), line.text("ca-secret"), line.text("template"))
     deadline = time.monotonic() + line.seconds("timeout")
     step(Hook(release, values, ApiServer.of_pod(os.environ), Path(line.text("run-dir")), deadline, show_message))
@@ -101,6 +118,7 @@ def _hook(name: str, step: Callable[[Hook], None], text: str) -> Command:
             *_COMMON,
             Flag("size", "The value size.", 3, int_value, "N"),
             Flag("teams", "The value teams.", None, _teams_value, "JSON"),
+            Flag("settings", "The value settings.", None, _settings_value, "JSON"),
             Flag("ca-secret", "The value caSecret.", "", str, "NAME"),
             Flag("template", "A hash of the new pod template. If it differs, the pods will restart.", "", str, "HASH"),
             Flag("timeout", "How long to wait in all.", 600.0, duration_value, "DURATION"),
