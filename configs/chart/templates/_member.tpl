@@ -39,7 +39,7 @@ spec:
         - name: POD
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
         # For commands that are run by `kubectl exec`.
-        - {name: COORD_PROFILE, value: /run/coord/root.toml}
+        - {name: COORD_PROFILE, value: /dev/shm/root.toml}
       ports:
         - {name: client, containerPort: 7379}
         - {name: peer, containerPort: 7380}
@@ -66,13 +66,10 @@ spec:
         - {name: backups, mountPath: /backups}
         - {name: ca, mountPath: /etc/coord-ca, readOnly: true}
         - {name: values, mountPath: /etc/coord-values, readOnly: true}
-        - {name: run, mountPath: /run/coord}
   volumes:
     # The mode is 0440: the group of the pod reads the key.
     - name: ca
       secret: {secretName: {{ .Values.caSecret | default (print .Release.Name "-ca") | quote }}, defaultMode: 288}
     - name: values
       configMap: {name: {{ .Release.Name }}}
-    - name: run
-      emptyDir: {medium: Memory}
 {{- end }}

@@ -90,9 +90,4 @@ spec:
           resources:
             requests: {cpu: 100m, memory: 128Mi}
             limits: {memory: 512Mi}
-          volumeMounts:
-            - {name: run, mountPath: /run/coord}
-      volumes:
-        - name: run
-          emptyDir: {medium: Memory}
 {{- end }}

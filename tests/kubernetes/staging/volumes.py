@@ -48,10 +48,6 @@ class Volumes:
             if self._group is not None:
                 os.chown(place, 0, self._group)
                 place.chmod(0o2775)
-        elif kind == "emptyDir":
-            place.mkdir(exist_ok=True)
-            os.chown(place, 0, self._group or 0)
-            place.chmod(0o2777)
         elif (files := self._files(kind, source)) != self._written.get(place):
             self._write(place, files, source["defaultMode"])
         return place

@@ -26,6 +26,10 @@ def test_it_has_the_alerts() -> None:
     assert (CHART / "alerts.yml").read_text() == (CONFIGS / "monitoring/alerts.yml").read_text()
 
 
+def test_no_pod_has_a_volume_that_stops_a_drain() -> None:
+    assert not [file.name for file in (CHART / "templates").iterdir() if "emptyDir" in file.read_text()]
+
+
 def test_the_schema_has_each_value() -> None:
     assert VALUES.keys() - {"global"} == yaml.safe_load((CHART / "values.yaml").read_text()).keys()
 

@@ -103,7 +103,8 @@ def _run_hook(step: Callable[[Hook], None], line: Parsed, settings: Settings) ->
 
 _COMMON: Final = (
     Flag("release", "The namespace and the name of the Helm release.", "", text_value, "NAMESPACE/NAME"),
-    Flag("run-dir", "A directory in memory, for keys.", "/run/coord", text_value, "DIR"),
+    # Each pod has its own. An emptyDir would make `kubectl drain` refuse the host.
+    Flag("run-dir", "A directory in memory, for keys.", "/dev/shm", text_value, "DIR"),
 )
 
 
