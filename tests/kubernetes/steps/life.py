@@ -114,22 +114,35 @@ def drain() -> None:
 
 
 def lost_host() -> None:
-    """The leader's host falls silent. Its pod stays in the Service until Kubernetes notices that."""
-    pod = release.leader()
-    found = release.member_pods()[pod]
-    host = found["spec"]["nodeName"]
+    """Each member in turn leads, and falls silent while it stays in the Service. The last host never returns.
 
-    def is_in_service() -> bool:
-        (one,) = get("-n coord endpointslices -l kubernetes.io/service-name=coord")["items"]
-        return any(end["conditions"]["ready"] for end in one["endpoints"] if end["targetRef"]["name"] == pod)
+    So the program loses each of its connections, whichever members the Service has chosen for those.
+    """
+    *returning, last = release.members()
+    for pod in returning:
+        sh(f"kubectl label node {_cut_off(pod)} cut-off-")
+        release.check()
+    host = _cut_off(last)
+    until(lambda: not _is_in_service(last), "Kubernetes notices the lost host")
+    sh(f"kubectl delete node {host}; {KUBECTL} delete pvc/data-{last} pvc/backups-{last} pod/{last}")
+    release.check()
 
+
+def _cut_off(pod: str) -> str:
+    """Return the pod's host, once that has been silent for longer than a lock's TTL."""
+    host = release.member_pods()[pod]["spec"]["nodeName"]
+    release.as_root(f"move-leader {pod}")
+    assert release.leader() == pod
     sh(f"kubectl label node {host} cut-off=true")
     time.sleep(20)
-    assert is_in_service()
-    until(lambda: not is_in_service(), "Kubernetes notices the lost host")
+    assert _is_in_service(pod)
     pods.check_program("shop")
-    sh(f"kubectl delete node {host}; {KUBECTL} delete pvc/data-{pod} pvc/backups-{pod} pod/{pod}")
-    release.check()
+    return host
+
+
+def _is_in_service(pod: str) -> bool:
+    (one,) = get("-n coord endpointslices -l kubernetes.io/service-name=coord")["items"]
+    return any(end["conditions"]["ready"] for end in one["endpoints"] if end["targetRef"]["name"] == pod)
 
 
 def lost_volume() -> None:

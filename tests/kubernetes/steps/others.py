@@ -31,6 +31,19 @@ def own_ca() -> None:
     release.start_program()
 
 
+def one_member() -> None:
+    """A single member grows to three, and `helm rollback` shrinks it again. A program keeps its lock."""
+    release.start_anew()
+    release.install("--set size=1")
+    release.start_program()
+    release.upgrade("--set size=3 --wait")
+    release.check()
+    release.as_root("move-leader coord-2")
+    sh("helm rollback coord -n coord")
+    assert release.size() == 1
+    release.check()
+
+
 def guest() -> None:
     """The installation and a team's program, under a real kubelet and containerd."""
     release.start_anew()
