@@ -218,7 +218,7 @@ def test_the_same_command_finishes_after_a_kill_at_each_step(hosts: list[Host]) 
 
 
 @pytest.mark.nightly
-def test_a_host_keeps_its_edits_takes_a_new_ca_and_founds_no_second_cluster(hosts: list[Host]) -> None:
+def test_a_host_keeps_its_edits_takes_a_new_ca_and_founds_no_second_cluster(hosts: list[Host], capsys) -> None:
     host = hosts[0]
     host.start("init")
     host.tokens()
@@ -237,8 +237,12 @@ def test_a_host_keeps_its_edits_takes_a_new_ca_and_founds_no_second_cluster(host
     shutil.rmtree(host.dir / "data")
     host.start("init")
     host.wait_for("node.arrival.waiting")
-    assert "founds no other cluster" in host.log
+    advice = host.log.partition("founds no other cluster")[2]
+    assert "stop their nodes" in advice
+    assert "set up already" not in advice
     assert not (host.dir / "data/wal").exists()
+    assert main(["init", f"--dir={host.dir}"]) == 1
+    assert "to restore or to join, stop it first" in capsys.readouterr().err
 
 
 def test_a_stranger_gets_nothing_with_or_without_authentication(first: Host) -> None:

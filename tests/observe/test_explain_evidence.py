@@ -128,6 +128,12 @@ def test_a_warning_without_a_rule_has_its_text_and_count_also_during_another_inc
     assert backup.advice == CATALOGUE["backup.file.failed"].meaning
 
 
+def test_an_empty_node_that_nobody_answers_is_told_how_to_restore() -> None:
+    scene = Scene(1)
+    scene.say(1, "node.arrival.waiting", urls=[], reasons=["nobody answers"])
+    assert "coord init --from BACKUP" in read(scene.lines)[0][-1].advice
+
+
 def test_whole_logs_have_no_gap_in_any_order_twice_or_as_text() -> None:
     lines = restarted().lines
     expected = [one.summary for one in read(lines)[0]]

@@ -10,6 +10,7 @@ import trio
 from coord.errors import DataDirError
 from coord.node.identity.publication import Publication
 from coord.node.members.bootstrap import found_or_join
+from coord.observe.events import CONDITIONS
 from coord.protocol.ops import Method
 from coord.protocol.peer.hello import Welcome
 from coord.store.data_directory import JoinMode
@@ -166,6 +167,16 @@ def test_blank_member_counts_in_no_quorum() -> None:
         await cluster.agree()
 
     play_on_cluster(scenario, start=("n1", "n2"))
+
+
+def test_a_member_that_waits_says_so_again_before_the_log_ends_the_condition() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        cluster.add_host("n4", (*NAMES, "n4"), is_existing=True)
+        cluster.nursery.start_soon(cluster.start, "n4")
+        await trio.sleep(CONDITIONS["node.arrival.waiting"].quiet_s - 10)
+        assert len(cluster.hosts["n4"].log.of("node.arrival.waiting")) == 2
+
+    play_on_cluster(scenario)
 
 
 @pytest.mark.slow

@@ -21,7 +21,7 @@ from attrs import define, evolve, field
 from coord.errors import DecodeError
 from coord.limits import PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX
 from coord.node.identity.hello_check import check_flags
-from coord.node.members.bootstrap import RETRY_S, Flags, hello_of, join
+from coord.node.members.bootstrap import REMIND_S, RETRY_S, Flags, hello_of, join
 from coord.node.members.founding import FoundingGuard
 from coord.node.peers.certificates import check_certificate_names
 from coord.node.peers.probe import Answer, Dial, probe_all
@@ -40,9 +40,6 @@ _NO_LEADER: Final = (
     "Without a leader, start the members that are down; if most have lost their data, run 'coord recover' on one that "
     "is left"
 )
-
-_REMIND_S = 30.0
-"""How often the log repeats what the node waits for."""
 
 
 def answer_as_empty(hello: Hello, own: Hello, flags: Flags, later_urls: Collection[str]) -> Welcome | Refusal:
@@ -184,7 +181,7 @@ class EmptyMember:
 
     def _wait(self, why: str, answers: Mapping[str, Answer]) -> None:
         now = trio.current_time()
-        if why != self.why or now - self._logged_at >= _REMIND_S:
+        if why != self.why or now - self._logged_at >= REMIND_S:
             self.why, self._logged_at = why, now
             reasons = [why, *(f"{url}: {_describe(answer)}" for url, answer in answers.items())]
             self.log("node.arrival.waiting", urls=list(answers), reasons=reasons)

@@ -38,6 +38,8 @@ from coord.wal.recovery import Recovery
 
 RETRY_S = 1.0
 """How long a joining member waits before it asks again."""
+REMIND_S = 30.0
+"""A node that waits says so this often. Otherwise the log would report that the wait has ended."""
 _OTHER_ID_CODES = (RefusalCode.REMOVED, RefusalCode.UNKNOWN_MEMBER, RefusalCode.OTHER_FLAGS)
 """The refusals of a cluster that may know this node by another id than its flags give it."""
 
@@ -283,6 +285,7 @@ async def found_or_join(
     handler = _ProbeHandler(flags, directory, release)
     peers = Peers(network, handler, log, clock, randomness, timeouts, Keyring.without_state(keys))
     logged_for = None
+    remind_at = 0.0
     while True:
         answers = await peers.probe(flags.other_urls, timeouts.probe_s)
         welcomes = [answer for answer in answers if isinstance(answer, Welcome) and answer.cluster_id]
@@ -303,9 +306,10 @@ async def found_or_join(
         else:
             directory.decide(JoinMode.BOOTSTRAPPED)
             return
-        if would_found is not logged_for:
+        if would_found is not logged_for or trio.current_time() >= remind_at:
             log("node.arrival.waiting", urls=flags.other_urls, reasons=reasons)
             logged_for = would_found
+            remind_at = trio.current_time() + REMIND_S
         on_wait(f"it has no data, and {why}")
         await trio.sleep(RETRY_S)
 

@@ -58,6 +58,8 @@ class Host:
             except BlockingIOError:
                 text = f"another 'coord init', 'coord join' or such a command runs in {self.layout.home}"
                 hint = "let it run, or stop it; 'coord invite' makes more tokens"
+                if not self.systemd:
+                    hint = "it may run the node: to restore or to join, stop it first; 'coord invite' makes more tokens"
                 raise exchange.NotYetError(text, hint=hint) from None
             yield
         finally:

@@ -358,13 +358,15 @@ class Setup(Host):
 
     def _start_again(self) -> None:
         config = self.config
-        if not checks.has_data(config):
+        if checks.has_data(config):
+            self.say(f"{config.name} is set up already. 'coord invite' makes a token for another host.")
+        else:
             remedy = (
                 f"mount its disk, or join with a token of 'coord invite --replace {config.name}'; "
-                "if all data are lost, run 'coord init --from BACKUP' on one host"
+                "if most members have lost their data, run 'coord recover' on one that has it; "
+                "if all have, stop their nodes, and run 'coord init --from BACKUP' on one host"
             )
             self.say(f"Warning: {config.data_dir} is empty, and this host founds no other cluster: {remedy}")
-        self.say(f"{config.name} is set up already. 'coord invite' makes a token for another host.")
         self._write_files()
         if self.systemd:
             self.start(lambda: self.say(f"{config.name} serves at {self.url}."))

@@ -39,7 +39,10 @@ def waiting_starts(logs: Logs) -> Iterator[Finding]:
         is_last = logs.coverage.is_whole(name, last.at_s, inf)
         if last.name == "node.arrival.waiting" and is_last:
             cause = f"{name} has an empty data directory, and waited for its peers: {'; '.join(last.texts('reasons'))}."
-            advice = "Start the other members, or mend what the text names."
+            advice = (
+                "Start the other members, or mend what the text names. If all members have lost their data, stop "
+                "them, and restore a backup with 'coord init --from BACKUP' or 'coord snapshot restore'."
+            )
             yield Finding("warning", name, last.at_s, inf, cause, advice, [last], lasting="Its log ends there.")
 
 
