@@ -104,6 +104,19 @@ def test_the_page_runs_and_a_repeat_changes_nothing(host, root):
     assert root.run("apply", "-", stdin=TEAMS.encode()) == MATCHES
 
 
+def test_the_page_finds_drift_in_a_checkout_without_secrets(root):
+    Path("ci.password").write_text("ci sesame\n")
+    text = f"{TEAMS}[users.ci]\nroles = ['root']\npassword-file = 'ci.password'\nsave-profile = 'ci.toml'\n"
+    root.apply(text)
+    for secret in ("shop.toml", "shop.password", "reports.password", "ci.password"):
+        Path(secret).unlink()
+    pattern, words = re.search(r"grep -Ev '(.*)' users.toml \| coord (.*)", PAGE).groups()
+    public = "\n".join(line for line in text.splitlines() if not re.search(pattern, line)).encode()
+    assert Operator().run(*words.split(), stdin=public) == MATCHES
+    root.run("user", "limit", "shop", "--clear")
+    assert "user shop: limit" in Operator().run(*words.split(), stdin=public, status=6)
+
+
 def test_what_is_taken_out_of_the_file_goes(host, root):
     wide = "namespace = 'shop/'\nprefix = ['a/', 'b/']\nroles = 'backup'\nquota-keys = 9\nleases = 5\nrequests = 99\n"
     root.apply(SHOP + wide)
