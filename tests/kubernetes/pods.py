@@ -59,7 +59,8 @@ def check_program(namespace: str, timeout_s: float = WAIT_S) -> None:
     """Wait until the program has found its lock and all its writes, in a check that begins after this call."""
 
     def checks() -> list[str]:
-        phase, log = get(f"-n {namespace} pod program")["status"]["phase"], log_of(namespace, "program")
+        phase = get(f"-n {namespace} pod program")["status"]["phase"]
+        log = log_of(namespace, "program")
         assert phase in ("Pending", "Running"), f"the program has ended:\n{log[-3000:]}"
         return [line for line in log.splitlines() if "writes are there" in line]
 

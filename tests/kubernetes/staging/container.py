@@ -81,7 +81,8 @@ class Container:
 def _identity(security: Any, of_image: str) -> list[str]:
     user, _, group = of_image.partition(":")
     if "runAsUser" in security:
-        user, group = security["runAsUser"], ""
+        user = security["runAsUser"]
+        group = ""
     assert int(user) != 0, "a pod would run as root"
     group = security.get("runAsGroup", group or 0)
     return [f"--reuid={user}", f"--regid={group}", f"--groups={security.get('fsGroup', group)}"]

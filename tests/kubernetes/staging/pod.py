@@ -48,7 +48,8 @@ class Pod:
         self._objects.plane.call("DELETE", self._path, options)
 
     def _write_names(self, address: str) -> None:
-        name, namespace = self._pod["metadata"]["name"], self._pod["metadata"]["namespace"]
+        name = self._pod["metadata"]["name"]
+        namespace = self._pod["metadata"]["namespace"]
         domain = self._pod["spec"].get("subdomain")
         full = f"{name}.{domain}.{namespace}.svc.cluster.local" if domain else ""
         (self._files / "hosts").write_text(f"127.0.0.1 localhost\n{address} {full} {name}\n")
@@ -92,7 +93,8 @@ class Pod:
     def _links(self) -> dict[str, str]:
         links = {"KUBERNETES_SERVICE_HOST": "10.96.0.1", "KUBERNETES_SERVICE_PORT": "443"}
         for service in self._objects["services"] if self._pod["spec"]["enableServiceLinks"] else []:
-            address, port = service["spec"]["clusterIP"], service["spec"]["ports"][0]["port"]
+            address = service["spec"]["clusterIP"]
+            port = service["spec"]["ports"][0]["port"]
             if service["metadata"]["namespace"] == self._pod["metadata"]["namespace"] and address != "None":
                 name = service["metadata"]["name"].upper().replace("-", "_")
                 links |= {f"{name}_SERVICE_HOST": address, f"{name}_PORT": f"tcp://{address}:{port}"}
@@ -101,7 +103,8 @@ class Pod:
     def _watch(self, container: Container) -> None:
         """Probe the container until it has ended, or has to end."""
         probes = {kind: self._spec.get(f"{kind}Probe") for kind in ("startup", "liveness", "readiness")}
-        has_started = is_ready = False
+        has_started = False
+        is_ready = False
         failures: Counter[str] = Counter()
         for second in count(1):
             self._pause(1)

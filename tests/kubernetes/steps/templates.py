@@ -23,7 +23,8 @@ def templates() -> None:
 
     objects = _objects("--api-versions=monitoring.coreos.com/v1/PodMonitor")
     assert objects["PrometheusRule"]["spec"] == yaml.safe_load((ROOT / "configs/monitoring/alerts.yml").read_text())
-    monitor, pod = objects["PodMonitor"]["spec"], objects["StatefulSet"]["spec"]["template"]
+    monitor = objects["PodMonitor"]["spec"]
+    pod = objects["StatefulSet"]["spec"]["template"]
     assert monitor["selector"]["matchLabels"] == pod["metadata"]["labels"]
     assert monitor["podMetricsEndpoints"][0]["port"] in [port["name"] for port in pod["spec"]["containers"][0]["ports"]]
 
