@@ -71,7 +71,7 @@ def with_gauges(scenario):
 
     def test(monkeypatch):
         clock, read = SimpleNamespace(time=lambda: 6000 + trio.current_time()), []
-        for module in ("server.catalog_gauges", "client.recipes.session.aio"):
+        for module in ("server.monitoring.catalog_gauges", "client.recipes.session.aio"):
             monkeypatch.setattr(f"coord.{module}.time", clock)
         monkeypatch.setattr(catalog_gauges, "_AT_ONCE", 2)
         monkeypatch.setattr(catalog_gauges, "together", lambda recipes: read.extend(recipes) or together(recipes))

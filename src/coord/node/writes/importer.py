@@ -1,4 +1,4 @@
-"""Proposes an entry for each part of a committed import, while this member leads. See `mvcc.imports`."""
+"""Proposes an entry for each part of a committed import, while this member leads. See `mvcc.writes.imports`."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ class ImportUnfinished(CommandError):
 
 @define
 class Batch:
-    """Collects changes. A few puts are one transaction. More are stored in the cluster first (`mvcc.imports`)."""
+    """Collects changes. A few puts are one transaction. More are stored first (`mvcc.writes.imports`)."""
 
     _client: BlockingClient
     _pool: Executor
