@@ -59,5 +59,5 @@ monitoring:
   # The labels by which your Prometheus selects them.
   labels: {}
 
-# How long each of the two Jobs waits for the cluster.
-jobTimeoutSeconds: 600
+# How long each of the two Jobs waits for the cluster. Keep it below Helm's --timeout, which is five minutes by default.
+jobTimeoutSeconds: 240

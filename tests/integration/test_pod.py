@@ -63,7 +63,7 @@ class Site:
         self.said.clear()
         release = OnLoopback("coord", "infra", self.node)
         deadline = time.monotonic() + START_TIMEOUT_S
-        return Hook(release, Values(1, teams, "", ""), self.api, self.place, deadline, self.said.append)
+        return Hook(release, Values(1, teams, "", "", ""), self.api, self.place, deadline, self.said.append)
 
     def connect(self, team: str):
         (profile := self.place / f"{team}.toml").write_text(self.api.secrets["infra", f"coord-{team}"]["profile.toml"])

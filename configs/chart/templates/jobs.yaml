@@ -85,6 +85,7 @@ spec:
             - {{ print "--settings=" ($.Values.settings | default dict | toJson) | include "coord.argument" }}
             - {{ print "--ca-secret=" ($.Values.caSecret | default "") | quote }}
             - --template={{ include "coord.member" $ | sha256sum }}
+            - --storage={{ toJson $.Values.storage | sha256sum }}
             - --timeout={{ int64 $.Values.jobTimeoutSeconds }}s
           terminationMessagePolicy: FallbackToLogsOnError
           resources:

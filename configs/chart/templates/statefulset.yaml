@@ -28,6 +28,7 @@ metadata:
   annotations:
     coord/size: {{ .Values.size | quote }}
     coord/template: {{ include "coord.member" . | sha256sum | quote }}
+    coord/storage: {{ toJson .Values.storage | sha256sum | quote }}
 spec:
   replicas: {{ .Values.size }}
   serviceName: {{ .Release.Name }}-peers

@@ -22,6 +22,7 @@ ZONES = {f"h{number}": "abc"[number % 3] for number in range(7)}
 """Five members leave room for a drain and for a lost host."""
 APPS = "apps"
 """A host for programs. Only pods that name it run there, so no drain touches them."""
+_READY = {"type": "Ready", "status": "True"}
 _LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 
 
@@ -46,7 +47,7 @@ class Hosts:
         room = {"cpu": "8", "memory": "32Gi", "pods": "50"}
         status = {
             "capacity": room,
-            "conditions": [{"type": "Ready", "status": "True"}],
+            "conditions": [_READY],
             "addresses": [{"type": "InternalIP", "address": network.GATEWAY}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": streams.PORT}},
         }
@@ -57,8 +58,13 @@ class Hosts:
         """Also for the guest, whose own clock is too slow for the control plane."""
         while True:
             spec = {"renewTime": time.strftime("%FT%T.000000Z", time.gmtime())}
-            names = [node["metadata"]["name"] for node in self._objects["nodes"]]
-            for name in filterfalse(self._objects.is_cut_off, names):
+            nodes = {node["metadata"]["name"]: node for node in self._objects["nodes"]}
+            for name in filterfalse(self._objects.is_cut_off, nodes):
+                # On a busy machine, a heartbeat can be so late that the control plane gives the host up.
+                if name in (*ZONES, APPS) and any(
+                    one["status"] == "Unknown" for one in nodes[name]["status"]["conditions"]
+                ):
+                    self._plane.call("PATCH", f"/api/v1/nodes/{name}/status", {"status": {"conditions": [_READY]}})
                 if self._plane.call("PATCH", f"{_LEASES}/{name}", {"spec": spec})[0] == 404:
                     self._plane.create(_LEASES, name, spec=spec)
             time.sleep(10)

@@ -50,7 +50,7 @@ def guest() -> None:
     with machine.booted():
         # The guest has one processor, and 3 GB.
         small = "--set resources.requests.cpu=100m --set resources.requests.memory=256Mi"
-        release.install(f"{small} --timeout={machine.WAIT_S}s")
+        release.install(f"{small} --timeout={machine.WAIT_S}s --set jobTimeoutSeconds={machine.WAIT_S}")
         release.check_members(machine.WAIT_S)
         pods.start_program("shop", "coord-shop", host="guest", timeout_s=machine.WAIT_S)
         for pod in get("pods --all-namespaces")["items"]:

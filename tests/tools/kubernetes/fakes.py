@@ -16,7 +16,7 @@ class FakeApi:
 
     def run(self, size: int = 3, ready: int = 3, update: str = "1") -> None:
         self.running = {
-            "metadata": {"annotations": {"coord/size": str(size), "coord/template": "old"}},
+            "metadata": {"annotations": {"coord/size": str(size), "coord/template": "old", "coord/storage": "old"}},
             "spec": {"replicas": size},
             "status": {"readyReplicas": ready, "currentRevision": "1", "updateRevision": update},
         }

@@ -12,6 +12,7 @@ from coord.tools.certs.cluster_ca import new_ca
 from coord.tools.certs.issue import make_ca
 from coord.tools.errors import CommandError
 from coord.tools.kubernetes import hooks
+from coord.tools.kubernetes.api import NotYet
 from coord.tools.kubernetes.hooks import Hook, Values
 from coord.tools.kubernetes.release import Release
 from coord.tools.kubernetes.teams import Teams
@@ -29,8 +30,8 @@ class Site:
         self.cluster = None
         self.said = []
 
-    def hook(self, size=3, teams=None, ca_secret="", template="old", deadline=0.0) -> Hook:
-        values = Values(size, teams or {}, ca_secret, template)
+    def hook(self, size=3, teams=None, ca_secret="", template="old", storage="old", deadline=0.0) -> Hook:
+        values = Values(size, teams or {}, ca_secret, template, storage)
         return Hook(RELEASE, values, self.api, self.work, deadline, self.said.append)
 
     def install(self, size: int = 3, **status) -> None:
@@ -158,14 +159,51 @@ def test_members_leave_in_one_step_before_their_pods(site: Site) -> None:
     assert site.said == ["member locks-3: remove", "member locks-4: remove"]
 
 
-def test_the_pods_follow_the_members_so_that_helm_finds_no_conflict(site: Site) -> None:
+@pytest.mark.parametrize(("old", "new"), [(3, 5), (5, 3)])
+def test_the_pods_of_all_members_run_while_those_change(site: Site, old: int, new: int, monkeypatch) -> None:
+    site.install(old)
+    replicas = []
+    monkeypatch.setattr(Hook, "_resize", lambda *_: replicas.append(site.api.running["spec"]["replicas"]))
+    site.hook(size=new).prepare()
+    assert replicas == [5]
+    assert site.api.running["spec"] == {"replicas": new}
+
+
+def test_a_job_that_helm_has_given_up_changes_no_member(site: Site, monkeypatch) -> None:
+    def refuse(*_):
+        raise NotYet("Unauthorized")
+
+    def connect(*_):
+        monkeypatch.setattr(FakeApi, "stateful_set", refuse)
+        return site.cluster
+
+    site.install(5)
+    monkeypatch.setattr(Hook, "_connect", connect)
+    with pytest.raises(CommandError, match="Unauthorized"):
+        site.hook(size=3).prepare()
+    assert not site.cluster.removals
+
+
+def test_other_storage_is_refused_before_a_member_is_removed(site: Site) -> None:
+    site.install(5)
+    with pytest.raises(CommandError, match="storage must stay") as refused:
+        site.hook(size=3, storage="new").prepare()
+    assert "'kubectl -n infra delete --cascade=orphan statefulset/locks'" in refused.value.hint
+    assert not site.cluster.removals
+
+
+def test_a_job_gives_no_advice_for_hosts(site: Site) -> None:
     site.install()
-    site.cluster.errors = [Unavailable("no leader")]
-    with pytest.raises(CommandError, match="no leader"):
+    site.cluster.errors = [Unavailable("locks-0 cannot be reached; remove a dead member before adding another")]
+    with pytest.raises(CommandError, match="reached; see with 'kubectl -n infra get pods'"):
         site.hook(size=5).prepare()
-    assert site.api.running["spec"] == {"replicas": 3}
-    site.hook(size=5).prepare()
-    assert site.api.running["spec"] == {"replicas": 5}
+
+
+def test_a_shrink_with_a_restart_waits_for_a_pod_that_is_down(site: Site) -> None:
+    site.install(5, ready=4)
+    with pytest.raises(CommandError, match="only 4 of 5 pods are ready"):
+        site.hook(size=3, template="new").prepare()
+    assert not site.cluster.removals
 
 
 def test_an_upgrade_undoes_kubectl_scale(site: Site) -> None:
@@ -212,7 +250,7 @@ def test_the_second_job_mends_the_members_and_waits_for_their_votes(site: Site, 
         (3, 2, "1", "old", False),
         (3, 2, "2", "new", False),
         (3, 3, "1", "new", False),
-        (3, 0, "1", "new", False),
+        (3, 1, "1", "new", False),
         (5, 4, "1", "new", False),
         (1, 1, "1", "new", False),
     ],

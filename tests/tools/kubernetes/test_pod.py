@@ -77,13 +77,19 @@ def test_a_backup_is_restored_when_it_has_arrived_and_only_once(tmp_path: Path) 
 
     again = start(tmp_path)
     assert not trio.run(again.try_restore, log)
-    assert "only backups that it has restored before" in again.why_not_found(1)
-    (tmp_path / "backups/later.snapshot").touch()
-    os.utime(tmp_path / "backups/later.snapshot", (0, 0))
-    assert "restore=locks-1/later.snapshot" in again.why_not_found(1)
-    for one in (tmp_path / "backups").glob("*.snapshot"):
-        one.unlink()
-    assert "has restored own.snapshot before" in again.why_not_found(1)
+    (tmp_path / "backups/older.snapshot").touch()
+    os.utime(tmp_path / "backups/older.snapshot", (0, 0))
+    why = again.why_not_found(1)
+    assert f"'kubectl -n infra exec locks-1 -- rm {tmp_path}/backups/.own.snapshot.restored'" in why
+    assert "restore=locks-1/own.snapshot'" in why
+
+    # Somebody follows the manual a second time.
+    file.write_text("later")
+    assert trio.run(again.try_restore, log)
+    file.unlink()
+    assert "restore=locks-1/older.snapshot'" in again.why_not_found(1)
+    (tmp_path / "backups/older.snapshot").unlink()
+    assert "lacks the backup" in again.why_not_found(1)
 
 
 def test_only_the_data_of_the_last_removed_member_is_kept(tmp_path: Path) -> None:

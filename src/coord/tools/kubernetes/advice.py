@@ -33,6 +33,7 @@ _REMEDIES: Final = {
         "only the chart's value size adds members. Upgrade the release with the size that you want. After "
         "'kubectl scale', first run '{kubectl} scale statefulset/{name} --replicas={size}'"
     ),
+    "remove a dead member before adding another": "see with '{kubectl} get pods' why that pod is down",
     "stop it; to use the host again": "its pod moves that data aside by itself",
     "To rejoin, stop this node": f"To rejoin, {_EMPTY_OWN}",
     "Restore this member from the others": f"To replace this member, {_EMPTY_OWN}",
@@ -58,7 +59,7 @@ _SCALED: Final = (
 )
 _ADDITIONS: Final = {
     "peer.link.failed": ("error", _SCALED),
-    "cluster.leader.missing": ("reason", _SCALED),
+    "cluster.leader.missing": ("reason", f"{_SCALED}. If the claims are from a larger cluster, set its size first"),
 }
 """By event, a field and what is added to it."""
 _FIELDS: Final = ("reason", "reasons", "error", "remedy")

@@ -25,6 +25,7 @@ from coord.protocol.entries import Member
 from coord.tools.certs.cluster_ca import new_ca
 from coord.tools.certs.files import read_certificates
 from coord.tools.errors import CommandError, file_errors
+from coord.tools.kubernetes.advice import Advice
 from coord.tools.kubernetes.api import Api, NotYet
 from coord.tools.kubernetes.release import CA_CERTIFICATE, CA_KEY, Release, root_profile
 from coord.tools.kubernetes.teams import Teams
@@ -36,6 +37,8 @@ SIZE_ANNOTATION: Final = "coord/size"
 """The value `size` of the running release. `kubectl scale` changes only the replicas."""
 TEMPLATE_ANNOTATION: Final = "coord/template"
 """A hash of the StatefulSet's pod template."""
+STORAGE_ANNOTATION: Final = "coord/storage"
+"""A hash of the value `storage`."""
 _CA_DAYS_MIN: Final = 180
 """A CA of cert-manager lasts 90 days by default."""
 _PAUSE_S: Final = 1.0
@@ -52,6 +55,8 @@ class Values:
     """Empty if the chart makes the CA."""
     template: str
     """See `TEMPLATE_ANNOTATION`."""
+    storage: str
+    """See `STORAGE_ANNOTATION`."""
 
 
 @frozen
@@ -77,19 +82,28 @@ class Hook:
         if not running:
             self._check_ca_lasts()
             return
+        size = self.values.size
         annotations = running["metadata"]["annotations"]
+        old_size = int(annotations[SIZE_ANNOTATION])
+        if size - old_size > LEARNERS_MAX:
+            raise CommandError(f"at most {LEARNERS_MAX} members can be added at once", hint="set size=5 first")
+        if annotations.get(STORAGE_ANNOTATION) != self.values.storage:
+            hint = f"to go on, first run 'kubectl -n {self.release.namespace} delete --cascade=orphan statefulset/"
+            hint += f"{self.release.name}'. Then only new claims get the new value"
+            raise CommandError("Kubernetes lets no StatefulSet change its claims, so storage must stay", hint=hint)
+        # After one `kubectl scale`, kubectl owns the field `replicas` for good, and Helm 4 refuses to change it. It
+        # does accept a field that has the value that it wants. More pods come first, because the quorum may need them.
+        scale = partial(self.api.scale, self.release.namespace, self.release.name, size)
+        if running["spec"]["replicas"] < size:
+            self._repeat(scale)
         if annotations.get(TEMPLATE_ANNOTATION) != self.values.template:
-            self._repeat(self._check_restart_is_safe)
+            self._repeat(partial(self._check_restart_is_safe, old_size))
         # With the same size, the cluster need not answer. The upgrade may be what mends it.
-        if (old_size := int(annotations[SIZE_ANNOTATION])) != self.values.size:
-            if self.values.size - old_size > LEARNERS_MAX:
-                raise CommandError(f"at most {LEARNERS_MAX} members can be added at once", hint="set size=5 first")
+        if old_size != size:
             with self._connect(root) as client:
                 self._repeat(partial(self._resize, client))
-        # After one `kubectl scale`, kubectl owns the field `replicas` for good. Helm 4 would then refuse to change it,
-        # with the members changed already. It does accept a field that has the value that it wants.
-        if running["spec"]["replicas"] != self.values.size:
-            self._repeat(partial(self.api.scale, self.release.namespace, self.release.name, self.values.size))
+        if running["spec"]["replicas"] > size:
+            self._repeat(scale)
 
     def finish(self) -> None:
         """Apply the teams, and wait until each pod is a voter. Raises `CommandError`."""
@@ -115,7 +129,7 @@ class Hook:
                 # A change of members is refused while a learner catches up, or a pod restarts.
                 if not (is_outage(error) or isinstance(error, FailedPrecondition)):
                     raise CommandError(str(error), hint=self._see_logs) from error
-                why = str(error)
+                why = Advice(self.release, "POD", lambda: self.values.size).reword(str(error))
             if wait.is_over:
                 raise CommandError(f"the Job has waited in vain: {why}", hint=self._see_logs)
             if why != said:
@@ -171,18 +185,21 @@ class Hook:
     def _connect(self, root: Profile) -> BlockingClient:
         return connect_sync(root.endpoints, timeout=_CALL_TIMEOUT_S, tls=root.tls(), profile="")
 
-    def _check_restart_is_safe(self) -> None:
+    def _check_restart_is_safe(self, old_size: int) -> None:
         """An update ignores the disruption budget. It stops the last pod even while the first is down."""
-        running = self._running()
-        status = running.get("status", {})
-        size = int(running["metadata"]["annotations"][SIZE_ANNOTATION]) if running else 0
+        status = self._running().get("status", {})
         ready = status.get("readyReplicas", 0)
-        # An update that is stuck can only be ended by another one.
-        is_updating = status.get("currentRevision") != status.get("updateRevision")
-        if ready < size and ready == size // 2 + 1 and not is_updating:
-            raise NotYet(f"only {ready} of {size} pods are ready, so the restart of one would stop the cluster")
+        # Without a quorum there is none to lose. And an update that is stuck can only be ended by another one.
+        if ready >= old_size or ready <= old_size // 2 or status.get("currentRevision") != status.get("updateRevision"):
+            return
+        # The pods that are down may be among those that stay.
+        staying = min(old_size, self.values.size)
+        if staying - (old_size - ready) - 1 <= staying // 2:
+            raise NotYet(f"only {ready} of {old_size} pods are ready, so the restart of one could stop the cluster")
 
     def _resize(self, client: BlockingClient) -> None:
+        # When Helm gives up, it deletes this Job's account, but not the Job. This request fails from then on.
+        self._running()
         pods = {_host(self.release.peer_url(pod)): pod for pod in self.release.pods(self.values.size)}
         members = {_host(member.peer_urls[0]): member for member in client.member_list().members}
         if leaving := [member for host, member in members.items() if host not in pods]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable
 from contextlib import suppress
+from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,6 +26,7 @@ from coord.tools.kubernetes.release import CA_CERTIFICATE, CA_KEY, Release
 Restore = Callable[[ServeConfig, Path, Path], Contents]
 """Makes a data directory from a backup. Raises `NodeError` or `CommandError`."""
 
+_END_BYTES: Final = 4_096
 _REMOVED: Final = "removed"
 _RESTORED: Final = "restored"
 """Directories beside the data directory."""
@@ -110,22 +112,25 @@ class Pod(Platform):
         pod = self.config.name
         if name := self.values.restore(pod):
             file = self._backups / name
-            if not _mark(file).exists():
-                if not file.is_file():
-                    copy = f"kubectl -n {self.release.namespace} cp FILE {pod}:{file}"
-                    return f"{pod} lacks the backup of the value restore. Correct that value, or run '{copy}'"
+            if not file.is_file() and not (_mark(file).exists() and self._files()):
+                copy = f"kubectl -n {self.release.namespace} cp FILE {pod}:{file}"
+                return f"{pod} lacks the backup of the value restore. Correct that value, or run '{copy}'"
+            if file.is_file() and not _was_restored(file):
                 if self._failed == _version(file):
                     return f"{pod} cannot restore {name}: see the event node.restore.failed"
                 return f"{pod} restores {name} when all members are empty"
         if not (files := self._files()):
-            return f"{pod} has restored {name} before. Name another backup in the value restore" if name else ""
-        begin_empty = f"To begin empty, uninstall the release, and delete its claims backups-{self.release.name}-N"
-        if not (unused := [file for file in files if not _mark(file).exists()]):
-            return f"{pod} has only backups that it has restored before. Copy one to another name. {begin_empty}"
-        upgrade = f"helm -n {self.release.namespace} upgrade {self.release.name} configs/chart --reuse-values"
+            return ""
+        newest = files[-1]
+        helm = f"helm -n {self.release.namespace} upgrade {self.release.name} configs/chart --reuse-values"
+        steps = f"'{helm} --set restore={pod}/{newest.name}'"
+        if _was_restored(newest):
+            unmark = f"kubectl -n {self.release.namespace} exec {pod} -- rm {_mark(newest)}"
+            steps = f"'{unmark}', because it was restored before. Then run {steps}"
+        claims = f"backups-{self.release.name}-N"
         return (
-            f"{pod} founds no cluster beside its own backups. To restore its newest one, run '{upgrade} --set "
-            f"restore={pod}/{unused[-1].name}'. Another pod may name a newer one. {begin_empty}"
+            f"{pod} founds no cluster beside its own backups. To restore its newest one, run {steps}. Another pod may "
+            f"name a newer one. To begin empty, uninstall the release, and delete its claims {claims}"
         )
 
     def _files(self) -> list[Path]:
@@ -138,7 +143,7 @@ class Pod(Platform):
         """See `Platform`. The value may stay set, so each backup is restored only once."""
         file = self._backups / self.values.restore(self.config.name)
         version = _version(file)
-        if not file.is_file() or _mark(file).exists() or self._failed == version:
+        if not file.is_file() or _was_restored(file) or self._failed == version:
             return False
         log("node.restore.started", file=str(file))
         try:
@@ -152,7 +157,7 @@ class Pod(Platform):
         log("node.restore.finished", file=str(file), revision=revision, keys=contents.keys, notes=list(contents.notes))
         # The mark comes first. After a crash, the members then wait and say why. Without it, they might restore this
         # backup again at their next loss, months later.
-        write_atomically(_mark(file), "", 0o644)
+        write_atomically(_mark(file), _fingerprint(file), 0o644)
         self._is_restored = True
         return True
 
@@ -183,6 +188,20 @@ class Pod(Platform):
 def _mark(backup: Path) -> Path:
     """This file says that a backup was restored. It lies beside that, so that it outlasts the data."""
     return backup.with_name(f".{backup.name}.restored")
+
+
+def _was_restored(backup: Path) -> bool:
+    """The name is not enough, because people save each last backup under the same one."""
+    with suppress(OSError):
+        return _mark(backup).read_text() == _fingerprint(backup)
+    return False
+
+
+def _fingerprint(backup: Path) -> str:
+    """A backup ends with a checksum of its content, so its end stands for all of it."""
+    with backup.open("rb") as file:
+        file.seek(max(0, backup.stat().st_size - _END_BYTES))
+        return sha256(file.read()).hexdigest()
 
 
 def _version(file: Path) -> tuple[Path, int, int]:

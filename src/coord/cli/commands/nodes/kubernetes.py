@@ -96,7 +96,8 @@ def _check_settings(release: Release, settings: Mapping[str, str]) -> None:
 def _run_hook(step: Callable[[Hook], None], line: Parsed, settings: Settings) -> None:
     release = _release(line)
     _check_settings(release, line.given.get("settings", {}))
-    values = Values(line.number("size"), line.given.get("teams", {}), line.text("ca-secret"), line.text("template"))
+    texts = map(line.text, ("ca-secret", "template", "storage"))
+    values = Values(line.number("size"), line.given.get("teams", {}), *texts)
     deadline = time.monotonic() + line.seconds("timeout")
     step(Hook(release, values, ApiServer.of_pod(os.environ), Path(line.text("run-dir")), deadline, show_message))
 
@@ -122,7 +123,8 @@ def _hook(name: str, step: Callable[[Hook], None], text: str) -> Command:
             Flag("settings", "The value settings.", None, _settings_value, "JSON"),
             Flag("ca-secret", "The value caSecret.", "", str, "NAME"),
             Flag("template", "A hash of the new pod template. If it differs, the pods will restart.", "", str, "HASH"),
-            Flag("timeout", "How long to wait in all.", 600.0, duration_value, "DURATION"),
+            Flag("storage", "A hash of the value storage, which must not change.", "", str, "HASH"),
+            Flag("timeout", "How long to wait in all.", 240.0, duration_value, "DURATION"),
         ),
         has_global_flags=False,
     )
