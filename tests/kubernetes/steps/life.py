@@ -106,11 +106,12 @@ def drain() -> None:
     hosts = {name: pod["spec"]["nodeName"] for name, pod in release.member_pods().items()}
     first = hosts.pop(release.leader())
     sh(f"kubectl cordon --selector=staged; kubectl drain {first} --timeout=2m")
-    assert "disruption budget" in refused(f"kubectl drain {hosts.popitem()[1]} --timeout=15s")
+    assert "disruption budget" in refused(f"kubectl drain {min(hosts.values())} --timeout=15s")
     pods.check_program("shop")
-    sh(f"kubectl uncordon --selector=staged,kubernetes.io/hostname!={first}")
+    # If a host with a member came back first, the pod would go there, and the next step would lose two members.
+    sh(f"kubectl uncordon {min(ZONES.keys() - {first, *hosts.values()})}")
     release.check()
-    sh(f"kubectl uncordon {first}")
+    sh("kubectl uncordon --selector=staged")
 
 
 def lost_host() -> None:

@@ -74,6 +74,13 @@ def test_a_refusal_has_the_words_of_the_server(served, status: int, error) -> No
         api.create_secret("n", "s", {})
 
 
+def test_a_secret_that_may_not_be_read_does_not_count_as_missing(served) -> None:
+    server, api = served
+    server.answer = 403, {}
+    with pytest.raises(NotYet, match="refuses GET"):
+        api.secret("n", "s")
+
+
 def test_a_server_of_another_ca_gets_no_token(served) -> None:
     server, api = served
     trustme.CA().cert_pem.write_to_path(api.account / "ca.crt")

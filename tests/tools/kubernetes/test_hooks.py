@@ -146,10 +146,10 @@ def test_a_team_keeps_the_password_of_its_secret_and_hears_of_another_ca() -> No
     secret = api.secrets["infra", "locks-shop"]
     assert (secret["username"], secret["password"], secret["ca.crt"]) == ("shop", user.password, "one CA")
     assert 'endpoints = ["https://locks.infra.svc:7379"]' in secret["profile.toml"]
-    for ca in ("one CA", "another CA"):
-        Teams.read(RELEASE, api, values).create_secrets(ca, said.append)
-    assert said[0] == "Secret infra/locks-shop: create"
-    assert ["another certificate of the CA" in line for line in said[1:]] == [True]
+    Teams.read(RELEASE, api, values).create_secrets("one CA", said.append)
+    assert said == ["Secret infra/locks-shop: create"]
+    Teams.read(RELEASE, api, values).create_secrets("another CA", said.append)
+    assert "another certificate of the CA" in said[1]
 
 
 def test_members_leave_in_one_step_before_their_pods(site: Site) -> None:
@@ -199,11 +199,20 @@ def test_a_job_gives_no_advice_for_hosts(site: Site) -> None:
         site.hook(size=5).prepare()
 
 
-def test_a_shrink_with_a_restart_waits_for_a_pod_that_is_down(site: Site) -> None:
-    site.install(5, ready=4)
-    with pytest.raises(CommandError, match="only 4 of 5 pods are ready"):
-        site.hook(size=3, template="new").prepare()
+@pytest.mark.parametrize(("old", "new"), [(5, 3), (3, 5)])
+def test_a_new_size_with_a_restart_waits_for_a_pod_that_is_down(site: Site, old: int, new: int) -> None:
+    site.install(old, ready=old - 1)
+    with pytest.raises(CommandError, match=f"only {old - 1} of {old} pods are ready"):
+        site.hook(size=new, template="new").prepare()
     assert not site.cluster.removals
+
+
+def test_the_right_number_of_pods_is_left_to_helm(site: Site, monkeypatch) -> None:
+    site.install()
+    scaled = []
+    monkeypatch.setattr(FakeApi, "scale", lambda *arguments: scaled.append(arguments))
+    site.hook().prepare()
+    assert not scaled
 
 
 def test_an_upgrade_undoes_kubectl_scale(site: Site) -> None:

@@ -44,7 +44,9 @@ def test_a_pod_names_its_newest_backup_and_restores_none_unasked(tmp_path: Path)
         (file := tmp_path / f"backups/{name}.snapshot").write_text(name)
         os.utime(file, (0, made_at))
     line = "helm -n infra upgrade locks configs/chart --reuse-values --set restore=locks-1/last.snapshot"
-    assert f"'{line}'" in pod.why_not_found(1)
+    assert f"To restore its newest one, run '{line}'." in pod.why_not_found(1)
+    (tmp_path / "restore").write_text("locks-1/typo.snapshot")
+    assert "lacks the backup of the value restore" in pod.why_not_found(1)
     assert not trio.run(pod.try_restore, RecordingLog())
     (tmp_path / "restore").write_text("locks-0/last.snapshot")
     assert not trio.run(pod.try_restore, RecordingLog())
@@ -63,6 +65,7 @@ def test_a_backup_is_restored_when_it_has_arrived_and_only_once(tmp_path: Path) 
     file.write_text("cut")
     assert not trio.run(pod.try_restore, log)
     assert not trio.run(pod.try_restore, log)
+    assert log.of("node.restore.started") == [{"file": str(file)}]
     assert log.of("node.restore.failed") == [{"file": str(file), "reason": "it is cut off"}]
     assert "cannot restore own.snapshot" in pod.why_not_found(1)
 
