@@ -76,7 +76,10 @@ def test_a_killed_leader_and_then_no_quorum(calm: ProcessCluster) -> None:
     leader, since_s = calm.leader(), time.time()
     calm[leader].kill()
     second = calm.leader()
-    assert f"{second} took over" in expect(calm.directory, "member_died", leader, since_s)
+    # A process that dies with unread data resets its link. That does not show how the process ended.
+    reset = b'"direction":"in","end":"broken","reason":"Connection reset'
+    kind = "unknown" if all(reset in node.log_path.read_bytes() for node in calm.running) else "member_died"
+    assert f"{second} took over" in expect(calm.directory, kind, leader, since_s)
     calm[second].kill()
     expect(calm.directory, "quorum_lost", None, since_s)
 
@@ -84,7 +87,8 @@ def test_a_killed_leader_and_then_no_quorum(calm: ProcessCluster) -> None:
     (last,) = calm.running
     command = [sys.executable, "-m", "coord", "explain", f"--endpoints={last.endpoint}"]
     said = subprocess.run(command, capture_output=True, text=True, check=True, timeout=WAIT_S).stdout
-    assert f"The process of {leader} died" in said
+    assert f"{second} took over from {leader}" in said
+    assert f"Without {' and '.join(sorted((leader, second)))}, too few" in said
     assert all(f"{name} gave no events" in said for name in (leader, second))
 
 
