@@ -64,7 +64,8 @@ class InMemory(Cluster):
         if path == "kv/range":
             answer = self._range(body)
         elif path == "kv/txn":
-            writes = [one.get("request_put") or one["request_delete_range"] for one in body["success"]]
+            flat = [one["request_txn"]["success"][0] if "request_txn" in one else one for one in body["success"]]
+            writes = [one.get("request_put") or one["request_delete_range"] for one in flat]
             self.history.append({b64decode(w["key"]): b64decode(w["value"]) if "value" in w else None for w in writes})
         return {**answer, "header": {"revision": self.newest}}
 
