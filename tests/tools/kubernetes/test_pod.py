@@ -38,6 +38,14 @@ def test_a_pod_without_backups_may_found_whatever_another_one_restores(tmp_path:
     assert not pod.why_not_found(1)
 
 
+def test_a_pod_that_cannot_read_its_backups_founds_nothing(tmp_path: Path) -> None:
+    pod = start(tmp_path)
+    (tmp_path / "backups").rmdir()
+    assert not pod.why_not_found(1), "the first backup makes the directory"
+    (tmp_path / "backups").touch()
+    assert pod.why_not_found(1) == f"locks-1 cannot tell whether {tmp_path}/backups has backups: Not a directory"
+
+
 def test_a_pod_names_its_newest_backup_and_restores_none_unasked(tmp_path: Path) -> None:
     pod = start(tmp_path)
     for made_at, name in enumerate(("a", "z", "last")):

@@ -109,19 +109,38 @@ class Pod(Platform):
 
     def why_not_found(self, member: int) -> str:
         """See `Platform`. The volume is this pod's own, so each backup there counts."""
+        try:
+            newest = self._newest_backup()
+            why = self._state_of_restore(has_backups=newest is not None)
+        except OSError as error:
+            return f"{self.config.name} cannot tell whether {self._backups} has backups: {error.strerror}"
+        return why or ("" if newest is None else self._how_to_restore(newest))
+
+    def _newest_backup(self) -> Path | None:
+        """Raises `OSError`. `glob` would take an unreadable directory for an empty one."""
+        files = self._backups.iterdir() if self._backups.exists() else ()
+        backups = (file for file in files if file.suffix == ".snapshot")
+        return max(backups, key=lambda file: file.stat().st_mtime_ns, default=None)
+
+    def _state_of_restore(self, *, has_backups: bool) -> str:
+        """Return what has become of the value restore, or nothing if this pod has nothing left to restore."""
         pod = self.config.name
-        if name := self.values.restore(pod):
-            file = self._backups / name
-            if not file.is_file() and not (_mark(file).exists() and self._files()):
-                copy = f"kubectl -n {self.release.namespace} cp FILE {pod}:{file}"
-                return f"{pod} lacks the backup of the value restore. Correct that value, or run '{copy}'"
-            if file.is_file() and not _was_restored(file):
-                if self._failed == _version(file):
-                    return f"{pod} cannot restore {name}: see the event node.restore.failed"
-                return f"{pod} restores {name} when all members are empty"
-        if not (files := self._files()):
+        if not (name := self.values.restore(pod)):
             return ""
-        newest = files[-1]
+        file = self._backups / name
+        if not file.is_file():
+            if has_backups and _mark(file).exists():
+                return ""  # it was restored, and newer backups have displaced it
+            copy = f"kubectl -n {self.release.namespace} cp FILE {pod}:{file}"
+            return f"{pod} lacks the backup of the value restore. Correct that value, or run '{copy}'"
+        if _was_restored(file):
+            return ""
+        if self._failed == _version(file):
+            return f"{pod} cannot restore {name}: see the event node.restore.failed"
+        return f"{pod} restores {name} when all members are empty"
+
+    def _how_to_restore(self, newest: Path) -> str:
+        pod = self.config.name
         helm = f"helm -n {self.release.namespace} upgrade {self.release.name} configs/chart --reuse-values"
         steps = f"'{helm} --set restore={pod}/{newest.name}'"
         if _was_restored(newest):
@@ -132,12 +151,6 @@ class Pod(Platform):
             f"{pod} founds no cluster beside its own backups. To restore its newest one, run {steps}. Another pod may "
             f"name a newer one. To begin empty, uninstall the release, and delete its claims {claims}"
         )
-
-    def _files(self) -> list[Path]:
-        """Return the backups, the oldest first."""
-        with suppress(OSError):
-            return sorted(self._backups.glob("*.snapshot"), key=lambda file: file.stat().st_mtime_ns)
-        return []
 
     async def try_restore(self, log: Log) -> bool:
         """See `Platform`. The value may stay set, so each backup is restored only once."""
