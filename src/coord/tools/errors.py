@@ -52,6 +52,10 @@ class CommandError(Exception):
         return self.__cause__.kind if isinstance(self.__cause__, ApiError | CommandError) else Kind.OTHER
 
 
+class NotYetError(CommandError):
+    """A step has failed for a reason that may pass."""
+
+
 def bad_arguments(text: str, hint: str = "") -> CommandError:
     """Return the error for a command line with wrong arguments."""
     return CommandError(text, status=EXIT_ARGUMENTS, hint=hint)

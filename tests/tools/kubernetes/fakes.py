@@ -6,7 +6,7 @@ from typing import Any
 from attrs import define, field
 
 from coord.protocol.entries import Member
-from coord.tools.kubernetes.api import NotYet
+from coord.tools.errors import NotYetError
 
 
 @define
@@ -32,7 +32,7 @@ class FakeApi:
 
     def create_secret(self, namespace: str, name: str, texts: dict[str, str], kind: str = "Opaque") -> None:
         if (namespace, name) in self.secrets:
-            raise NotYet("it exists already")
+            raise NotYetError("it exists already")
         self.secrets[namespace, name] = dict(texts)
 
 

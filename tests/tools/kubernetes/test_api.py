@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 import trustme
 
-from coord.tools.errors import CommandError
-from coord.tools.kubernetes.api import ApiServer, NotYet
+from coord.tools.errors import CommandError, NotYetError
+from coord.tools.kubernetes.api import ApiServer
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -66,25 +66,28 @@ def test_a_stateful_set_is_scaled(served) -> None:
     assert server.asked == ("PUT", "/apis/apps/v1/namespaces/n/statefulsets/s/scale", "Bearer t0ken", scale)
 
 
-@pytest.mark.parametrize(("status", "error"), [(403, NotYet), (404, NotYet), (409, NotYet), (422, CommandError)])
+@pytest.mark.parametrize(
+    ("status", "error"), [(403, NotYetError), (404, NotYetError), (409, NotYetError), (422, CommandError)]
+)
 def test_a_refusal_has_the_words_of_the_server(served, status: int, error) -> None:
     server, api = served
     server.answer = status, {"message": "not now"}
-    with pytest.raises(error, match="refuses POST /api/v1/namespaces/n/secrets: not now"):
+    with pytest.raises(error, match="refuses POST /api/v1/namespaces/n/secrets: not now") as raised:
         api.create_secret("n", "s", {})
+    assert raised.type is error
 
 
 def test_a_secret_that_may_not_be_read_does_not_count_as_missing(served) -> None:
     server, api = served
     server.answer = 403, {}
-    with pytest.raises(NotYet, match="refuses GET"):
+    with pytest.raises(NotYetError, match="refuses GET"):
         api.secret("n", "s")
 
 
 def test_a_server_of_another_ca_gets_no_token(served) -> None:
     server, api = served
     trustme.CA().cert_pem.write_to_path(api.account / "ca.crt")
-    with pytest.raises(NotYet, match="CERTIFICATE_VERIFY_FAILED"):
+    with pytest.raises(NotYetError, match="CERTIFICATE_VERIFY_FAILED"):
         api.secret("n", "s")
     assert not hasattr(server, "asked")
 

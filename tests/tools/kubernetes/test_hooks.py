@@ -10,9 +10,8 @@ from coord.errors import FailedPrecondition, PermissionDenied, Unavailable
 from coord.protocol.entries import Member
 from coord.tools.certs.cluster_ca import new_ca
 from coord.tools.certs.issue import make_ca
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, NotYetError
 from coord.tools.kubernetes import hooks
-from coord.tools.kubernetes.api import NotYet
 from coord.tools.kubernetes.hooks import Hook, Values
 from coord.tools.kubernetes.release import Release
 from coord.tools.kubernetes.teams import Teams
@@ -171,7 +170,7 @@ def test_the_pods_of_all_members_run_while_those_change(site: Site, old: int, ne
 
 def test_a_job_that_helm_has_given_up_changes_no_member(site: Site, monkeypatch) -> None:
     def refuse(*_):
-        raise NotYet("Unauthorized")
+        raise NotYetError("Unauthorized")
 
     def connect(*_):
         monkeypatch.setattr(FakeApi, "stateful_set", refuse)

@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol
 
 from attrs import frozen
 
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, NotYetError
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _TIMEOUT_S: Final = 30.0
@@ -22,12 +22,8 @@ _FINAL: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY)
 """Even a 403 may pass, because the API server learns of a new RoleBinding a moment after it has stored it."""
 
 
-class NotYet(Exception):
-    """A step must wait. The text says for what."""
-
-
 class Api(Protocol):
-    """Each method raises `NotYet` if a repeat can help, and else `CommandError`."""
+    """Each method raises `NotYetError` if a repeat can help, and else `CommandError`."""
 
     def stateful_set(self, namespace: str, name: str) -> Mapping[str, Any] | None:
         """Return a StatefulSet, if it exists."""
@@ -93,10 +89,10 @@ class ApiServer:
                 response = connection.getresponse()
                 answer: Mapping[str, Any] = json.load(response)
         except (OSError, HTTPException, ValueError) as error:
-            raise NotYet(f"the API server of Kubernetes does not answer: {error}") from None
+            raise NotYetError(f"the API server of Kubernetes does not answer: {error}") from None
         if response.status in (HTTPStatus.OK, HTTPStatus.CREATED):
             return answer
         if response.status == HTTPStatus.NOT_FOUND and method == "GET":
             return None
         why = f"the API server of Kubernetes refuses {method} {path}: {answer.get('message', response.status)}"
-        raise CommandError(why) if response.status in _FINAL else NotYet(why)
+        raise CommandError(why) if response.status in _FINAL else NotYetError(why)

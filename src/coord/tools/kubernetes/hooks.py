@@ -24,9 +24,9 @@ from coord.limits import LEARNERS_MAX
 from coord.protocol.entries import Member
 from coord.tools.certs.cluster_ca import new_ca
 from coord.tools.certs.files import read_certificates
-from coord.tools.errors import CommandError, file_errors
+from coord.tools.errors import CommandError, NotYetError, file_errors
 from coord.tools.kubernetes.advice import Advice
-from coord.tools.kubernetes.api import Api, NotYet
+from coord.tools.kubernetes.api import Api
 from coord.tools.kubernetes.release import CA_CERTIFICATE, CA_KEY, Release, root_profile
 from coord.tools.kubernetes.teams import Teams
 from coord.tools.wait import Wait
@@ -123,7 +123,7 @@ class Hook:
         while True:
             try:
                 return step()
-            except NotYet as error:
+            except NotYetError as error:
                 why = str(error)
             except CoordError as error:
                 # A change of members is refused while a learner catches up, or a pod restarts.
@@ -155,7 +155,7 @@ class Hook:
         name = self.values.ca_secret or self.release.secret("ca")
         if (texts := self.api.secret(namespace, name)) is None:
             if self.values.ca_secret:
-                raise NotYet(f"the Secret {namespace}/{name} of the value caSecret does not exist")
+                raise NotYetError(f"the Secret {namespace}/{name} of the value caSecret does not exist")
             if not may_create:
                 # The pods would read the new CA at once, and refuse each other's certificates.
                 hint = "put your copy back; or uninstall, delete the Secrets of the teams, and install again"
@@ -195,7 +195,9 @@ class Hook:
         # The pods that are down may be among those that stay.
         staying = min(old_size, self.values.size)
         if staying - (old_size - ready) - 1 <= staying // 2:
-            raise NotYet(f"only {ready} of {old_size} pods are ready, so the restart of one could stop the cluster")
+            raise NotYetError(
+                f"only {ready} of {old_size} pods are ready, so the restart of one could stop the cluster"
+            )
 
     def _resize(self, client: BlockingClient) -> None:
         # When Helm gives up, it deletes this Job's account, but not the Job. This request fails from then on.
@@ -213,7 +215,7 @@ class Hook:
 
     def _check_voters(self, client: BlockingClient) -> None:
         if learners := sorted(_name(member) for member in client.member_list().members if member.is_learner):
-            raise NotYet(f"these members have not caught up: {', '.join(learners)}")
+            raise NotYetError(f"these members have not caught up: {', '.join(learners)}")
 
 
 def _host(url: str) -> str:

@@ -53,7 +53,7 @@ class Teams:
 
     @classmethod
     def read(cls, release: Release, api: Api, values: Mapping[str, Mapping[str, Any]]) -> Teams:
-        """Check the value `teams`, and read the Secrets. Raises `CommandError` and `NotYet`, and changes nothing."""
+        """Check the value `teams`, and read the Secrets. Raises `CommandError`, and changes nothing."""
         declared = _declaration(values)
         teams = []
         for name, team in values.items():

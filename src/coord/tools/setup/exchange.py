@@ -18,16 +18,12 @@ from coord.config import Url
 from coord.config.addresses import parse_url
 from coord.limits import MIB
 from coord.protocol.invites import JOIN_PATH, Token, ca_pin
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, NotYetError
 from coord.transport.tls.context import Tls
 
 TIMERS: Final = frozenset(("heartbeat-interval", "election-timeout", "suspicion-timeout"))
 _DIAL_S: Final = 10.0
 _ANSWER_S: Final = 30.0
-
-
-class NotYetError(CommandError):
-    """A step has failed for a reason that may pass."""
 
 
 @frozen

@@ -17,7 +17,7 @@ from coord.client.sync.client import BlockingClient, connect_sync
 from coord.config import ServeConfig, Url, read_file
 from coord.errors import ConnectionFailed, CoordError
 from coord.tools.certs.cluster_ca import sign_root
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, NotYetError
 from coord.tools.setup import exchange, process
 from coord.tools.setup.foreground import run_beside
 from coord.tools.setup.layout import LOOPBACK, Layout
@@ -60,7 +60,7 @@ class Host:
                 hint = "let it run, or stop it; 'coord invite' makes more tokens"
                 if not self.systemd:
                     hint = "it may run the node: to restore or to join, stop it first; 'coord invite' makes more tokens"
-                raise exchange.NotYetError(text, hint=hint) from None
+                raise NotYetError(text, hint=hint) from None
             yield
         finally:
             os.close(lock)
@@ -71,13 +71,13 @@ class Host:
 
         def check_stopped() -> None:
             if self.is_running():
-                raise exchange.NotYetError(f"a process still uses {self.config.data_dir}: stop it")
+                raise NotYetError(f"a process still uses {self.config.data_dir}: stop it")
 
         def lock() -> None:
             try:
                 held.enter_context(self.locked())
-            except exchange.NotYetError:
-                raise exchange.NotYetError(f"the node in {self.layout.home} has not stopped yet") from None
+            except NotYetError:
+                raise NotYetError(f"the node in {self.layout.home} has not stopped yet") from None
 
         with ExitStack() as held:
             if self.systemd:
@@ -127,9 +127,9 @@ class Host:
         while True:
             try:
                 return step()
-            except (exchange.NotYetError, CoordError) as error:
+            except (NotYetError, CoordError) as error:
                 # Any failed connection may pass here, because the command itself is changing nodes and their keys.
-                if not (may_pass(error) or isinstance(error, exchange.NotYetError | ConnectionFailed)):
+                if not (may_pass(error) or isinstance(error, NotYetError | ConnectionFailed)):
                     raise
                 if (latest := progress()) != reached:
                     reached = latest

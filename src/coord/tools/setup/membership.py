@@ -16,10 +16,10 @@ from coord.config.addresses import parse_url
 from coord.errors import FailedPrecondition, Kind
 from coord.protocol.entries import Member
 from coord.protocol.invites import Token, ca_pin, parse_record
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, NotYetError
 from coord.tools.member_names import find_member
 from coord.tools.setup import keys
-from coord.tools.setup.exchange import Contact, NotYetError, contact
+from coord.tools.setup.exchange import Contact, contact
 from coord.transport.tls.context import Tls, read_pem
 from coord.transport.tls.der import key_in
 from coord.transport.tls.inline import InlineTls

@@ -17,9 +17,8 @@ from coord.errors import ApiError, ClientError, ConnectionFailed, Kind, NodeErro
 from coord.members_file import read_members
 from coord.protocol.entries import Member
 from coord.store.data_directory import read_data_directory
-from coord.tools.errors import CommandError, describe_error
+from coord.tools.errors import CommandError, NotYetError, describe_error
 from coord.tools.setup import checks, copies, exchange, keys
-from coord.tools.setup.exchange import NotYetError
 from coord.tools.setup.host import Host
 from coord.tools.setup.progress import Progress, Stage
 from coord.tools.wait import Wait

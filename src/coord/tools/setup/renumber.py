@@ -14,7 +14,7 @@ from coord.config import ServeConfig, Url, read_file
 from coord.config.addresses import parse_url
 from coord.errors import ConnectionFailed, DeadlineExceeded, FailedPrecondition, Unavailable
 from coord.protocol.entries import Member
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, NotYetError
 from coord.tools.profile_file import replace_text, update_profile
 from coord.tools.setup import checks, copies, exchange
 from coord.tools.setup.host import Host
@@ -140,7 +140,7 @@ class Renumbering(Host):
     def _lacks_quorum(self) -> bool:
         try:
             super().check_ready()
-        except exchange.NotYetError as error:
+        except NotYetError as error:
             return _NO_QUORUM in error.text
         return False
 
@@ -149,14 +149,14 @@ class Renumbering(Host):
         own, _ = _members(client, is_linearizable=True)
         self._set_peer_urls(client, own)
         if own.client_urls != tuple(map(str, self.config.advertise_client_urls)):
-            raise exchange.NotYetError("the leader has not published the new client URL yet")
+            raise NotYetError("the leader has not published the new client URL yet")
 
     def _update_without_key(self, own: Member, others: Sequence[Member]) -> None:
         def update() -> None:
             try:
                 self._set_peer_urls(client, own)
             except (Unavailable, DeadlineExceeded, ConnectionFailed) as error:
-                raise exchange.NotYetError(f"{_WITHOUT_KEY} ({error})") from None
+                raise NotYetError(f"{_WITHOUT_KEY} ({error})") from None
 
         urls = [parse_url(url) for one in others for url in one.client_urls]
         with self.client(urls or [self.local_url]) as client:
@@ -169,7 +169,7 @@ class Renumbering(Host):
                 client.member_update(own.id, [f"https://{url.authority}" for url in urls])
             except FailedPrecondition as error:
                 text = f"the log still has another member at {self.peer_url.authority}: renumber or remove it"
-                raise exchange.NotYetError(f"{text} ({error.text})") from None
+                raise NotYetError(f"{text} ({error.text})") from None
 
 
 def _members(client: BlockingClient, *, is_linearizable: bool) -> tuple[Member, list[Member]]:
@@ -177,5 +177,5 @@ def _members(client: BlockingClient, *, is_linearizable: bool) -> tuple[Member, 
     listed = client.member_list(linearizable=is_linearizable)
     own = next((one for one in listed.members if one.id == listed.header.member_id), None)
     if own is None:
-        raise exchange.NotYetError("the node has not found itself among the members yet")
+        raise NotYetError("the node has not found itself among the members yet")
     return own, [one for one in listed.members if one is not own]

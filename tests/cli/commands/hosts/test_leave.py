@@ -23,6 +23,7 @@ from coord.members_file import MemberUrls, render_members
 from coord.mvcc.auth.store import unregistered_key
 from coord.protocol.entries import Member
 from coord.tools.certs.cluster_ca import new_ca, new_host_key
+from coord.tools.errors import NotYetError
 from coord.tools.setup import checks, exchange, keys, process, systemd
 from coord.tools.setup.host import Host
 from coord.tools.setup.layout import Layout, render_settings
@@ -267,7 +268,7 @@ def test_nothing_changes_on_what_may_be_a_copy(
     world: World, runs: bool, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
     def request(*_: object) -> None:
-        raise exchange.NotYetError("no leader")
+        raise NotYetError("no leader")
 
     world.set_up()
     world.runs_here = world.runs_elsewhere = runs
@@ -331,7 +332,7 @@ def test_a_join_waits_while_data_arrives(
     def check_ready(_: Host) -> None:
         if len(seconds) <= 100:
             path.write_bytes(bytes(len(seconds)))
-        raise exchange.NotYetError("no data")
+        raise NotYetError("no data")
 
     world.set_up(stage=Stage.MEMBER)
     seconds: list[float] = []

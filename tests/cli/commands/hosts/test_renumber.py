@@ -21,7 +21,7 @@ from coord.config import load, read_file
 from coord.node.identity.clone_check import unheard_warning
 from coord.protocol.entries import Member
 from coord.server.tls.self_signed import SelfSignedCertificate
-from coord.tools.errors import CommandError
+from coord.tools.errors import CommandError, NotYetError
 from coord.tools.setup import checks, exchange
 from coord.tools.setup.layout import Layout
 from coord.tools.setup.progress import Progress, Stage
@@ -144,7 +144,7 @@ def finish(monkeypatch: pytest.MonkeyPatch, answer: str, row: Member) -> tuple[l
 
     def request(*_: object) -> None:
         if answer:
-            raise exchange.NotYetError(answer)
+            raise NotYetError(answer)
 
     said, updates = [], []
     listed = SimpleNamespace(members=[row, Member(2, "n2", (), ())], header=SimpleNamespace(member_id=1))
