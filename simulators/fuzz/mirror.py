@@ -64,8 +64,7 @@ class InMemory(Cluster):
         if path == "kv/range":
             answer = self._range(body)
         elif path == "kv/txn":
-            flat = [one["request_txn"]["success"][0] if "request_txn" in one else one for one in body["success"]]
-            writes = [one.get("request_put") or one["request_delete_range"] for one in flat]
+            writes = [one.get("request_put") or one["request_delete_range"] for one in body["success"]]
             self.history.append({b64decode(w["key"]): b64decode(w["value"]) if "value" in w else None for w in writes})
         return {**answer, "header": {"revision": self.newest}}
 

@@ -145,24 +145,6 @@ def test_a_replaced_key_loses_its_old_lease(two: Two) -> None:
     assert target.values() == {"same": "x"}
 
 
-def test_a_key_that_gets_a_lease_in_the_target_keeps_it(two: Two) -> None:
-    """S51. The transaction is as large as one can be, and its keys are long."""
-    source, target = two
-    keys = [f"{number:03}{'k' * 4000}" for number in range(125)]
-    source.put("first")
-    with mirror(source, target):
-        wait_equal(source, target)
-        lease = target.call("lease/grant", TTL="600")["ID"]
-        target.put("lock", "owner", lease=lease)
-        source.txn("lock", *keys)
-        until(lambda: keys[-1] in target.values(), TIMEOUT_S, "the transaction")
-    found = target.pairs()
-    assert (found["lock"]["lease"], target.values()["lock"]) == (lease, "owner")
-    assert found[keys[0]]["mod_revision"] == found[keys[-1]]["mod_revision"]
-    assert run(source, target, "--finish").returncode == 0
-    assert target.values() == source.values()
-
-
 def test_keys_of_others_are_not_touched(two: Two) -> None:
     source, target = two
     source.put("a/1")

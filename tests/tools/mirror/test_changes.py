@@ -44,19 +44,14 @@ def test_the_differences_make_two_ranges_equal_and_touch_nothing_else(
     assert len({change.key for change in changes}) == len(changes)
 
 
-def test_a_key_with_a_lease_is_deleted_in_a_transaction_before_its_copy() -> None:
+def test_the_key_of_another_owner_is_deleted_in_a_transaction_before_its_copy() -> None:
     wanted = [(b"copy", b"v", 0), (b"other", b"v", 7), (b"same", b"v", 5)]
     changes = differences(wanted, [(key, value, 5) for key, value, _ in wanted])
     assert list(TxnLimits(100, 1000).fill(changes)) == [
         [Change(b"copy", None)],
         [Change(b"copy", b"v"), Change(b"other", None)],
-        [Change(b"other", b"v"), Change(b"same", None)],
-        [Change(b"same", b"v")],
+        [Change(b"other", b"v"), Change(b"same", b"v")],
     ]
-
-
-def test_a_transaction_leaves_room_for_the_checkpoint_and_for_nesting() -> None:
-    assert [TxnLimits.within(most).ops for most in (2, 3, 128)] == [1, 1, 126]
 
 
 @given(HISTORY, st.integers(1, 6))

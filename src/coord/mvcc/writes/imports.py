@@ -43,7 +43,7 @@ class Import:
     """Whether authentication was enabled, and the auth revision, when its parts were checked."""
     is_committed: bool = False
     spared: int | None = None
-    """How many puts it has skipped for the lease of their key. None if it replaces such keys, as older clients ask."""
+    """How many puts it has skipped for the lease of their key. None if it replaces such keys, as a mirror does."""
     parts: dict[int, bytes] = field(factory=dict)
     end: int = 0
     """The number after the highest part. Once it is committed, it has all the parts from the next one up to there."""

@@ -75,7 +75,7 @@ class AtomicMirror(Mirror):
         The block has to put or delete the checkpoint. Raises `CheckpointConflict`.
         """
         try:
-            with batch_errors(), batch(self.client, counts_spared=False) as changes:
+            with batch_errors(), batch(self.client, replaces_leased=True) as changes:
                 self.write((), evolve(self.checkpoint, batch=changes.lease()))
                 yield changes
         except Compacted:

@@ -57,7 +57,7 @@ class Batch:
     _pool: Executor
     _stack: ExitStack
     _has_ended: threading.Event
-    _counts_spared: bool
+    _replaces_leased: bool
     spared: int = 0
     """After the commit: how many puts were not made, because their key had another lease at that moment (S51)."""
     is_unguarded: bool = False
@@ -96,7 +96,7 @@ class Batch:
 
     def commit(self) -> None:
         """Make all changes, and wait for that."""
-        if self._lease or self._others or any(lease for _, _, lease in self._puts):
+        if self._replaces_leased or self._lease or self._others or any(lease for _, _, lease in self._puts):
             self.store()
             for sent in self._sent:
                 sent.result()
@@ -144,7 +144,8 @@ class Batch:
     def _commit_stored(self) -> None:
         spare = partial(self._through_limit, _call, self._client, Op.IMPORT_SPARE, [self._lease])
         try:
-            spare()
+            if not self._replaces_leased:
+                spare()
         except (Unimplemented, FailedPrecondition):
             # Its upgrade is not finished. If the reason is another one, the commit is refused too.
             self.is_unguarded = True
@@ -155,7 +156,7 @@ class Batch:
             hint = "the cluster has the whole import, and writes the rest as soon as it can"
             raise ImportUnfinished(f"the import is not finished: {error}", hint=hint) from error
         try:
-            if self._counts_spared and not self.is_unguarded:
+            if not self._replaces_leased and not self.is_unguarded:
                 self.spared = spare()
         except CoordError as error:
             hint = "repeat it with --dry-run to see which keys differ"
@@ -204,13 +205,13 @@ def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:
 
 
 @contextmanager
-def batch(client: BlockingClient, *, counts_spared: bool = True) -> Iterator[Batch]:
+def batch(client: BlockingClient, *, replaces_leased: bool = False) -> Iterator[Batch]:
     """Collect changes, and make them if the block ends without an error.
 
-    No put takes the lease of a key. To learn how many were spared takes one more call, which can fail.
+    No put takes the lease of a key, unless `replaces_leased`.
     """
     with ExitStack() as stack, ThreadPoolExecutor(_SENT_AT_ONCE) as pool:
-        changes = Batch(client, pool, stack, has_ended := threading.Event(), counts_spared)
+        changes = Batch(client, pool, stack, has_ended := threading.Event(), replaces_leased)
         try:
             yield changes
             changes.commit()

@@ -8,11 +8,9 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from coord.limits import MIB
-
 Pair = tuple[bytes, bytes, int]
 """A key, its value and its lease."""
-CHANGE_BYTES: Final = 48
+CHANGE_BYTES: Final = 32
 """What a change takes in a request besides key and value."""
 
 
@@ -25,8 +23,8 @@ class Change:
 
     @property
     def size_bytes(self) -> int:
-        """The size in a request. The key of a put is in a compare too."""
-        return CHANGE_BYTES + 2 * len(self.key) + len(self.value or b"")
+        """The size in a request."""
+        return CHANGE_BYTES + len(self.key) + len(self.value or b"")
 
 
 @frozen
@@ -72,11 +70,6 @@ class TxnLimits:
 
     ops: int
     size_bytes: int
-
-    @classmethod
-    def within(cls, max_txn_ops: int) -> TxnLimits:
-        """Return the limits for a target. The checkpoint counts as one operation, and all nested puts as another."""
-        return cls(max(max_txn_ops - 2, 1), MIB)
 
     def fill(self, changes: Iterable[Change]) -> Iterator[list[Change]]:
         """Yield the changes in groups that fit. One that is too large is alone in its group.
@@ -149,7 +142,7 @@ def differences(wanted: Iterable[Pair], found: Iterable[Pair]) -> Iterator[Chang
     """Yield what makes the pairs `found` equal to those `wanted`, without leases. Both are in the order of keys."""
     rest = iter(found)
     pair = next(rest, None)
-    for key, value, _ in wanted:
+    for key, value, lease in wanted:
         while pair is not None and pair[0] < key:
             yield Change(pair[0], None)
             pair = next(rest, None)
@@ -157,9 +150,12 @@ def differences(wanted: Iterable[Pair], found: Iterable[Pair]) -> Iterator[Chang
             yield Change(key, value)
             continue
         _, found_value, found_lease = pair
-        if found_lease:
-            # The lease would take the copy away when it ends, and no put of a mirror removes a lease.
+        # The source's own lease is from a cutover that was interrupted. A delete would change the order of contenders.
+        if found_lease not in (0, lease):
+            # S51: a put alone keeps the create revision. The owner of a lock would notice nothing, and its fence would
+            # hold, while the next contender passes the key as a copy.
             yield Change(key, None)
+        # An old lease would take the copy away when it ends.
         if found_lease or found_value != value:
             yield Change(key, value)
         pair = next(rest, None)

@@ -263,8 +263,4 @@ class Mirror:
 def _operation(change: Change) -> Json:
     if change.value is None:
         return {"request_delete_range": {"key": text(change.key)}}
-    # S51: a put would take the lease from a lock's key, and keep its create revision. The owner would notice nothing,
-    # and its fence would hold, while the next contender passes the key as a copy.
-    has_no_lease = {"target": "LEASE", "result": "EQUAL", "key": text(change.key), "lease": "0"}
-    put = {"request_put": {"key": text(change.key), "value": text(change.value)}}
-    return {"request_txn": {"compare": [has_no_lease], "success": [put]}}
+    return {"request_put": {"key": text(change.key), "value": text(change.value)}}

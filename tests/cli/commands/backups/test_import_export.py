@@ -237,12 +237,10 @@ def test_long_keys_fit_into_a_request_with_their_compares(monkeypatch: pytest.Mo
     assert cluster.largest_bytes < MAX_REQUEST_BYTES_DEFAULT
 
 
-@pytest.mark.parametrize(("kind", "counted"), [("one transaction", 2), ("with a role", 2), ("of a mirror", 0)])
-def test_no_batch_replaces_keys_that_got_a_lease_before_its_commit(kind: str, counted: int) -> None:
+@pytest.mark.parametrize(("kind", "spared"), [("one transaction", 2), ("with a role", 2), ("of a mirror", 0)])
+def test_only_the_batch_of_a_mirror_replaces_keys_that_got_a_lease_before_its_commit(kind: str, spared: int) -> None:
     cluster = Cluster(100)
-    with batch(cast(BlockingClient, cluster), counts_spared=kind != "of a mirror") as changes:
-        if kind == "of a mirror":
-            changes.lease()
+    with batch(cast(BlockingClient, cluster), replaces_leased=kind == "of a mirror") as changes:
         for number in range(40):
             changes.put((b"%d" % number, b"copy", 0))
         if kind == "with a role":
@@ -250,7 +248,7 @@ def test_no_batch_replaces_keys_that_got_a_lease_before_its_commit(kind: str, co
         cluster.write(Op.LEASE_GRANT, 60, 5)
         for key in (b"1", b"2"):
             cluster.write(Op.PUT, key, b"", 5)
-    assert (changes.spared, len(cluster.rig.machine.lease_keys(5))) == (counted, 2)
+    assert (changes.spared, len(cluster.rig.machine.lease_keys(5))) == (spared, spared)
     assert cluster.run_to_end() == (40, 1, kind == "with a role")
 
 

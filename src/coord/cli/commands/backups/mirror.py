@@ -17,7 +17,7 @@ from coord.cli.global_flags import Settings, settings_of
 from coord.cli.output.printer import Printer, Report
 from coord.cli.stdio import show, show_message
 from coord.client.connection.endpoints import parse_endpoints
-from coord.limits import MAX_TXN_OPS_DEFAULT
+from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.importer.atomic_mirror import batch_errors
 from coord.tools.importer.batch import resolve_batch
@@ -52,7 +52,8 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     prefix = line.text("prefix").encode("utf-8", "surrogateescape")
     other = line.text("dest-prefix").encode("utf-8", "surrogateescape")
     mapping = KeyMapping(prefix, other if "dest-prefix" in line.given else prefix)
-    txn_limits = TxnLimits.within(line.number("max-txn-ops"))
+    # One operation is the checkpoint.
+    txn_limits = TxnLimits(line.number("max-txn-ops") - 1, MIB)
     make = partial(Mirror, source, target, mapping, txn_limits, partial(resolve_batch_in, there))
     with closing(source), closing(target), started_mirror(make, line, printer) as mirror:
         if line.on("finish"):

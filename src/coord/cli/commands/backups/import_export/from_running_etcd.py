@@ -13,7 +13,7 @@ from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message
-from coord.limits import MAX_TXN_OPS_DEFAULT
+from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.mvcc.auth.rows import StoredAuth
 from coord.tools.errors import bad_arguments
 from coord.tools.importer.atomic_mirror import AtomicMirror
@@ -39,8 +39,7 @@ def import_running(line: Parsed, settings: Settings) -> None:
         auth = read_auth(source, Retries(lambda error: show_message(f"{error}; trying again"), RETRY_PAUSE_S))
         call_as_root(target, "auth/user/list")  # the switch needs that role
         with settings.client(exactly_once=True) as client:
-            limits = TxnLimits.within(MAX_TXN_OPS_DEFAULT)
-            resolve = partial(resolve_batch_in, settings)
+            limits, resolve = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(resolve_batch_in, settings)
             make = partial(AtomicMirror, source, target, KeyMapping(b"", b""), limits, resolve, client=client)
             make = partial(make, notify=show_message, spared_until=partial(spared, client, line))
             with started_mirror(make, line, printer) as mirror:
