@@ -145,6 +145,24 @@ def test_a_replaced_key_loses_its_old_lease(two: Two) -> None:
     assert target.values() == {"same": "x"}
 
 
+def test_it_goes_on_with_keys_that_an_interrupted_finish_has_leased(two: Two) -> None:
+    source, target = two
+    lease = source.call("lease/grant", TTL="600")["ID"]
+    source.put("changed", lease=lease)
+    source.put("lock", lease=lease)
+    with mirror(source, target):
+        wait_equal(source, target)
+        fence = target.pairs()["lock"]["create_revision"]
+        target.call("lease/grant", ID=lease, TTL="600")
+        target.put("changed", lease=lease)
+        target.put("lock", lease=lease)
+        source.put("changed", "new")
+        wait_equal(source, target)
+    assert "lease" not in target.pairs()["changed"]
+    assert run(source, target, "--finish").returncode == 0
+    assert target.pairs()["lock"]["create_revision"] == fence, "or a waiter could come before the holder"
+
+
 def test_keys_of_others_are_not_touched(two: Two) -> None:
     source, target = two
     source.put("a/1")
