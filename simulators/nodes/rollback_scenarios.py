@@ -202,9 +202,10 @@ async def a_hello_is_overtaken_and_its_sender_does_not_answer(cluster: Cluster) 
     await _write(cluster, leader)
     cluster.reset(leader, receiver)
     await cluster.advance(0.1)
-    cluster.slow(slow, receiver, 1.1)
+    probe_s = cluster.node(receiver).options.peer_timeouts.probe_s
+    cluster.slow(slow, receiver, probe_s + 0.1)
     await cluster.kill(leader)
-    await cluster.advance(1.2)
+    await cluster.advance(probe_s + 0.2)
     cluster.heal()
     await cluster.advance(5.0)
     assert not cluster.happened["node.past.lost"], "an intact disk was taken for rolled back"
