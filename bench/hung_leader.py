@@ -31,13 +31,16 @@ TIMEOUT_S = 60
 async def hang(endpoints: str, leader: Callable[[], Server]) -> dict[str, float]:
     """Return after how many milliseconds each client was served."""
     is_hung, served_at = trio.Event(), {}
+    # On a busy machine, the watch can begin after the put.
+    async with coord.connect(endpoints, timeout=TIMEOUT_S) as first:
+        next_revision = await first.put("first", b"") + 1
 
     async def write(client: coord.Client) -> None:
         await is_hung.wait()
         await client.put("key", b"")
 
     async def watch(client: coord.Client) -> None:
-        async with client.watch("key") as changes:
+        async with client.watch("key", since=next_revision) as changes:
             while not (await anext(changes)).events:
                 pass
 
@@ -60,7 +63,10 @@ async def hang(endpoints: str, leader: Callable[[], Server]) -> dict[str, float]
         leader().send(signal.SIGSTOP)
         began = trio.current_time()
         is_hung.set()
+        nursery.cancel_scope.deadline = began + TIMEOUT_S
         await trio.sleep(HANG_S_MIN)
+    if nursery.cancel_scope.cancelled_caught:
+        sys.exit(f"not all clients have ended after {TIMEOUT_S} s; these were served: {', '.join(served_at)}")
     return {name: 1000 * (served_at[name] - began) for name in ("writer", "watcher", "waiter")}
 
 
