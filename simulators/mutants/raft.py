@@ -217,8 +217,12 @@ MUTANTS: Final = (
         "S11",
         (
             "simulators.raft.cluster",
-            '[event for event in waiting if event[0] != "tick"] + ticks[:1]',
-            'ticks * 100 + [event for event in waiting if event[0] != "tick"]',
+            "        waiting = self.parked.pop(host.member, [])\n",
+            # More tick events would each start a timer of their own, and a seed would hardly end.
+            "        waiting = self.parked.pop(host.member, [])\n"
+            "        for _ in range(100):\n"
+            "            if host.raft is not None:\n"
+            "                host.tick()\n",
         ),
     ),
     _mutant(
