@@ -47,3 +47,15 @@ def get(words: str) -> Any:
 
 def until(is_so: Callable[[], Any], what: str, timeout_s: float = WAIT_S) -> Any:
     return launcher.until(is_so, timeout_s, what, each_s=2)
+
+
+def delete(kubectl: str, objects: str) -> None:
+    """Delete objects that a StatefulSet makes again. kubectl's own wait can take a new one for the old, and hang."""
+
+    def uids() -> set[str]:
+        return set(sh(f"{kubectl} get {objects} --ignore-not-found -o jsonpath='{{..metadata.uid}}'").split())
+
+    old = uids()
+    assert old, objects
+    sh(f"{kubectl} delete {objects} --wait=false")
+    until(lambda: old.isdisjoint(uids()), f"{objects} are deleted")

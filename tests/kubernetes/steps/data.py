@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from tests.kubernetes import manual, pods, release
 from tests.kubernetes.release import KUBECTL
-from tests.kubernetes.shell import sh, until
+from tests.kubernetes.shell import delete, sh, until
 from tests.kubernetes.staging.volumes import CLAIMED
 
 _WATCHED_S = 30
@@ -36,7 +36,7 @@ def most_lost() -> None:
     """Two empty members found no cluster. The manual's restore goes on with the data of the third."""
     release.stop_program()
     written = release.written()
-    sh(f"{KUBECTL} delete pvc/data-coord-{{1,2}} pod/coord-{{1,2}}")
+    delete(KUBECTL, "pvc/data-coord-{1,2} pod/coord-{1,2}")
     release.advice("coord-1", "snapshot save --consistency=s")
     until(lambda: not _is_one_ready(), "the third member has no quorum")
     _check_none_gets_ready()
@@ -94,7 +94,7 @@ def all_lost() -> None:
 
 def _lose_all_data() -> None:
     members = release.members()
-    sh(f"{KUBECTL} delete {' '.join(f'pvc/data-{pod} pod/{pod}' for pod in members)}")
+    delete(KUBECTL, " ".join(f"pvc/data-{pod} pod/{pod}" for pod in members))
     for pod in members:
         release.advice(pod, "--set restore=")
     _check_none_gets_ready()

@@ -10,7 +10,7 @@ import yaml
 from tests.kubernetes import manual, pods, release
 from tests.kubernetes.images import NEXT_IMAGE
 from tests.kubernetes.release import KUBECTL
-from tests.kubernetes.shell import get, refused, sh, until
+from tests.kubernetes.shell import delete, get, refused, sh, until
 from tests.kubernetes.staging.hosts import ZONES
 
 
@@ -125,7 +125,8 @@ def lost_host() -> None:
         release.check()
     host = _cut_off(last)
     until(lambda: not _is_in_service(last), "Kubernetes notices the lost host")
-    sh(f"kubectl delete node {host}; {KUBECTL} delete pvc/data-{last} pvc/backups-{last} pod/{last}")
+    sh(f"kubectl delete node {host}")
+    delete(KUBECTL, f"pvc/data-{last} pvc/backups-{last} pod/{last}")
     release.check()
 
 
@@ -149,5 +150,5 @@ def _is_in_service(pod: str) -> bool:
 def lost_volume() -> None:
     """The first pod has no special part. It rejoins, and its vote counts when the next one goes."""
     for pod in ("coord-0", "coord-1"):
-        sh(f"{KUBECTL} delete pvc/data-{pod} pod/{pod}")
+        delete(KUBECTL, f"pvc/data-{pod} pod/{pod}")
         release.check()

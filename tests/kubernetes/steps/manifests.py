@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.integration.releases import FIFTH
 from tests.kubernetes import images, manual, pods, release
 from tests.kubernetes.release import KUBECTL
-from tests.kubernetes.shell import sh
+from tests.kubernetes.shell import delete, sh
 
 _NEW_KEY = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650"
 _SIGNED = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth"
@@ -56,5 +56,5 @@ def _move(manifest: str) -> None:
     assert release.written() == written
     release.start_program()
     # The members still have the addresses that the manifest gave them. An empty one must find its place all the same.
-    sh(f"{KUBECTL} delete pvc/data-coord-1 pod/coord-1")
+    delete(KUBECTL, "pvc/data-coord-1 pod/coord-1")
     release.check()

@@ -65,7 +65,7 @@ def test_advice_names_the_release_and_the_pod() -> None:
     assert fields == {
         "actor": "node",
         "error": "DamageError: page 7; this member's data is damaged: run 'kubectl -n infra delete pvc/data-locks-1 "
-        "pod/locks-1', and the pod gets the data from the others",
+        "pod/locks-1 --wait=false', and the pod gets the data from the others",
     }
 
 

@@ -15,13 +15,16 @@ from attrs import frozen
 from coord.reasons import Reason, code_of
 from coord.tools.kubernetes.release import Release
 
-_EMPTY_OWN: Final = "run '{kubectl} delete pvc/data-{pod} pod/{pod}', and the pod gets the data from the others"
+# kubectl's wait can take the new pod or claim for the old one, and then never ends.
+_EMPTY_OWN: Final = (
+    "run '{kubectl} delete pvc/data-{pod} pod/{pod} --wait=false', and the pod gets the data from the others"
+)
 _EMPTY_NAMED: Final = (
-    "run '{kubectl} delete pvc/data-POD pod/POD' for each such pod, and it gets the data from the others"
+    "run '{kubectl} delete pvc/data-POD pod/POD --wait=false' for each such pod, and it gets the data from the others"
 )
 _GO_ON_WITH_ONE: Final = (
     "run '{kubectl} exec POD -- coord snapshot save --consistency=s /backups/last.snapshot' for a pod that has data. "
-    "Then run '{kubectl} delete pvc/data-POD pod/POD' for each that has, and set the chart's value "
+    "Then run '{kubectl} delete pvc/data-POD pod/POD --wait=false' for each that has, and set the chart's value "
     "restore=POD/last.snapshot"
 )
 _REMEDIES: Final = {
