@@ -157,6 +157,15 @@ def test_the_holder_learns_that_its_key_was_deleted() -> None:
         assert node.keys_below(b"") == []
 
 
+def test_the_holder_learns_that_its_key_was_put_without_its_lease() -> None:
+    with served() as (node, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
+        with pytest.raises(LockLost, match="put its key without its lease"), client.session() as session:
+            with session.lock("a") as lock:
+                other.put(lock.key, b"by hand")
+                assert lock.lost.wait(5)
+        assert node.keys_below(b"") == []
+
+
 def test_a_lock_has_one_owner_at_a_time_and_fences_increase() -> None:
     fences: list[int] = []
     holders: list[int] = []

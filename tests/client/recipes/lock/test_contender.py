@@ -322,7 +322,21 @@ def test_watching_an_owners_key_ends_when_it_is_deleted() -> None:
     node.guarded(None, Op.DELETE_RANGE, [contender.key])
     node.guarded(None, Op.PUT, [contender.key, b"", 5])
     stepper.go_on()
-    assert (stepper.is_done, stepper.error) == (True, None)
+    assert stepper.outcome == "its key was deleted"
+
+
+@pytest.mark.parametrize("lease", [0, 6])
+def test_an_owner_learns_that_its_key_has_lost_its_lease(lease) -> None:
+    node = MachineNode()
+    owner = a_lock(node, 5)
+    successor = a_lock(node, 6)
+    entering(node, owner)
+    stepper = RecipeStepper(node, owner.watch_key())
+    stepper.go_on()
+    node.guarded(None, Op.PUT, [owner.key, b"by hand", lease])
+    assert entering(node, successor).outcome is True
+    stepper.go_on()
+    assert stepper.outcome == "somebody has put its key without its lease"
 
 
 def test_readers_share_and_writers_do_not() -> None:

@@ -190,6 +190,18 @@ async def test_the_loss_of_any_name_ends_the_block(node, client, other, kind):
 
 
 @with_two_clients
+async def test_a_put_without_the_lease_ends_the_block(node, client, other):
+    async def lose():
+        async with client.lock("a") as lock:
+            await other.put(lock.key, b"by hand")
+            await trio.sleep(60)
+
+    with pytest.raises(LockLost, match="put its key without its lease"):
+        await lose()
+    assert not node.keys_below(b"")
+
+
+@with_two_clients
 async def test_a_name_that_was_lost_during_the_wait_is_taken_again(node, client, other):
     async def take():
         async with client.lock("a", "b"):

@@ -64,7 +64,7 @@ class Ownership(Held):
             self._watching.cancel()
 
     async def watch_key(self) -> None:
-        """Watch its key while it is held, and end it if the key is deleted."""
+        """Watch its key while it is held, and end it if the key is no longer its own."""
         with self._loop.scope() as self._watching:
             if len(self._contenders) == 1:
                 await self._watch(self._contender)
@@ -77,14 +77,14 @@ class Ownership(Held):
         # It may be released before this task first runs, and then nobody cancels the task.
         while not self._is_over:
             try:
-                await run(self._session.driver, contender.watch_key())
+                why = await run(self._session.driver, contender.watch_key())
             except ClientClosed:
                 return
             except Exception:
                 # The key could not be read. Until it can, the lease's deadline and the fence protect the owner's work.
                 await self._loop.sleep(RETRY_S)
             else:
-                self.end("its key was deleted")
+                self.end(why)
                 return
 
 

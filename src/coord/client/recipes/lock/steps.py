@@ -140,14 +140,16 @@ class Contender:
         self.lease_deadline.has_released_early = True
         return requests.delete_key(self.key, KeyFence(self.key, self.create_revision))
 
-    def watch_key(self) -> Steps[None]:
-        """Return once the key of an owner is deleted or replaced (S25)."""
+    def watch_key(self) -> Steps[str]:
+        """Wait until an owner's key is no longer its own, and return why (S25)."""
         key, since = self.owner_key, self.create_revision + 1
         while True:
-            yield AwaitChange(key, since, only_deletes=True)
+            # A put counts too. Without its lease the key is no contender, so the next one gets the name.
+            yield AwaitChange(key, since)
             reply = yield from call_with_lease(self.lease_deadline, requests.range_(key, {"keys_only": True}, 0))
             if not self._is_own(reply.answer):
-                return
+                is_same_key = any(kv.create_revision == self.create_revision for kv in reply.answer.kvs)
+                return "somebody has put its key without its lease" if is_same_key else "its key was deleted"
             since = reply.answer.header.revision + 1
 
     def proclaim(self, value: bytes) -> Steps[Revision]:

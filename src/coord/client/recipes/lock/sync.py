@@ -97,11 +97,11 @@ class BlockingOwnership(Held):
 
 
 async def _watch_key(driver: Driver, owned: BlockingOwnership, contender: Contender) -> None:
-    """Watch the key of what is held, and end it if the key is deleted."""
+    """Watch the key of what is held, and end it if the key is no longer its own."""
     await driver.loop.sleep(WATCH_DELAY_S)
     while not owned._why_lost:
         try:
-            await run(driver, contender.watch_key())
+            why = await run(driver, contender.watch_key())
         except ClientClosed:
             return
         except Exception:
@@ -109,7 +109,7 @@ async def _watch_key(driver: Driver, owned: BlockingOwnership, contender: Conten
             await driver.loop.sleep(RETRY_S)
         else:
             # The client's thread must not wait for the program's.
-            threads.start(owned.end, "its key was deleted")
+            threads.start(owned.end, why)
             return
 
 

@@ -204,11 +204,12 @@ class Consumer(Work):
             self._has_ended = True
         return None
 
-    def watch_key(self) -> Steps[None]:
-        """Return once somebody else has deleted the owner's key."""
-        yield from super().watch_key()
+    def watch_key(self) -> Steps[str]:
+        """Wait until somebody else has taken the owner's key away, and return how."""
+        why = yield from super().watch_key()
         while self._is_ending:
             yield Pause(_ALONE_S)
+        return why
 
     def describe_owner(self) -> Steps[str]:
         """Return nothing, because nobody owns a queue."""
