@@ -80,3 +80,14 @@ def test_another_thread_hands_an_item_back_and_an_operator_puts_it_back():
             raise KeyError(7)
         assert [(one.value, one.attempts, one.error) for one in queue.list_set_aside()] == [(b"a", 1, "KeyError: 7")]
         assert (queue.put_back(), queue.get(timeout=5)) == (1, b"a")
+
+
+def test_a_claim_learns_that_its_key_was_put_without_its_lease():
+    with served() as (_, listener), a_client(listener) as client, client.session() as session:
+        queue = client.queue("q")
+        queue.put(b"a")
+        with pytest.raises(LockLost, match="without its lease"), queue.claim(session) as item:  # noqa: PT012
+            client.put(item.key, b"by hand")
+            assert item.lost.wait(5)
+        with queue.claim(session, wait=5) as item:
+            assert item.value == b"a"
