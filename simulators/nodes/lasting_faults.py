@@ -24,6 +24,7 @@ from simulators.nodes.probes import LOCK_NAMES, Probes, is_ready
 DURATION: Final = 30
 """In election timeouts, like all times here."""
 LONG_ROUND_TRIPS: Final = "long round trips"
+ALL_STARVE: Final = "all members starve"
 _SETTLED_S: Final = 50.0
 """Members notice a new distance within 20 s, and compare for as long again."""
 
@@ -331,7 +332,7 @@ LASTING_FAULTS: Final = {
     "all disks slow": _shared(_all_disks_slow, 0),
     "all disks stall": _shared(_all_disks_stall, 0),
     # Followers take the first stall of their leader for a lost host, and then back off (S10).
-    "all members starve": _shared(_all_starve, 2),
+    ALL_STARVE: _shared(_all_starve, 2),
     "all links slow": _shared(_all_links_slow, 0),
     "far leader": _shared(_far_leader, 1),
     "distant failovers": LastingFault(_distant_failovers, list),

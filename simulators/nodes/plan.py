@@ -9,7 +9,7 @@ from attrs import define
 
 from coord.protocol.features import NEWEST, USERS
 from simulators.nodes.faults import FAULTS, PARTIAL_FAULTS, Fault
-from simulators.nodes.lasting_faults import LASTING_FAULTS, LONG_ROUND_TRIPS
+from simulators.nodes.lasting_faults import ALL_STARVE, LASTING_FAULTS, LONG_ROUND_TRIPS
 from simulators.nodes.lost_disks import LOSSES
 from simulators.nodes.operator_faults import CHANGES
 from simulators.nodes.restores import RestoreMethod
@@ -125,6 +125,10 @@ class Plan:
             trip_s = randomness.choice((0.3, 0.6, 1.0))
             plan.options |= {"heartbeat_s": trip_s, "election_s": 10 * trip_s}
             plan.size, plan.faults = 3, ()  # the other faults are made for the usual timers
+        if plan.lasting_fault == ALL_STARVE and plan.size == 5:
+            # A slice takes one message, and a starved leader runs a sixth of the time. With slices of 5 ms it would
+            # take 32 messages a second, while four followers answer 40 heartbeats.
+            plan.slice_s = 0.001
         plan.options["compacts_before_quota"] = randomness.random() < 0.5
         plan.options["hash_check_interval_s"] = 10 * plan.election_s
         return plan
