@@ -18,7 +18,7 @@ from coord.cli.commands.backups.import_export.import_ import import_
 from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
 from coord.client.sync.client import BlockingClient
-from coord.errors import AnswerGone, InvalidArgument, PermissionDenied
+from coord.errors import AnswerGone, InvalidArgument, LockLost, PermissionDenied
 from coord.etcd.encoding.protobuf import write
 from coord.protocol.features import NEWEST
 from coord.tools.importer.batch import Batch
@@ -67,9 +67,10 @@ def test_a_lock_that_is_taken_between_the_read_and_the_write_keeps_its_lease(
     """S51: the export of a standby has the key of a lock without its lease."""
     node.start()
     commit, txn = Batch.commit, BlockingClient.txn
+    owned = []
 
     def take_and_commit(changes: Batch) -> None:
-        held.enter_context(session.lock("report"))
+        owned.append(held.enter_context(session.lock("report")))
         if loses_answer:
             monkeypatch.setattr(BlockingClient, "txn", lose_answer)
         commit(changes)
@@ -94,12 +95,16 @@ def test_a_lock_that_is_taken_between_the_read_and_the_write_keeps_its_lease(
         file = written(tmp_path / "standby.jsonl", "\n".join(lines).encode())
         settings = settings_of(parse([], []), {"COORD_ENDPOINTS": node.endpoint, "COORD_NAMESPACE": "team/"})
         import_.run(parse([str(file)], import_.flags), settings)
-        printed, pair = capfd.readouterr(), client.get(lock)
-        assert pair is not None
+        printed = capfd.readouterr()
         if (count, version) == (5_000, 4):
             assert "the lock may have a second owner" in printed.err
             assert printed.out == f"{count + 1} keys were written, 0 are the same\n"
+            assert owned[0].lost.wait(30)
+            with pytest.raises(LockLost, match="without its lease"):
+                held.close()
         else:
+            pair = client.get(lock)
+            assert pair is not None
             assert (pair.lease, printed.err) == (session.lease, "")
             assert printed.out.startswith(f"{count} keys were written, 0 are the same\n1 keys with a lease were left")
 
