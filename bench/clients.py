@@ -12,7 +12,8 @@ compared with each other one. The result is the median of the rounds' ratios.
 Each load is a process of `bench/clientload.py` with one interpreter, because that bounds a Python client. The rows
 `put-1000` and `get-1000` have 1 000 tasks, or `--threads` threads if a client has only blocking calls.
 
-Clients that are not installed are left out. With `--check`, the exit status is 1 if a ratio misses its bar.
+Clients that are not installed are left out. If `--sides` names one of them, nothing runs.
+With `--check`, the exit status is 1 if a ratio misses its bar.
 """
 
 from __future__ import annotations
@@ -198,6 +199,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--check", action="store_true")
     options = parser.parse_args()
     options.rows = named(options.rows, ROWS, parser)
+    options.has_named_sides = options.sides != parser.get_default("sides")
     options.sides = named(options.sides, SIDES, parser)
     if options.sides[0].server != "coord":
         parser.error("the first of --sides is compared with the others, and must be one of coord's")
@@ -218,9 +220,9 @@ def main() -> int:
     options = parse_arguments()
     lacks = {side.name: missing for side in options.sides if (missing := side.missing())}
     for name, missing in lacks.items():
-        print(f"{name} is left out: {missing}", file=sys.stderr)
+        print(f"{name} is not installed: {missing}", file=sys.stderr)
     chosen = [side for side in options.sides if side.name not in lacks]
-    if options.sides[0] not in chosen:
+    if options.sides[0] not in chosen or (lacks and options.has_named_sides):
         return 2
     with tempfile.TemporaryDirectory(prefix="coord-bench-", dir=options.dir) as name:
         directory = Path(name)

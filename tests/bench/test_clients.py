@@ -138,12 +138,24 @@ def test_a_client_that_is_not_installed_is_skipped_and_named(
     monkeypatch.setattr(clients.importlib.util, "find_spec", lambda _: None)
     monkeypatch.setattr(sys, "argv", ["clients.py"])
     assert clients.main() == 2
-    output = dict(line.split(" is left out: ") for line in capsys.readouterr().err.splitlines())
+    output = dict(line.split(" is not installed: ") for line in capsys.readouterr().err.splitlines())
     assert set(output) == {side.name for side in clients.SIDES}
     assert output["redis"] == f"apt-get install redis-server redis-tools; {sys.executable} -m pip install redis"
     assert output["uvloop"] == f"{sys.executable} -m pip install uvloop"
     assert "needs Go" in output["aetcd"]
     assert output["kazoo"].count("kazoo") == 1
+
+
+def test_nothing_is_measured_without_a_client_that_was_asked_for(
+    clients: ModuleType, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Otherwise `record.py` would put a table with missing rows into the manual."""
+    monkeypatch.setenv("PATH", "")
+    monkeypatch.setattr(clients.sides, "no_disk", lambda _: "it has gone on")
+    monkeypatch.setattr(sys, "argv", ["clients.py", "--sides=asyncio,redis"])
+    assert clients.main() == 2
+    (line,) = capsys.readouterr().err.splitlines()
+    assert line.startswith("redis is not installed: apt-get install")
 
 
 @pytest.mark.parametrize(
