@@ -263,12 +263,32 @@ def test_recover_is_advised_only_while_a_majority_is_known_to_be_dead() -> None:
     assert all(one.ended_s for one in read(scene.lines, healthy)[0])
 
 
+@pytest.mark.parametrize("revision", [10**9 + 7, 2 * 10**15], ids=["a fixed jump", "by the clock"])
 @pytest.mark.parametrize(("url", "advised"), [("http://n1", 0), ("http://trial", 1)])
-def test_a_restore_at_the_same_address_ends_the_outage(url: str, advised: int) -> None:
+def test_a_restore_at_the_same_address_ends_the_outage(url: str, advised: int, revision: int) -> None:
     scene = without_quorum()
     scene.cluster, scene.voters = 0xD1, [1]
-    scene.start(1, revision=10**9 + 7, peer_urls=[url])
+    scene.start(1, revision=revision, peer_urls=[url])
     assert len(recoveries(scene.lines)) == advised
+
+
+@pytest.mark.parametrize("revision", [2 * 10**15, 2**62 + 3])
+def test_the_revisions_of_a_restored_cluster_are_told_exactly(revision: int) -> None:
+    scene = Scene()
+    for keys, deleted_at in ((2_000, revision), (1_000, revision + 1)):
+        scene.say(1, "client.keys.deleted", keys=keys, revision=deleted_at, prefix="app/", operation="delete_range")
+    scene.say(1, "compaction.history.dropped", revision=revision)
+    found = {one.kind: one for one in read(scene.lines)[0]}
+    assert f"(revision {revision}). It was the largest of 2 such deletes" in found["large_delete"].summary
+    assert f"'coord revert --to {revision - 1} PREFIX'" in found["large_delete"].advice
+    assert f"up to revision {revision}." in found["history_dropped"].summary
+
+
+@pytest.mark.parametrize(("age_ms", "says"), [(10**12 - 1, "277777.8 h"), (10**12, "1 ms")])
+def test_a_duration_of_decades_counts_as_none(age_ms: int, says: str) -> None:
+    scene = Scene()
+    scene.say(1, "compaction.history.dropped", revision=5, age_ms=age_ms)
+    assert f"Only the last {says} stayed." in read(scene.lines)[0][0].summary
 
 
 def test_a_refusal_is_quoted_and_its_risky_advice_needs_a_check() -> None:

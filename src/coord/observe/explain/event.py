@@ -23,7 +23,9 @@ _LAST_WORDS: Final = frozenset({*ERRORS, "node.shutdown.started", "node.shutdown
 _LEVELS: Final = {"warn": "warning", "warning": "warning", "error": "error"}
 _KNOWN_LEVELS: Final = {name: _LEVELS.get(spec.level.name.lower(), "") for name, spec in CATALOGUE.items()}
 _LISTED_MAX: Final = 5
-_NUMBER_MAX: Final = 10**12
+_NUMBER_MAX: Final = 2**63
+"""After a restore, a revision counts microseconds since 1970 (S55)."""
+_DURATION_MS_MAX: Final = 10**12
 _YEAR_3000_S: Final = 32_503_680_000
 
 
@@ -53,13 +55,14 @@ class Event:
         return [printable(one) for one in values if isinstance(one, str)] if isinstance(values, list) else []
 
     def number(self, field: str) -> float:
-        """Return a field that is a count or a duration, or 0."""
+        """Return a field that is a count, a revision or a duration, or 0."""
         value = self.line.get(field)
         return value if isinstance(value, int | float) and 0 <= value < _NUMBER_MAX else 0
 
     def seconds(self, field: str = "ms") -> float:
-        """Return a field with milliseconds in seconds."""
-        return self.number(field) / 1000
+        """Return a field with milliseconds in seconds, or 0."""
+        duration_ms = self.number(field)
+        return duration_ms / 1000 if duration_ms < _DURATION_MS_MAX else 0
 
     @property
     def reason_code(self) -> str:

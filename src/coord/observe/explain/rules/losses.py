@@ -46,7 +46,7 @@ def dropped_history(logs: Logs) -> Iterator[Finding]:
         last = run[-1]
         times = f" {len(run)} times" * (len(run) > 1)
         cause = f"A store was near its quota, so the history of all keys was compacted early{times}"
-        cause += f", up to revision {last.number('revision'):.0f}."
+        cause += f", up to revision {int(last.number('revision'))}."
         if ages_s := [one.seconds("age_ms") for one in run if "age_ms" in one.line]:
             cause += f" Only the last {span(min(ages_s))} stayed."
         if last.number("retention_ms"):
@@ -87,7 +87,8 @@ def large_deletes(logs: Logs) -> Iterator[Finding]:
 def _large_delete(logs: Logs, run: list[Event]) -> Finding:
     largest = max(run, key=lambda one: one.number("keys"))
     operation, lease, prefix = largest.text("operation"), largest.text("lease"), largest.text("prefix")
-    revision, events = largest.number("revision"), list(run)
+    revision = int(largest.number("revision"))
+    events = list(run)
     keys = f"{largest.number('keys'):,.0f} keys " + (f"with the prefix {prefix}" if prefix else "with no common prefix")
     if operation == "lease_expire":
         near = logs.named("lease.holder.expired", since_s=largest.at_s - 1, until_s=largest.at_s + 60)
@@ -98,9 +99,9 @@ def _large_delete(logs: Logs, run: list[Event]) -> Finding:
         who = who_of(largest)
         did = f"revoked the lease {lease}, which deleted" if lease else "deleted"
         cause = f"{who[0].upper()}{who[1:]} {did} {keys}{_DELETED_BY.get(operation, '')}"
-        advice = f"If that was a mistake, try 'coord revert --to {revision - 1:.0f} PREFIX' before the next compaction."
+        advice = f"If that was a mistake, try 'coord revert --to {revision - 1} PREFIX' before the next compaction."
         advice = "Check whether that client meant to end all keys of the lease." if lease else advice
-    cause += f" (revision {revision:.0f})."
+    cause += f" (revision {revision})."
     if len(run) > 1:
         total = sum(one.number("keys") for one in run)
         cause += f" It was the largest of {len(run)} such deletes, of {total:,.0f} keys in all."
