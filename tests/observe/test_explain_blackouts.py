@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 
 import pytest
@@ -186,3 +187,25 @@ def test_a_refusal_whose_end_a_crash_has_taken_is_not_called_lasting():
     story.say(90, "n1", "peer.hello.refused", name="n2", code="not-ready", reason="no cluster yet", began=True)
     restart(story, 160, "n1", 120)
     assert told(story, "peer_refused") == []
+
+
+@pytest.mark.parametrize(("fields", "has_paused"), [({}, True), ({"uptime_ms": 1_000}, False)])
+def test_a_power_cut_may_have_taken_the_line_that_names_the_next_leader(fields, has_paused):
+    story = Story(3)
+    for name in story.names:
+        story.say(100, name, "raft.leader.lost", leader="a")
+        restart(story, 101.4, name, 100, **fields)
+    story.say(101.5, "n1", "raft.election.won", term=3)
+    assert bool(re.search(r"Writes paused for at least 1\.[45] s", story.text)) == has_paused, story.text
+
+
+@pytest.mark.parametrize(("fields", "has_paused"), [({}, True), ({"uptime_ms": 1_000}, False)])
+def test_a_power_cut_may_have_taken_the_lines_of_a_finished_start(fields, has_paused):
+    story = Story(2)
+    story.lose_log("n1")
+    story.start(100, "n2", boot=2)
+    del story.lines[-2:]
+    story.start(120, "n2", boot=3)
+    story.say(120, "n2", "node.downtime.measured", boot=3, ms=17_000, state="serving", cluster_id="c1", **fields)
+    story.say(120.1, "n2", "raft.election.won", term=3)
+    assert ("Writes paused for at least 20" in story.text) == has_paused, story.text

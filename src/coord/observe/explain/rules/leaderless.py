@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final, NamedTuple
 
+from coord.observe.explain.event import DOWNTIME
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.downtimes import GONE, STALLS
+from coord.observe.explain.rules.downtimes import GONE, STALLS, has_booted
 from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, unheard_since_s
 from coord.reasons import ReasonCode
 
@@ -29,6 +30,18 @@ class Absence(NamedTuple):
     ended_s: float
 
 
+def known_until_s(logs: Logs, node: str, at_s: float) -> float:
+    """Return up to when the log of a node would show a new leader.
+
+    A power cut takes the lines that were not synced, and leaves no gap in the numbers. Only the next boot shows that.
+    """
+    next_run_s = logs.coverage.run_at(node, at_s)[1]
+    told = logs.named(DOWNTIME, since_s=next_run_s, until_s=logs.coverage.ran_until(node, next_run_s))
+    if has_booted([one for one in told if one.node == node], at_s):
+        return min(logs.coverage.ran_until(node, at_s), logs.coverage.whole_until(node, at_s))
+    return logs.coverage.whole_until(node, at_s)
+
+
 def _without_leader(logs: Logs) -> Iterator[Absence]:
     found_s: dict[str, float] = {}
     for event in reversed(logs.named("raft.leader.lost", "raft.state.restored", *LEADER_KNOWN)):
@@ -36,7 +49,7 @@ def _without_leader(logs: Logs) -> Iterator[Absence]:
         if event.name in LEADER_KNOWN:
             found_s[node] = at_s
         elif event.text("leader") or event.texts("voters"):  # a member that joins has no vote yet
-            known_s = max(at_s, logs.coverage.whole_until(node, at_s))
+            known_s = max(at_s, known_until_s(logs, node, at_s))
             yield Absence(node, unheard_since_s(event), min(found_s.get(node, inf), known_s))
 
 
@@ -65,7 +78,9 @@ def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
     ended_s = min([finding.ended_s, *(one.at_s for one in later if one.node == name)])
     # While its links are only silent, it may still run behind a cut.
     signs_s = (one.at_s - (one.seconds() if one.name in STALLS else 0) for one in finding.events)
-    yield Absence(name, max(began_s, min(signs_s)), min(ended_s, logs.coverage.whole_until(name, began_s)))
+    since_s = max(began_s, min(signs_s))
+    known_s = known_until_s(logs, name, since_s) if finding.is_unwitnessed else inf
+    yield Absence(name, since_s, min(ended_s, known_s, logs.coverage.whole_until(name, began_s)))
     proof = "is_unanswered" if finding.kind == "member_paused" else "is_refused"
     # A witness that stalls, or whose dials fail in another way, would not notice a start.
     blind_s: dict[str, float] = {}

@@ -10,7 +10,7 @@ from typing import Final
 
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
-from coord.observe.explain.rules.leaderless import known_down, leaderless_spans
+from coord.observe.explain.rules.leaderless import known_down, known_until_s, leaderless_spans
 from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, VOTES, unheard_since_s
 from coord.observe.explain.rules.successors import first_stop_s, is_stopped
 from coord.reasons import ReasonCode
@@ -133,7 +133,7 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
     # A member that took no part in the election can hear of it much later.
     if not (elected.name == LEADER_KNOWN[1] or _follows_promptly(own, elected)):
         return ""
-    lost = [one for one in lost if logs.coverage.whole_until(one.node, one.at_s) >= elected.at_s - PROMPT_S]
+    lost = [one for one in lost if known_until_s(logs, one.node, one.at_s) >= elected.at_s - PROMPT_S]
     # The old leader could commit until it, or half of the voters, had given up.
     starts = sorted(map(unheard_since_s, lost))[(len(logs.voters(elected.at_s)) - 1) // 2 :]
     starts += [unheard_since_s(one) for one in lost if one.node == old]
