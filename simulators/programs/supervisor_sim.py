@@ -76,6 +76,9 @@ class _Observer:
             await trio.lowlevel.checkpoint()
         if randomness.random() < 0.2 and run.is_lost:
             return
+        if not is_whole and not run._is_over:
+            # Work that returns while it has its lock has succeeded, whatever errors it has caught (docs/jobs.md).
+            raise RuntimeError("a write has failed")
         is_in_time = trio.current_time() - began_at < LIMIT_S + 1e-6
         self.report.happened["limits passed"] += not is_in_time
         if is_whole and is_in_time:
