@@ -7,6 +7,7 @@ used. So the checkers notice if a restore brings back another state than it shou
 from __future__ import annotations
 
 import random
+from contextlib import ExitStack
 from enum import StrEnum
 from io import BytesIO
 from pathlib import Path
@@ -136,7 +137,15 @@ class Disaster:
         """Do what `coord recover` does. Return the entries that count, or None if this member is not fit for it."""
         cluster, host = self.cluster, self.cluster.members[name].host
         export_data_dir(host, path)
-        with open_member(RealDisk(), path) as survivor:
+        with ExitStack() as stack:
+            try:
+                survivor = stack.enter_context(open_member(RealDisk(), path))
+            except DataDirError as error:
+                # A member that has lost its disk may not have caught up yet. Any other refusal is a fault.
+                if "holds nothing yet" not in str(error):
+                    raise
+                self.restore_method = RestoreMethod.BACKUP
+                return None
             urls = sorted(url for member in survivor.machine.members.values() for url in member.peer_urls)
             if survivor.is_alone or urls != sorted(map(peer_url, cluster.names)):
                 self.restore_method = RestoreMethod.BACKUP
