@@ -209,3 +209,14 @@ def test_a_power_cut_may_have_taken_the_lines_of_a_finished_start(fields, has_pa
     story.say(120, "n2", "node.downtime.measured", boot=3, ms=17_000, state="serving", cluster_id="c1", **fields)
     story.say(120.1, "n2", "raft.election.won", term=3)
     assert ("Writes paused for at least 20" in story.text) == has_paused, story.text
+
+
+def test_a_power_cut_soon_after_a_restart_is_no_part_of_it():
+    story = Story(2)
+    restart(story, 102, "n1", 100)
+    story.say(103, "n1", "raft.election.won", term=2)
+    restart(story, 130, "n2", 105, uptime_ms=9_000)
+    story.say(131, "n1", "raft.election.won", term=3)
+    (began_s, summary), *_ = told(story, "quorum_lost")
+    assert began_s == 100
+    assert summary.startswith("Too few voters ran without n1. The cluster was down for at most 3.0 s.")

@@ -49,10 +49,12 @@ def _down_together(logs: Logs, began_s: float) -> Finding | None:
     if len(voters) < 2 or _is_quorum(voters - early, voters) or not any(one.is_unwitnessed for one in causes):
         return None
     first_back_s = min(map(_down_until_s, causes))
-    back = logs.named(*LEADER_KNOWN, since_s=began_s + max(map(_lag_s, causes)))[:1]
+    back = logs.named(*LEADER_KNOWN, since_s=min(began_s + max(map(_lag_s, causes)), first_back_s))[:1]
     if not back or back[0].at_s < first_back_s:
         return None
-    away, ended_s = {name for one in causes for name in one.away if one.began_s < first_back_s}, back[0].at_s
+    causes = [one for one in causes if one.began_s < first_back_s]
+    away = {name for one in causes for name in one.away}
+    ended_s = back[0].at_s
     cause = "All voters were down at once." if away == voters else f"Too few voters ran without {listed(sorted(away))}."
     cause += f" The cluster was down for at most {span(ended_s - began_s)}."
     if len(booted := sorted({one.node or "" for one in causes if has_booted(one.events, one.began_s)})) > 1:
