@@ -61,6 +61,9 @@ def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> 
         return min(ended_s, expiry.at_s) - began_s
     terms = {one.term for one in fault.events + fault.elections if one.name in LEADER_KNOWN}
     if is_inherited and expiry.term in terms:
+        # A long fault of one member can span several leaders, and each of them has answered.
+        elections = logs.named(LEADER_KNOWN[1], since_s=began_s, until_s=since_s)
+        began_s = max([began_s, *(one.at_s for one in elections if one.term < expiry.term)])
         return (min(since_s, ended_s + TIMEOUT_S) if fault.is_repeated else since_s) - began_s
     # The leader tells the sum of its stalls.
     return min(expiry.seconds("stalled_ms"), ended_s - began_s) if expiry.node in fault.away else 0
