@@ -33,7 +33,7 @@ assert.equal(await client.get("count"), undefined);
 const deleteOwnKey = (lock) => Promise.all([once(lock.signal, "abort"), client.delete(`${lock.key}`.replace("shop/", ""))]);
 await assert.rejects(client.lock("counter", {}, deleteOwnKey), /its key was deleted/);
 const putOwnKey = (lock) => Promise.all([once(lock.signal, "abort"), client.put(`${lock.key}`.replace("shop/", ""), "")]);
-await assert.rejects(client.lock("counter", {}, putOwnKey), /without its lease/);
+await assert.rejects(client.lock("counter", {}, putOwnKey), /has put its key/);
 
 // The connection breaks in place of the answer to a write. The caller checks that the key has only one version.
 const { send } = WebSocket.prototype;

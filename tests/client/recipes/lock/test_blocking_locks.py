@@ -161,8 +161,11 @@ def test_the_holder_learns_that_its_key_was_put_without_its_lease() -> None:
     with served() as (node, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
         with pytest.raises(LockLost, match="put its key without its lease"), client.session() as session:
             with session.lock("a") as lock:
+                exported = lock.export()
                 other.put(lock.key, b"by hand")
                 assert lock.lost.wait(5)
+                with pytest.raises(FenceLost):
+                    other.put("data", b"stale", fence=exported)
         assert node.keys_below(b"") == []
 
 

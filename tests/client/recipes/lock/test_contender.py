@@ -20,7 +20,7 @@ from coord.client.recipes.lock.steps import (
 )
 from coord.client.recipes.runner.steps import AwaitChange
 from coord.codec import encode
-from coord.errors import AnswerGone, FenceLost, LockLost, SessionLost
+from coord.errors import AnswerGone, DeadlineExceeded, FenceLost, LockLost, SessionLost
 from coord.protocol.ops import Op
 from coord.types import LeaseId
 from tests.client.recipes.machine_node import MachineNode, RecipeStepper
@@ -337,6 +337,79 @@ def test_an_owner_learns_that_its_key_has_lost_its_lease(lease) -> None:
     assert entering(node, successor).outcome is True
     stepper.go_on()
     assert stepper.outcome == "somebody has put its key without its lease"
+    with pytest.raises(FenceLost):
+        node.guarded([owner.key, owner.create_revision], Op.PUT, [b"data", b"stale"])
+
+
+def a_watching_owner(node):
+    owner = a_lock(node, 5)
+    entering(node, owner)
+    stepper = RecipeStepper(node, owner.watch_key())
+    stepper.go_on()
+    return owner, stepper
+
+
+@pytest.mark.parametrize("leases", [(0, 5), (5, 0, 5), (0, 5, 5), (6, 5)])
+@pytest.mark.parametrize("earlier_puts", [0, 2])
+def test_an_owner_learns_of_a_lost_lease_that_a_later_put_has_given_back(leases, earlier_puts) -> None:
+    node = MachineNode()
+    a_lock(node, 6)
+    owner, stepper = a_watching_owner(node)
+    for _ in range(earlier_puts):
+        node.guarded(None, Op.PUT, [owner.key, b"new", 5])
+    stepper.go_on()
+    assert not stepper.is_done
+    for lease in leases:
+        node.guarded(None, Op.PUT, [owner.key, b"by hand", lease])
+    stepper.go_on()
+    assert stepper.outcome == "somebody has put its key without its lease"
+    assert node.keys_below(owner.prefix) == []
+
+
+def test_an_owner_reads_each_version_of_its_key_once() -> None:
+    node = MachineNode()
+    owner, stepper = a_watching_owner(node)
+    for puts in (1, 3, 1):
+        for _ in range(puts):
+            node.guarded(None, Op.PUT, [owner.key, b"new", 5])
+        stepper.go_on()
+    assert not stepper.is_done
+    assert len(stepper.asked) == 5
+
+
+def test_an_owner_keeps_its_name_if_the_earlier_versions_of_its_key_are_compacted() -> None:
+    node = MachineNode()
+    owner, stepper = a_watching_owner(node)
+    for _ in range(3):
+        node.guarded(None, Op.PUT, [owner.key, b"new", 5])
+    node.guarded(None, Op.COMPACT, [node.revision])
+    stepper.go_on()
+    assert not stepper.is_done
+
+
+def test_an_owner_that_cannot_delete_its_key_still_learns_of_the_loss() -> None:
+    node = MachineNode()
+    owner, stepper = a_watching_owner(node)
+    node.guarded(None, Op.PUT, [owner.key, b"by hand"])
+    stepper.go()
+    stepper.go()
+    assert stepper.step.request.is_write
+    assert stepper.step.timeout < 1
+    with pytest.raises(StopIteration, match="put its key without its lease"):
+        stepper.steps.throw(DeadlineExceeded("no answer"))
+
+
+def test_a_late_delete_of_a_lost_key_spares_the_next_key_of_the_session() -> None:
+    node = MachineNode()
+    owner, stepper = a_watching_owner(node)
+    node.guarded(None, Op.PUT, [owner.key, b"by hand"])
+    stepper.go()
+    stepper.go()
+    node.guarded(None, Op.DELETE_RANGE, [owner.key])
+    node.guarded(None, Op.PUT, [owner.key, b"", 5])
+    stepper.go_on()
+    assert stepper.outcome == "somebody has put its key without its lease"
+    assert node.keys_below(owner.prefix) == [owner.key]
 
 
 def test_readers_share_and_writers_do_not() -> None:

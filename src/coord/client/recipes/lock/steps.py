@@ -23,7 +23,7 @@ from coord.client.fence import KeyFence
 from coord.client.program.arguments import wrong_type
 from coord.client.recipes.lease.claims import remove_key
 from coord.client.recipes.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
-from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps
+from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps, call
 from coord.client.requests import Answer, LockStatus, RangeOptions, Request
 from coord.client.responses import PutResponse, RangeResponse, TxnResponse
 from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, value_bytes
@@ -31,6 +31,7 @@ from coord.errors import (
     AnswerGone,
     ApiError,
     ClientError,
+    Compacted,
     CoordError,
     FenceLost,
     LeadershipLost,
@@ -47,6 +48,8 @@ _NEAREST_FIRST: Final[RangeOptions] = {"sort_target": SortTarget.CREATE, "sort_o
 _PLAIN: Final = int(LockKind.PLAIN)
 _GROWTH: Final = 8
 """If keys that are no contenders fill a read, the next read is larger by this factor."""
+_DELETE_TIMEOUT_S: Final = 0.5
+"""An owner that has lost its name learns of it only after this delete."""
 
 
 def is_contender(prefix: bytes, kv: KeyValue) -> bool:
@@ -142,15 +145,23 @@ class Contender:
 
     def watch_key(self) -> Steps[str]:
         """Wait until an owner's key is no longer its own, and return why (S25)."""
-        key, since = self.owner_key, self.create_revision + 1
+        since = self.create_revision + 1
+        checked_version = 1
         while True:
             # A put counts too. Without its lease the key is no contender, so the next one gets the name.
-            yield AwaitChange(key, since)
-            reply = yield from call_with_lease(self.lease_deadline, requests.range_(key, {"keys_only": True}, 0))
-            if not self._is_own(reply.answer):
-                is_same_key = any(kv.create_revision == self.create_revision for kv in reply.answer.kvs)
-                return "somebody has put its key without its lease" if is_same_key else "its key was deleted"
-            since = reply.answer.header.revision + 1
+            yield AwaitChange(self.owner_key, since)
+            found = yield from self._read_owner_key()
+            if not found.kvs or found.kvs[0].create_revision != self.create_revision:
+                return "its key was deleted"
+            if not (yield from self._has_kept_lease(found.kvs[0], checked_version)):
+                # S27: the cluster accepts the fence until the key is gone, and a thread may stay in its block for long.
+                # If this delete fails, `leave` removes the key.
+                delete = requests.delete_key(self.owner_key, KeyFence(self.owner_key, self.create_revision))
+                with suppress(CoordError):
+                    yield from call(delete, _DELETE_TIMEOUT_S)
+                return "somebody has put its key without its lease"
+            checked_version = found.kvs[0].version
+            since = found.header.revision + 1
 
     def proclaim(self, value: bytes) -> Steps[Revision]:
         """Change the value of an owner's key. Raises `FenceLost` if it is no longer the owner's."""
@@ -183,6 +194,23 @@ class Contender:
         if isinstance(error, BaseExceptionGroup):
             return any(map(self.is_fenced_off, error.exceptions))
         return isinstance(error, FenceLost) and error.details[:2] == (self.owner_key, self.create_revision)
+
+    # -- watching an owner's key
+
+    def _read_owner_key(self, revision: int = 0) -> Steps[RangeResponse]:
+        read = requests.range_(self.owner_key, {"keys_only": True, "revision": revision}, 0)
+        return (yield from call_with_lease(self.lease_deadline, read)).answer
+
+    def _has_kept_lease(self, kv: KeyValue, checked_version: int) -> Steps[bool]:
+        """Return whether `kv`, and each earlier version of it after `checked_version`, has the session's lease.
+
+        The newest version is not enough. One put takes the lease away, and the next contender gets the name. A second
+        put gives the lease back before the owner reads its key.
+        """
+        with suppress(Compacted):
+            while kv.lease == self.lease_deadline.lease and kv.version > checked_version + 1:
+                (kv,) = (yield from self._read_owner_key(kv.mod_revision - 1)).kvs
+        return kv.lease == self.lease_deadline.lease
 
     # -- waiting on the node
 
