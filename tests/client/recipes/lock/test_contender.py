@@ -377,6 +377,16 @@ def test_an_owner_reads_each_version_of_its_key_once() -> None:
     assert len(stepper.asked) == 5
 
 
+def test_many_puts_do_not_keep_an_owner_from_watching_its_key() -> None:
+    node = MachineNode()
+    owner, stepper = a_watching_owner(node)
+    for _ in range(100):
+        node.guarded(None, Op.PUT, [owner.key, b"new", 5])
+    stepper.go_on()
+    assert stepper.is_blocked
+    assert len(stepper.asked) == 1 + 16
+
+
 def test_an_owner_keeps_its_name_if_the_earlier_versions_of_its_key_are_compacted() -> None:
     node = MachineNode()
     owner, stepper = a_watching_owner(node)

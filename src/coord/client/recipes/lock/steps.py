@@ -48,6 +48,8 @@ _NEAREST_FIRST: Final[RangeOptions] = {"sort_target": SortTarget.CREATE, "sort_o
 _PLAIN: Final = int(LockKind.PLAIN)
 _GROWTH: Final = 8
 """If keys that are no contenders fill a read, the next read is larger by this factor."""
+_EARLIER_VERSIONS_MAX: Final = 16
+"""Many tasks can proclaim faster than an owner reads. Without a limit, it would fall ever further behind."""
 _DELETE_TIMEOUT_S: Final = 0.5
 """An owner that has lost its name learns of it only after this delete."""
 
@@ -202,13 +204,14 @@ class Contender:
         return (yield from call_with_lease(self.lease_deadline, read)).answer
 
     def _has_kept_lease(self, kv: KeyValue, checked_version: int) -> Steps[bool]:
-        """Return whether `kv`, and each earlier version of it after `checked_version`, has the session's lease.
+        """Return whether `kv`, and its recent versions after `checked_version`, have the session's lease.
 
         The newest version is not enough. One put takes the lease away, and the next contender gets the name. A second
         put gives the lease back before the owner reads its key.
         """
+        oldest_version = max(checked_version + 1, kv.version - _EARLIER_VERSIONS_MAX)
         with suppress(Compacted):
-            while kv.lease == self.lease_deadline.lease and kv.version > checked_version + 1:
+            while kv.lease == self.lease_deadline.lease and kv.version > oldest_version:
                 (kv,) = (yield from self._read_owner_key(kv.mod_revision - 1)).kvs
         return kv.lease == self.lease_deadline.lease
 
