@@ -59,12 +59,14 @@ class NodeProcess(RecordedServer):
     def events(self, name: str) -> list[dict[str, Any]]:
         return [line for line in self.log() if line["event"] == name]
 
-    def wait_for_event(self, name: str, /, timeout_s: float = EVENT_TIMEOUT_S, **wanted: Any) -> dict[str, Any]:
+    def wait_for_event(
+        self, name: str, /, timeout_s: float = EVENT_TIMEOUT_S, after_seq: int = -1, **wanted: Any
+    ) -> dict[str, Any]:
         """Wait until the current run has logged `name` with these fields; return the first such line."""
         deadline = time.monotonic() + timeout_s
         while True:
             for line in self.events(name):
-                if all(line.get(key) == value for key, value in wanted.items()):
+                if line.get("seq", 0) > after_seq and all(line.get(key) == value for key, value in wanted.items()):
                     return line
             if time.monotonic() > deadline:
                 raise AssertionError(f"{self.name} did not log {name} {wanted}:\n{self.log_path.read_text()}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -52,15 +53,17 @@ def test_the_log_events_of_a_failed_election(cluster: ProcessCluster) -> None:
 
     lost = cluster[deaf].wait_for_event("raft.leader.lost", leader=ids[leader])
     assert lost["reason"]
-    asked = cluster[deaf].wait_for_event("raft.election.started", pre=True, role="pre_candidate")
+    # This member may also have asked for votes when the cluster started.
+    wait_for_later = partial(cluster[deaf].wait_for_event, after_seq=lost["seq"])
+    asked = wait_for_later("raft.election.started", pre=True, role="pre_candidate")
     assert set(asked["voters"]) == set(ids.values())
     why = f"it hears the leader {ids[leader]}"
     cluster[other].wait_for_event("raft.vote.refused", pre=True, candidate=ids[deaf], reason=why)
-    cluster[deaf].wait_for_event("raft.vote.received", pre=True, voter=ids[other], granted=False, reason=why)
+    wait_for_later("raft.vote.received", pre=True, voter=ids[other], granted=False, reason=why)
     cluster.proxies.heal()
-    back = cluster[deaf].wait_for_event("raft.role.changed", from_role="pre_candidate", to_role="follower")
+    back = wait_for_later("raft.role.changed", from_role="pre_candidate", to_role="follower")
     assert back["term"] == lost["term"], "nobody's term went up"
-    cluster[deaf].wait_for_event("raft.leader.found", leader=ids[leader], term=back["term"])
+    wait_for_later("raft.leader.found", leader=ids[leader], term=back["term"])
     assert not cluster[deaf].events("raft.election.won")
     assert not cluster[leader].events("raft.quorum.lost")
 
