@@ -199,6 +199,17 @@ def test_a_gap_is_found_although_the_numbers_fit(sign: str) -> None:
     assert "The log of n2 may lack lines" in story.text
 
 
+@pytest.mark.parametrize("sign", ["link", "start"])
+@pytest.mark.parametrize(("last_line_s", "is_gap"), [(20, True), (9, False)])
+def test_a_gap_is_found_although_no_rule_reads_the_lines_after_it(sign: str, last_line_s: float, is_gap: bool) -> None:
+    story = Story()
+    if sign == "start":
+        story.say(8, "n2", "peer.link.accepted", "n1", boot=1)
+    story.say(10, "n1", "peer.link.opened", "n2", boot=7 if sign == "start" else 1)
+    story.say(last_line_s, "n2", "client.connection.opened")
+    assert ("The log of n2 may lack lines" in story.text) == is_gap
+
+
 @pytest.mark.parametrize(
     ("dialer", "opened_s", "is_gap"),
     [("n1", [19.5], False), ("n1", [20.5], True), ("n3", [17], True), ("n1", [10, 17], True), ("n3", [11], False)],

@@ -208,8 +208,8 @@ class Explainer:
         logs = Logs(name, cluster, Coverage(cluster.runs, offsets, kept_since_s), offsets)
         logs.has_quorum_now = self.present[name].has_quorum if name in self.present else None
         yield
-        for before, after in hidden_gaps(logs) if rules is RULES else ():
-            logs.coverage.add_gap(before.node, before.at_s, after.at_s)
+        for before, until_s in hidden_gaps(logs) if rules is RULES else ():
+            logs.coverage.add_gap(before.node, before.at_s, until_s)
         last: list[Rule] = [partial(present_faults, now=self.present[name])] if name in self.present else []
         last.append(partial(rest.other_events, since_s=self._since_s, until_s=self._until_s))
         for rule in (*rules, *last):

@@ -17,8 +17,8 @@ from coord.limits import PEER_DIAL_TIMEOUT_S, PEER_HELLO_TIMEOUT_S
 from coord.observe.explain.event import STARTED, Event
 from coord.observe.explain.logs import AT, Logs
 
-Gap = tuple[Event, Event]
-"""The events of one node before and after it."""
+Gap = tuple[Event, float]
+"""The last event of one node before it, and the time by which it has ended."""
 _ANSWER_S: Final = 0.05
 
 
@@ -32,7 +32,7 @@ def hidden_gaps(logs: Logs) -> Iterator[Gap]:
         # The end of a condition has an earlier time than its line.
         own = [one for one in logs.events_of(node) if one.seq and not one.is_end]
         yield from _skipped_boots(own)
-        yield from _unlogged_starts(own, opened[node])
+        yield from _unlogged_starts(logs, own, opened[node])
         yield from _unlogged_links(logs, own, opened[node])
         if logs_terms:
             yield from _unlogged_terms(own)
@@ -43,7 +43,7 @@ def _skipped_boots(own: list[Event]) -> Iterator[Gap]:
     restart: Gap | None = None
     for before, event in pairwise([*own[:1], *own]):
         if event.seq <= before.seq:
-            restart = before, event
+            restart = before, event.at_s
         if event.name == STARTED:
             directory, boot = event.text("incarnation"), event.number("boot")
             if restart and boot > boots.get(directory, boot) + 1:
@@ -51,13 +51,22 @@ def _skipped_boots(own: list[Event]) -> Iterator[Gap]:
             boots[directory], restart = boot, None
 
 
-def _unlogged_starts(own: list[Event], opened: list[Event]) -> Iterator[Gap]:
+def _gap_across(logs: Logs, own: list[Event], before: Event, at_s: float) -> Iterator[Gap]:
+    """Yield the gap from `before` to the node's first event after `at_s`, unless its log has ended by then."""
+    place = bisect_left(own, at_s, key=AT)
+    # A log may go on with lines that no rule reads. They make it look whole too.
+    until_s = own[place].at_s if place < len(own) else logs.coverage.last_s(before.node)
+    if until_s >= at_s:
+        yield before, until_s
+
+
+def _unlogged_starts(logs: Logs, own: list[Event], opened: list[Event]) -> Iterator[Gap]:
     starts = [one for one in own if one.name == STARTED]
     boots = {0, *(one.number("boot") for one in starts)}
     for link in opened:
-        start, place = bisect_left(starts, link.at_s, key=AT), bisect_left(own, link.at_s - _ANSWER_S, key=AT)
-        if start and place < len(own) and link.number("boot") not in boots:
-            yield starts[start - 1], own[place]
+        start = bisect_left(starts, link.at_s, key=AT)
+        if start and link.number("boot") not in boots:
+            yield from _gap_across(logs, own, starts[start - 1], link.at_s - _ANSWER_S)
 
 
 def _unlogged_terms(own: list[Event]) -> Iterator[Gap]:
@@ -65,7 +74,7 @@ def _unlogged_terms(own: list[Event]) -> Iterator[Gap]:
     entered |= {one.term for one in own if one.name == "raft.election.started" and one.line.get("pre") is False}
     for before, after in pairwise(one for one in own if one.term):
         if before.term < after.term and after.term not in entered:
-            yield before, after
+            yield before, after.at_s
         entered.add(before.term)
 
 
@@ -80,5 +89,5 @@ def _unlogged_links(logs: Logs, own: list[Event], opened: list[Event]) -> Iterat
         # The answer to a hello may come late. But the acceptance of another link must not hide a gap for so long.
         is_late = any(logs.other(one) == link.node for one in accepted[bisect_left(accepted, since_s, key=AT) : first])
         place = bisect_left(own, link.at_s, key=AT)
-        if 0 < place < len(own) and first == end and not is_late:
-            yield own[place - 1], own[place]
+        if place and first == end and not is_late:
+            yield from _gap_across(logs, own, own[place - 1], link.at_s)
