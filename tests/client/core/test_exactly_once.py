@@ -414,7 +414,7 @@ def test_the_blocking_client_sends_a_write_again_and_it_is_applied_once() -> Non
             refusal = InvalidArgument("etcdserver: request is too large")
             state.refusals = [OutcomeUnknown("lost"), *[refusal] * 99]
             # The reason is that of the last attempt without an answer. On a busy machine, that may be a later one.
-            with pytest.raises(OutcomeUnknown, match="may still be applied"):
+            with pytest.raises(OutcomeUnknown, match=r"may still be applied; (lost|no answer from)"):
                 client.put("k", b"v", timeout=1.0)
             state.refusals = [refusal]
             with pytest.raises(InvalidArgument):
