@@ -14,6 +14,8 @@ PAGE = (ROOT / "docs" / "protocol.md").read_text(encoding="utf-8")
 ROWS = re.findall(r"^\| ([A-Z].+) \| `(\[.+\])` \| `(.+)` \|$", PAGE, re.MULTILINE)
 REGISTER, GRANT, QUEUE, WAIT, WATCH, RENEW, WRITE, CANCEL, DELETE, REVOKE = (message for _, message, _ in ROWS)
 NAMES = (b"lock%d" % number for number in count())
+NOTIFICATIONS = 2
+PROGRESS = 1
 
 
 class Contender:
@@ -28,8 +30,11 @@ class Contender:
         self.state, self.names["token"] = self.ask(QUEUE)
 
     def receive(self):
-        (item,) = cbor2.loads(self.link.recv(STEP_TIMEOUT_S))[5]
-        return item
+        """Return the next reply or notification. Progress comes at any time, so it is left out."""
+        while True:
+            kind, *_, (item,) = cbor2.loads(self.link.recv(STEP_TIMEOUT_S))
+            if (kind, item[0]) != (NOTIFICATIONS, PROGRESS):
+                return item
 
     def ask(self, message, names=None):
         """Return the result, or the error."""
