@@ -10,7 +10,7 @@ import pytest
 
 from coord.node.identity.hello_check import clone_error
 from coord.observe.explain.clocks import _likeliest, _offsets
-from coord.observe.explain.event import show_time
+from coord.observe.explain.event import show_second, show_time
 
 from .test_explain_evidence import Line, kinds, read
 
@@ -199,8 +199,10 @@ def test_a_gap_is_found_although_the_numbers_fit(sign: str) -> None:
     assert "The log of n2 may lack lines" in story.text
 
 
-@pytest.mark.parametrize("sign", ["link", "start"])
-@pytest.mark.parametrize(("last_line_s", "is_gap"), [(20, True), (9, False)])
+@pytest.mark.parametrize(
+    ("sign", "last_line_s", "is_gap"),
+    [("link", 20, True), ("link", 10, True), ("link", 9.98, False), ("start", 9.98, True), ("start", 9, False)],
+)
 def test_a_gap_is_found_although_no_rule_reads_the_lines_after_it(sign: str, last_line_s: float, is_gap: bool) -> None:
     story = Story()
     if sign == "start":
@@ -208,6 +210,35 @@ def test_a_gap_is_found_although_no_rule_reads_the_lines_after_it(sign: str, las
     story.say(10, "n1", "peer.link.opened", "n2", boot=7 if sign == "start" else 1)
     story.say(last_line_s, "n2", "client.connection.opened")
     assert ("The log of n2 may lack lines" in story.text) == is_gap
+
+
+def test_a_gap_ends_at_the_next_event() -> None:
+    story = Story()
+    story.say(10, "n1", "peer.link.opened", "n2", boot=1)
+    story.say(20, "n2", "raft.leader.found", leader="a")
+    story.say(40, "n2", "client.connection.opened")
+    assert f"and {show_second(1020)}: it does not fit" in story.text
+
+
+def test_a_log_without_a_line_that_a_rule_reads_has_no_gap() -> None:
+    story = Story()
+    story.lose_log("n2")
+    story.say(10, "n1", "peer.link.opened", "n2", boot=7)
+    story.say(20, "n2", "client.connection.opened")
+    assert "may lack lines" not in story.text
+
+
+def test_lines_that_may_be_of_several_clusters_show_no_gap() -> None:
+    story = Story(size=3)
+    story.lose_log("n3")
+    story.say(1, "n2", "raft.leader.found", leader="b", cluster="c2")
+    for boot in (1, 3):
+        story.seq["n3"] = 0
+        story.say(10 * boot, "n3", "node.process.started", cluster="0")
+        story.say(10 * boot, "n3", "node.identity.loaded", cluster="0", incarnation="n3", boot=boot)
+    _, explainer = read(story.lines)
+    (logs,) = (logs for logs in explainer.read if "n3" in logs.nodes)
+    assert logs.coverage.is_whole("n3", 1010, 1030)
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,7 @@ from coord.client.recipes.lock.steps import (
     write_lock_of,
 )
 from coord.client.recipes.runner.steps import AwaitChange
+from coord.client.requests import range_arguments
 from coord.codec import encode
 from coord.errors import AnswerGone, DeadlineExceeded, FenceLost, LockLost, SessionLost
 from coord.protocol.ops import Op
@@ -364,6 +365,22 @@ def test_an_owner_learns_of_a_lost_lease_that_a_later_put_has_given_back(leases,
     stepper.go_on()
     assert stepper.outcome == "somebody has put its key without its lease"
     assert node.keys_below(owner.prefix) == []
+
+
+def test_an_owner_learns_that_its_key_is_gone() -> None:
+    node = MachineNode()
+    owner, stepper = a_watching_owner(node)
+    node.guarded(None, Op.DELETE_RANGE, [owner.key])
+    stepper.go_on()
+    assert stepper.outcome == "its key was deleted"
+
+
+def test_an_owner_does_not_fetch_the_value_of_its_key() -> None:
+    node = MachineNode()
+    owner, stepper = a_watching_owner(node)
+    node.guarded(None, Op.PUT, [owner.key, b"a large value", 5])
+    stepper.go()
+    assert stepper.step.request.arguments == range_arguments(owner.key, {"keys_only": True, "revision": 0}, 0)
 
 
 def test_an_owner_reads_each_version_of_its_key_once() -> None:
