@@ -43,4 +43,6 @@ def test_the_page_runs_unchanged(client_shell: Shell) -> None:
         said = client_shell.run(waiting.replace("timeout 3", "timeout 6"))
         assert re.fullmatch(printed, said), f"{block}\nprinted:\n{said}"
     left = client_shell.run("coord get --prefix '' --keys-only; coord lease list")
+    # The teams of other tests share this cluster, and their leases may still live.
+    left = left.replace("others have leases that you may not see: these are 0 of your 0\n", "")
     assert left == "images~coord-queue\n\njobs/last\n\nfound 0 leases\n"
