@@ -201,7 +201,15 @@ def test_a_gap_is_found_although_the_numbers_fit(sign: str) -> None:
 
 @pytest.mark.parametrize(
     ("sign", "last_line_s", "is_gap"),
-    [("link", 20, True), ("link", 10, True), ("link", 9.98, False), ("start", 9.98, True), ("start", 9, False)],
+    [
+        ("link", 20, True),
+        ("link", 10, True),
+        ("link", 9.98, False),
+        ("link", 9, False),
+        ("start", 20, True),
+        ("start", 9.98, True),
+        ("start", 9, False),
+    ],
 )
 def test_a_gap_is_found_although_no_rule_reads_the_lines_after_it(sign: str, last_line_s: float, is_gap: bool) -> None:
     story = Story()
