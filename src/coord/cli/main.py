@@ -17,6 +17,7 @@ from coord.cli.passwords import without_passwords
 from coord.cli.stdio import discard, prepare_stdio, show_message
 from coord.printable import Lines, printable
 from coord.redaction import redact
+from coord.runtime.running_threads import await_all_threads
 from coord.tools.errors import EXIT_ARGUMENTS, SHOWN_MAX, CommandError
 
 _OUT_OF_MEMORY: Final = -1
@@ -157,6 +158,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if arguments is None:
         arguments = ["etcd", *sys.argv[1:]] if sys.argv[0].rpartition("/")[2] == "etcd" else sys.argv[1:]
         _skip_collections_at_start_and_exit()
+        atexit.register(await_all_threads)
         prepare_stdio()
         _exit_on_signals_as_init()
     try:

@@ -6,7 +6,9 @@ interrupt the core, and a call may be made while another one is under way in the
 
 from __future__ import annotations
 
+import atexit
 import threading
+from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
@@ -28,6 +30,7 @@ from coord.runtime.current import serving
 from coord.runtime.on_threads.loop import loop_of
 from coord.runtime.on_threads.scheduler import Scheduler, Task
 from coord.runtime.on_threads.scopes import Nursery, Scope
+from coord.runtime.running_threads import await_threads
 
 Outcome = TypeVar("Outcome")
 POLL_S: Final = 1.0
@@ -37,6 +40,9 @@ CLOSE_S: Final = 1.0
 _CLOSED: Final = "the client is closed"
 _PARENTS: Final[list[Portal]] = []
 """What this process has inherited by `fork`."""
+_NATIVE_IDS: Final[deque[int]] = deque(maxlen=1024)
+"""The threads of the latest clients. A thread stays here after its `_run`, because OpenSSL cleans up only then."""
+atexit.register(await_threads, _NATIVE_IDS)
 
 
 class Failed(Exception):
@@ -259,6 +265,7 @@ class Portal:
     def _run(self) -> None:
         if not self._owner.acquire(blocking=False):
             return
+        _NATIVE_IDS.append(threading.get_native_id())
         self._thread = threading.get_ident()
         try:
             with serving(self._loop):
