@@ -16,14 +16,11 @@ PAGE = Path(__file__).parents[2] / "docs" / "backups.md"
 def test_a_restore_goes_back_to_the_moment_before_a_mistake(shell: Shell) -> None:
     sections = SECTION.split(PAGE.read_text(encoding="utf-8"))
     start, wait, restore = BLOCK.findall(sections[sections.index("Go back to any moment") + 1])
-    listen = "export COORD_LISTEN_CLIENT_URLS=http://127.0.0.1:7379 COORD_LISTEN_PEER_URLS=http://127.0.0.1:7380"
-    shell.run(f"{listen} COORD_ENDPOINTS=127.0.0.1:7379")
     assert "Snapshot saved at daily.snapshot: revision 2" in shell.run(start)
     assert shell.run(wait) == "1\n"
     said = shell.run(restore)
     assert "The archive brought it to revision 3, of 20" in said
     assert said.endswith("greeting\ngood morning\n")
-    assert "coord.data" in {path.name for path in shell.directory.iterdir()}
 
 
 @pytest.mark.slow

@@ -38,7 +38,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 
 @pytest.mark.slow
 def test_the_page_moves_the_data_of_an_etcd_and_takes_it_back(shell: Shell) -> None:
-    start, serve, bring, back, text = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
+    start, serve, bring, back = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
     everything = "1 leases, 3 users, 1 roles"
     assert f"It has all that etcd's file has: 506 changes, {everything}." in shell.run(start)
     ready = "until coord get app/color $LOGIN > got.txt 2>&1; do sleep 0.2; done"
@@ -53,5 +53,3 @@ def test_the_page_moves_the_data_of_an_etcd_and_takes_it_back(shell: Shell) -> N
     assert "The cluster now has 503 keys, 1 leases, 3 users, 1 roles." in done
     assert everything in (output := shell.run(back))
     assert "coord.snapshot is good: revision" in output
-    shell.run("coord put cfg/color blue")
-    assert shell.run(text) == "0 keys would be written, 1 are the same\n"
