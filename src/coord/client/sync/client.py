@@ -124,7 +124,8 @@ class BlockingClient(BlockingMethods):
     Any number of threads may share a client, and are served side by side.
 
     If a signal handler raises during a call, the exception comes out of the call, and the client stays usable. Signal
-    handlers and destructors may make calls too.
+    handlers and destructors may make calls too. But a destructor's call can raise while the interpreter shuts down, so
+    make last calls from an `atexit` handler.
 
     After `fork`, the child's client has its own connections and client id. So does a copy made by pickling.
     """
