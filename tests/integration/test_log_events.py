@@ -49,9 +49,11 @@ def test_the_log_events_of_a_failed_election(cluster: ProcessCluster) -> None:
     """A member that does not hear the living leader asks for votes in vain, and the refusals say why."""
     ids = member_ids(cluster)
     leader, deaf, other = roles(cluster)
+    # The cluster's start may have taken several elections, with other winners.
+    term = cluster[leader].events("raft.election.won")[-1]["term"]
     cluster.proxies.set_link_fault(leader, deaf, SILENT)
 
-    lost = cluster[deaf].wait_for_event("raft.leader.lost", leader=ids[leader])
+    lost = cluster[deaf].wait_for_event("raft.leader.lost", leader=ids[leader], term=term)
     assert lost["reason"]
     # This member may also have asked for votes when the cluster started.
     wait_for_later = partial(cluster[deaf].wait_for_event, after_seq=lost["seq"])
@@ -64,8 +66,8 @@ def test_the_log_events_of_a_failed_election(cluster: ProcessCluster) -> None:
     back = wait_for_later("raft.role.changed", from_role="pre_candidate", to_role="follower")
     assert back["term"] == lost["term"], "nobody's term went up"
     wait_for_later("raft.leader.found", leader=ids[leader], term=back["term"])
-    assert not cluster[deaf].events("raft.election.won")
-    assert not cluster[leader].events("raft.quorum.lost")
+    assert all(line["term"] < term for line in cluster[deaf].events("raft.election.won"))
+    assert all(line["term"] < term for line in cluster[leader].events("raft.quorum.lost"))
 
 
 def test_the_log_events_of_a_won_election_and_of_a_lost_and_regained_peer(cluster: ProcessCluster) -> None:
