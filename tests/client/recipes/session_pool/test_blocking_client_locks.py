@@ -233,3 +233,33 @@ def test_the_first_session_stays_while_it_is_unused(client, monkeypatch):
     with client.lock("a") as lock:
         pass
     assert not lock._session.lost.wait(0.2)
+
+
+@pytest.mark.parametrize("name", ["a", "b", "c"])
+def test_the_key_of_each_name_is_watched(client, name):
+    lock = client.lock("a", "b", "c").acquire()
+    client.delete(f"{name}/", prefix=True)
+    assert lock.lost.wait(5)
+    with pytest.raises(LockLost, match="its key was deleted"):
+        lock.release()
+
+
+def test_a_later_name_stays_free_for_other_threads_during_the_wait_for_the_first(listener, client):
+    with a_client(listener, seed=2) as other, ThreadPoolExecutor(1) as pool:
+        with other.lock("a"):
+            both = pool.submit(client.lock("a", "b", wait=20).acquire)
+            wait_until(lambda: len(listener.node.keys_below(b"a/")) == 2)
+            with client.lock("b", wait=0) as later:
+                assert listener.node.keys_below(b"b/") == [later.key]
+        both.result().release()
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_child_gets_the_permit_that_its_parent_held_during_the_fork(client):
+    child = multiprocessing.get_context("fork").Process(
+        target=lambda: client.semaphore("a", 1, wait=5).acquire().release()
+    )
+    with client.semaphore("a", 1):
+        child.start()
+    child.join(30)
+    assert child.exitcode == 0
