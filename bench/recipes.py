@@ -33,8 +33,8 @@ from attrs import asdict, define, field
 
 import coord
 from cluster import Cluster, running
-from coord.client.recipes.lease.deadline import RENEWALS, margin_s
-from coord.client.recipes.queue import layout
+from coord.client.recipes.locks.lease.deadline import RENEWALS, margin_s
+from coord.client.recipes.workers.queue import layout
 from coord.client.txn import Operation
 from coordload import lock_alone, pass_on
 from cycles import Cycles, key

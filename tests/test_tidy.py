@@ -163,7 +163,7 @@ FROZEN_TEXTS = ("new leases, users, roles and rights",)
 
 CLASSIFIERS = {
     "client.core.retry.is_at_limit": "one of the refusals for too many requests",
-    "client.recipes.lease.deadline._is_session_of_other_user": "one of the refusals of a permission",
+    "client.recipes.locks.lease.deadline._is_session_of_other_user": "one of the refusals of a permission",
     "errors.kind_of": "the errors of coord and etcd",
     "etcd.status._text_of": "coord's errors, for the clients of etcd",
     "node.snapshots.receiver.rejection_of": "the refusal of a snapshot",
@@ -319,7 +319,7 @@ def test_the_blocking_client_loads_no_trio() -> None:
     assert not loaded_by("import coord.client.sync.client") & {"trio", "lmdb", "structlog", "asyncio"}
     assert not loaded_by("import coord; coord.connect_sync") & {"trio", "lmdb", "structlog", "asyncio"}
     # The same holds for the recipes, and for the commands that use them.
-    recipes = [module.name for module in MODULES if re.fullmatch(r"client\.recipes\.\w+\.sync", module.name)]
+    recipes = [module.name for module in MODULES if re.fullmatch(r"client\.recipes\.[\w.]+\.sync", module.name)]
     assert len(recipes) >= 10
     commands = [
         "cli.commands.locks.lock",

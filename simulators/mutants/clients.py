@@ -15,7 +15,7 @@ def _mutant(name: str, rule: str, *patches: tuple[str, str, str], seeds_max: int
 
 
 _WAITS: Final = "coord.node.locks.waits"
-_LOCK_STEPS: Final = "coord.client.recipes.lock.steps"
+_LOCK_STEPS: Final = "coord.client.recipes.locks.lock.steps"
 
 MUTANTS: Final = (
     _mutant(
@@ -105,7 +105,7 @@ MUTANTS: Final = (
         "count a lease from when its renewal was answered",
         "S20",
         (
-            "coord.client.recipes.lease.keepalive",
+            "coord.client.recipes.locks.lease.keepalive",
             "session.lease_deadline.acknowledged(sent_at, ttl_s)",
             "session.lease_deadline.acknowledged(self.clock(), ttl_s)",
         ),
@@ -124,7 +124,7 @@ MUTANTS: Final = (
         "trust a lease until a node reports its end",
         "S24",
         (
-            "coord.client.recipes.lease.deadline",
+            "coord.client.recipes.locks.lease.deadline",
             "            if self.clock() >= self.expires_at:\n",
             "            if False:\n",
         ),
@@ -183,7 +183,7 @@ MUTANTS: Final = (
     _mutant(
         "repeat a release without its guard",
         "S26",
-        ("coord.client.recipes.lock.release", "lease_deadline.lease, delete.fence)", "lease_deadline.lease)"),
+        ("coord.client.recipes.locks.lock.release", "lease_deadline.lease, delete.fence)", "lease_deadline.lease)"),
         setting="a_repeated_release_frees_no_holder",
         seeds_max=5,
     ),
@@ -223,7 +223,7 @@ MUTANTS: Final = (
     _mutant(
         "give up a release that failed",
         "S26",
-        ("coord.client.recipes.lock.release", "if not isinstance(error, FenceLost | ClientClosed):", "if False:"),
+        ("coord.client.recipes.locks.lock.release", "if not isinstance(error, FenceLost | ClientClosed):", "if False:"),
         setting="a_release_outlasts_an_outage",
         seeds_max=5,
     ),
@@ -231,7 +231,7 @@ MUTANTS: Final = (
         "return before the contender's key is gone",
         "S26",
         (
-            "coord.client.recipes.lease.aio",
+            "coord.client.recipes.locks.lease.aio",
             "await run(self.driver, remove_keys(claimants), self.driver.cleanup_timeout_s, when_sent)",
             "self.nursery.start_soon(self._retry_delete, claimants[0])",
         ),
@@ -242,7 +242,7 @@ MUTANTS: Final = (
         "leave the contender's key to its lease",
         "S26",
         (
-            "coord.client.recipes.lease.aio",
+            "coord.client.recipes.locks.lease.aio",
             "await run(self.driver, remove_keys(claimants), self.driver.cleanup_timeout_s, when_sent)",
             "pass",
         ),
@@ -275,7 +275,7 @@ MUTANTS: Final = (
         "register no more once the session is lost",
         "S28",
         (
-            "coord.client.recipes.registration.aio",
+            "coord.client.recipes.views.registration.aio",
             "        await self._keep_under(self._session)\n",
             "        await self._keep_under(self._session)\n        self._scope.cancel()\n",
         ),

@@ -25,14 +25,14 @@ MUTANTS: Final = (
     _mutant(
         "wait for a contender by its name",
         "S25",
-        "tests/client/recipes/lock/test_contender.py::test_a_contender_that_gives_up_is_skipped",
+        "tests/client/recipes/locks/lock/test_contender.py::test_a_contender_that_gives_up_is_skipped",
         (
-            "coord.client.recipes.lock.steps",
+            "coord.client.recipes.locks.lock.steps",
             "            yield self._change_to_await(ahead, revision + 1)\n",
             "            yield self._change_to_await(ahead, revision + 1)\n            break\n",
         ),
         (
-            "coord.client.recipes.lock.steps",
+            "coord.client.recipes.locks.lock.steps",
             "reply.answer.header.revision + 1)\n        return (",
             "reply.answer.header.revision + 1)\n                return self.create_revision\n        return (",
         ),
@@ -64,8 +64,8 @@ MUTANTS: Final = (
     _mutant(
         "own by a recorded answer at an older node",
         "S20",
-        "tests/client/recipes/lock/test_contender.py::test_a_retried_write_proves_no_ownership",
-        ("coord.client.recipes.lock.steps", " and reply.was_sent_once", ""),
+        "tests/client/recipes/locks/lock/test_contender.py::test_a_retried_write_proves_no_ownership",
+        ("coord.client.recipes.locks.lock.steps", " and reply.was_sent_once", ""),
     ),
     _mutant(
         "count a loss that is held back on asyncio",
@@ -89,12 +89,12 @@ MUTANTS: Final = (
         "keep the lock of a dropped generator",
         "S26",
         _ASYNCIO + "test_a_generator_that_ends_in_another_task_releases_its_lock_and_does_not_cancel_the_first_task",
-        ("coord.client.recipes.lock.aio", "if not is_in_async_generator():", "if True:"),
+        ("coord.client.recipes.locks.lock.aio", "if not is_in_async_generator():", "if True:"),
     ),
     _mutant(
         "keep sessions across a restore",
         "S38",
-        "tests/client/recipes/lease/test_keepalive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
+        "tests/client/recipes/locks/lease/test_keepalive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
         ("coord.client.core.client_core", "        self.on_restored()\n", ""),
     ),
     _mutant(

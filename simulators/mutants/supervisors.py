@@ -13,17 +13,23 @@ def _mutant(name: str, finds: str, module: str, old: str, new: str) -> Mutant:
 
 MUTANTS: Final = (
     _mutant(
-        "record a run across a restore", "across a restore", "once.late", "now.cluster_id != began.cluster_id", "False"
+        "record a run across a restore",
+        "across a restore",
+        "workers.once.late",
+        "now.cluster_id != began.cluster_id",
+        "False",
     ),
     _mutant(
         "record a run that has missed a fenced write",
         "was not complete",
-        "once.completion",
+        "workers.once.completion",
         " and next(self._sent) == next(self._acknowledged)",
         "",
     ),
-    _mutant("record a run that knew of its loss", "was not complete", "once.completion", "not is_told and ", ""),
-    _mutant("record a run although a later one has begun", "late", "once.late", "[*is_last, lock]", "[]"),
+    _mutant(
+        "record a run that knew of its loss", "was not complete", "workers.once.completion", "not is_told and ", ""
+    ),
+    _mutant("record a run although a later one has begun", "late", "workers.once.late", "[*is_last, lock]", "[]"),
 )
 
 

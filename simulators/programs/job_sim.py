@@ -80,8 +80,8 @@ def run(
     clock = SimpleNamespace(time=unix_time)
     with (
         patch("coord.client.recipes.session.aio.time", clock),
-        patch("coord.client.recipes.queue.state.time", clock),
-        patch("coord.client.recipes.once.steps.PERIODS_KEPT", PERIODS_KEPT),
+        patch("coord.client.recipes.workers.queue.state.time", clock),
+        patch("coord.client.recipes.workers.once.steps.PERIODS_KEPT", PERIODS_KEPT),
     ):
         trace = run_traced(seed, lambda trace: _play(report, trace, drawn), DURATION_S_MAX, show)
     report.digest, report.lines = trace.digest, trace.lines

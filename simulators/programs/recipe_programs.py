@@ -14,7 +14,7 @@ from attrs import define
 import coord
 from coord.client import op
 from coord.client.client import Client
-from coord.client.recipes.election.aio import Leadership
+from coord.client.recipes.locks.election.aio import Leadership
 from coord.client.recipes.session.aio import Session
 from coord.errors import CoordError, LockTimeout, OutcomeUnknown, OwnershipLost, SessionLost
 from coord.testing.cluster import Cluster

@@ -10,7 +10,7 @@ import trio
 import coord
 from coord.client import clock, op
 from coord.client.client import Client
-from coord.client.recipes.lock.aio import Lock
+from coord.client.recipes.locks.lock.aio import Lock
 from coord.client.recipes.session.aio import Session
 from coord.errors import CoordError, LockTimeout
 from coord.testing.cluster import Cluster

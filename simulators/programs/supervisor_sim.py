@@ -27,9 +27,9 @@ import trio
 from attrs import define, field
 
 import coord
-from coord.client.recipes.once import late, records
-from coord.client.recipes.once.steps import Caller as JobCaller
 from coord.client.recipes.runner.steps import Steps
+from coord.client.recipes.workers.once import late, records
+from coord.client.recipes.workers.once.steps import Caller as JobCaller
 from coord.errors import CoordError
 from coord.testing.checks.history import History
 from coord.testing.cluster import Cluster, open_cluster
@@ -111,8 +111,8 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
     observer = _Observer(report)
     with (
         patch("coord.client.recipes.session.aio.time", clock),
-        patch("coord.client.recipes.supervisor.routines.time", clock),
-        patch("coord.client.recipes.supervisor.routines.record_late", observer.record_late),
+        patch("coord.client.recipes.workers.supervisor.routines.time", clock),
+        patch("coord.client.recipes.workers.supervisor.routines.record_late", observer.record_late),
         patch("coord.client.program.log.LOG.disabled", True),
     ):
         trace = run_traced(seed, partial(_play, observer), DURATION_S_MAX, show)

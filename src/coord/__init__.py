@@ -18,40 +18,40 @@ if TYPE_CHECKING:
     from coord.client import op as op
     from coord.client.client import Client as Client
     from coord.client.client import connect as connect
-    from coord.client.recipes.barrier.aio import Barrier as Barrier
-    from coord.client.recipes.barrier.aio import DoubleBarrier as DoubleBarrier
-    from coord.client.recipes.barrier.sync import BlockingBarrier as BlockingBarrier
-    from coord.client.recipes.barrier.sync import BlockingDoubleBarrier as BlockingDoubleBarrier
-    from coord.client.recipes.discovery.aio import Discovery as Discovery
-    from coord.client.recipes.discovery.instances import Instance as Instance
-    from coord.client.recipes.discovery.sync import BlockingDiscovery as BlockingDiscovery
-    from coord.client.recipes.election.aio import Leadership as Leadership
-    from coord.client.recipes.election.elected import elected as elected
-    from coord.client.recipes.election.sync import BlockingLeadership as BlockingLeadership
-    from coord.client.recipes.lock.aio import Lock as Lock
-    from coord.client.recipes.lock.sync import BlockingLock as BlockingLock
-    from coord.client.recipes.observer.aio import Observation as Observation
-    from coord.client.recipes.observer.state import Owner as Owner
-    from coord.client.recipes.observer.sync import BlockingObservation as BlockingObservation
-    from coord.client.recipes.once.aio import Run as Run
-    from coord.client.recipes.once.records import RunRecord as RunRecord
-    from coord.client.recipes.once.sync import BlockingRun as BlockingRun
-    from coord.client.recipes.partitions.aio import Partition as Partition
-    from coord.client.recipes.partitions.sync import BlockingPartition as BlockingPartition
-    from coord.client.recipes.queue.aio import Item as Item
-    from coord.client.recipes.queue.aio import Queue as Queue
-    from coord.client.recipes.queue.inspect import QueueCounts as QueueCounts
-    from coord.client.recipes.queue.inspect import SetAsideItem as SetAsideItem
-    from coord.client.recipes.queue.sync import BlockingItem as BlockingItem
-    from coord.client.recipes.queue.sync import BlockingQueue as BlockingQueue
-    from coord.client.recipes.registration.aio import Registration as Registration
-    from coord.client.recipes.registration.sync import BlockingRegistration as BlockingRegistration
+    from coord.client.recipes.locks.barrier.aio import Barrier as Barrier
+    from coord.client.recipes.locks.barrier.aio import DoubleBarrier as DoubleBarrier
+    from coord.client.recipes.locks.barrier.sync import BlockingBarrier as BlockingBarrier
+    from coord.client.recipes.locks.barrier.sync import BlockingDoubleBarrier as BlockingDoubleBarrier
+    from coord.client.recipes.locks.election.aio import Leadership as Leadership
+    from coord.client.recipes.locks.election.elected import elected as elected
+    from coord.client.recipes.locks.election.sync import BlockingLeadership as BlockingLeadership
+    from coord.client.recipes.locks.lock.aio import Lock as Lock
+    from coord.client.recipes.locks.lock.sync import BlockingLock as BlockingLock
     from coord.client.recipes.session.aio import Session as Session
     from coord.client.recipes.session.sync import BlockingSession as BlockingSession
-    from coord.client.recipes.settings.aio import Settings as Settings
-    from coord.client.recipes.settings.sync import BlockingSettings as BlockingSettings
-    from coord.client.recipes.supervisor.aio import Supervisor as Supervisor
-    from coord.client.recipes.supervisor.sync import BlockingSupervisor as BlockingSupervisor
+    from coord.client.recipes.views.discovery.aio import Discovery as Discovery
+    from coord.client.recipes.views.discovery.instances import Instance as Instance
+    from coord.client.recipes.views.discovery.sync import BlockingDiscovery as BlockingDiscovery
+    from coord.client.recipes.views.observer.aio import Observation as Observation
+    from coord.client.recipes.views.observer.state import Owner as Owner
+    from coord.client.recipes.views.observer.sync import BlockingObservation as BlockingObservation
+    from coord.client.recipes.views.registration.aio import Registration as Registration
+    from coord.client.recipes.views.registration.sync import BlockingRegistration as BlockingRegistration
+    from coord.client.recipes.views.settings.aio import Settings as Settings
+    from coord.client.recipes.views.settings.sync import BlockingSettings as BlockingSettings
+    from coord.client.recipes.workers.once.aio import Run as Run
+    from coord.client.recipes.workers.once.records import RunRecord as RunRecord
+    from coord.client.recipes.workers.once.sync import BlockingRun as BlockingRun
+    from coord.client.recipes.workers.partitions.aio import Partition as Partition
+    from coord.client.recipes.workers.partitions.sync import BlockingPartition as BlockingPartition
+    from coord.client.recipes.workers.queue.aio import Item as Item
+    from coord.client.recipes.workers.queue.aio import Queue as Queue
+    from coord.client.recipes.workers.queue.inspect import QueueCounts as QueueCounts
+    from coord.client.recipes.workers.queue.inspect import SetAsideItem as SetAsideItem
+    from coord.client.recipes.workers.queue.sync import BlockingItem as BlockingItem
+    from coord.client.recipes.workers.queue.sync import BlockingQueue as BlockingQueue
+    from coord.client.recipes.workers.supervisor.aio import Supervisor as Supervisor
+    from coord.client.recipes.workers.supervisor.sync import BlockingSupervisor as BlockingSupervisor
     from coord.client.responses import RangeResponse as RangeResponse
     from coord.client.sync.client import BlockingClient as BlockingClient
     from coord.client.sync.client import connect_sync as connect_sync
@@ -75,35 +75,35 @@ sys.meta_path.append(Finder())
 _MODULES = {"errors": "coord.errors", "op": "coord.client.op"}
 _NAMES = {
     "coord.client.client": "Client connect",
-    "coord.client.recipes.barrier.aio": "Barrier DoubleBarrier",
-    "coord.client.recipes.barrier.sync": "BlockingBarrier BlockingDoubleBarrier",
-    "coord.client.recipes.discovery.aio": "Discovery",
-    "coord.client.recipes.discovery.instances": "Instance",
-    "coord.client.recipes.discovery.sync": "BlockingDiscovery",
-    "coord.client.recipes.election.aio": "Leadership",
-    "coord.client.recipes.election.elected": "elected",
-    "coord.client.recipes.election.sync": "BlockingLeadership",
-    "coord.client.recipes.lock.aio": "Lock",
-    "coord.client.recipes.lock.sync": "BlockingLock",
-    "coord.client.recipes.observer.aio": "Observation",
-    "coord.client.recipes.observer.state": "Owner",
-    "coord.client.recipes.observer.sync": "BlockingObservation",
-    "coord.client.recipes.once.aio": "Run",
-    "coord.client.recipes.once.records": "RunRecord",
-    "coord.client.recipes.once.sync": "BlockingRun",
-    "coord.client.recipes.partitions.aio": "Partition",
-    "coord.client.recipes.partitions.sync": "BlockingPartition",
-    "coord.client.recipes.queue.aio": "Item Queue",
-    "coord.client.recipes.queue.inspect": "QueueCounts SetAsideItem",
-    "coord.client.recipes.queue.sync": "BlockingItem BlockingQueue",
-    "coord.client.recipes.registration.aio": "Registration",
-    "coord.client.recipes.registration.sync": "BlockingRegistration",
+    "coord.client.recipes.locks.barrier.aio": "Barrier DoubleBarrier",
+    "coord.client.recipes.locks.barrier.sync": "BlockingBarrier BlockingDoubleBarrier",
+    "coord.client.recipes.views.discovery.aio": "Discovery",
+    "coord.client.recipes.views.discovery.instances": "Instance",
+    "coord.client.recipes.views.discovery.sync": "BlockingDiscovery",
+    "coord.client.recipes.locks.election.aio": "Leadership",
+    "coord.client.recipes.locks.election.elected": "elected",
+    "coord.client.recipes.locks.election.sync": "BlockingLeadership",
+    "coord.client.recipes.locks.lock.aio": "Lock",
+    "coord.client.recipes.locks.lock.sync": "BlockingLock",
+    "coord.client.recipes.views.observer.aio": "Observation",
+    "coord.client.recipes.views.observer.state": "Owner",
+    "coord.client.recipes.views.observer.sync": "BlockingObservation",
+    "coord.client.recipes.workers.once.aio": "Run",
+    "coord.client.recipes.workers.once.records": "RunRecord",
+    "coord.client.recipes.workers.once.sync": "BlockingRun",
+    "coord.client.recipes.workers.partitions.aio": "Partition",
+    "coord.client.recipes.workers.partitions.sync": "BlockingPartition",
+    "coord.client.recipes.workers.queue.aio": "Item Queue",
+    "coord.client.recipes.workers.queue.inspect": "QueueCounts SetAsideItem",
+    "coord.client.recipes.workers.queue.sync": "BlockingItem BlockingQueue",
+    "coord.client.recipes.views.registration.aio": "Registration",
+    "coord.client.recipes.views.registration.sync": "BlockingRegistration",
     "coord.client.recipes.session.aio": "Session",
     "coord.client.recipes.session.sync": "BlockingSession",
-    "coord.client.recipes.settings.aio": "Settings",
-    "coord.client.recipes.settings.sync": "BlockingSettings",
-    "coord.client.recipes.supervisor.aio": "Supervisor",
-    "coord.client.recipes.supervisor.sync": "BlockingSupervisor",
+    "coord.client.recipes.views.settings.aio": "Settings",
+    "coord.client.recipes.views.settings.sync": "BlockingSettings",
+    "coord.client.recipes.workers.supervisor.aio": "Supervisor",
+    "coord.client.recipes.workers.supervisor.sync": "BlockingSupervisor",
     "coord.client.responses": "RangeResponse",
     "coord.client.sync.client": "BlockingClient connect_sync",
     "coord.client.txn": "create_revision lease_of mod_revision value version",

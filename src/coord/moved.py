@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable
 from importlib import import_module
 from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
 from types import ModuleType
 from typing import Any, Final
 
@@ -26,29 +27,29 @@ MOVED: Final[dict[str, str]] = {
     "client.profile": "coord.client.connection.profile",
     "client.profile_file": "coord.client.connection.profile_file",
     "client.quotas": "coord.client.admin.quotas",
-    "client.recipes.barrier": "coord.client.recipes.barrier.aio",
-    "client.recipes.blocking_barrier": "coord.client.recipes.barrier.sync",
-    "client.recipes.blocking_discovery": "coord.client.recipes.discovery.sync",
-    "client.recipes.blocking_leadership": "coord.client.recipes.election.sync",
-    "client.recipes.blocking_observation": "coord.client.recipes.observer.sync",
-    "client.recipes.blocking_ownership": "coord.client.recipes.lock.sync",
-    "client.recipes.blocking_queue": "coord.client.recipes.queue.sync",
-    "client.recipes.blocking_registration": "coord.client.recipes.registration.sync",
+    "client.recipes.barrier": "coord.client.recipes.locks.barrier.aio",
+    "client.recipes.blocking_barrier": "coord.client.recipes.locks.barrier.sync",
+    "client.recipes.blocking_discovery": "coord.client.recipes.views.discovery.sync",
+    "client.recipes.blocking_leadership": "coord.client.recipes.locks.election.sync",
+    "client.recipes.blocking_observation": "coord.client.recipes.views.observer.sync",
+    "client.recipes.blocking_ownership": "coord.client.recipes.locks.lock.sync",
+    "client.recipes.blocking_queue": "coord.client.recipes.workers.queue.sync",
+    "client.recipes.blocking_registration": "coord.client.recipes.views.registration.sync",
     "client.recipes.blocking_session": "coord.client.recipes.session.sync",
-    "client.recipes.blocking_settings": "coord.client.recipes.settings.sync",
-    "client.recipes.checking": "coord.client.recipes.registration.checks",
-    "client.recipes.discovery": "coord.client.recipes.discovery.aio",
-    "client.recipes.elected": "coord.client.recipes.election.elected",
-    "client.recipes.instances": "coord.client.recipes.discovery.instances",
-    "client.recipes.leadership": "coord.client.recipes.election.aio",
-    "client.recipes.observation": "coord.client.recipes.observer.aio",
-    "client.recipes.owners": "coord.client.recipes.observer.state",
-    "client.recipes.ownership": "coord.client.recipes.lock.aio",
-    "client.recipes.picking": "coord.client.recipes.discovery.state",
-    "client.recipes.queue": "coord.client.recipes.queue.aio",
-    "client.recipes.registration": "coord.client.recipes.registration.aio",
+    "client.recipes.blocking_settings": "coord.client.recipes.views.settings.sync",
+    "client.recipes.checking": "coord.client.recipes.views.registration.checks",
+    "client.recipes.discovery": "coord.client.recipes.views.discovery.aio",
+    "client.recipes.elected": "coord.client.recipes.locks.election.elected",
+    "client.recipes.instances": "coord.client.recipes.views.discovery.instances",
+    "client.recipes.leadership": "coord.client.recipes.locks.election.aio",
+    "client.recipes.observation": "coord.client.recipes.views.observer.aio",
+    "client.recipes.owners": "coord.client.recipes.views.observer.state",
+    "client.recipes.ownership": "coord.client.recipes.locks.lock.aio",
+    "client.recipes.picking": "coord.client.recipes.views.discovery.state",
+    "client.recipes.queue": "coord.client.recipes.workers.queue.aio",
+    "client.recipes.registration": "coord.client.recipes.views.registration.aio",
     "client.recipes.session": "coord.client.recipes.session.aio",
-    "client.recipes.settings": "coord.client.recipes.settings.aio",
+    "client.recipes.settings": "coord.client.recipes.views.settings.aio",
     "client.space": "coord.client.admin.listings",
     "client.user_limits": "coord.client.admin.user_limits",
     "client.verbs": "coord.client.requests",
@@ -57,21 +58,38 @@ MOVED: Final[dict[str, str]] = {
 }
 """Each module of an old release that had a public name (without `coord.`), and the module that has the name today."""
 
+REGROUPED: Final[dict[str, str]] = {
+    f"coord.client.recipes.{recipe}": f"coord.client.recipes.{subject}.{recipe}"
+    for subject, recipes in {
+        "locks": "barrier election lease lock session_pool",
+        "views": "cache discovery observer registration settings",
+        "workers": "once partitions queue supervisor work",
+    }.items()
+    for recipe in recipes.split()
+}
+"""Each package of an old release, and the package that has its modules today."""
+
 
 class Finder:
     """Imports an old path as today's module. It stands last in `sys.meta_path`, so only missing modules come here."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         """Return how to load `name`, if it is an old path."""
-        is_moved = name.startswith("coord.") and name.removeprefix("coord.") in MOVED
-        return ModuleSpec(name, self) if is_moved else None  # type: ignore[arg-type]
+        if name in REGROUPED:
+            return ModuleSpec(name, self, is_package=True)  # type: ignore[arg-type]
+        today = _path_today(name)
+        return ModuleSpec(name, self) if today and find_spec(today) else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
         """Let Python make the empty module that `exec_module` replaces."""
 
     def exec_module(self, module: ModuleType) -> None:
         """Make the old path a second name of today's module."""
-        today = sys.modules[module.__name__] = _today(module.__name__)
+        if module.__name__ in REGROUPED:
+            # It stays an empty package. In today's folder, Python would find each module, and load it a second time.
+            vars(module)["__getattr__"] = classes_of(module.__name__)
+            return
+        today = sys.modules[module.__name__] = import_module(_path_today(module.__name__))
         # Another thread that imports the path meanwhile gets `module`, not its replacement.
         vars(module).update(vars(today))
 
@@ -81,12 +99,16 @@ def classes_of(package: str) -> Callable[[str], Any]:
 
     def find(name: str) -> Any:
         # `from package import sync` asks here first, and must not load the async module.
-        if not name[:1].isupper():
+        if not (name[:1].isupper() and (today := _path_today(package))):
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        return getattr(_today(package), name)
+        return getattr(import_module(today), name)
 
     return find
 
 
-def _today(old: str) -> ModuleType:
-    return import_module(MOVED[old.removeprefix("coord.")])
+def _path_today(old: str) -> str:
+    """Return an empty string for a path that has not moved."""
+    package, _, module = old.rpartition(".")
+    if package in REGROUPED:
+        return f"{REGROUPED[package]}.{module}"
+    return MOVED.get(old.removeprefix("coord."), "") if old.startswith("coord.") else ""

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from coord.client.recipes.once import forgotten, records, steps
-from coord.client.recipes.once.clock_skew import skew_of
+from coord.client.recipes.workers.once import forgotten, records, steps
+from coord.client.recipes.workers.once.clock_skew import skew_of
 from coord.errors import LockTimeout, RunFailed
 from simulators.nodes.scenarios import play
 from tests.simulation.test_jobs import Dates, fail, keys, on_a_node, succeed

@@ -13,9 +13,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from coord.client.recipes.once import steps
-from coord.client.recipes.once.status import status_of
 from coord.client.recipes.runner.aio import run
+from coord.client.recipes.workers.once import steps
+from coord.client.recipes.workers.once.status import status_of
 from coord.errors import RunFailed
 from simulators.nodes.scenarios import play
 from tests.simulation.test_jobs import Dates, fail
@@ -47,7 +47,7 @@ class Job:
         self.client, self.session, self.dates, self.caplog = client, session, dates, caplog
         self.ran = []
         clock = SimpleNamespace(time=dates.clock(0))
-        for module in ("session.aio", "supervisor.routines"):
+        for module in ("session.aio", "workers.supervisor.routines"):
             dates.monkeypatch.setattr(f"coord.client.recipes.{module}.time", clock)
 
     def set_date(self, when):

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import trio
 
-from coord.client.recipes.lock.steps import lock_of
+from coord.client.recipes.locks.lock.steps import lock_of
 from coord.client.recipes.runner.aio import run
 from coord.errors import InvalidArgument, PermissionDenied
 from coord.limits import CLIENT_WINDOW

@@ -12,7 +12,7 @@ from attrs import evolve
 
 from coord import QueueCounts, create_revision, op
 from coord.client.driver import Driver
-from coord.client.recipes.queue.layout import due_time_s
+from coord.client.recipes.workers.queue.layout import due_time_s
 from coord.codec import encode
 from coord.errors import FenceLost, InvalidArgument, LockLost, OutcomeUnknown, no_space, too_many_ops
 from coord.protocol.ops import Op
@@ -148,7 +148,7 @@ def test_a_claim_that_times_out_during_its_take_uses_no_attempt(monkeypatch, is_
 @pytest.mark.parametrize("attempts", [2, 5])
 @pytest.mark.parametrize("work_s", [1, 3])
 def test_an_item_that_kills_its_worker_takes_no_others_with_it(monkeypatch, attempts, work_s):
-    monkeypatch.setattr("coord.client.recipes.queue.claim._ALONE_S", 2)
+    monkeypatch.setattr("coord.client.recipes.workers.queue.claim._ALONE_S", 2)
 
     @on_a_node
     async def scenario(client):
@@ -181,7 +181,7 @@ def test_an_item_that_kills_its_worker_takes_no_others_with_it(monkeypatch, atte
 
 @on_a_node
 async def test_an_item_that_runs_alone_holds_up_others_only_for_a_while(client, session, monkeypatch):
-    monkeypatch.setattr("coord.client.recipes.queue.claim._ALONE_S", 5)
+    monkeypatch.setattr("coord.client.recipes.workers.queue.claim._ALONE_S", 5)
     queue = await filled(client, b"a", b"b", b"c")
     for _ in range(2):
         with suppress(LockLost):

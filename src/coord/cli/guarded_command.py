@@ -11,7 +11,7 @@ from subprocess import DEVNULL
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import cluster_errors
 from coord.cli.stdio import report_ignored
-from coord.client.recipes.lock.sync import BlockingOwnership
+from coord.client.recipes.locks.lock.sync import BlockingOwnership
 from coord.client.recipes.session.sync import BlockingSession
 from coord.errors import LockLost
 from coord.tools.errors import CommandError

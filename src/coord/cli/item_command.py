@@ -10,7 +10,7 @@ from subprocess import CalledProcessError
 from typing import IO, Self
 
 from coord.cli.guarded_command import environ_under
-from coord.client.recipes.queue.sync import BlockingItem
+from coord.client.recipes.workers.queue.sync import BlockingItem
 from coord.tools.errors import CommandError
 from coord.tools.guardian.launcher import BackgroundCommand, CannotRun, CommandExit, cannot_run
 

@@ -26,23 +26,23 @@ from coord.client.pages import Cursor, Pages
 from coord.client.program.arguments import checked
 from coord.client.program.lazy import load_all
 from coord.client.program.misuse import EnteredAsync
-from coord.client.recipes.barrier.aio import Barrier
-from coord.client.recipes.discovery.aio import Discovery
-from coord.client.recipes.lease.keepalive import TTL_S_DEFAULT, KeepAlive
-from coord.client.recipes.lock.aio import KeyWatchers, Lock
-from coord.client.recipes.lock.several import locks_of
-from coord.client.recipes.lock.steps import Contender, read_lock_of, semaphore_of, write_lock_of
-from coord.client.recipes.observer.aio import Observation
-from coord.client.recipes.once.records import RunRecord, last_runs
-from coord.client.recipes.queue.aio import Queue
+from coord.client.recipes.locks.barrier.aio import Barrier
+from coord.client.recipes.locks.lease.keepalive import TTL_S_DEFAULT, KeepAlive
+from coord.client.recipes.locks.lock.aio import KeyWatchers, Lock
+from coord.client.recipes.locks.lock.several import locks_of
+from coord.client.recipes.locks.lock.steps import Contender, read_lock_of, semaphore_of, write_lock_of
+from coord.client.recipes.locks.session_pool.aio import PooledLockContext, SessionPool
+from coord.client.recipes.locks.session_pool.state import NO_LEASE
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
-from coord.client.recipes.session_pool.aio import PooledLockContext, SessionPool
-from coord.client.recipes.session_pool.state import NO_LEASE
-from coord.client.recipes.settings.aio import Settings
-from coord.client.recipes.settings.state import Model
-from coord.client.recipes.supervisor.aio import Supervisor
-from coord.client.recipes.supervisor.slots import GRACE_S
+from coord.client.recipes.views.discovery.aio import Discovery
+from coord.client.recipes.views.observer.aio import Observation
+from coord.client.recipes.views.settings.aio import Settings
+from coord.client.recipes.views.settings.state import Model
+from coord.client.recipes.workers.once.records import RunRecord, last_runs
+from coord.client.recipes.workers.queue.aio import Queue
+from coord.client.recipes.workers.supervisor.aio import Supervisor
+from coord.client.recipes.workers.supervisor.slots import GRACE_S
 from coord.client.requests import RangeOptions
 from coord.client.txn import Key, integer, interval
 from coord.client.watch import Watch

@@ -45,7 +45,7 @@ def calls_of(client: Any) -> Iterator[Callable[..., Any]]:
     recipes = client.queue("q"), client.barrier("b"), client.supervisor(), client.discover("api")
     for one in (client, session, session.register("api", "a:1"), *recipes):
         for name, function in inspect.getmembers(type(one), inspect.isfunction):
-            is_internal = name.startswith("_") or ".recipes.lease." in function.__module__
+            is_internal = name.startswith("_") or ".recipes.locks.lease." in function.__module__
             if not is_internal:
                 yield getattr(one, name)
 

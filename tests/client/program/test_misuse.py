@@ -12,7 +12,7 @@ import trio
 
 import coord
 from coord.errors import NoInstance, SessionLost
-from tests.client.recipes.discovery.test_instances import pair as a_pair
+from tests.client.recipes.views.discovery.test_instances import pair as a_pair
 from tests.client.trio_fakes import a_client, a_network, run
 
 ENDPOINT = "127.0.0.1:1"

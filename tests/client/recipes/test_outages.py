@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import coord
-from coord.client.recipes.cache.sync import BlockingRangeCache
+from coord.client.recipes.views.cache.sync import BlockingRangeCache
 from coord.errors import LockTimeout, ResourceExhausted, SessionLost, no_space, request_timed_out, too_many_requests
 from coord.protocol.ops import Op
 from tests.client.recipes.async_rig import run_scenario

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from coord.client.recipes.once import periods, zones
+from coord.client.recipes.workers.once import periods, zones
 
 HALF_HOURS_OF_2026 = range(1_767_225_600, 1_798_761_600, 1800)
 

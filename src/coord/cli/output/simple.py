@@ -24,7 +24,7 @@ from coord.tools.quoting import quote
 from coord.types import KeyValue, LeaseId, PermissionType, prefix_end
 
 if TYPE_CHECKING:
-    from coord.client.recipes.discovery.instances import Instance
+    from coord.client.recipes.views.discovery.instances import Instance
 
 
 @frozen

@@ -33,26 +33,26 @@ from coord.errors import CoordError, PermissionDenied
 from coord.types import KeyValue
 
 if TYPE_CHECKING:
-    from coord.client.recipes.barrier.sync import BlockingBarrier
-    from coord.client.recipes.discovery.sync import BlockingDiscovery
-    from coord.client.recipes.lock import several
-    from coord.client.recipes.lock import steps as lock_steps
-    from coord.client.recipes.lock.sync import AcquirableLock, BlockingLock
-    from coord.client.recipes.observer.sync import BlockingObservation
-    from coord.client.recipes.once.records import RunRecord
-    from coord.client.recipes.queue.sync import BlockingQueue
+    from coord.client.recipes.locks.barrier.sync import BlockingBarrier
+    from coord.client.recipes.locks.lock import several
+    from coord.client.recipes.locks.lock import steps as lock_steps
+    from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingLock
+    from coord.client.recipes.locks.session_pool import state as pool_state
+    from coord.client.recipes.locks.session_pool import sync as pool_sync
     from coord.client.recipes.session.sync import BlockingSession
-    from coord.client.recipes.session_pool import state as pool_state
-    from coord.client.recipes.session_pool import sync as pool_sync
-    from coord.client.recipes.settings.state import Model
-    from coord.client.recipes.settings.sync import BlockingSettings
-    from coord.client.recipes.supervisor.sync import BlockingSupervisor
+    from coord.client.recipes.views.discovery.sync import BlockingDiscovery
+    from coord.client.recipes.views.observer.sync import BlockingObservation
+    from coord.client.recipes.views.settings.state import Model
+    from coord.client.recipes.views.settings.sync import BlockingSettings
+    from coord.client.recipes.workers.once.records import RunRecord
+    from coord.client.recipes.workers.queue.sync import BlockingQueue
+    from coord.client.recipes.workers.supervisor.sync import BlockingSupervisor
     from coord.transport.tls.context import Tls
 else:
-    several = LazyModule("coord.client.recipes.lock.several")
-    lock_steps = LazyModule("coord.client.recipes.lock.steps")
-    pool_state = LazyModule("coord.client.recipes.session_pool.state")
-    pool_sync = LazyModule("coord.client.recipes.session_pool.sync")
+    several = LazyModule("coord.client.recipes.locks.lock.several")
+    lock_steps = LazyModule("coord.client.recipes.locks.lock.steps")
+    pool_state = LazyModule("coord.client.recipes.locks.session_pool.state")
+    pool_sync = LazyModule("coord.client.recipes.locks.session_pool.sync")
 
 
 @checked
@@ -354,7 +354,7 @@ class BlockingClient(BlockingMethods):
 
         `timeout` is for entering the block.
         """
-        from coord.client.recipes.observer.sync import BlockingObservation
+        from coord.client.recipes.views.observer.sync import BlockingObservation
 
         return BlockingObservation(self._driver, name, timeout)
 
@@ -366,7 +366,7 @@ class BlockingClient(BlockingMethods):
 
         `timeout` is for entering the block; `random` is for tests.
         """
-        from coord.client.recipes.discovery.sync import BlockingDiscovery
+        from coord.client.recipes.views.discovery.sync import BlockingDiscovery
 
         return BlockingDiscovery(self._driver, service, random or Random(), timeout)
 
@@ -389,21 +389,21 @@ class BlockingClient(BlockingMethods):
         `cache_file` keeps the last valid settings. Entering then starts from that file if the settings are wrong, or
         if the cluster does not answer within `timeout`, by default 2 s. They follow the cluster as soon as they can.
         """
-        from coord.client.recipes.settings.sync import BlockingSettings
+        from coord.client.recipes.views.settings.sync import BlockingSettings
 
         return BlockingSettings(self._driver, name, kind, timeout, cache_file)
 
     @checked
     def barrier(self, name: Key) -> BlockingBarrier:
         """Return the barrier `name`; it is up while the key of that name exists."""
-        from coord.client.recipes.barrier.sync import BlockingBarrier
+        from coord.client.recipes.locks.barrier.sync import BlockingBarrier
 
         return BlockingBarrier(self._driver, name)
 
     @checked
     def queue(self, name: Key) -> BlockingQueue:
         """Return the queue `name`; its items are the keys below `name/`."""
-        from coord.client.recipes.queue.sync import BlockingQueue
+        from coord.client.recipes.workers.queue.sync import BlockingQueue
 
         return BlockingQueue(self._driver, name)
 
@@ -413,15 +413,15 @@ class BlockingClient(BlockingMethods):
 
         `ttl` is that of its sessions. When it is stopped, work may finish for `grace` seconds.
         """
-        from coord.client.recipes.supervisor.sync import BlockingSupervisor
+        from coord.client.recipes.workers.supervisor.sync import BlockingSupervisor
 
         return BlockingSupervisor(self.session(ttl), grace)
 
     @checked
     def runs(self, name: Key, *, timeout: float | None = None) -> list[RunRecord]:
         """Return the last 20 runs of the job `name`, the newest first; see `Session.once`."""
-        from coord.client.recipes.once.records import last_runs
         from coord.client.recipes.runner.sync import Runner
+        from coord.client.recipes.workers.once.records import last_runs
 
         return Runner(self._driver).run(last_runs(name, timeout))
 

@@ -13,9 +13,9 @@ from coord.client.requests import Request
 from coord.client.sync.client import BlockingClient
 
 if TYPE_CHECKING:
-    from coord.client.recipes.cache.sync import BlockingRangeCache
-    from coord.client.recipes.queue.inspect import QueueCounts
     from coord.client.recipes.runner.steps import Outcome, Steps
+    from coord.client.recipes.views.cache.sync import BlockingRangeCache
+    from coord.client.recipes.workers.queue.inspect import QueueCounts
 
 Result = TypeVar("Result")
 
@@ -53,15 +53,15 @@ def run_steps(client: BlockingClient, steps: Steps[Outcome]) -> Outcome:
 
 def range_cache(client: BlockingClient, key: bytes, end: bytes) -> BlockingRangeCache:
     """Return a cache of an interval, to be entered."""
-    from coord.client.recipes.cache.sync import BlockingRangeCache
+    from coord.client.recipes.views.cache.sync import BlockingRangeCache
 
     return BlockingRangeCache(client._driver, key, end, None)
 
 
 def queue_counts(client: BlockingClient) -> dict[bytes, QueueCounts]:
     """Count the items of all queues that the client may see."""
-    from coord.client.recipes.queue.inspect import counts_of_all
-    from coord.client.recipes.queue.state import state_of
+    from coord.client.recipes.workers.queue.inspect import counts_of_all
+    from coord.client.recipes.workers.queue.state import state_of
 
     driver = client._driver
     return run_steps(

@@ -164,7 +164,7 @@ class Overview:
         skew_ms, side = max((report.now_ms - self._now_ms(), "ahead of"), (asked_ms - report.now_ms, "behind"))
         if skew_ms <= _CLOCK_SKEW_MS_MAX:
             return report.warnings
-        # Clients read this text: see `client/recipes/once/clock_skew.py`.
+        # Clients read this text: see `client/recipes/workers/once/clock_skew.py`.
         skew = f"its clock is {skew_ms / 1000:.0f} s {side} that of {self.node.name}"
         return [*report.warnings, f"{skew}, so the times of revisions may be wrong"]
 

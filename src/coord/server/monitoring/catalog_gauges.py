@@ -17,12 +17,12 @@ from attrs import define, field
 
 from coord.client.recipes import catalog
 from coord.client.recipes.catalog import Entry
-from coord.client.recipes.once import records
-from coord.client.recipes.once.status import JobStatus, status_or_error
-from coord.client.recipes.queue.inspect import QueueCounts, counts_at
-from coord.client.recipes.queue.layout import DELAY_S_MAX, delayed_id
 from coord.client.recipes.runner.steps import CallAll, CallCluster, Outcome, Reply, Steps
 from coord.client.recipes.runner.together import together
+from coord.client.recipes.workers.once import records
+from coord.client.recipes.workers.once.status import JobStatus, status_or_error
+from coord.client.recipes.workers.queue.inspect import QueueCounts, counts_at
+from coord.client.recipes.workers.queue.layout import DELAY_S_MAX, delayed_id
 from coord.client.requests import Request
 from coord.client.responses import Header
 from coord.errors import ApiError

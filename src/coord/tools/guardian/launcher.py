@@ -19,8 +19,8 @@ from typing import IO, Final, Self
 
 from attrs import frozen
 
-from coord.client.recipes.lease.deadline import LeaseDeadline, margin_s
-from coord.client.recipes.lock.sync import BlockingOwnership
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline, margin_s
+from coord.client.recipes.locks.lock.sync import BlockingOwnership
 from coord.tools.errors import CommandError
 from coord.tools.guardian import process
 from coord.tools.quoting import quote

@@ -15,10 +15,10 @@ from dns.rcode import Rcode
 
 from coord.client.client import Client
 from coord.client.core.retry import is_at_limit
-from coord.client.recipes.cache.state import RELIST_PAUSE_S, CacheState
-from coord.client.recipes.discovery.instances import decode_instance
-from coord.client.recipes.discovery.state import ServiceView
 from coord.client.recipes.outages import is_outage
+from coord.client.recipes.views.cache.state import RELIST_PAUSE_S, CacheState
+from coord.client.recipes.views.discovery.instances import decode_instance
+from coord.client.recipes.views.discovery.state import ServiceView
 from coord.errors import CoordError, PermissionDenied
 from coord.tools.services.dns_records import Place, Records, place_of, service_records
 from coord.tools.services.hosts import LOOKUPS_MAX, Hosts

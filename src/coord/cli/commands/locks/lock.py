@@ -13,7 +13,7 @@ from coord.cli.output.printer import Printer
 from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptible, ttl_of
 from coord.cli.stdio import report_ignored, show
 from coord.cli.waiting import holding
-from coord.client.recipes.lock.sync import BlockingLock
+from coord.client.recipes.locks.lock.sync import BlockingLock
 from coord.client.sync.client import BlockingClient
 from coord.errors import LockTimeout
 from coord.tools.errors import CommandError, bad_arguments

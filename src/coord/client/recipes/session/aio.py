@@ -11,22 +11,22 @@ from typing import Any
 from coord.client.clock import Clock
 from coord.client.driver import Driver
 from coord.client.program.arguments import checked
-from coord.client.recipes.barrier.aio import DoubleBarrier
-from coord.client.recipes.barrier.steps import party_of
-from coord.client.recipes.election.aio import Leadership
-from coord.client.recipes.lease.aio import LeaseHolder
-from coord.client.recipes.lease.keepalive import KeepAlive
-from coord.client.recipes.lock.aio import KeyWatchers, Lock, LockContext
-from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
-from coord.client.recipes.once.aio import Run, withdraw_if_cancelled
-from coord.client.recipes.once.steps import AlreadyDone, Job, caller_of, class_name, job_of
-from coord.client.recipes.partitions.aio import Partition, work_on_share
-from coord.client.recipes.partitions.steps import worker_of
-from coord.client.recipes.registration.aio import Registration
-from coord.client.recipes.registration.checks import CheckFunction, Health, schedule_of
-from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
-from coord.client.recipes.work.aio import WorkContext
-from coord.client.recipes.work.kinds import require_async
+from coord.client.recipes.locks.barrier.aio import DoubleBarrier
+from coord.client.recipes.locks.barrier.steps import party_of
+from coord.client.recipes.locks.election.aio import Leadership
+from coord.client.recipes.locks.lease.aio import LeaseHolder
+from coord.client.recipes.locks.lease.keepalive import KeepAlive
+from coord.client.recipes.locks.lock.aio import KeyWatchers, Lock, LockContext
+from coord.client.recipes.locks.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
+from coord.client.recipes.views.registration.aio import Registration
+from coord.client.recipes.views.registration.checks import CheckFunction, Health, schedule_of
+from coord.client.recipes.views.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
+from coord.client.recipes.workers.once.aio import Run, withdraw_if_cancelled
+from coord.client.recipes.workers.once.steps import AlreadyDone, Job, caller_of, class_name, job_of
+from coord.client.recipes.workers.partitions.aio import Partition, work_on_share
+from coord.client.recipes.workers.partitions.steps import worker_of
+from coord.client.recipes.workers.work.aio import WorkContext
+from coord.client.recipes.workers.work.kinds import require_async
 from coord.client.txn import Key
 from coord.errors import LockLost
 from coord.runtime.loop import Nursery

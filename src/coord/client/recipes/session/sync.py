@@ -13,35 +13,35 @@ from typing import TYPE_CHECKING, Any
 
 from coord.client.program.arguments import checked
 from coord.client.program.lazy import LazyModule
-from coord.client.recipes.election.sync import BlockingLeadership
-from coord.client.recipes.lease.sync import BlockingLeaseHolder
-from coord.client.recipes.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
-from coord.client.recipes.lock.sync import AcquirableLock, BlockingLock, BlockingLockContext
-from coord.client.recipes.once.sync import BlockingRun
-from coord.client.recipes.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
+from coord.client.recipes.locks.election.sync import BlockingLeadership
+from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
+from coord.client.recipes.locks.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
+from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingLock, BlockingLockContext
+from coord.client.recipes.views.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
+from coord.client.recipes.workers.once.sync import BlockingRun
 from coord.client.txn import Key
 from coord.errors import LockLost
 
 if TYPE_CHECKING:
-    from coord.client.recipes.barrier import steps as barrier_steps
-    from coord.client.recipes.barrier import sync as barrier_sync
-    from coord.client.recipes.once import steps as once_steps
-    from coord.client.recipes.partitions import steps as partitions_steps
-    from coord.client.recipes.partitions import sync as partitions_sync
-    from coord.client.recipes.registration import checks as registration_checks
-    from coord.client.recipes.registration import sync as registration_sync
-    from coord.client.recipes.work import kinds as work_kinds
-    from coord.client.recipes.work import sync as work_sync
+    from coord.client.recipes.locks.barrier import steps as barrier_steps
+    from coord.client.recipes.locks.barrier import sync as barrier_sync
+    from coord.client.recipes.views.registration import checks as registration_checks
+    from coord.client.recipes.views.registration import sync as registration_sync
+    from coord.client.recipes.workers.once import steps as once_steps
+    from coord.client.recipes.workers.partitions import steps as partitions_steps
+    from coord.client.recipes.workers.partitions import sync as partitions_sync
+    from coord.client.recipes.workers.work import kinds as work_kinds
+    from coord.client.recipes.workers.work import sync as work_sync
 else:
-    barrier_steps = LazyModule("coord.client.recipes.barrier.steps")
-    barrier_sync = LazyModule("coord.client.recipes.barrier.sync")
-    once_steps = LazyModule("coord.client.recipes.once.steps")
-    partitions_steps = LazyModule("coord.client.recipes.partitions.steps")
-    partitions_sync = LazyModule("coord.client.recipes.partitions.sync")
-    registration_checks = LazyModule("coord.client.recipes.registration.checks")
-    registration_sync = LazyModule("coord.client.recipes.registration.sync")
-    work_kinds = LazyModule("coord.client.recipes.work.kinds")
-    work_sync = LazyModule("coord.client.recipes.work.sync")
+    barrier_steps = LazyModule("coord.client.recipes.locks.barrier.steps")
+    barrier_sync = LazyModule("coord.client.recipes.locks.barrier.sync")
+    once_steps = LazyModule("coord.client.recipes.workers.once.steps")
+    partitions_steps = LazyModule("coord.client.recipes.workers.partitions.steps")
+    partitions_sync = LazyModule("coord.client.recipes.workers.partitions.sync")
+    registration_checks = LazyModule("coord.client.recipes.views.registration.checks")
+    registration_sync = LazyModule("coord.client.recipes.views.registration.sync")
+    work_kinds = LazyModule("coord.client.recipes.workers.work.kinds")
+    work_sync = LazyModule("coord.client.recipes.workers.work.sync")
 
 
 class BlockingSession(BlockingLeaseHolder):

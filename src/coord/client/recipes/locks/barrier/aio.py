@@ -1,0 +1,97 @@
+"""Barriers, for the async client."""
+
+from __future__ import annotations
+
+from contextlib import AbstractAsyncContextManager
+from types import TracebackType
+
+from coord.client.driver import Driver
+from coord.client.program.misuse import true_with_warning
+from coord.client.recipes.locks.barrier import steps
+from coord.client.recipes.locks.barrier.steps import Party
+from coord.client.recipes.locks.lease.aio import LeaseHolder
+from coord.client.recipes.runner.aio import run
+from coord.client.txn import Key, integer, key_bytes, value_bytes
+
+
+class Barrier:
+    """A barrier that one program holds up while others wait; made by `Client.barrier`.
+
+        barrier = client.barrier("maintenance")
+        await barrier.hold()         # one program
+        await barrier.wait()         # all others
+        await barrier.release()      # any program
+
+    It is up while the key of its name exists.
+    """
+
+    def __init__(self, driver: Driver, name: Key) -> None:
+        self._driver = driver
+        self._key = key_bytes(name)
+
+    def __bool__(self) -> bool:
+        return true_with_warning("call `wait`")
+
+    async def hold(self, value: bytes = b"", *, lease: int = 0) -> bool:
+        """Put the barrier up. Returns False if it was up already.
+
+        With the `lease` of a session, it comes down when the session ends. Otherwise it stays up until it is released.
+        `value` is for people who read the key.
+        """
+        return await run(self._driver, steps.hold(self._key, value_bytes(value), integer(lease, "lease")))
+
+    async def release(self) -> bool:
+        """Take the barrier down, whoever put it up. Returns False if it was down already."""
+        return await run(self._driver, steps.release(self._key))
+
+    async def wait(self) -> None:
+        """Return once the barrier is down; it waits through any outage."""
+        await run(self._driver, steps.await_release(self._key))
+
+
+class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
+    """A barrier that several parties enter and leave together; made by `Session.double_barrier`.
+
+    It may be entered again for another round, but only by one task at a time: a session is one party.
+    """
+
+    def __init__(self, session: LeaseHolder, party: Party) -> None:
+        self._session = session
+        self._party = party
+        self._scope = session.driver.loop.scope()
+
+    def __bool__(self) -> bool:
+        return true_with_warning("enter it to wait for the others")
+
+    async def __aenter__(self) -> DoubleBarrier:
+        session = self._session
+        session.check()
+        party = self._party.clone(session.lease_deadline)
+        # Two tasks of one session could never be in the barrier together, so the second one is refused.
+        await session.claim(party, party)
+        self._party, self._scope = party, session.driver.loop.scope()
+        session.dependents[self] = None
+        has_entered = False
+        try:
+            with self._scope:
+                await run(session.driver, party.enter())
+                has_entered = True
+            if not has_entered:
+                session.check()
+        finally:
+            session.dependents.pop(self)
+            if not has_entered:
+                await session.leave(party)
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._session.leave(self._party)
+        if kind is None:
+            # A party that failed leaves at once, and does not wait for the others.
+            await run(self._session.driver, self._party.await_others())
+
+    def end(self, why: str) -> None:
+        """Stop waiting, because the session is lost. A party that has entered is not affected."""
+        self._scope.cancel()

@@ -1,0 +1,165 @@
+"""The steps of a barrier, which one program holds, and of a double barrier, which parties pass together. Pure.
+
+In a double barrier, each party has a key, `name/party/` + the id of its lease. One more key, `name/party/round`, lists
+the parties that have come together, as a JSON object from lease ids to create revisions. It tells a slow party that all
+were there, even if a fast one has left again. A round is over when none of its parties has its key any more, so the
+remains of a crash delay nobody.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from typing import ClassVar, Final
+
+from attrs import define, field
+
+from coord.client import op, requests
+from coord.client.recipes.locks.lease.claims import remove_key
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost
+from coord.client.recipes.locks.lock.steps import is_contender
+from coord.client.recipes.runner.steps import AwaitChange, Steps, call, read_with_retry
+from coord.client.txn import Key, create_revision, integer, key_bytes, mod_revision
+from coord.errors import CoordError, NotFound, SessionLost
+from coord.protocol.locks import contender_key
+from coord.types import KeyValue, Revision, prefix_end
+
+PARTIES_MAX: Final = 10_000
+_ROUND: Final = b"round"
+
+
+def hold(key: bytes, value: bytes, lease: int) -> Steps[bool]:
+    """Put a barrier up; return False if it was up already."""
+    put = op.put(key, value, lease=lease)
+    reply = yield from call(requests.txn([create_revision(key) == 0], [put], []))
+    return reply.answer.succeeded
+
+
+def release(key: bytes) -> Steps[bool]:
+    """Take a barrier down; return False if it was down already."""
+    reply = yield from call(requests.delete(key, False, None, False))
+    return reply.answer.deleted > 0
+
+
+def await_release(key: bytes) -> Steps[None]:
+    """Return once a barrier is down."""
+    while True:
+        found = yield from read_with_retry(requests.range_(key, {"keys_only": True}, 0))
+        if not found.kvs:
+            return
+        yield AwaitChange(key, found.header.revision + 1, only_deletes=True)
+
+
+@define(eq=False)
+class Party:
+    """One of the parties that enter and leave together."""
+
+    lease_deadline: LeaseDeadline
+    name: str
+    """Its kind and name, for messages."""
+    prefix: bytes
+    parties: int
+    """How many parties make a round."""
+    create_revision: int = field(default=0, init=False)
+    outage: CoordError | None = field(default=None, init=False)
+    _gathered: dict[bytes, int] = field(factory=dict, init=False)
+    """The keys of all parties of its round, with their create revisions."""
+    advice: ClassVar[str] = "a session is one party, so use a session for each task"
+
+    def clone(self, lease_deadline: LeaseDeadline) -> Party:
+        """Return a new party like this one, under the current lease of its session."""
+        return Party(lease_deadline, self.name, self.prefix, self.parties)
+
+    @property
+    def key(self) -> bytes:
+        """Its key."""
+        return contender_key(self.prefix, self.lease_deadline.lease)
+
+    def enter(self) -> Steps[None]:
+        """Return once it is part of a full round. Raises `SessionLost`. In any case, `leave` removes the key."""
+        put = op.put(self.key, b"", lease=self.lease_deadline.lease)
+        try:
+            yield from call_until_lost(self, requests.txn([create_revision(self.key) == 0], [put], []))
+        except NotFound:
+            self.lease_deadline.lose("the cluster has ended its lease")
+            self.lease_deadline.check()
+            raise
+        while True:
+            revision, present, last_round = yield from self._read(self.lease_deadline.check)
+            self.lease_deadline.check()
+            self.create_revision = self.create_revision or present.get(self.key, 0)
+            # S20: the answer to the put may be a recorded one, and the key deleted since. Only the read shows who is
+            # there.
+            if not self.create_revision or present.get(self.key) != self.create_revision:
+                raise SessionLost(f"{self.name} cannot be entered: the key of this party was deleted while it waited")
+            gathered = _decode_round(self.prefix, last_round)
+            if gathered.get(self.key) == self.create_revision:
+                self._gathered = gathered
+                return
+            chosen = sorted(present, key=lambda key: present[key])[: self.parties]
+            # The last party that is needed writes the round. If it leaves first, another one becomes the last.
+            writes_round = len(chosen) == self.parties and chosen[-1] == self.key
+            if writes_round and not _is_any_present(gathered, present):
+                yield from self._write_round({key: present[key] for key in chosen}, last_round)
+            else:
+                yield AwaitChange(self.prefix, revision + 1, prefix_end(self.prefix))
+
+    def leave(self) -> Steps[None]:
+        """Remove its key, without waiting for the others."""
+        if (yield from remove_key(self.key, self.lease_deadline.lease)):
+            _, present, last_round = yield from self._read()
+            yield from self._delete_ended_round(present, last_round)
+
+    def await_others(self) -> Steps[None]:
+        """Return once all parties of its round have left, or are gone."""
+        while True:
+            revision, present, last_round = yield from self._read()
+            if not _is_any_present(self._gathered, present):
+                break
+            yield AwaitChange(self.prefix, revision + 1, prefix_end(self.prefix), only_deletes=True)
+        yield from self._delete_ended_round(present, last_round)
+
+    def _delete_ended_round(self, present: dict[bytes, int], last_round: KeyValue | None) -> Steps[None]:
+        """Remove a round that has no party left."""
+        if last_round is not None and not _is_any_present(_decode_round(self.prefix, last_round), present):
+            is_same = mod_revision(last_round.key) == last_round.mod_revision
+            yield from read_with_retry(requests.txn([is_same], [op.delete(last_round.key)], []))
+
+    def _write_round(self, chosen: dict[bytes, int], last_round: KeyValue | None) -> Steps[None]:
+        key, start = self.prefix + _ROUND, len(self.prefix)
+        text = json.dumps({party[start:].decode(): created for party, created in chosen.items()})
+        before = 0 if last_round is None else last_round.mod_revision
+        put = op.put(key, text.encode())
+        yield from call_until_lost(self, requests.txn([mod_revision(key) == before], [put], []))
+
+    def _read(
+        self, check: Callable[[], None] = lambda: None
+    ) -> Steps[tuple[Revision, dict[bytes, int], KeyValue | None]]:
+        """Read the revision, the parties that are there with their create revisions, and the last round."""
+        found = yield from read_with_retry(requests.range_(self.prefix, {"prefix": True}, 0), check)
+        present = {kv.key: int(kv.create_revision) for kv in found.kvs if is_contender(self.prefix, kv)}
+        rounds = [kv for kv in found.kvs if kv.key == self.prefix + _ROUND]
+        return found.header.revision, present, rounds[0] if rounds else None
+
+
+def _is_any_present(gathered: dict[bytes, int], present: dict[bytes, int]) -> bool:
+    return any(present.get(key) == created for key, created in gathered.items())
+
+
+def _decode_round(prefix: bytes, kv: KeyValue | None) -> dict[bytes, int]:
+    # Anything else that was written there is not a round, and gets overwritten.
+    with suppress(ValueError, AttributeError, RecursionError):
+        return (
+            {} if kv is None else {prefix + lease.encode(): created for lease, created in json.loads(kv.value).items()}
+        )
+    return {}
+
+
+def party_of(lease_deadline: LeaseDeadline, name: Key, parties: int) -> Party:
+    """Return a party of a double barrier."""
+    if not 1 <= integer(parties) <= PARTIES_MAX:
+        raise ValueError(f"a double barrier has 1 to {PARTIES_MAX} parties, not {parties}")
+    barrier = key_bytes(name)
+    shown = f"double barrier {barrier.decode('utf-8', 'backslashreplace')!r}"
+    return Party(lease_deadline, shown, barrier + b"/party/", parties)

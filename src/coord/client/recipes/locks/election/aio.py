@@ -1,0 +1,49 @@
+"""The leadership of an election, for the async client."""
+
+from __future__ import annotations
+
+from coord.client.recipes.locks.lock.aio import Ownership
+from coord.client.recipes.runner.aio import run
+from coord.errors import FenceLost
+from coord.types import Revision
+
+
+class Leadership(Ownership):
+    """A won election; made by `Session.lead`.
+
+    Pass it to writes as `fence=leadership`, like a lock. Others see its value through `Client.observe`.
+    """
+
+    @property
+    def value(self) -> bytes:
+        """The value that others see: the last one proclaimed, at first that of `lead`."""
+        return self._contender.value
+
+    async def proclaim(self, value: bytes) -> Revision:
+        """Change the value that others see, and return the revision of the write. The fence stays the same.
+
+        Raises `LeadershipLost`. Others never see a value that was proclaimed after the loss.
+        """
+        self.check()
+        try:
+            return await run(self._session.driver, self._contender.proclaim(value))
+        except FenceLost:
+            self.end("its key was deleted")
+            # S24: the error gives the reason that was noticed first.
+            self.check()
+            raise
+
+    async def resign(self) -> None:
+        """Give up the leadership before the end of its block. The block is cancelled, and ends without an error.
+
+        The next candidate is elected only after that, so two leaders never work at the same time. Called from another
+        task, this returns when the block has ended. Called inside the block, it does not return.
+
+        Raises `LeadershipLost` if the leadership is lost already.
+        """
+        self._session.driver.require_own_run()
+        self.check()
+        self._is_resigned = True
+        self._left = self._loop.event()
+        self.end("it was resigned")
+        await self._left.wait()

@@ -1,0 +1,45 @@
+"""The leadership of an election, for the blocking client."""
+
+from __future__ import annotations
+
+from coord.client.recipes.locks.lock.sync import BlockingOwnership
+from coord.client.recipes.runner.sync import Runner
+from coord.errors import FenceLost
+from coord.types import Revision
+
+
+class BlockingLeadership(BlockingOwnership):
+    """A won election; made by `BlockingSession.lead`.
+
+    Pass it to writes as `fence=leadership`, like a lock. Others see its value through `BlockingClient.observe`.
+    """
+
+    @property
+    def value(self) -> bytes:
+        """The value that others see: the last one proclaimed, at first that of `lead`."""
+        return self._contender.value
+
+    def proclaim(self, value: bytes) -> Revision:
+        """Change the value that others see, and return the revision of the write. The fence stays the same.
+
+        Raises `LeadershipLost`. Others never see a value that was proclaimed after the loss.
+        """
+        self.check()
+        try:
+            return Runner(self._session.driver).run(self._contender.proclaim(value))
+        except FenceLost:
+            self.end("its key was deleted")
+            # S24: the error gives the reason that was noticed first.
+            self.check()
+            raise
+
+    def resign(self) -> None:
+        """Give up the leadership before the end of its block, and let the next candidate lead.
+
+        The rest of the block must not act as the leader: calls that depend on the leadership raise. The block ends
+        without an error.
+
+        Raises `LeadershipLost` if the leadership is lost already.
+        """
+        self.check()
+        self.leave("it was resigned")

@@ -1,0 +1,68 @@
+"""What the sessions of both clients know about their lease. Pure."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from random import Random
+
+from coord.client.clock import Clock
+from coord.client.program.forks import Unpicklable
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline
+from coord.client.recipes.locks.lease.stalls import Stalls
+from coord.client.txn import integer
+from coord.types import LEASE_ID_MAX, LeaseId
+
+
+class LeaseState(Unpicklable, ABC):
+    """The lease of a session. It counts as lost until the session is entered by the statement `keyword`."""
+
+    def __init__(self, clock: Clock, ttl_s: int, keyword: str) -> None:
+        self._clock = clock
+        self._requested_ttl_s = integer(ttl_s)
+        self.lease_deadline: LeaseDeadline = LeaseDeadline(clock, LeaseId(0))
+        self.lease_deadline.lose(f"it was not entered: write `{keyword} client.session() as session:`")
+        self._was_entered = False
+        self._is_closed = False
+        self._waits_at_limit = True
+        """False if its owner tries again by itself, and needs to know of each refusal."""
+
+    def _choose_lease(self, random: Random) -> LeaseDeadline:
+        """Return the lease to ask for. Raises `ValueError` the second time."""
+        if self._was_entered:
+            raise ValueError("a session can only be entered once: make another one with client.session()")
+        self._was_entered = True
+        # The client chooses the id. So a retry asks for the same lease, and a grant without an answer can be revoked.
+        return LeaseDeadline(self._clock, LeaseId(random.randint(1, LEASE_ID_MAX)), stalls=Stalls(self._clock))
+
+    @property
+    def lease(self) -> LeaseId:
+        """The lease. A key that is put with `lease=session.lease` is deleted with the session."""
+        return self.lease_deadline.lease
+
+    @property
+    def ttl_s(self) -> int:
+        """The TTL in seconds that the cluster granted, which may be more than requested."""
+        return self.lease_deadline.ttl_s
+
+    @property
+    def is_lost(self) -> bool:
+        """True once the lease has ended, or may have ended."""
+        return self.lease_deadline.is_lost
+
+    @property
+    def why_lost(self) -> str:
+        """Why the session is lost; empty if it is not."""
+        return self.lease_deadline.why_lost if self.lease_deadline.is_lost else ""
+
+    @property
+    def remaining_s(self) -> float:
+        """Seconds until the session is lost if no further renewal is acknowledged; 0 once it is lost."""
+        return self.lease_deadline.remaining_s
+
+    def check(self) -> None:
+        """Raise `SessionLost` if the session is lost; never waits."""
+        self.lease_deadline.check()
+
+    @abstractmethod
+    def end(self) -> None:
+        """End what depends on the session, because its lease is lost."""

@@ -1,0 +1,66 @@
+"""The steps that take several locks for one block. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import cast
+
+from coord.client import op, requests
+from coord.client.fence import FENCES_MAX
+from coord.client.program.arguments import wrong_type
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
+from coord.client.recipes.locks.lock.steps import Contender, lock_of
+from coord.client.recipes.outages import is_outage
+from coord.client.recipes.runner.steps import Steps
+from coord.client.txn import Key, create_revision
+from coord.errors import AnswerGone, CoordError, LockLost, OutcomeUnknown
+from coord.protocol.locks import interval_of, needs_note
+
+
+def locks_of(lease_deadline: LeaseDeadline, names: Sequence[Key], value: bytes) -> list[Contender]:
+    """Return a contender for each name, in byte order. All programs take that order, so they cannot deadlock."""
+    by_name: dict[bytes, Contender] = {}
+    for name in names:
+        if by_name and not isinstance(cast("object", name), str | bytes):
+            raise wrong_type("each of names", "str or bytes", name)
+        contender = lock_of(lease_deadline, name, value)
+        by_name[contender.prefix[:-1]] = contender
+    if len(by_name) > FENCES_MAX:
+        raise ValueError(f"a lock has at most {FENCES_MAX} names, not {len(by_name)}: use one name for a group of them")
+    return [by_name[name] for name in sorted(by_name)]
+
+
+def enter_if_free(contenders: Sequence[Contender], tries_once: bool) -> Steps[bool]:
+    """Take all names in one write. If that returns False, none of the keys exists, and the caller takes them singly."""
+    first = contenders[0]
+    are_free = []
+    for one in contenders:
+        if needs_note(one.key, one.kind, one.permits):
+            return False
+        start, end = interval_of(one.prefix)
+        are_free.append(create_revision(start, range_end=end) == 0)
+    puts = [op.put(one.key, one.value, lease=first.lease_deadline.lease) for one in contenders]
+    request = requests.txn(are_free, puts, [])
+    try:
+        reply = yield from call_with_lease(first.lease_deadline, request, waits_out_outage=not tries_once)
+    except CoordError as error:
+        if tries_once and is_outage(error):
+            raise
+        if isinstance(error, OutcomeUnknown | AnswerGone):
+            # The keys may exist. The caller would then hold a later name while it waits for an earlier one.
+            yield from call_until_lost(first, requests.delete_keys([one.key for one in contenders]))
+        return False
+    if not reply.answer.succeeded:
+        return False
+    for one in contenders:
+        one.create_revision = reply.answer.header.revision
+    if not reply.was_sent_once:
+        yield from confirm(contenders, tries_once)  # S20: the answer may be a recorded one
+    return True
+
+
+def confirm(contenders: Sequence[Contender], tries_once: bool) -> Steps[None]:
+    """Raise `LockLost` unless all keys still exist. Nobody has watched the first ones during the wait for the last."""
+    request = requests.txn([create_revision(one.key) == one.create_revision for one in contenders], [], [])
+    if not (yield from contenders[0]._call(request, tries_once)).answer.succeeded:
+        raise LockLost("the key of one lock was deleted during the wait for another")

@@ -1,0 +1,456 @@
+"""The steps of locks, read-write locks, semaphores and elections. Pure.
+
+A contender is a key with its session's lease. The create revisions of the keys say who came first. The node answers a
+contender when it owns the name. With a node before 0.3, each contender watches one other, and then reads again.
+
+| kind | key | owns the name when |
+| --- | --- | --- |
+| lock, election | `name/<lease>` | nobody is ahead in `name/` |
+| semaphore | `name/<lease>` | fewer than `permits` are ahead in `name/` |
+| read lock | `name/read/<lease>` | nobody is ahead in `name/write/` |
+| write lock | `name/write/<lease>` | nobody is ahead in either |
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import ClassVar, Final
+
+from attrs import define, field
+
+from coord.client import op, requests
+from coord.client.fence import KeyFence
+from coord.client.program.arguments import wrong_type
+from coord.client.recipes.locks.lease.claims import remove_key
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
+from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps, call
+from coord.client.requests import Answer, LockStatus, RangeOptions, Request
+from coord.client.responses import PutResponse, RangeResponse, TxnResponse
+from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, value_bytes
+from coord.errors import (
+    AnswerGone,
+    ApiError,
+    ClientError,
+    Compacted,
+    CoordError,
+    FenceLost,
+    LeadershipLost,
+    LockLost,
+    NotFound,
+    OwnershipLost,
+    Unimplemented,
+)
+from coord.printable import printable
+from coord.protocol.locks import READ, WRITE, LockKind, LockState, contender_key, interval_of, rivals_of
+from coord.types import KeyValue, Revision, SortOrder, SortTarget
+
+_NEAREST_FIRST: Final[RangeOptions] = {"sort_target": SortTarget.CREATE, "sort_order": SortOrder.DESCEND}
+_PLAIN: Final = int(LockKind.PLAIN)
+_GROWTH: Final = 8
+"""If keys that are no contenders fill a read, the next read is larger by this factor."""
+_EARLIER_VERSIONS_MAX: Final = 16
+"""Many tasks can proclaim faster than an owner reads. Without a limit, it would fall ever further behind."""
+_DELETE_TIMEOUT_S: Final = 0.5
+"""An owner that has lost its name learns of it only after this delete."""
+
+
+def is_contender(prefix: bytes, kv: KeyValue) -> bool:
+    """Return whether a key below `prefix` is a contender: its name is the id of its own lease (S25)."""
+    return kv.lease > 0 and kv.key == contender_key(prefix, kv.lease)
+
+
+@define(eq=False)
+class Contender:
+    """An attempt of a session to own a name."""
+
+    lease_deadline: LeaseDeadline
+    name: str
+    """Its kind and name, for messages."""
+    prefix: bytes
+    kind: int
+    """A `LockKind`."""
+    value: bytes = b""
+    permits: int = 1
+    """How many may own the name at the same time."""
+    lost: type[OwnershipLost] = LockLost
+    """The error that reports a loss."""
+    given_name: Key = field(default=b"", kw_only=True)
+    """The name of a lock, as the program wrote it."""
+    is_exclusive: bool = field(default=False, kw_only=True)
+    """True for a lock or a write lock. The tasks of a session take turns for those (S25)."""
+    create_revision: int = field(default=0, init=False)
+    """The create revision of its key, once known: the fence of an owner (S27)."""
+    key: bytes = field(init=False)
+    outage: CoordError | None = field(default=None, init=False)
+    advice: ClassVar[str] = "use a session for each task, as client.read_lock and client.semaphore do"
+
+    def __attrs_post_init__(self) -> None:
+        self.key = contender_key(self.prefix, self.lease_deadline.lease)
+
+    def clone(self, lease_deadline: LeaseDeadline) -> Contender:
+        """Return a new contender like this one, under the current lease of its session."""
+        return Contender(
+            lease_deadline,
+            self.name,
+            self.prefix,
+            self.kind,
+            self.value,
+            self.permits,
+            self.lost,
+            given_name=self.given_name,
+            is_exclusive=self.is_exclusive,
+        )
+
+    @property
+    def owner_key(self) -> bytes:
+        """The key that its fence is on."""
+        return self.key
+
+    @property
+    def rivals(self) -> tuple[bytes, ...]:
+        """The prefixes of the contenders that go first if they came first."""
+        return rivals_of(self.prefix, self.kind)
+
+    @property
+    def _ahead_needed(self) -> int:
+        """How many contenders ahead it must know to choose what to wait for."""
+        return self.permits if self.permits == 1 else self.permits + 1
+
+    def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
+        """Queue, and wait until it owns the name. With `tries_once`, return False if it does not own it at once.
+
+        `on_node` says that the node probably can wait. Raises `SessionLost`, or the error in `lost`, if it cannot own
+        the name any more. In any case, `leave` removes the key.
+        """
+        revision = yield from (self._enter_on_node if on_node else self._enter_by_watching)(tries_once)
+        # Another contender that read after this one's put may have seen it waiting.
+        if revision > self.create_revision and self.permits > 1:
+            # This shows those who watch behind it that they have moved up; see `_change_to_await`.
+            touch = requests.put(self.key, b"", 0, False, True, True, KeyFence(self.key, self.create_revision))
+            try:
+                yield from self._call(touch, tries_once)
+            except FenceLost:
+                raise self._key_deleted() from None
+        return revision > 0
+
+    def leave(self) -> Steps[object]:
+        """Remove the key. If its put is still in flight, that is applied before this delete, or never."""
+        return remove_key(self.key, self.lease_deadline.lease)
+
+    def release(self) -> Request[None]:
+        """Return the delete of an owner's key, for a release that does not wait.
+
+        S26: it may arrive after the session's next put. The guard spares a newer key, and `enter` keeps no older one.
+        """
+        self.lease_deadline.has_released_early = True
+        return requests.delete_key(self.key, KeyFence(self.key, self.create_revision))
+
+    def watch_key(self) -> Steps[str]:
+        """Wait until an owner's key is no longer its own, and return why (S25)."""
+        since = self.create_revision + 1
+        checked_version = 1
+        while True:
+            # A put counts too. Without its lease the key is no contender, so the next one gets the name.
+            yield AwaitChange(self.owner_key, since)
+            found = yield from self._read_owner_key()
+            if not found.kvs or found.kvs[0].create_revision != self.create_revision:
+                return "its key was deleted"
+            if not (yield from self._has_kept_lease(found.kvs[0], checked_version)):
+                # S27: the cluster accepts the fence until the key is gone, and a thread may stay in its block for long.
+                # If this delete fails, `leave` removes the key.
+                delete = requests.delete_key(self.owner_key, KeyFence(self.owner_key, self.create_revision))
+                with suppress(CoordError):
+                    yield from call(delete, _DELETE_TIMEOUT_S)
+                return "somebody has put its key without its lease"
+            checked_version = found.kvs[0].version
+            since = found.header.revision + 1
+
+    def proclaim(self, value: bytes) -> Steps[Revision]:
+        """Change the value of an owner's key. Raises `FenceLost` if it is no longer the owner's."""
+        # Without the guard, the put could create a deleted key again, and so queue behind the next owner.
+        put = requests.put(self.key, value, 0, False, False, True, KeyFence(self.key, self.create_revision))
+        reply = yield from call_until_lost(self, put)
+        self.value = value
+        return reply.answer.header.revision
+
+    def find_owner(self) -> Steps[KeyValue | None]:
+        """Return the first contender, or None if there is none."""
+        options: RangeOptions = {"sort_target": SortTarget.CREATE, "sort_order": SortOrder.ASCEND}
+        _, _, found = yield from self._contenders(options, 1, keys_only=False)
+        return min(found, key=_by_creation, default=None)
+
+    def describe_owner(self) -> Steps[str]:
+        """Return who has the name, for a message, or an empty string if nobody has it."""
+        if (owner := (yield from self.find_owner())) is None:
+            return ""
+        key = owner.key.decode("utf-8", "backslashreplace")
+        text = f"{key} has it{f', {owner.value[:100]!r}' if owner.value else ''}"
+        with suppress(ApiError, ClientError):
+            reply = yield from self._call(requests.lease_time_to_live(owner.lease, False), tries_once=True)
+            if reply.answer.holder is not None:
+                return f"{text}; its holder is {printable(str(reply.answer.holder))}"
+        return text
+
+    def is_fenced_off(self, error: BaseException | None) -> bool:
+        """Return whether the cluster refused a write because this contender is no longer the owner."""
+        if isinstance(error, BaseExceptionGroup):
+            return any(map(self.is_fenced_off, error.exceptions))
+        return isinstance(error, FenceLost) and error.details[:2] == (self.owner_key, self.create_revision)
+
+    # -- watching an owner's key
+
+    def _read_owner_key(self, revision: int = 0) -> Steps[RangeResponse]:
+        read = requests.range_(self.owner_key, {"keys_only": True, "revision": revision}, 0)
+        return (yield from call_with_lease(self.lease_deadline, read)).answer
+
+    def _has_kept_lease(self, kv: KeyValue, checked_version: int) -> Steps[bool]:
+        """Return whether `kv`, and its recent versions after `checked_version`, have the session's lease.
+
+        The newest version is not enough. One put takes the lease away, and the next contender gets the name. A second
+        put gives the lease back before the owner reads its key.
+        """
+        oldest_version = max(checked_version + 1, kv.version - _EARLIER_VERSIONS_MAX)
+        with suppress(Compacted):
+            while kv.lease == self.lease_deadline.lease and kv.version > oldest_version:
+                (kv,) = (yield from self._read_owner_key(kv.mod_revision - 1)).kvs
+        return kv.lease == self.lease_deadline.lease
+
+    # -- waiting on the node
+
+    def _enter_on_node(self, tries_once: bool) -> Steps[int]:
+        """Return the revision at which it owned the name, or 0."""
+        put = requests.queue_and_wait(
+            self.key, self.value, self.lease_deadline.lease, self.kind, self.permits, tries_once
+        )
+        status: LockStatus = (yield from self._put(put, tries_once)).answer
+        while status.state in (None, LockState.ABSENT):
+            # S26: the put may have found a key that was released, and whose delete is still on its way. Only a key
+            # that this put has created is safe from that, and an older node does not say so.
+            yield from self._remove_up_to(status.revision, tries_once)
+            if status.state is None:
+                return (yield from self._enter_by_watching(tries_once))
+            status = (yield from self._put(put, tries_once)).answer
+        self.create_revision = status.create_revision
+        while status.state == LockState.QUEUED:
+            # The wait has ended without an answer, for example with its connection. The key keeps its place.
+            again = requests.lock_wait(self.key, self.create_revision, self.kind, self.permits, tries_once)
+            try:
+                status = (yield from self._call(again, tries_once)).answer
+            except Unimplemented:
+                return (yield from self._watch_until_owned(tries_once))
+        if status.state == LockState.OWNED:
+            return status.revision
+        if status.state == LockState.BEHIND:
+            return 0
+        raise self._key_deleted()
+
+    def _remove_up_to(self, revision: int, tries_once: bool) -> Steps[None]:
+        """Delete the key unless it is newer than `revision`. If the caller gives up, this delete may come late too."""
+        is_old = create_revision(self.key) < revision + 1
+        yield from self._call(requests.txn([is_old], [op.delete(self.key)], []), tries_once)
+
+    # -- waiting by watches, with older nodes
+
+    def _enter_by_watching(self, tries_once: bool) -> Steps[int]:
+        """Return the revision at which it owned the name, or 0."""
+        reply = yield from self._enqueue(tries_once)
+        may_be_released = self.lease_deadline.has_released_early
+        while may_be_released and reply is not None and self.create_revision < reply.answer.header.revision:
+            # S26: the put has found a key, and the delete of that may still be on its way.
+            yield from self._remove_up_to(self.create_revision, tries_once)
+            reply = yield from self._enqueue(tries_once)
+        # S20: the answer to a repeated write may be a recorded one. It says that nobody was ahead at that time. Since
+        # then the key may have been deleted, and others may have come.
+        if reply is not None and reply.answer.succeeded and reply.was_sent_once:
+            return self.create_revision
+        if reply is not None and not reply.answer.succeeded and not tries_once:
+            # Even a recorded answer can say whom to wait for, because the watch shows what has happened since. It
+            # cannot say that nobody is ahead: keys that are no contenders may have filled it.
+            ahead = self._ahead_in(reply.answer)
+            if len(ahead) >= self.permits:
+                yield self._change_to_await(ahead, reply.answer.header.revision + 1)
+        return (yield from self._watch_until_owned(tries_once))
+
+    def _watch_until_owned(self, tries_once: bool) -> Steps[int]:
+        while True:
+            revision, ahead = yield from self._read_ahead(tries_once)
+            if len(ahead) < self.permits:
+                break
+            if tries_once:
+                return 0
+            yield self._change_to_await(ahead, revision + 1)
+        return revision
+
+    def _enqueue(self, tries_once: bool) -> Steps[Reply[TxnResponse] | None]:
+        # Usually nobody contends, and this takes one round trip without a scan. Otherwise the answer shows who is
+        # ahead.
+        request = requests.contend(
+            self.key, self.value, self.lease_deadline.lease, map(interval_of, self.rivals), self._ahead_needed
+        )
+        try:
+            reply = yield from self._put(request, tries_once)
+        except AnswerGone as error:
+            # The write was repeated, and its answer was not kept because the name is longer than a kilobyte.
+            # S26: if an older key may be a released one, only a key of this write counts.
+            self.create_revision = error.details[0] if self.lease_deadline.has_released_early else 0
+            return None
+        own = reply.answer.responses[-1]
+        assert isinstance(own, PutResponse)
+        self.create_revision = reply.answer.header.revision if own.prev_kv is None else own.prev_kv.create_revision
+        return reply
+
+    def _ahead_in(self, queued: TxnResponse) -> list[KeyValue]:
+        """Return the contenders that were ahead according to the answer to `_enqueue`, nearest first."""
+        pages = [one for one in queued.responses if isinstance(one, RangeResponse)]
+        found = [
+            kv
+            for prefix, page in zip(self.rivals, pages, strict=True)
+            for kv in page.kvs
+            # The own key may be left over from an earlier try, and so be ahead of some of these.
+            if is_contender(prefix, kv) and kv.create_revision < self.create_revision
+        ]
+        return sorted(found, key=_by_creation, reverse=True)[: self._ahead_needed]
+
+    def _read_ahead(self, tries_once: bool) -> Steps[tuple[int, list[KeyValue]]]:
+        """Return the revision of a read, and the contenders that were ahead then, nearest first.
+
+        S20: the read is linearizable, and also proves that the own key exists. Without it, the wait is useless.
+        """
+        if not self.create_revision:
+            reply = yield from self._call(requests.range_(self.key, {"keys_only": True}, 0), tries_once)
+            if reply.answer.kvs:
+                self.create_revision = reply.answer.kvs[0].create_revision
+        needed = self._ahead_needed
+        # S25: only keys that were created before the own key are ahead.
+        options: RangeOptions = {**_NEAREST_FIRST, "max_create_revision": max(self.create_revision - 1, 1)}
+        revision, own, ahead = yield from self._contenders(options, needed, keys_only=True, tries_once=tries_once)
+        if not self._is_own(own):
+            raise self._key_deleted()
+        return revision, sorted(ahead, key=_by_creation, reverse=True)[:needed]
+
+    def _contenders(
+        self, options: RangeOptions, needed: int, *, keys_only: bool, tries_once: bool = True
+    ) -> Steps[tuple[int, RangeResponse, list[KeyValue]]]:
+        """Read the own key, and the first `needed` contenders below each rival prefix, at one revision."""
+        limit = needed
+        while True:
+            gets = [op.get(self.key, keys_only=True), *self._gets(options, limit, keys_only=keys_only)]
+            reply = yield from self._call(requests.txn([], gets, []), tries_once)
+            own, *pages = [one for one in reply.answer.responses if isinstance(one, RangeResponse)]
+            found = [
+                [kv for kv in page.kvs if is_contender(prefix, kv)]
+                for prefix, page in zip(self.rivals, pages, strict=True)
+            ]
+            if all(len(some) >= needed or not page.more for some, page in zip(found, pages, strict=True)):
+                return reply.answer.header.revision, own, [kv for some in found for kv in some]
+            limit *= _GROWTH
+
+    def _gets(self, order: RangeOptions, limit: int, *, keys_only: bool) -> list[Operation]:
+        options = order.copy()
+        gets = []
+        for start, end in map(interval_of, self.rivals):
+            options |= {"range_end": end, "limit": limit, "keys_only": keys_only}
+            gets.append(op.get(start, **options))
+        return gets
+
+    def _change_to_await(self, ahead: list[KeyValue], since: int) -> AwaitChange:
+        """Return what to wait for. Each contender that leaves wakes one waiter at most.
+
+        For a semaphore, the first waiter waits until any owner leaves. Each other one waits until its predecessor
+        leaves or becomes an owner. The predecessor shows the latter by touching its key.
+        """
+        if self.permits == 1:
+            return AwaitChange(ahead[0].key, since, only_deletes=True)
+        if len(ahead) == self.permits:
+            start, end = interval_of(self.prefix)
+            return AwaitChange(start, since, end, only_deletes=True)
+        return AwaitChange(ahead[0].key, since)
+
+    def _key_deleted(self) -> OwnershipLost:
+        return self.lost(f"{self.name} cannot be acquired: the key of this contender was deleted while it waited")
+
+    def _is_own(self, found: RangeResponse) -> bool:
+        kvs = found.kvs
+        return (
+            bool(kvs) and kvs[0].create_revision == self.create_revision and kvs[0].lease == self.lease_deadline.lease
+        )
+
+    def _put(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
+        try:
+            return (yield from self._call(request, tries_once))
+        except NotFound:
+            self.lease_deadline.lose("the cluster has ended its lease")
+            self.lease_deadline.check()
+            raise
+
+    def _call(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
+        if tries_once:
+            return call_with_lease(self.lease_deadline, request, waits_out_outage=False)
+        return call_until_lost(self, request)
+
+
+def _by_creation(kv: KeyValue) -> int:
+    return kv.create_revision
+
+
+def _prefix_of(name: Key) -> bytes:
+    try:
+        return key_bytes(name) + b"/"
+    except TypeError:
+        raise wrong_type("name", "str or bytes", name) from None
+
+
+def _quoted(name: Key) -> str:
+    return repr(name if isinstance(name, str) else name.decode("utf-8", "backslashreplace"))
+
+
+def lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
+    """Return a contender for a lock."""
+    prefix = _prefix_of(name)
+    return Contender(
+        lease_deadline, f"lock {_quoted(name)}", prefix, _PLAIN, value_bytes(value), given_name=name, is_exclusive=True
+    )
+
+
+def election_of(lease_deadline: LeaseDeadline, name: Key, value: bytes) -> Contender:
+    """Return a candidate of an election."""
+    prefix = _prefix_of(name)
+    title = f"election {_quoted(name)}"
+    return Contender(lease_deadline, title, prefix, int(LockKind.ELECTION), value_bytes(value), lost=LeadershipLost)
+
+
+def semaphore_of(lease_deadline: LeaseDeadline, name: Key, permits: int, value: bytes = b"") -> Contender:
+    """Return a contender for one of the permits of a semaphore."""
+    if integer(permits, "permits") < 1:
+        raise ValueError(f"a semaphore has at least one permit, not {permits}")
+    prefix = _prefix_of(name)
+    return Contender(
+        lease_deadline, f"semaphore {_quoted(name)}", prefix, _PLAIN, value_bytes(value), permits, given_name=name
+    )
+
+
+def read_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
+    """Return a contender for a share of a read-write lock."""
+    prefix = _prefix_of(name)
+    return Contender(
+        lease_deadline,
+        f"read lock {_quoted(name)}",
+        prefix + READ,
+        int(LockKind.READ),
+        value_bytes(value),
+        given_name=name,
+    )
+
+
+def write_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
+    """Return a contender for the whole of a read-write lock."""
+    prefix = _prefix_of(name)
+    return Contender(
+        lease_deadline,
+        f"write lock {_quoted(name)}",
+        prefix + WRITE,
+        int(LockKind.WRITE),
+        value_bytes(value),
+        given_name=name,
+        is_exclusive=True,
+    )

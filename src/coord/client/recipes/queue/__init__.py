@@ -1,5 +1,0 @@
-"""A FIFO queue."""
-
-from coord import moved
-
-__getattr__ = moved.classes_of(__name__)

@@ -1,0 +1,1 @@
+"""Recipes that follow keys: the owner of an election, the instances of a service, and settings."""

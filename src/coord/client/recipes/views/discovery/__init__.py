@@ -1,0 +1,1 @@
+"""Service discovery: a live view of the instances of a service."""

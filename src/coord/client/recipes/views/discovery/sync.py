@@ -1,0 +1,130 @@
+"""The instances of a service, for the blocking client."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from random import Random
+from typing import Self
+
+from coord.client.program import forks
+from coord.client.recipes.views.cache.sync import BlockingInformer
+from coord.client.recipes.views.discovery.instances import Instance
+from coord.client.recipes.views.discovery.state import Picker, Policy, ServiceView
+from coord.client.sync.driver import BlockingDriver
+from coord.client.txn import Key, integer
+
+
+class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]):
+    """A live view of a service's instances; made by `BlockingClient.discover`.
+
+        with client.discover("api") as api:
+            instance = api.pick()                       # an Instance: address, metadata
+            with api.use() as instance: ...             # the least used one
+            for instance in api: ...
+            api.changed()
+
+    Entering reads the instances, and raises what a read raises. After that, the view follows the cluster by itself.
+    During an outage it keeps the last known instances, and `is_stale` is True.
+
+    Any number of threads may use the view, but it can be entered only once.
+    """
+
+    def __init__(self, driver: BlockingDriver, service: Key, random: Random, timeout: float | None) -> None:
+        super().__init__(service, random, time.monotonic)
+        self._how_to_enter = "with client.discover(…) as view:"
+        name = f"coord discover {self.service}"
+        self._informer = BlockingInformer(
+            driver, self._prefix, timeout, name, self._refresh, lambda: self._set_live(False)
+        )
+        self._random = random
+        forks.register(self)
+
+    def reset_after_fork(self) -> None:
+        """S21: in a forked process, the view follows the cluster again when it is next used."""
+        if not self._how_to_enter:
+            self._set_live(False)
+        # Otherwise all workers of a server would start with the same instance.
+        self._random.seed()
+        self._picker = Picker(self._random)
+
+    def __enter__(self) -> Self:
+        if not self._how_to_enter:
+            raise ValueError(
+                "a view serves all threads, and is entered only once: make another one with client.discover()"
+            )
+        self._informer.cache.__enter__()
+        self._how_to_enter = ""
+        self._refresh()
+        self._informer.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        # A program that keeps the view still has the last list, as in an outage.
+        self._informer.stop()
+
+    def pick(self, policy: Policy = "round_robin", *, where: Callable[[Instance], bool] | None = None) -> Instance:
+        """Return one of the instances; with `where`, one for which it returns True. Raises `NoInstance`.
+
+        - `round_robin`: all in turn, starting with a random one.
+        - `random`: any of them.
+        - `least_used`: the one that the fewest blocks of `use` have; if there are several, in turn.
+        """
+        self._resume()
+        with self._informer.lock:
+            return super().pick(policy, where=where)
+
+    @contextmanager
+    def use(
+        self, policy: Policy = "least_used", *, where: Callable[[Instance], bool] | None = None
+    ) -> Iterator[Instance]:
+        """Pick an instance for a `with` block, which counts for `least_used` while it runs. Raises `NoInstance`."""
+        self._resume()
+        with self._informer.lock:
+            # Count it before another thread can pick.
+            using = super().use(policy, where=where)
+            instance = using.__enter__()
+        try:
+            yield instance
+        finally:
+            with self._informer.lock:
+                using.__exit__(None, None, None)
+
+    def changed(self, since: int | None = None, *, timeout: float | None = None) -> tuple[Instance, ...]:
+        """Wait until the instances have changed, and return them; several changes may come as one.
+
+        If `version` is not `since`, it returns at once. So this loop misses no change, however long its work takes:
+
+            known = -1
+            while True:
+                instances, known = api.changed(known), api.version
+
+        Without `since`, it waits for the next change. Raises `ClientClosed` if the view is left meanwhile.
+
+        Raises `TimeoutError` after `timeout` seconds; None waits forever.
+        """
+        known = self._version if since is None else integer(since, "since")
+        self._resume()
+
+        has_waited = False
+
+        def is_changed() -> bool:
+            nonlocal has_waited
+            if has_waited:
+                # Another thread may enter the view in the meantime, so the warning comes only now.
+                self._before_read()
+            has_waited = True
+            return self._version != known
+
+        timeout_text = f"the instances of {self.service} have not changed"
+        self._informer.wait(is_changed, timeout, timeout_text, "the view of the service was closed")
+        return self._instances
+
+    def _resume(self) -> None:
+        if not self._how_to_enter:
+            self._informer.resume()
+
+    def _refresh(self) -> bool:
+        self._set_live(self._informer.cache.is_live)
+        return self._update(self._informer.cache.kvs)

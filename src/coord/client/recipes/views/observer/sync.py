@@ -1,0 +1,84 @@
+"""Observes who owns a lock or an election, for the blocking client."""
+
+from __future__ import annotations
+
+import time
+from contextlib import AbstractContextManager
+from typing import Self
+
+from coord.client.clock import ends_at
+from coord.client.program.misuse import true_with_warning
+from coord.client.recipes.runner.sync import POLL_S
+from coord.client.recipes.views.cache.sync import BlockingRangeCache
+from coord.client.recipes.views.observer.state import Owner, owner_among
+from coord.client.sync.driver import BlockingDriver
+from coord.client.txn import Key, key_bytes
+from coord.protocol.locks import interval_of
+
+
+class BlockingObservation(AbstractContextManager["BlockingObservation"]):
+    """The owners of an election or a lock, one after the other; made by `BlockingClient.observe`.
+
+        with client.observe("db/primary") as owners:
+            for owner in owners:            # an Owner: key, value, fence, lease; None while there is nobody
+                ...
+
+    The first item is the current owner, or None. Each new owner and each proclaimed value is another item. A slow
+    consumer gets the newest, and may miss some before it. An owner is never followed by an earlier one: its `fence` is
+    always higher.
+
+    Iteration goes on through failover and compaction. While the cluster cannot be reached there are no items, and
+    `is_stale` is True.
+
+    Only one thread at a time may enter it and iterate.
+    """
+
+    _is_entered = False
+
+    def __init__(self, driver: BlockingDriver, name: Key, timeout: float | None) -> None:
+        self._prefix = key_bytes(name) + b"/"
+        self._cache = BlockingRangeCache(driver, *interval_of(self._prefix), timeout)
+        self._last: Owner | None = None
+        self._has_yielded = False
+
+    def __bool__(self) -> bool:
+        return self._is_entered or true_with_warning("enter it to read the owner")
+
+    def __enter__(self) -> Self:
+        if self._is_entered:
+            raise ValueError("only one thread at a time can use an observation: make another one with client.observe()")
+        self._last, self._has_yielded = None, False
+        self._cache.__enter__()
+        self._is_entered = True
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._is_entered = False
+        self._cache.__exit__()
+
+    @property
+    def is_stale(self) -> bool:
+        """True while the cluster cannot be reached: there may be another owner."""
+        return not self._cache.is_live
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Owner | None:
+        return self.next()
+
+    def next(self, timeout: float | None = None) -> Owner | None:
+        """Return the next owner, or the same one with a new value.
+
+        Raises `TimeoutError` after `timeout` seconds; None waits forever.
+        """
+        until = ends_at(timeout)
+        while True:
+            owner = owner_among(self._prefix, self._cache.kvs.values())
+            if not self._has_yielded or owner != self._last:
+                self._last, self._has_yielded = owner, True
+                return owner
+            left_s = until - time.monotonic()
+            if left_s <= 0:
+                raise TimeoutError(f"no other owner within {timeout:g} s")
+            self._cache.next(min(left_s, POLL_S), until)

@@ -1,0 +1,1 @@
+"""Registers an instance of a service, while its health check passes."""

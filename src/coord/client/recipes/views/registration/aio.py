@@ -1,0 +1,220 @@
+"""Registers an instance of a service, for the async client."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Protocol
+
+from coord.client.driver import Driver
+from coord.client.program.arguments import checked
+from coord.client.recipes.locks.lease.aio import LeaseHolder
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline
+from coord.client.recipes.outages import PAUSE_S, is_outage
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.views.registration.checks import CheckSchedule, Health, watch_health
+from coord.client.recipes.views.registration.steps import InstanceClaim, Registrar, RegistrationState, instance_claim
+from coord.errors import ClientClosed, CoordError, NotFound
+from coord.runtime.loop import Nursery
+
+
+class SessionPort(Protocol):
+    """What a registration needs of its session, which may be a blocking one."""
+
+    driver: Driver
+    nursery: Nursery
+
+    @property
+    def lease_deadline(self) -> LeaseDeadline:
+        """The lease of the session."""
+
+    @property
+    def was_closed(self) -> bool:
+        """True if the program closed the session."""
+
+    async def claim(self, claim: InstanceClaim, shared: object, /) -> None:
+        """Claim the key of the registration."""
+
+    async def leave(self, claim: InstanceClaim, /) -> object:
+        """Remove the key, and give up the claim."""
+
+    async def wait_lost(self) -> None:
+        """Return once the session is lost or closed."""
+
+    def clone(self) -> LeaseHolder:
+        """Return a new session, to be entered; it gets a lease of its own."""
+
+
+class Registration(RegistrationState, AbstractAsyncContextManager["Registration"]):
+    """An instance that is registered while the block runs; made by `Session.register`.
+
+        async with session.register("api", "10.0.0.5:80", check="tcp://10.0.0.5:80") as registration:
+            await serve()
+
+    No failure of the cluster or of the session ends the block (S28). After the session is lost, the client registers
+    the instance again under a new lease, as soon as it can reach the cluster.
+
+    It may be entered again after its block.
+    """
+
+    def __init__(
+        self, session: SessionPort, registrar: Registrar, health: Health, schedule: CheckSchedule | None
+    ) -> None:
+        super().__init__(registrar, session.lease_deadline.lease)
+        self._session = session
+        self._loop = session.driver.loop
+        self._health = health
+        self._schedule = schedule
+        self._scope = self._loop.scope()
+        self._desired_changed = self._loop.event()
+        self._changed = self._loop.event()
+        self._ended = self._loop.event()
+        self._last_error = ""
+
+    async def __aenter__(self) -> Registration:
+        session, registrar = self._session, self._registrar
+        session.lease_deadline.check()
+        claim = instance_claim(registrar.service, session.lease_deadline.lease)
+        await session.claim(claim, claim)
+        self._reset(claim)
+        try:
+            registrar.move_to(session.lease_deadline.lease)
+            if self._schedule is None:
+                # Permanent errors are raised at once. An outage must not keep a service from starting, nor must a lease
+                # that the cluster has just ended (S28).
+                try:
+                    await run(session.driver, registrar.reconcile())
+                except CoordError as error:
+                    if not (is_outage(error) or isinstance(error, NotFound)):
+                        raise
+            session.nursery.start_soon(self._run)
+        except BaseException:
+            await session.leave(claim)
+            raise
+        self._is_entered = True
+        return self
+
+    def _reset(self, claim: InstanceClaim) -> None:
+        self._claim, self._last_error = claim, ""
+        self._scope, self._ended = self._loop.scope(), self._loop.event()
+        if self._schedule is not None:
+            self._health = self._health.clone()
+            self._registrar.is_healthy = False
+
+    async def __aexit__(self, *_: object) -> None:
+        if not self._is_entered:
+            return
+        self._session.driver.require_own_run()
+        self._is_entered = False
+        self._scope.cancel()
+        with self._loop.scope(shield=True):
+            # This takes no longer than revoking its own lease.
+            await self._ended.wait()
+        await self._session.leave(self._claim)
+
+    def stop(self) -> None:
+        """End it soon, without waiting for that."""
+        self._scope.cancel()
+
+    @property
+    def why_not(self) -> str:
+        """Why it is not registered: the result of the last check, or the last error. Empty if it is registered."""
+        if self.is_registered:
+            return ""
+        if not self.is_healthy:
+            return self._health.why_not
+        return self._last_error or "it is being registered"
+
+    @checked
+    async def update(self, metadata: Mapping[str, Any] | None) -> None:
+        """Replace the metadata. Returns once the registry has it, or the instance is deregistered.
+
+        If the call is cancelled, the change is still made as soon as the cluster can be reached.
+        """
+        self._session.driver.require_own_run()
+        self._registrar.set_metadata(metadata)
+        self._request_reconcile()
+        await self._wait_until(lambda: self._registrar.is_reconciled)
+
+    async def wait_registered(self) -> None:
+        """Return once the instance is registered: its checks pass, and the cluster has accepted it."""
+        await self._wait_until(lambda: self.is_registered)
+
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
+        self._session.driver.require_own_run()
+        await self._loop.checkpoint()
+        while not condition():
+            if self._ended.is_set():
+                raise ClientClosed(f"the {self._claim.name} has ended")
+            await self._changed.wait()
+
+    async def _run(self) -> None:
+        try:
+            with self._scope:
+                async with self._loop.nursery() as nursery:
+                    nursery.start_soon(self._keep)
+                    if (schedule := self._schedule) is not None:
+                        check, interval_s, timeout_s = schedule.check, schedule.interval_s, schedule.timeout_s
+                        nursery.start_soon(
+                            watch_health, check, self._health, interval_s, timeout_s, self._on_health_changed
+                        )
+        finally:
+            self._registrar.move_to(0)
+            self._ended.set()
+            self._notify()
+
+    def _on_health_changed(self) -> None:
+        self._registrar.is_healthy = self._health.is_healthy
+        self._request_reconcile()
+
+    async def _keep(self) -> None:
+        await self._keep_under(self._session)
+        if self._session.was_closed:
+            # The program closed the session, and that ends the registration too.
+            self._scope.cancel()
+        while True:
+            # S28: the instance is still wanted after its session is lost, and needs a new lease.
+            session = self._session.clone()
+            try:
+                async with session:
+                    self._registrar.move_to(session.lease_deadline.lease)
+                    await self._keep_under(session)
+            except Exception as error:
+                self._last_error = str(error) or repr(error)
+            await self._loop.sleep(PAUSE_S)
+
+    async def _keep_under(self, session: SessionPort) -> None:
+        """Keep the instance registered under a session's lease, until that is lost."""
+        async with self._loop.nursery() as nursery:
+            nursery.start_soon(self._reconcile, session)
+            await session.wait_lost()
+            nursery.cancel_scope.cancel()
+        self._registrar.move_to(0)
+        self._last_error = session.lease_deadline.why_lost
+        self._notify()
+
+    async def _reconcile(self, session: SessionPort) -> None:
+        while True:
+            desired_changed = self._desired_changed
+            try:
+                await run(session.driver, self._registrar.reconcile())
+                self._last_error = ""
+                self._notify()
+                with self._loop.within(session.lease_deadline.ttl_s):
+                    await desired_changed.wait()
+                if not desired_changed.is_set():
+                    await run(session.driver, self._registrar.confirm())
+            except Exception as error:
+                # Any error may be transient, so try again later.
+                self._last_error = str(error) or repr(error)
+                self._notify()
+                await self._loop.sleep(PAUSE_S)
+
+    def _request_reconcile(self) -> None:
+        self._desired_changed.set()
+        self._desired_changed = self._loop.event()
+        self._notify()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = self._loop.event()

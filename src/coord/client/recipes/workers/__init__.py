@@ -1,0 +1,1 @@
+"""Recipes that share out work: jobs, queues and partitions, and the supervisor that runs them."""

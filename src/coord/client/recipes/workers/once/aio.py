@@ -1,0 +1,27 @@
+"""A run of a job, for the async client."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from coord.client.recipes.workers.once.completion import HeldRun
+from coord.client.recipes.workers.once.steps import Caller
+from coord.client.recipes.workers.work.aio import HeldWork
+
+
+class Run(HeldRun, HeldWork):
+    """A run of a job; `Session.once` gives it to the work. Pass it to writes as `fence=run`, like a lock."""
+
+    @property
+    def id(self) -> str:
+        """The id, or the start of the period."""
+        return self._contender.value.decode()
+
+
+async def withdraw_if_cancelled(run: Run) -> None:
+    """Raise a cancellation that has come together with the answer that began a run."""
+    try:
+        await run._loop.checkpoint_if_cancelled()
+    except BaseException:
+        cast("Caller", run._contender).withdraw()
+        raise

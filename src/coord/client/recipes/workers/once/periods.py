@@ -1,0 +1,196 @@
+"""Schedules: the period that a time falls into, and when the next one begins. Pure."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from attrs import frozen
+
+from coord.client.recipes.workers.once.zones import Zone, offset_s
+from coord.durations import duration_ns
+
+_HOUR_S: Final = 3600
+_DAY_S: Final = 24 * _HOUR_S
+_FIRST_MONDAY_S: Final = 4 * _DAY_S
+_EXPRESSION_CHARACTERS_MAX: Final = 1000
+_UNTIL_SUNDAY: Final = re.compile(r"\b([1-6]|mon|tue|wed|thu|fri|sat)-(?:sun|0)\b(?=\S*$)", re.IGNORECASE)
+"""In the last field. cronie takes `sat-sun`, and the library needs 7 for that Sunday."""
+_NICKNAMES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+
+
+@frozen
+class Every:
+    """Periods of one length.
+
+    Periods above an hour follow local time, as cron does. In UTC, two daily runs that are 23 hours apart could fall
+    into one day. Shorter ones follow UTC, because cron also fires in the hour that local time repeats.
+    """
+
+    seconds: int
+    zone: Zone
+
+    def __str__(self) -> str:
+        return f"every {self.seconds}s"
+
+    @property
+    def title(self) -> str:
+        """It and its zone."""
+        return f"'{self}' in {self.zone.name}"
+
+    @property
+    def names_hours(self) -> bool:
+        """True if its periods begin at certain local times."""
+        return self._is_local
+
+    @property
+    def can_match_cron(self) -> bool:
+        """False if a line such as `*/7` fires twice in some periods: cron counts anew in each hour, day and month."""
+        whole_s = _DAY_S if self._is_local else _HOUR_S
+        return self.seconds < 60 or self.seconds == 7 * _DAY_S or whole_s % self.seconds == 0
+
+    def period_at(self, unix_s: float) -> str:
+        """Return the start of the period, as text."""
+        form = "%Y-%m-%dT%H:%M:%S" if self.seconds % _DAY_S else "%Y-%m-%d"
+        return time.strftime(form, time.gmtime(self._start(unix_s))) + ("" if self._is_local else "Z")
+
+    def next_start(self, unix_s: float) -> float:
+        """Return the Unix time at which the next period begins."""
+        start = self._start(unix_s) + self.seconds
+        if not self._is_local:
+            return start
+        local = datetime.fromtimestamp(start, UTC).replace(tzinfo=self.zone.info)
+        return first if (first := local.timestamp()) > unix_s else local.replace(fold=1).timestamp()
+
+    def length_s(self, _unix_s: float) -> float:
+        """Return how long a period lasts."""
+        return self.seconds
+
+    def overdue_at(self, unix_s: float) -> float:
+        """Return when the next period has gone without a run. Its callers may come at any time in it."""
+        return self.next_start(self.next_start(unix_s))
+
+    @property
+    def _is_local(self) -> bool:
+        return self.seconds > _HOUR_S
+
+    def _start(self, unix_s: float) -> int:
+        seconds = int(unix_s) + (offset_s(self.zone.info, unix_s) if self._is_local else 0)
+        return seconds - (seconds - _FIRST_MONDAY_S) % self.seconds
+
+
+@frozen
+class Cron:
+    """Periods that last from one firing of a crontab's line to the next, in local time."""
+
+    expression: str
+    zone: Zone
+
+    def __str__(self) -> str:
+        return f"cron {self.expression}"
+
+    @property
+    def title(self) -> str:
+        """It and its zone."""
+        return f"'{self.expression}' in {self.zone.name}"
+
+    @property
+    def names_hours(self) -> bool:
+        """True if its periods begin at certain local times."""
+        return self.expression.split()[-4] != "*"
+
+    @property
+    def has_seconds(self) -> bool:
+        """True if it has a sixth field, which the library takes for seconds, in front."""
+        return len(self.expression.split()) > 5
+
+    def period_at(self, unix_s: float) -> str:
+        """Return the last firing, as text. It is in UTC, because local time repeats an hour."""
+        start = next(one for one in self._firings(int(unix_s) + 1, reverse=True) if one <= unix_s)
+        # The library searches by local time. In the repeated hour, a later local time may have passed already.
+        while (later := self.next_start(start)) <= unix_s:
+            start = later
+        return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(start))
+
+    def next_start(self, unix_s: float) -> float:
+        """Return the Unix time of the next firing."""
+        return next(one for one in self._firings(int(unix_s), reverse=False) if one > unix_s)
+
+    def length_s(self, unix_s: float) -> float:
+        """Return the length of the shortest of the three periods around a time."""
+        start, end = firing_at(self, unix_s), self.next_start(unix_s)
+        return min(start - firing_at(self, start - 1), end - start, self.next_start(end) - end)
+
+    def overdue_at(self, unix_s: float) -> float:
+        """Return when the run of the next firing is late: after its period, or after an hour."""
+        start = self.next_start(unix_s)
+        return min(self.next_start(start), start + _HOUR_S)
+
+    def _firings(self, unix_s: int, *, reverse: bool) -> Iterator[float]:
+        from cronsim import CronSim, CronSimError  # few programs need it, and all commands load this module
+
+        expression = _UNTIL_SUNDAY.sub(r"\1-7", self.expression)
+        try:
+            for one in CronSim(expression, datetime.fromtimestamp(unix_s, self.zone.info), reverse=reverse):
+                yield one.timestamp()
+        except CronSimError as error:
+            why = str(error).lower()
+        else:
+            why = "it never fires"
+        raise ValueError(f"{self.expression!r:.60} is no schedule ({why}): give five fields, such as '0 3 * * 1-5'")
+
+
+Schedule = Every | Cron
+
+
+def schedule_of(every: float | str | timedelta | None, cron: str | None, zone: Zone) -> Schedule:
+    """Return the schedule that a caller has given. Raises `ValueError`."""
+    if every is not None and cron is None:
+        return Every(_period_s(every), zone)
+    if every is not None or cron is None:
+        raise ValueError("give either every= or cron=")
+    if type(cron) is not str or len(cron) > _EXPRESSION_CHARACTERS_MAX:
+        raise ValueError(f"a schedule is the five fields of a crontab's line, such as '0 3 * * 1-5', not {cron!r:.40}")
+    expression = " ".join(cron.split())
+    schedule = Cron(_NICKNAMES.get(expression, expression), zone)
+    schedule.next_start(0)
+    return schedule
+
+
+def parse_schedule(text: str, zone: Zone) -> Schedule:
+    """Return the schedule that `str` has made a text of. Raises `ValueError`."""
+    kind, _, rest = text.partition(" ")
+    return schedule_of(rest, None, zone) if kind == "every" else schedule_of(None, rest, zone)
+
+
+def start_of(period: str, zone: Zone) -> int:
+    """Return the Unix time at which a period began. Raises `ValueError` if the text names none."""
+    start = datetime.fromisoformat(period)
+    return int(start.replace(tzinfo=start.tzinfo or zone.info).timestamp())
+
+
+def firing_at(schedule: Schedule, unix_s: float) -> int:
+    """Return the Unix time at which the period of a time began."""
+    return start_of(schedule.period_at(unix_s), schedule.zone)
+
+
+def _period_s(every: float | str | timedelta) -> int:
+    seconds = every.total_seconds() if isinstance(every, timedelta) else every
+    if isinstance(seconds, str):
+        with suppress(ValueError):
+            seconds = duration_ns(seconds) / 10**9
+    if isinstance(seconds, str | bool) or not 1 <= seconds <= 366 * _DAY_S or seconds % 1:
+        raise ValueError(f"a period is whole seconds from 1s to 366d, such as 15m, 1h or 1d, not {every!r:.40}")
+    return int(seconds)

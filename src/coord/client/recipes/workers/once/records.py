@@ -1,0 +1,141 @@
+"""The keys of a job, and the records of its runs. Pure. `ui/views/runs.js` reads them too."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from attrs import asdict, evolve, fields, frozen
+
+from coord.client import op, requests
+from coord.client.recipes.locks.lock.steps import is_contender
+from coord.client.recipes.runner.steps import Steps, call
+from coord.client.recipes.workers.once.periods import Schedule, start_of
+from coord.client.recipes.workers.work.steps import checked_name, ranges_of
+from coord.client.txn import Key
+from coord.types import KeyValue
+
+RUNS: Final = b"runs"
+SCHEDULE: Final = b"schedule"
+LOCK: Final = b"lock/"
+RUNNING: Final = "running"
+SUCCEEDED: Final = "succeeded"
+FAILED: Final = "failed"
+LOST: Final = "lost"
+_PERIOD_END: Final = "period_end_s"
+_SCHEDULE: Final = "schedule"
+
+
+@frozen
+class RunRecord:
+    """A run of a job; see `Session.once`."""
+
+    id: str
+    """The id, or the start of the period."""
+    client: str
+    """The name of the client that ran it."""
+    fence: int
+    began_ms: int
+    """The Unix time on that client's clock."""
+    took_ms: int
+    """0 unless it has succeeded or failed."""
+    status: str
+    """`running`, `succeeded`, `failed`, or `lost` if it lost its lock before it had recorded its end."""
+    error: str
+    """The exit status, or the class of the exception."""
+    is_early: bool
+    """True if the client's clock was far ahead, and the period had not begun."""
+
+
+@frozen
+class Due:
+    """When a periodic job has to run again, in Unix time by the cluster's clock. Each run writes it as it begins."""
+
+    schedule: str
+    """Such as `every 3600s` or `cron 0 3 * * *`."""
+    next_ms: int
+    """The start of the next period."""
+    overdue_ms: int
+    """The job is overdue if no run has begun by then."""
+    written_ms: int
+    """`began_ms` of the run that wrote it. A newer run is one of 0.4, which leaves this key alone."""
+    zone: str = ""
+    """The name of the schedule's time zone. 0.5 does not store it."""
+
+    def encode(self) -> bytes:
+        """Return the value of the key `SCHEDULE`."""
+        return json.dumps(asdict(self), separators=(",", ":")).encode()
+
+
+def decode_due(found: Sequence[KeyValue]) -> Due | None:
+    """Return what the key `SCHEDULE` holds, or None if it is missing or holds something else."""
+    with suppress(IndexError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        row = json.loads(found[0].value)
+        times_ms = int(row["next_ms"]), int(row["overdue_ms"]), int(row["written_ms"])
+        return Due(str(row["schedule"]), *times_ms, str(row.get("zone", "")))
+    return None
+
+
+def prefix_of(name: Key) -> bytes:
+    """Return the prefix of a job's keys. Raises `ValueError` for a bad name."""
+    return checked_name(name, "the name of a job").encode() + b"/once/"
+
+
+def encode(runs: Sequence[RunRecord], schedule: Schedule | None = None) -> bytes:
+    """Return the value that holds some records. The mark of a period also has its end and its schedule."""
+    more = {_PERIOD_END: end_of(runs[0].id, schedule), _SCHEDULE: schedule.title} if schedule else {}
+    return json.dumps([asdict(run) | more for run in runs], separators=(",", ":")).encode()
+
+
+def end_of(period: str, schedule: Schedule) -> int:
+    """Return the Unix time at which a period ends."""
+    return int(schedule.next_start(start_of(period, schedule.zone)))
+
+
+def is_by(mark: KeyValue, schedule: Schedule) -> bool:
+    """Return whether a run with this schedule is known to have written a mark. `decode` must have accepted that."""
+    return any(row.get(_SCHEDULE) == schedule.title for row in json.loads(mark.value))
+
+
+def is_by_older_release(mark: KeyValue, end_s: int) -> bool:
+    """Return whether 0.5 has written a mark, for a period with this end. `decode` must have accepted that."""
+    return any(_SCHEDULE not in row and row.get(_PERIOD_END) == end_s for row in json.loads(mark.value))
+
+
+def period_end_of(mark: KeyValue, schedule: Schedule) -> int:
+    """Return when a mark's period ends. 0.4 does not store that, so `schedule` stands in. Raises `ValueError`."""
+    (run,) = decode([mark])
+    stored = json.loads(mark.value)[0].get(_PERIOD_END)
+    return stored if type(stored) is int else int(schedule.next_start(run.began_ms / 1000))
+
+
+def decode(found: Sequence[KeyValue]) -> list[RunRecord]:
+    """Return the records in a key, if it was found. Raises `ValueError`, since a guess could repeat a job."""
+    if not found:
+        return []
+    with suppress(ValueError, TypeError, KeyError, RecursionError):
+        rows, known = json.loads(found[0].value), fields(RunRecord)
+        if all(type(row[one.name]).__name__ == str(one.type) for row in rows for one in known):
+            return [RunRecord(*(row[one.name] for one in known)) for row in rows]
+    raise ValueError(f"the key {found[0].key.decode()!r} holds no record of runs: delete it, or choose another name")
+
+
+def ended(run: RunRecord) -> RunRecord:
+    """Return the record of a run that no longer has the lock."""
+    return evolve(run, status=LOST) if run.status == RUNNING else run
+
+
+def last_runs(name: Key, timeout: float | None) -> Steps[list[RunRecord]]:
+    """Return the last runs of a job, the newest first."""
+    return (yield from runs_and_due(name, timeout))[0]
+
+
+def runs_and_due(name: Key, timeout: float | None) -> Steps[tuple[list[RunRecord], Due | None]]:
+    """Return them, and when the next one is due."""
+    prefix = prefix_of(name)
+    gets = [op.get(prefix + RUNS), op.get(prefix + LOCK, prefix=True, keys_only=True), op.get(prefix + SCHEDULE)]
+    runs, contenders, due = ranges_of((yield from call(requests.txn([], gets, []), timeout)).answer)
+    fences = {kv.create_revision for kv in contenders.kvs if is_contender(prefix + LOCK, kv)}
+    return [run if run.fence in fences else ended(run) for run in decode(runs.kvs)], decode_due(due.kvs)

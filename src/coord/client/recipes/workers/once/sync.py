@@ -1,0 +1,23 @@
+"""A run of a job, for the blocking client."""
+
+from __future__ import annotations
+
+import threading
+
+from coord.client.recipes.locks.lock.sync import BlockingLock
+from coord.client.recipes.workers.once.completion import HeldRun
+
+
+class BlockingRun(HeldRun, BlockingLock):
+    """A run of a job; `BlockingSession.once` gives it to the work. Pass it to writes as `fence=run`, like a lock."""
+
+    @property
+    def id(self) -> str:
+        """The id, or the start of the period."""
+        return self._contender.value.decode()
+
+    @property
+    def lost(self) -> threading.Event:
+        """An event that is set once it is lost. Threads can wait for it."""
+        self._completion.watches_loss = True
+        return super().lost

@@ -1,0 +1,74 @@
+"""Runs a task for each name that a worker owns."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from coord.client.driver import Driver
+from coord.client.recipes.locks.lock.steps import Contender
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.workers.partitions.steps import LEFT, MOVED, HeldName, Worker
+from coord.runtime.loop import Scope
+
+
+class Partition(HeldName):
+    """A name that this worker owns; `Session.partitions` gives it to the work.
+
+    Pass it to writes as `fence=partition`, like a lock.
+    """
+
+    def __init__(self, contender: Contender, scope: Scope) -> None:
+        super().__init__(contender)
+        self._scope = scope
+
+    def end(self, why: str) -> None:
+        """Mark it as lost, and cancel its work."""
+        super().end(why)
+        self._scope.cancel()
+
+
+async def work_on_share(driver: Driver, worker: Worker, work: Callable[[Partition], Awaitable[object]]) -> None:
+    """Start and stop work until something fails. Raises the first error, after all work has ended."""
+    owned: dict[Contender, Partition] = {}
+    errors: list[Exception] = []
+
+    async def own(partition: Partition) -> None:
+        try:
+            await _work_until_lost(driver, partition, work)
+            await run(driver, worker.give_up(partition))
+        except Exception as error:
+            errors.append(error)
+            nursery.cancel_scope.cancel()
+
+    async with driver.loop.nursery() as nursery:
+        try:
+            while True:
+                to_stop, to_start = await run(driver, worker.next_changes())
+                for one in to_stop:
+                    owned.pop(one).end(MOVED)
+                for one in to_start:
+                    owned[one] = Partition(one, driver.loop.scope())
+                    nursery.start_soon(own, owned[one])
+        except Exception as error:
+            errors.append(error)
+            nursery.cancel_scope.cancel()
+        finally:
+            for partition in owned.values():
+                partition.end(LEFT)
+    raise errors[0]
+
+
+async def _work_until_lost(
+    driver: Driver, partition: Partition, work: Callable[[Partition], Awaitable[object]]
+) -> None:
+    async def work_until_end() -> None:
+        try:
+            partition.check()
+            await work(partition)
+        except Exception as error:
+            if not partition._is_loss(error):
+                raise
+
+    with partition._scope:
+        await driver.loop.finish(work_until_end())
+        await driver.loop.sleep_forever()

@@ -1,0 +1,138 @@
+"""A queue, for the async client."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import AbstractAsyncContextManager
+from random import Random
+from typing import cast
+
+from coord.client.driver import Driver
+from coord.client.program.arguments import checked
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.session.aio import Session
+from coord.client.recipes.workers.queue import inspect, steps
+from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S, Consumer, consumer_of
+from coord.client.recipes.workers.queue.inspect import QueueCounts, SetAsideItem
+from coord.client.recipes.workers.queue.layout import checked_delay
+from coord.client.recipes.workers.queue.state import state_of
+from coord.client.recipes.workers.work.aio import HeldWork, WorkContext
+from coord.client.txn import Key, key_bytes, value_bytes
+
+
+class Item(HeldWork):
+    """An item that this worker holds; made by `Queue.claim`. Pass it to writes as `fence=item`, like a lock."""
+
+    @property
+    def value(self) -> bytes:
+        """What was put."""
+        return self._contender.value
+
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt, from 1. A claim that was handed back does not count."""
+        return self._consumer.attempt
+
+    @property
+    def _consumer(self) -> Consumer:
+        return cast("Consumer", self._contender)
+
+    def retry_after(self, delay: float) -> None:
+        """If this attempt fails, let the item wait for `delay` seconds, whatever `retry_delays` says."""
+        self._consumer.retry_delay_s = checked_delay(delay)
+
+    async def hand_back(self, *, delay: float = 0) -> None:
+        """Give the item back without using an attempt. It is free again after `delay` seconds.
+
+        The block is cancelled, and ends without an error. Called from another task, this returns when the block has
+        ended. Called inside the block, it does not return. Raises `LockLost` if the claim is lost already.
+        """
+        self._session.driver.require_own_run()
+        self.check()
+        self._consumer.hand_back_delay_s = checked_delay(delay)
+        self._is_resigned = True
+        self._left = self._loop.event()
+        self.end("it was handed back")
+        await self._left.wait()
+
+
+class Queue:
+    """A queue whose items are taken once each, in the order of the puts; made by `Client.queue`.
+
+        jobs = client.queue("jobs")
+        await jobs.put(b"resize 7.png")
+        job = await jobs.get()
+
+    Any number of programs may put and take. Tasks that share this object take turns.
+
+    An item that `get` has taken is gone from the cluster, and is lost if the consumer crashes. `claim` loses none.
+    """
+
+    def __init__(self, driver: Driver, name: Key, random: Random) -> None:
+        self._driver = driver
+        self._prefix = key_bytes(name) + b"/"
+        self._state = state_of(driver, driver.now, random, driver.core.credentials.user)
+        self._get_lock = self._driver.loop.lock()
+
+    async def put(self, value: bytes, *, delay: float = 0) -> None:
+        """Add an item at the end, or one that waits for `delay` seconds. After `OutcomeUnknown` it may be added."""
+        await run(self._driver, steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay)))
+
+    @checked
+    def claim(
+        self,
+        session: Session,
+        *,
+        attempts: int = ATTEMPTS,
+        wait: float | None = None,
+        retry_delays: Iterable[float] = RETRY_DELAYS_S,
+    ) -> AbstractAsyncContextManager[Item]:
+        """Hold the first item while the block runs: `async with queue.claim(session) as item: ...`.
+
+        The item is gone when the block ends without an error. An error or a lost session uses one of its `attempts`.
+        After the last one it moves to the queue `name/set-aside`. A cancellation hands it back, and uses none.
+
+        `retry_delays` says for each attempt how many seconds the item waits after an error. The last one repeats.
+
+        Entering waits for an item. After `wait` seconds it raises `LockTimeout`, a `TimeoutError`. If the claim
+        is lost, the block raises `LockLost`, as that of a lock does. A session may hold many claims.
+        """
+        consumer = consumer_of(session.lease_deadline, self._state, self._prefix, attempts, retry_delays)
+        return WorkContext(session, session._key_watchers, Item, consumer, wait)
+
+    async def counts(self) -> QueueCounts:
+        """Return how many items wait, are delayed, run and are set aside, and the age of the oldest."""
+        return await run(self._driver, inspect.counts(self._state, self._prefix))
+
+    @checked
+    async def list_set_aside(self, *, limit: int = 100, after: Key = "") -> list[SetAsideItem]:
+        """Return items that are set aside, with their last errors. For the next ones, pass the last id as `after`."""
+        return await run(self._driver, inspect.list_set_aside(self._prefix, limit, after))
+
+    @checked
+    async def put_back(self, ids: Iterable[Key] | None = None) -> int:
+        """Move items that are set aside to the end of the queue, with all their attempts, and return how many.
+
+        None means all. An id that is not set aside is skipped. So after an error, call it again.
+        """
+        return await run(self._driver, inspect.put_back(self._state, self._prefix, ids))
+
+    async def get(self) -> bytes:
+        """Wait for the first item, remove it, and return it. It waits through any outage.
+
+        A cancelled call has taken nothing, or still returns its item. To find out, it can go on for up to the client's
+        timeout. If it cannot find out, it raises `OutcomeUnknown`: the item may be lost.
+        """
+        self._driver.require_own_run()
+        async with self._get_lock:
+            while True:
+                for item in await run(self._driver, steps.first_items(self._state, self._prefix)):
+                    await self._driver.loop.checkpoint_if_cancelled()
+                    # Cancelled between the request and its answer, it would lose the item.
+                    with self._driver.loop.scope(shield=True):
+                        is_taken = await run(self._driver, steps.take(self._prefix, item))
+                    if is_taken:
+                        return item.value
+                    if is_taken is None:
+                        # The item is still there, and must be taken before those behind it.
+                        break

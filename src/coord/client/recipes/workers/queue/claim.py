@@ -1,0 +1,575 @@
+"""The steps of a claim: a worker holds an item, which comes back unless the work ends well. Pure.
+
+While items wait, one write takes an item and one ends the claim. Idle workers wait in line, each with a key below
+`name/waiting/`. The first one watches the queue, and each other one watches the worker before it. So an item wakes two
+workers, however many there are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import chain, takewhile
+from traceback import format_exception_only
+from typing import Final, cast
+
+from attrs import define, evolve, field
+
+from coord.client import op, requests
+from coord.client.core.retry import is_at_limit
+from coord.client.recipes.locks.lease.claims import remove_key
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_with_lease
+from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, is_outage, report_wait
+from coord.client.recipes.runner.steps import Answer, AwaitChange, Pause, Reply, Steps
+from coord.client.recipes.workers.queue.head import Stored, read_head
+from coord.client.recipes.workers.queue.layout import (
+    ERROR_BYTES_MAX,
+    HELD_ITEM,
+    HELD_OWNER,
+    HELD_RECORD,
+    RECORDS,
+    SET_ASIDE,
+    STOPS_MAX,
+    WAITING,
+    Record,
+    checked_delay,
+    delete_with_record,
+    id_of,
+    is_unused,
+    put_with_record,
+)
+from coord.client.recipes.workers.queue.state import Ask, QueueState, Suspect, ask_once
+from coord.client.recipes.workers.work.steps import Work
+from coord.client.requests import RangeOptions, Request
+from coord.client.responses import TxnResponse
+from coord.client.txn import Compare, Operation, create_revision, integer, lease_of, mod_revision
+from coord.errors import (
+    AnswerGone,
+    ApiError,
+    CoordError,
+    FenceLost,
+    InvalidArgument,
+    Kind,
+    NotFound,
+    OutcomeUnknown,
+    QuotaExceeded,
+)
+from coord.protocol.locks import LockKind
+from coord.types import KeyValue, SortOrder, SortTarget
+
+ATTEMPTS: Final = 5
+RETRY_DELAYS_S: Final = (0, 5, 20, 60, 180, 600)
+LOST: Final = "its worker died, or lost its session"
+TOO_LARGE: Final = "it is too large to be claimed: take it with get, or raise --max-request-bytes"
+OVERRUN: Final = "its work has outlasted the grace period of one stop after another: it may hang"
+OVERRUNS_FREE: Final = 5
+"""Long work meets a few deploys. Work that hangs meets all of them, and no other failure."""
+_ALONE_S: Final = 60.0
+"""How long a suspect keeps other claims of its client waiting. There is a limit, because its work may need one."""
+_STOPPED_DELAY_S: Final = 0.1
+"""Only a delayed item can stand behind the others."""
+_STOPPED_DOUBLINGS_MAX: Final = 6
+_IMMOVABLE_S: Final = 300.0
+_FULL_S: Final = 1.0
+_REST_S: Final = 5.0
+_POLL_S_MIN: Final = 0.01
+_POLL_S_MAX: Final = 0.5
+_CANDIDATES_MAX: Final = 16
+_OFFER_BYTES_MAX: Final = 32 * 1024
+_OFFER_GROWTH_BYTES_MAX: Final = 4096
+"""A full store takes no write that adds more."""
+_CLEAN_EXITS: Final = (None, 0, 130, 143)
+"""Programs exit with the last two after SIGINT and SIGTERM."""
+_STOPS: Final = frozenset({"KeyboardInterrupt", "GeneratorExit", "Cancelled", "CancelledError", "GreenletExit"})
+"""By name, because a worker need not have loaded Trio, asyncio or gevent."""
+_NEWEST: Final[RangeOptions] = {"limit": 1, "sort_target": SortTarget.CREATE, "sort_order": SortOrder.DESCEND}
+
+
+@define(eq=False, kw_only=True)
+class Consumer(Work):
+    """A contender for the next item. Its own key is its place in the line, and its fence is on the item's owner key."""
+
+    state: QueueState
+    token: bytes
+    """Tells the claims of one session apart."""
+    attempts: int
+    retry_delays_s: tuple[float, ...]
+    attempt: int = field(default=0, init=False)
+    retry_delay_s: float = field(default=0.0, init=False)
+    """How long the item waits if this attempt fails."""
+    hand_back_delay_s: float = field(default=0.0, init=False)
+    _item: Stored | None = field(default=None, init=False)
+    """What it has taken, as it was before."""
+    _offered: list[Stored] = field(factory=list, init=False)
+    """The items of a take whose outcome is not known."""
+    _error: str = field(default="", init=False)
+    _has_overrun: bool = field(default=False, init=False)
+    _is_in_line: bool = field(default=False, init=False)
+    _is_ending: bool = field(default=False, init=False)
+    _has_ended: bool = field(default=False, init=False)
+    _suspect: Suspect | None = field(default=None, init=False)
+    _tries_once: bool = field(default=False, init=False)
+    _is_full: bool = field(default=False, init=False)
+    """S53: the quota has no room for new records, so this claim writes none. The queue must still be drained."""
+
+    def __attrs_post_init__(self) -> None:
+        self.key = self.prefix + WAITING + self._worker
+
+    @property
+    def _worker(self) -> bytes:
+        return b"%x-%s" % (self.lease_deadline.lease, self.token)
+
+    @property
+    def owner_key(self) -> bytes:
+        """The key that its fence is on."""
+        return self.key if self._item is None else self.prefix + self._item.owner
+
+    def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
+        """Wait until it holds an item. With `tries_once`, return False if none is free."""
+        self._tries_once = tries_once
+        yield from self.state.declare(self.prefix, self._ask)
+        # The first try is out of turn, so that a dead worker in the line holds up no busy one.
+        while self._item is None:
+            if not (yield from self._await_suspect()):
+                return False
+            head = yield from read_head(self.state, self.prefix, self._ask, self.state.candidates, self._may_take)
+            if head.repairs:
+                yield from self._ask(requests.txn([], head.repairs, []))
+            if head.items:
+                yield from self._take_first(head.items)
+            elif head.repairs:
+                continue
+            elif tries_once:
+                return False
+            elif not (yield from self._await_turn()):
+                yield head.change
+        return True
+
+    def note_outcome(self, error: BaseException | None) -> None:
+        """Delete the item after a success. `leave` records any other end."""
+        if error is None:
+            self.unrecorded = [*delete_with_record(self.prefix, self._held_key), op.delete(self.owner_key)]
+        else:
+            self._error = _failure_text(error) or self._error
+
+    def note_overrun(self) -> None:
+        """Note that the work has outlasted the grace period of a stop. If that happens often, it is a failure."""
+        assert self._item is not None
+        self._has_overrun = True
+        if self._item.record.overruns >= OVERRUNS_FREE:
+            self._error = OVERRUN
+
+    @property
+    def has_failed(self) -> bool:
+        """True if a failure is noted, which uses an attempt."""
+        return bool(self._error)
+
+    @property
+    def stops(self) -> int:
+        """How many claims in a row have handed its item back before."""
+        assert self._item is not None
+        return self._item.record.stops
+
+    @property
+    def missed_delay_s(self) -> float:
+        """The delay that the item's lost worker could not store. After the first attempt, a takeover is prompt."""
+        assert self._item is not None
+        record = self._item.record
+        is_missed = self._item.is_held and record.is_lost and not record.stops and record.attempts > 1
+        return self._delay_after(record.attempts) if is_missed else 0.0
+
+    def record(self) -> Steps[None]:
+        """Write a success, through any outage. Raises `SessionLost` or `FenceLost`."""
+        if self.unrecorded is None:
+            return
+        self._is_ending = True
+        try:
+            yield from super().record()
+        except FenceLost:
+            # The session lives. So after a try without an answer, it was that try that has deleted the key.
+            if self.outage is None:
+                raise
+        self._has_ended = True
+
+    def leave(self) -> Steps[object]:
+        """Leave the line, and end the claim. Unless the work has ended, the item is handed back."""
+        self._is_ending = True
+        self._end_suspicion()
+        if self._is_in_line or self._offered:
+            yield from remove_key(self.key, self.lease_deadline.lease)
+            yield from self._find_taken(ask_once)
+        if self._item is not None and not self._has_ended:
+            with suppress(FenceLost):
+                yield from self._end(self._item)
+            self._has_ended = True
+        return None
+
+    def watch_key(self) -> Steps[str]:
+        """Wait until somebody else has taken the owner's key away, and return how."""
+        why = yield from super().watch_key()
+        while self._is_ending:
+            yield Pause(_ALONE_S)
+        return why
+
+    def describe_owner(self) -> Steps[str]:
+        """Return nothing, because nobody owns a queue."""
+        yield from ()
+        return ""
+
+    # -- the line
+
+    def _await_turn(self) -> Steps[bool]:
+        """Wait until it is the first in the line, and return whether it has waited."""
+        if not self._is_in_line:
+            self._is_in_line = True
+            yield from self._put(requests.txn([], [op.put(self.key, lease=self.lease_deadline.lease)], []), False)
+        has_waited = False
+        while own := (yield from self._ask(requests.range_(self.key, {}, 0))).kvs:
+            options: RangeOptions = {**_NEWEST, "max_create_revision": own[0].create_revision - 1}
+            ahead = yield from self._ask(requests.range_(self.prefix + WAITING, {**options, "prefix": True}, 0))
+            if not ahead.kvs:
+                return has_waited
+            if (other := ahead.kvs[0]).lease:
+                yield AwaitChange(other.key, ahead.header.revision + 1, only_deletes=True)
+                has_waited = True
+            else:
+                # S51: a copy would never leave.
+                yield from self._ask(requests.txn([lease_of(other.key) == 0], [op.delete(other.key)], []))
+        raise self._key_deleted()
+
+    def _leave_line(self) -> Steps[None]:
+        yield from self._ask(requests.delete_key(self.key, None))
+        self._is_in_line = False
+
+    # -- items that may kill their worker
+
+    def _is_suspect(self, item: Stored) -> bool:
+        """One lost session proves nothing, because an outage ends all of them. But a last attempt must be fair."""
+        return item.record.is_lost and min(2, self.attempts - 1) <= item.record.attempts < self.attempts
+
+    def _other_suspect(self) -> Suspect | None:
+        suspect = self.state.suspect
+        return None if suspect is None or suspect.lease_deadline.is_lost else suspect
+
+    def _must_stand_back(self) -> bool:
+        suspect = self._other_suspect()
+        if self.state.resting.has(self.prefix, now := self.state.clock()):
+            return True
+        return suspect is not None and now < suspect.taken_at + _ALONE_S
+
+    def _await_suspect(self) -> Steps[bool]:
+        """Wait while a suspect runs alone, and not in the line. Return False if it must not wait."""
+        pause_s = _POLL_S_MIN
+        while self._must_stand_back():
+            if self._tries_once:
+                return False
+            if self._is_in_line:
+                yield from self._leave_line()
+            self.lease_deadline.check()
+            yield Pause(pause_s)
+            pause_s = min(2 * pause_s, _POLL_S_MAX)
+        return True
+
+    def _may_take(self, item: Stored) -> bool:
+        is_second_suspect = self._is_suspect(item) and self._other_suspect() is not None
+        return not is_second_suspect and not self.state.immovable.has(item.kv.key, self.state.clock())
+
+    def _end_suspicion(self) -> None:
+        if self.state.suspect is self._suspect:
+            self.state.suspect = None
+
+    # -- taking an item
+
+    def _take_first(self, items: list[Stored]) -> Steps[None]:
+        first = items[0]
+        if self._must_stand_back() or not self._may_take(first):
+            return  # another claim of this client was faster
+        self._is_full = self.state.full.has(self.prefix, self.state.clock())
+        if first.record.attempts >= self.attempts:
+            yield from self._set_aside(first, first.record)
+            return
+        if self._is_suspect(first):
+            self._suspect = self.state.suspect = Suspect(self.lease_deadline, self.state.clock())
+        offer = self._offer_of(items)
+        try:
+            position = yield from self._take(offer)
+            self.state.candidates = _next_candidates(len(offer), len(items), position)
+        except InvalidArgument as error:
+            if len(offer) > 1 and error.kind in (Kind.REQUEST_TOO_LARGE, Kind.TOO_MANY_OPS):
+                self.state.candidates = 1
+            elif error.kind == Kind.REQUEST_TOO_LARGE:
+                yield from self._set_aside(first, evolve(first.record, error=TOO_LARGE))
+            else:
+                raise
+        if self._item is None:
+            self._end_suspicion()
+
+    def _offer_of(self, items: list[Stored]) -> list[Stored]:
+        """Return the items of one take, which gets the first that is still free. A take that fails costs an entry."""
+        error_bytes = ERROR_BYTES_MAX if any(one.has_record for one in items) else 0
+        count = min(
+            _OFFER_GROWTH_BYTES_MAX // (3 * len(self.prefix) + 240 + error_bytes),
+            _OFFER_BYTES_MAX // (1 + max(len(one.kv.value) for one in items)),
+        )
+        plain = takewhile(lambda one: one.record.attempts < self.attempts and not self._is_suspect(one), items[:count])
+        return list(plain) or items[:1]
+
+    def _take(self, offer: list[Stored]) -> Steps[int | None]:
+        """Take one of the items if it can, and return its position."""
+        orelse: list[Operation] = []
+        for item in reversed(offer[1:]):
+            when, then = self._take_of(item)
+            orelse = [op.txn(when=when, then=then, orelse=orelse)]
+        self._offered = offer
+        request = requests.txn(*self._take_of(offer[0]), orelse)
+        try:
+            reply = yield from self._send_take(request)
+        except CoordError as error:
+            yield from self._after_error(error)
+            return None
+        self._offered, self.outage, answer = [], None, reply.answer
+        for position, item in enumerate(offer):
+            if answer.succeeded:
+                self._hold(item, reply.answer.header.revision)
+                return position
+            answer = next((one for one in answer.responses if isinstance(one, TxnResponse)), answer)
+        return None
+
+    def _send_take(self, request: Request[TxnResponse]) -> Steps[Reply[TxnResponse]]:
+        """Repeat a take only after a limit has refused it. Otherwise it could take a second item.
+
+        S53: it keeps its place at the limit only if it stays the same. A new offer would begin at the end each time.
+        """
+        while True:
+            try:
+                return (yield from call_with_lease(self.lease_deadline, request, waits_out_outage=not self._tries_once))
+            except CoordError as error:
+                if self._tries_once or not is_at_limit(error):
+                    raise
+                report_wait(self.name, error, self.outage)
+                self.outage = error
+            yield Pause(PAUSE_S)
+
+    def _after_error(self, error: CoordError) -> Steps[None]:
+        if isinstance(error, OutcomeUnknown | AnswerGone):
+            yield from self._leave_line()
+            yield from self._find_taken(self._ask)
+            return
+        self._offered = []
+        if isinstance(error, NotFound):
+            self.lease_deadline.lose("the cluster has ended its lease")
+            self.lease_deadline.check()
+        if isinstance(error, QuotaExceeded) and not self._is_full:
+            self.state.full.keep(self.prefix, self.state.clock(), _FULL_S)
+            return
+        if self._tries_once or not is_outage(error):
+            raise error
+        report_wait(self.name, error, self.outage)
+        self.outage = error
+        yield Pause(PAUSE_S)
+
+    def _find_taken(self, ask: Ask) -> Steps[None]:
+        """Find out what a take without an answer did. S26: call it after a delete, which the take cannot follow."""
+        if self._offered:
+            owners = yield from ask(requests.range_(self.prefix + HELD_OWNER, {"prefix": True}, 0))
+            fences = {kv.key: kv.create_revision for kv in owners.kvs if kv.lease and kv.value == self._worker}
+            if taken := [item for item in self._offered if self.prefix + item.owner in fences]:
+                self._hold(taken[0], fences[self.prefix + taken[0].owner])
+            self._offered = []
+
+    def _take_of(self, item: Stored) -> tuple[list[Compare], list[Operation]]:
+        prefix, kv, item_id = self.prefix, item.kv, id_of(item.kv)
+        held_key = prefix + HELD_ITEM + item_id
+        when = [mod_revision(kv.key) == kv.mod_revision, create_revision(prefix + item.owner) == 0]
+        # S50: the record says what holds if this worker never writes again.
+        record = evolve(_as_held(item), attempts=item.record.attempts + 1, error=LOST, is_lost=True, stops=0)
+        then = [op.put(prefix + item.owner, self._worker, lease=self.lease_deadline.lease)]
+        if self._keeps_record(item):
+            then.append(op.put(prefix + HELD_RECORD + item_id, record.encode() + self._room_for_error(item)))
+        then.append(op.delete(prefix + RECORDS + item_id))
+        if item.is_held:
+            then.append(op.put(held_key, ignore_value=True))
+        else:
+            when.append(create_revision(held_key) == 0)
+            then += [op.put(held_key, kv.value), op.delete(kv.key)]
+        return when, then + [op.delete(self.key)] * self._is_in_line
+
+    def _keeps_record(self, item: Stored) -> bool:
+        """At a full quota, a record stays only if it says more than a delay that is over."""
+        return not self._is_full or (item.has_record and (item.is_held or item.record.attempts > 0))
+
+    def _room_for_error(self, item: Stored) -> bytes:
+        """S53: no quota can refuse the end of a claim, so the take must show it that a record is about to grow."""
+        return b" " * (ERROR_BYTES_MAX - len(LOST)) if item.has_record and not self._is_full else b""
+
+    def _hold(self, item: Stored, fence: int) -> None:
+        self._item, self._is_in_line = item, False
+        self.create_revision, self.value, self.attempt = fence, item.kv.value, item.record.attempts + 1
+        self.retry_delay_s = self._delay_after(self.attempt)
+
+    def _delay_after(self, attempt: int) -> float:
+        return self.retry_delays_s[min(attempt, len(self.retry_delays_s)) - 1]
+
+    @property
+    def _held_key(self) -> bytes:
+        assert self._item is not None
+        return self.prefix + HELD_ITEM + id_of(self._item.kv)
+
+    # -- moving an item
+
+    def _end(self, item: Stored) -> Steps[None]:
+        if self.unrecorded is not None:
+            yield from ask_once(self._fenced(self.unrecorded))
+            return
+        if not self._keeps_record(item):
+            yield from self._end_without_record()
+            return
+        prefix, record, delay_s = self.prefix, _as_held(item), self.hand_back_delay_s
+        record = evolve(record, overruns=record.overruns + self._has_overrun)
+        if self._error:
+            error = _cut(self._error, len(record.error.encode())) if self._is_full and record.error else self._error
+            record = evolve(record, attempts=self.attempt, error=error, is_lost=False, stops=0)
+            delay_s = self.retry_delay_s
+        elif (record := evolve(record, stops=record.stops + 1)).stops >= STOPS_MAX:
+            delay_s = delay_s or _STOPPED_DELAY_S * 2 ** min(record.stops - STOPS_MAX, _STOPPED_DOUBLINGS_MAX)
+        try:
+            if record.attempts >= self.attempts:
+                yield from self._end_by_moving(prefix + SET_ASIDE, self._set_aside_ids(record), record)
+                return
+            if delay_s:
+                ids = self.state.delayed_ids((yield from self.state.now_s(prefix, ask_once)), delay_s)
+                yield from self._end_by_moving(prefix, ids, evolve(record, delay_s=delay_s))
+                return
+        except InvalidArgument as error:
+            # An older release has put it, and left no room. The next claim finds it at once.
+            if error.kind != Kind.REQUEST_TOO_LARGE:
+                raise
+        yield from self._end_with([], [op.put(prefix + HELD_RECORD + id_of(item.kv), record.encode())])
+
+    def _end_without_record(self) -> Steps[None]:
+        """Put the item at the end of the queue, where it takes no more space than before."""
+        if self._error:
+            WAIT_LOG.warning("%s has failed, and uses no attempt: the quota has no room for its record", self.name)
+        if self._error or self.hand_back_delay_s:
+            self.state.resting.keep(self.prefix, self.state.clock(), _REST_S)
+        for item_id in self.state.new_ids():
+            move = [op.delete(self._held_key), op.put(self.prefix + item_id, self.value)]
+            if (yield from self._end_with(is_unused(self.prefix, item_id), move)):
+                return
+
+    def _end_by_moving(self, prefix: bytes, ids: Iterable[bytes], record: Record) -> Steps[None]:
+        deletes = delete_with_record(self.prefix, self._held_key)
+        for item_id in ids:
+            puts = put_with_record(prefix, item_id, self.value, evolve(record, version=0))
+            if (yield from self._end_with(is_unused(prefix, item_id), deletes + puts)):
+                return
+
+    def _end_with(self, when: list[Compare], writes: list[Operation]) -> Steps[bool]:
+        # After a revert, the item may be elsewhere. Then these writes would make a second one.
+        if_held = op.txn(when=[mod_revision(self._held_key) == self.create_revision], then=writes)
+        request = requests.txn(when, [op.delete(self.owner_key), if_held], [], fence=self.guard)
+        return (yield from ask_once(request)).succeeded
+
+    def _set_aside_ids(self, record: Record) -> Iterator[bytes]:
+        return chain([record.first_id.encode()], self.state.new_ids())
+
+    def _set_aside(self, item: Stored, record: Record) -> Steps[None]:
+        """Set aside an item that nobody holds."""
+        kv, aside = item.kv, self.prefix + SET_ASIDE
+        is_same, deletes = mod_revision(kv.key) == kv.mod_revision, delete_with_record(self.prefix, kv.key)
+        record = evolve(record, delay_s=0.0)
+        try:
+            for item_id in self._set_aside_ids(record):
+                puts = put_with_record(aside, item_id, kv.value, record)
+                move = op.txn(when=[is_same], then=deletes + (puts if self._keeps_record(item) else puts[:1]))
+                request = requests.txn(is_unused(aside, item_id), [move], [])
+                reply = yield from call_with_lease(self.lease_deadline, request, waits_out_outage=not self._tries_once)
+                if reply.answer.succeeded:
+                    return
+        except InvalidArgument as error:
+            if error.kind != Kind.REQUEST_TOO_LARGE:
+                raise
+            yield from self._set_aside_large(kv, record)
+        except CoordError as error:
+            yield from self._after_error(error)
+
+    def _set_aside_large(self, kv: KeyValue, record: Record) -> Steps[None]:
+        """A plain put is shorter than the one that made the item. A lease hides the copy until the item is deleted."""
+        aside, lease = self.prefix + SET_ASIDE, self.lease_deadline.lease
+        item_id = b"%016x" % self.state.random.getrandbits(63)
+        copy = requests.put(aside + item_id, kv.value, lease, False, False, False)
+        try:
+            yield from call_with_lease(self.lease_deadline, copy)
+        except ApiError as error:
+            WAIT_LOG.warning("%s is passed over, because it cannot be moved: %s (%r)", self.name, error, kv.key)
+            self.state.immovable.keep(kv.key, self.state.clock(), _IMMOVABLE_S)
+            return
+        is_same, deletes = mod_revision(kv.key) == kv.mod_revision, delete_with_record(self.prefix, kv.key)
+        keep = [op.put(aside + item_id, ignore_value=True), op.put(aside + RECORDS + item_id, record.encode())]
+        move = op.txn(when=[is_same], then=deletes + keep, orelse=[op.delete(aside + item_id)])
+        yield from self._ask(requests.txn([lease_of(aside + item_id) == lease], [move], []))
+
+    def _ask(self, request: Request[Answer]) -> Steps[Answer]:
+        return (yield from self._call(request, self._tries_once)).answer
+
+
+def _as_held(item: Stored) -> Record:
+    """Return the record of an item that was taken, and has used no attempt."""
+    return evolve(item.record, version=item.kv.version + 1 if item.is_held else 1, delay_s=0.0)
+
+
+def _next_candidates(offered: int, found: int, position: int | None) -> int:
+    if position is None:
+        return min(4 * offered, _CANDIDATES_MAX)
+    return min(max(offered - 1, 2 * position + 1), _CANDIDATES_MAX) if offered == found else offered
+
+
+def _is_stop(error: BaseException) -> bool:
+    """A panic of an extension is no `Exception` either. If it used no attempt, its item would block the queue."""
+    if isinstance(error, SystemExit):
+        return error.code in _CLEAN_EXITS
+    return not isinstance(error, Exception) and any(kind.__name__ in _STOPS for kind in type(error).__mro__)
+
+
+def _failure_text(error: BaseException) -> str:
+    """Return the last error of an item, or nothing if its work was only stopped."""
+    if isinstance(error, BaseExceptionGroup):
+        return next(filter(None, map(_failure_text, error.exceptions)), "")
+    if _is_stop(error):
+        return ""
+    text = "".join(format_exception_only(error))[:ERROR_BYTES_MAX]
+    text = "".join(one if one.isprintable() else " " for one in text)
+    return _cut(text, ERROR_BYTES_MAX)
+
+
+def _cut(text: str, size_bytes: int) -> str:
+    return text.encode()[:size_bytes].decode(errors="ignore").strip()
+
+
+def checked_retries(attempts: int, retry_delays: Iterable[float]) -> tuple[float, ...]:
+    """Check both arguments of a claim, and return the delays. Raises `ValueError`."""
+    if integer(attempts) < 1:
+        raise ValueError(f"an item has at least one attempt, not {attempts}")
+    if not isinstance(cast("object", retry_delays), Iterable) or not (
+        delays_s := tuple(map(checked_delay, retry_delays))
+    ):
+        raise ValueError(f"retry_delays is a list of seconds, such as [0, 5, 20], not {retry_delays!r:.40}")
+    return delays_s
+
+
+def consumer_of(
+    lease_deadline: LeaseDeadline, state: QueueState, prefix: bytes, attempts: int, retry_delays: Iterable[float]
+) -> Consumer:
+    """Return a contender for an item."""
+    title = f"an item of queue {prefix[:-1].decode('utf-8', 'backslashreplace')!r}"
+    token = b"%x" % state.random.getrandbits(64)
+    return Consumer(
+        lease_deadline,
+        title,
+        prefix,
+        LockKind.PLAIN,
+        state=state,
+        token=token,
+        attempts=attempts,
+        retry_delays_s=checked_retries(attempts, retry_delays),
+    )

@@ -1,0 +1,246 @@
+"""Finds the items that come next: those that came back, then those whose delay is over, then the oldest. Pure.
+
+No read grows with the number of items that wait, run, are delayed or are set aside.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from attrs import define, evolve, field, frozen
+
+from coord.client import op, requests
+from coord.client.recipes.runner.steps import AwaitChange, Steps
+from coord.client.recipes.workers.queue.layout import (
+    DELAY_S_MAX,
+    DELAYED,
+    END,
+    FIRST,
+    HELD_ITEM,
+    HELD_OWNER,
+    HELD_RECORD,
+    RECORDS,
+    STOPS_MAX,
+    Record,
+    delayed_id,
+    due_time_s,
+    get_oldest,
+    id_of,
+    is_item,
+    put_time_s,
+    record_of,
+    waiting_intervals,
+)
+from coord.client.recipes.workers.queue.state import Ask, QueueState
+from coord.client.recipes.workers.work.steps import ranges_of
+from coord.client.requests import RangeOptions
+from coord.client.responses import RangeResponse
+from coord.client.txn import Operation, create_revision, mod_revision
+from coord.errors import Compacted
+from coord.types import KeyValue, prefix_end
+
+_LOOK_AGAIN_S: Final = 10.0
+"""While items cannot be taken yet. The leader's clock may be corrected meanwhile."""
+_CLOCK_ERROR_S: Final = 600.0
+"""An item that would wait so much longer than its delay was dated by a wrong clock."""
+_CLAIMS_LISTED: Final = 8
+_COUNTED_S: Final = 1.0
+"""More claims than that are listed only this often, or if held items and owners differ in number. Equal numbers can
+hide an item that has come back, behind an owner that a copy or a revert has left."""
+_RECORDS_READ: Final = 8
+_REPAIRS_MAX: Final = 16
+
+
+@frozen
+class Stored:
+    """An item with its value, and its record."""
+
+    kv: KeyValue
+    record: Record
+    is_held: bool = False
+
+    @property
+    def has_record(self) -> bool:
+        """True if `record` is stored. That of a held item has a version, and that of any other a delay."""
+        return bool(self.record.version or self.record.delay_s)
+
+    @property
+    def owner(self) -> bytes:
+        """The key of its owner, without the queue's prefix. It names the item, so there is only one (S51)."""
+        return HELD_OWNER + self.record.first_id.encode()
+
+
+@frozen
+class Head:
+    """The first free items of a queue at one revision."""
+
+    items: list[Stored]
+    repairs: list[Operation]
+    """Writes that remove what copies and workers of 0.4 have left behind. They do no harm at any later time."""
+    change: AwaitChange
+    """What to wait for if there is no item."""
+
+
+def read_head(
+    state: QueueState, prefix: bytes, ask: Ask, count: int, may_take: Callable[[Stored], bool] = lambda _: True
+) -> Steps[Head]:
+    """Return up to `count` of the first free items."""
+    passed: set[bytes] = set()
+    while True:
+        with suppress(Compacted):
+            head = yield from _Search(state, prefix, ask, count, may_take, passed).run()
+            if head is not None:
+                return head
+
+
+def oldest_of(pages: list[RangeResponse], limit: int) -> list[KeyValue]:
+    """Return the oldest keys of several intervals."""
+    return sorted((kv for page in pages for kv in page.kvs), key=_by_creation)[:limit]
+
+
+def returned_of(prefix: bytes, held: RangeResponse, owners: RangeResponse) -> list[KeyValue]:
+    """Return the held items without an owner, the oldest first.
+
+    Each claim writes the item and its owner's key in one revision. That is all that a worker of 0.4 shows.
+    """
+    fences = {kv.create_revision for kv in owners.kvs if kv.lease}
+    found = [kv for kv in held.kvs if is_item(kv, prefix + HELD_ITEM) and kv.mod_revision not in fences]
+    return sorted(found, key=_by_creation)
+
+
+@define
+class _Search:
+    state: QueueState
+    prefix: bytes
+    ask: Ask
+    count: int
+    may_take: Callable[[Stored], bool]
+    passed: set[bytes]
+    """The keys that cannot be taken. They outlive one search, so that the next one reads beyond them."""
+    _revision: int = 0
+    _wait_s: float = math.inf
+    _repairs: list[Operation] = field(factory=list)
+
+    def run(self) -> Steps[Head | None]:
+        """Return None if it has to search again."""
+        prefix, passed_before, in_order = self.prefix, len(self.passed), self.state.in_order
+        limit = self.count + 2 * passed_before
+        only_counts = in_order.has(prefix, self.state.clock())
+        claims: RangeOptions = {"prefix": True, "keys_only": True, "count_only": only_counts}
+        *pages, delayed, records, held, owners, held_records = yield from self._read(
+            *(get_oldest(*one, limit, keys_only=bool(passed_before)) for one in waiting_intervals(prefix, self.passed)),
+            op.get(prefix + DELAYED, range_end=prefix + END, count_only=True),
+            op.get(prefix + RECORDS + DELAYED, prefix=True, limit=limit + _RECORDS_READ),
+            *(op.get(prefix + kind, **claims) for kind in (HELD_ITEM, HELD_OWNER, HELD_RECORD)),
+        )
+        waiting = oldest_of(pages, limit)
+        if only_counts:
+            if held.count != owners.count:
+                in_order.keep(prefix, self.state.clock(), 0)
+                return None
+            self._wait_s = _COUNTED_S
+        held_ids, returned = {id_of(kv) for kv in held.kvs}, returned_of(prefix, held, owners)
+        self._repairs += [_remove(kv) for kv in owners.kvs if not kv.lease]
+        self._repairs += [_remove(kv) for kv in held_records.kvs if id_of(kv) not in held_ids]
+        found = self._unpassed(returned, prefix + HELD_ITEM)[:1]
+        if not found and (delayed.count or records.kvs):
+            found = yield from self._among_delayed(records, waiting, limit)
+        if found or passed_before:
+            items = yield from self._load((found or self._unpassed(waiting, prefix))[: self.count])
+        else:
+            items = [Stored(kv, record_of(id_of(kv))) for kv in self._unpassed(waiting, prefix)]
+        # S51: a revert or an import may have put an item back while its worker goes on.
+        owned = {kv.key for kv in owners.kvs if kv.lease}
+        for item in items:
+            is_twice = not item.is_held and id_of(item.kv) in held_ids
+            if is_twice or prefix + item.owner in owned or not self.may_take(item):
+                self.passed.add(item.kv.key)
+        items = [item for item in items if item.kv.key not in self.passed]
+        if not items and len(self.passed) > passed_before:
+            return None
+        if _CLAIMS_LISTED < len(held.kvs) == owners.count and not (returned or self._repairs or self.passed):
+            in_order.keep(prefix, self.state.clock(), _COUNTED_S)
+        wait_s = min(self._wait_s, _LOOK_AGAIN_S) if self.passed or delayed.count else self._wait_s
+        change = AwaitChange(prefix + FIRST, self._revision + 1, prefix_end(prefix + HELD_OWNER), timeout_s=wait_s)
+        return Head(items, self._repairs[:_REPAIRS_MAX], change)
+
+    def _among_delayed(self, records: RangeResponse, waiting: list[KeyValue], limit: int) -> Steps[list[KeyValue]]:
+        """Return the items that are due. Or else the oldest ones, if some only look as if they were delayed."""
+        prefix, revision = self.prefix, self._revision
+        now_s = yield from self.state.now_s(prefix, self.ask)
+        listed = self._unpassed(records.kvs, prefix + RECORDS)
+        due = [kv for kv in listed if prefix + id_of(kv) not in self.passed and self._is_due(kv, now_s)]
+        oldest = self._unpassed(waiting, prefix)
+        if oldest and (put_s := put_time_s(id_of(oldest[0]))) is not None:
+            due = [kv for kv in due if not _stands_behind(kv, put_s, now_s)]
+        due = due[: self.count + _RECORDS_READ]
+        # A random id of 0.4 can begin with `ffff` too, and a wrong clock dates an item at will.
+        first_id, last_id = id_of(listed[0]) if listed else END, delayed_id(now_s + DELAY_S_MAX + _CLOCK_ERROR_S)
+        before, beyond, *pages = yield from self._read(
+            get_oldest(prefix + DELAYED, prefix + min(first_id, last_id), limit, keys_only=True, revision=revision),
+            get_oldest(prefix + last_id, prefix + END, limit, keys_only=True, revision=revision),
+            *(op.get(prefix + id_of(kv), keys_only=True, revision=revision) for kv in due),
+        )
+        for record, page in zip(due, pages, strict=True):
+            if not page.kvs:
+                # An older release has taken the item. If it comes back, its attempts still count.
+                is_held = create_revision(prefix + HELD_ITEM + id_of(record)) > 0
+                keep = op.txn(when=[is_held], then=[op.put(prefix + HELD_RECORD + id_of(record), record.value)])
+                self._repairs.append(_remove(record, keep))
+        if found := self._unpassed([kv for page in pages for kv in page.kvs], prefix):
+            return found
+        others = self._unpassed([*before.kvs, *beyond.kvs], prefix)
+        return sorted(others + oldest, key=_by_creation) if others else []
+
+    def _is_due(self, record: KeyValue, now_s: float) -> bool:
+        left_s = due_time_s(id_of(record)) - now_s
+        if not 0 < left_s <= record_of(id_of(record), record).delay_s + _CLOCK_ERROR_S:
+            return True
+        self._wait_s = min(self._wait_s, left_s)
+        return False
+
+    def _load(self, found: list[KeyValue]) -> Steps[list[Stored]]:
+        if not found:
+            return []
+        prefix = self.prefix
+        keys = [key for kv in found for key in (kv.key, prefix + HELD_RECORD + id_of(kv), prefix + RECORDS + id_of(kv))]
+        pages = yield from self._read(*(op.get(key, revision=self._revision) for key in keys))
+        items = []
+        for value, of_held, of_delayed in zip(pages[::3], pages[1::3], pages[2::3], strict=True):
+            kv, item_id = value.kvs[0], id_of(value.kvs[0])
+            if kv.key == prefix + HELD_ITEM + item_id:
+                record = record_of(item_id, *of_held.kvs, *of_delayed.kvs)
+                attempts = record.attempts + max(kv.version - record.version, 0)
+                items.append(Stored(kv, evolve(record, attempts=attempts), is_held=True))
+            else:
+                # The record of an item that was set aside is of the queue that it came from.
+                record = record_of(item_id, *of_delayed.kvs)
+                items.append(Stored(kv, record if record.delay_s else record_of(item_id)))
+        return items
+
+    def _unpassed(self, found: list[KeyValue], prefix: bytes) -> list[KeyValue]:
+        self.passed.update(kv.key for kv in found if not is_item(kv, prefix))
+        return [kv for kv in found if kv.key not in self.passed]
+
+    def _read(self, *gets: Operation) -> Steps[list[RangeResponse]]:
+        answer = yield from self.ask(requests.txn([], gets, []))
+        self._revision = self._revision or answer.header.revision
+        return ranges_of(answer)
+
+
+def _stands_behind(record: KeyValue, put_s: float, now_s: float) -> bool:
+    """A delayed put joins the queue when it is due, or a stream of them would starve the others. A retry goes first."""
+    due_s, stored = due_time_s(id_of(record)), record_of(id_of(record), record)
+    is_retry = stored.attempts and stored.stops < STOPS_MAX
+    return not is_retry and max(put_s, now_s - DELAY_S_MAX) < due_s <= now_s
+
+
+def _remove(kv: KeyValue, *also: Operation) -> Operation:
+    return op.txn(when=[mod_revision(kv.key) == kv.mod_revision], then=[op.delete(kv.key), *also])
+
+
+def _by_creation(kv: KeyValue) -> int:
+    return kv.create_revision

@@ -1,0 +1,199 @@
+"""Counts a queue, lists what is set aside, and puts that back. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from itertools import chain
+from typing import Final
+
+from attrs import frozen
+
+from coord.client import op, requests
+from coord.client.admin import history
+from coord.client.recipes import catalog
+from coord.client.recipes.outages import WAIT_LOG
+from coord.client.recipes.runner.steps import Steps
+from coord.client.recipes.runner.together import together
+from coord.client.recipes.workers.queue.head import oldest_of, returned_of
+from coord.client.recipes.workers.queue.layout import (
+    DELAY_S_MAX,
+    DELAYED,
+    END,
+    FIRST,
+    HELD_ITEM,
+    HELD_OWNER,
+    RECORDS,
+    SET_ASIDE,
+    delayed_id,
+    delete_with_record,
+    due_time_s,
+    get_oldest,
+    id_of,
+    is_id,
+    is_item,
+    is_unused,
+    put_time_s,
+    record_of,
+    waiting_intervals,
+)
+from coord.client.recipes.workers.queue.state import QueueState, ask_once
+from coord.client.recipes.workers.work.steps import ranges_of
+from coord.client.requests import RangeOptions
+from coord.client.responses import RangeResponse, TxnResponse
+from coord.client.txn import Key, Operation, integer, key_bytes, mod_revision
+from coord.errors import Compacted, InvalidArgument, Kind, Unimplemented
+from coord.types import KeyValue
+
+_PAGE_ITEMS: Final = 4
+"""Each may have 10 MiB, and an answer has a limit."""
+_FOREIGN_READS_MAX: Final = 17
+
+
+@frozen
+class QueueCounts:
+    """How many items a queue has, at one revision; made by `Queue.counts`."""
+
+    waiting: int
+    """Those that a worker could take now."""
+    delayed: int
+    running: int
+    set_aside: int
+    oldest_age_s: float | None
+    """How long the oldest waiting item has waited, in seconds. None if none waits, or if that is not known."""
+
+
+@frozen
+class SetAsideItem:
+    """An item without attempts left; made by `Queue.list_set_aside`."""
+
+    id: str
+    value: bytes
+    attempts: int
+    error: str
+    """How its last attempt has ended. A worker of an old release stores neither this nor the attempts."""
+
+
+def counts(state: QueueState, prefix: bytes) -> Steps[QueueCounts]:
+    """Count a queue by the leader's clock."""
+    return (yield from counts_at(prefix, (yield from state.now_s(prefix, ask_once))))
+
+
+def counts_of_all(state: QueueState) -> Steps[dict[bytes, QueueCounts]]:
+    """Count each queue that the user may read."""
+    names = (yield from catalog.read()).names(catalog.QUEUE)
+    if names:
+        yield from state.now_s(names[0] + b"/", ask_once)  # or each count would ask for the clock
+    return (yield from together({name: counts(state, name + b"/") for name in names}))
+
+
+def counts_at(prefix: bytes, now_s: float) -> Steps[QueueCounts]:
+    """Count a queue at a Unix time."""
+    due_end, delayed_end = prefix + delayed_id(now_s), prefix + delayed_id(now_s + DELAY_S_MAX + 1)
+    gets = [
+        op.get(prefix + DELAYED, range_end=prefix + END, count_only=True),
+        op.get(due_end, range_end=delayed_end, count_only=True),
+        op.get(prefix + SET_ASIDE + FIRST, range_end=prefix + SET_ASIDE + END, count_only=True),
+        op.get(prefix + RECORDS + DELAYED, prefix=True, limit=1, keys_only=True),
+        *(op.get(prefix + kind, prefix=True, keys_only=True) for kind in (HELD_ITEM, HELD_OWNER)),
+    ]
+    dated, delayed, aside, records, held, owners, *pages = yield from _read_with_waiting(prefix, gets)
+    returned = returned_of(prefix, held, owners)
+    waiting = sum(page.count for page in pages) + dated.count - delayed.count + len(returned)
+    times_s = [due_time_s(id_of(kv)) for kv in records.kvs if is_item(kv, prefix + RECORDS)]
+    times_s = [one for one in times_s if one <= now_s]
+    for kv in returned[:1] + [kv for kv in oldest_of(pages, 1) if is_item(kv, prefix)]:
+        if (time_s := (yield from _written_at(kv))) is not None:
+            times_s.append(time_s)
+    age_s = max(now_s - min(times_s), 0.0) if waiting and times_s else None
+    return QueueCounts(waiting, delayed.count, held.count - len(returned), aside.count, age_s)
+
+
+def _read_with_waiting(prefix: bytes, gets: list[Operation]) -> Steps[list[RangeResponse]]:
+    """Read `gets`, and the oldest key of each interval of waiting items. A foreign one would hide their age."""
+    foreign: set[bytes] = set()
+    for _ in range(_FOREIGN_READS_MAX):
+        oldest = [get_oldest(*one, 1, keys_only=True) for one in waiting_intervals(prefix, foreign)]
+        pages = ranges_of((yield from ask_once(requests.txn([], gets + oldest, []))))
+        found = {kv.key for page in pages[len(gets) :] for kv in page.kvs if not is_item(kv, prefix)}
+        if found <= foreign:
+            break
+        foreign |= found
+    return pages
+
+
+def _written_at(kv: KeyValue) -> Steps[float | None]:
+    """The cluster knows the time until a compaction. After that there is only the producer's clock, in the id."""
+    with suppress(Compacted, Unimplemented):
+        for version in (yield from ask_once(history.history(kv.key, kv.mod_revision, 1))).versions:
+            if version.time_ms:
+                return version.time_ms / 1000
+    return put_time_s(id_of(kv))
+
+
+def list_set_aside(prefix: bytes, limit: int, after: Key) -> Steps[list[SetAsideItem]]:
+    """Return the first items that are set aside, by id, beginning behind the id `after`."""
+    if integer(limit) < 1:
+        raise ValueError(f"a limit is at least 1, not {limit}")
+    aside = prefix + SET_ASIDE
+    start = aside + (_checked_id(after) + b"\0" if after else FIRST)
+    found: list[SetAsideItem] = []
+    while start and len(found) < limit:
+        items, start = yield from _page(aside, start, 0)
+        gets = [op.get(aside + RECORDS + id_of(kv)) for kv in items]
+        pages = ranges_of((yield from ask_once(requests.txn([], gets, [])))) if gets else []
+        for kv, page in zip(items, pages, strict=True):
+            record = record_of(id_of(kv), *page.kvs)
+            found.append(SetAsideItem(id_of(kv).decode(), kv.value, record.attempts, record.error))
+    return found[:limit]
+
+
+def put_back(state: QueueState, prefix: bytes, ids: Iterable[Key] | None) -> Steps[int]:
+    """Move items that are set aside to the end of their queue, and return how many. None means all."""
+    aside, moved = prefix + SET_ASIDE, 0
+    if ids is not None:
+        if isinstance(ids, str | bytes):
+            raise TypeError(f"give a list of ids, such as [{ids!r:.40}]")
+        for item_id in list(map(_checked_id, ids)):
+            for kv in (yield from ask_once(requests.range_(aside + item_id, {}, 0))).kvs:
+                moved += is_item(kv, aside) and (yield from _move_back(state, prefix, kv))
+        return moved
+    # An item may fail and come again meanwhile. It must not be put back for ever.
+    start, began = aside + FIRST, (yield from ask_once(requests.range_(aside, {}, 0))).header.revision
+    while start:
+        items, start = yield from _page(aside, start, began)
+        for kv in items:
+            try:
+                moved += yield from _move_back(state, prefix, kv)
+            except InvalidArgument as error:
+                if error.kind != Kind.REQUEST_TOO_LARGE:
+                    raise
+                WAIT_LOG.warning("%r stays set aside, because it is too large to be moved: take it with get", kv.key)
+    return moved
+
+
+def _page(aside: bytes, start: bytes, until_revision: int) -> Steps[tuple[list[KeyValue], bytes]]:
+    """Return some items, and where the next ones begin."""
+    options: RangeOptions = {"range_end": aside + END, "limit": _PAGE_ITEMS}
+    page = yield from ask_once(requests.range_(start, options, 0))
+    items = [kv for kv in page.kvs if is_item(kv, aside) and not 0 < until_revision < kv.mod_revision]
+    return items, page.kvs[-1].key + b"\0" if page.more else b""
+
+
+def _move_back(state: QueueState, prefix: bytes, kv: KeyValue) -> Steps[bool]:
+    deletes = delete_with_record(prefix + SET_ASIDE, kv.key)
+    ids = chain([id_of(kv)] if id_of(kv) < DELAYED else [], state.new_ids())
+    while True:
+        item_id = next(ids)
+        move = op.txn(
+            when=[mod_revision(kv.key) == kv.mod_revision], then=[*deletes, op.put(prefix + item_id, kv.value)]
+        )
+        answer = yield from ask_once(requests.txn(is_unused(prefix, item_id, but=kv.key), [move], []))
+        if answer.succeeded:
+            return isinstance(moved := answer.responses[0], TxnResponse) and moved.succeeded
+
+
+def _checked_id(item_id: object) -> bytes:
+    if not (isinstance(item_id, str | bytes) and is_id(checked := key_bytes(item_id))):
+        raise ValueError(f"the id of an item has 16 hexadecimal digits, not {item_id!r:.40}")
+    return checked

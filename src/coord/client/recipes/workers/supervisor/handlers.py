@@ -1,0 +1,81 @@
+"""What stands between the program's work and the supervisor, in both clients."""
+
+from __future__ import annotations
+
+import os
+import sys
+import traceback
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from inspect import signature
+from typing import Any, NoReturn
+
+from coord.client.program import forks
+from coord.client.program.log import LOG
+from coord.client.recipes.locks.lock.state import Held
+from coord.errors import CoordError
+
+Handler = Callable[[Any], Awaitable[object]]
+
+
+class NotRun(Exception):
+    """The work is of the wrong kind, and has done nothing."""
+
+
+def require_one_argument(work: Callable[..., object]) -> None:
+    """Raise `TypeError` for work that every call would fail on. It would set all items aside."""
+    try:
+        with suppress(ValueError):  # some builtins have no signature
+            signature(work, follow_wrapped=False).bind(None)
+    except TypeError:
+        raise TypeError(f"the work must take one argument, its item, partition or run: {work!r:.60} does not") from None
+
+
+@contextmanager
+def logging_failure(held: Held, passes: Callable[[BaseException], bool] = lambda _: False) -> Iterator[None]:
+    """Log an error of the program's work with its traceback, unless it only reports that `held` is lost.
+
+    Every error becomes an `Exception` unless it `passes`. Another one would end a slot, and use no attempt.
+    """
+    try:
+        try:
+            with _ending_child():
+                yield
+        except BaseException as error:
+            if isinstance(error, Exception) or passes(error):
+                raise
+            raise RuntimeError(f"the work has raised {error!r}: to end the program, call stop()") from error
+    except Exception as error:
+        if not (held._is_over and isinstance(error, CoordError)):
+            LOG.exception("the work on %s has failed", held.name)
+        raise
+
+
+@contextmanager
+def _ending_child() -> Iterator[None]:
+    """End a process that the work has forked when it leaves the work, as by `sys.exit`.
+
+    In a thread, it would wait for more work for ever. On an event loop, it would clean up its parent's connections.
+    """
+    before = forks.count()
+    try:
+        yield
+    except BaseException as error:
+        if forks.count() != before:
+            _exit(error)
+        raise
+    if forks.count() != before:
+        _exit(SystemExit())
+
+
+def _exit(error: BaseException) -> NoReturn:
+    status = 1
+    try:
+        if isinstance(error, SystemExit) and isinstance(error.code, int | None):
+            status = error.code or 0
+        else:
+            traceback.print_exception(error)
+        sys.stdout.flush()
+        sys.stderr.flush()
+    finally:
+        os._exit(status)

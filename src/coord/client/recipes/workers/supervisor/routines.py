@@ -1,0 +1,241 @@
+"""What a slot does for a queue, for partitions and for a job. Bad arguments are refused before anything runs."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable
+from datetime import timedelta
+from functools import partial
+from typing import Final, cast
+
+from attrs import define
+
+from coord.client.core.retry import is_at_limit
+from coord.client.program.log import LOG
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.session.aio import Session
+from coord.client.recipes.workers.once.late import record_late
+from coord.client.recipes.workers.once.periods import schedule_of
+from coord.client.recipes.workers.once.retries import Retries
+from coord.client.recipes.workers.once.steps import Caller, job_of
+from coord.client.recipes.workers.once.zones import host_zone, zone_of
+from coord.client.recipes.workers.partitions.aio import Partition
+from coord.client.recipes.workers.partitions.steps import worker_of
+from coord.client.recipes.workers.queue.aio import Item, Queue
+from coord.client.recipes.workers.queue.claim import checked_retries
+from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun
+from coord.client.recipes.workers.supervisor.slots import Routine, Slot
+from coord.client.recipes.workers.supervisor.timer import Durations
+from coord.client.recipes.workers.work.steps import checked_name
+from coord.client.txn import Key, integer, key_bytes
+from coord.errors import CoordError, LockLost, LockTimeout, QuotaExceeded, RunFailed, SessionLost
+from coord.types import LeaseId
+
+CONCURRENCY_MAX: Final = 1000
+_FIRST_PAUSE_S: Final = 1.0
+_PAUSE_S_MAX: Final = 30.0
+_REFUSED_PAUSES_S: Final = (1, 2, 4, 8, 16, 32)
+"""Together they pay for an item of 1 MiB at 16 KiB a second."""
+_LATE_RECORD_S_MIN: Final = 10.0
+_SLEEP_S_MAX: Final = 10.0
+"""One long sleep would miss a period if the clock is set, or the host is suspended."""
+_LATE_S: Final = 0.01
+"""The clock of the event loop may run faster than the date."""
+
+
+@define(eq=False)
+class _Backoff:
+    """When work on a name may begin again. It outlives sessions, because work can be the cause of their loss."""
+
+    pause_s: float = 0.0
+    due_at: float = -math.inf
+
+    async def wait(self, slot: Slot) -> None:
+        while (loop := slot.driver.loop).now() < self.due_at:
+            await loop.sleep(self.due_at - loop.now() + _LATE_S)
+
+    def pause(self, slot: Slot, *, had_recovered: bool) -> None:
+        self.pause_s = _FIRST_PAUSE_S if had_recovered else min(max(2 * self.pause_s, _FIRST_PAUSE_S), _PAUSE_S_MAX)
+        self.due_at = slot.driver.loop.now() + self.pause_s
+
+
+def consumers(
+    name: Key, work: Handler, concurrency: int, attempts: int, retry_delays: Iterable[float], time_limit: float | None
+) -> list[Routine]:
+    """Return the routines that each claim one item after another."""
+    name, delays_s = key_bytes(name), checked_retries(attempts, retry_delays)
+    if not 1 <= integer(concurrency) <= CONCURRENCY_MAX:
+        raise ValueError(f"concurrency is 1 to {CONCURRENCY_MAX}, not {concurrency}")
+    durations = Durations(time_limit)
+
+    async def consume(slot: Slot) -> None:
+        queue = Queue(slot.driver, name, slot.driver.core.rotation.random)
+
+        async def handle_item(session: Session) -> None:
+            try:
+                async with queue.claim(session, attempts=attempts, retry_delays=delays_s) as item:
+                    if delay_s := item._consumer.missed_delay_s:
+                        LOG.warning("%s has lost its worker, and waits for %g s", item.name, delay_s)
+                        await item.hand_back(delay=delay_s)
+                    await _work_on_item(slot, work, durations, item)
+            finally:
+                if isinstance(held := slot.held, Item) and held.attempt >= attempts and held._consumer.has_failed:
+                    LOG.error("%s has used its last attempt, and is set aside", held.name)
+
+        while True:
+            await slot.attempt(handle_item)
+
+    return [consume] * concurrency
+
+
+async def _work_on_item(slot: Slot, work: Handler, durations: Durations, item: Item) -> None:
+    try:
+        await _perform_through_limits(slot, work, durations, item)
+    except NotRun:
+        await item.hand_back()
+    except Exception as error:
+        failed_at = slot.driver.loop.now()
+        if not item._is_over and await slot.is_failure_of_stop(error):
+            LOG.warning("the work on %s has failed during a stop, so it uses no attempt", item.name)
+            await item.hand_back()
+        item.retry_after(max(item._consumer.retry_delay_s - (slot.driver.loop.now() - failed_at), 0))
+        raise
+    except BaseException:
+        if durations.limit_s is None and slot.held is item and not item._is_over and slot.has_overrun:
+            item._consumer.note_overrun()
+        raise
+
+
+async def _perform_through_limits(slot: Slot, work: Handler, durations: Durations, item: Item) -> None:
+    """S53: work that a limit or a quota has refused uses no attempt.
+
+    At a limit the item stays held, because a claim writes it again, and could use up the rate each time before the work
+    writes. At a quota it goes back at once, because the work on other items may make room.
+    """
+    pauses_s = iter(_REFUSED_PAUSES_S)
+    while True:
+        try:
+            await slot.perform(work, durations, item)
+            return
+        except Exception as error:
+            is_full = _is_caused_by(error, lambda one: isinstance(one, QuotaExceeded))
+            if item._is_over or not (is_full or _is_caused_by(error, is_at_limit)):
+                raise
+        slot.has_failed = False
+        LOG.warning("the work on %s has met a %s, so it uses no attempt", item.name, "quota" if is_full else "limit")
+        if is_full or (pause_s := next(pauses_s, None)) is None:
+            await item.hand_back(delay=_REFUSED_PAUSES_S[min(item._consumer.stops, len(_REFUSED_PAUSES_S) - 1)])
+        elif await slot.stops_within(pause_s):
+            await item.hand_back()
+
+
+def _is_caused_by(error: BaseException | None, is_cause: Callable[[BaseException], bool], depth: int = 8) -> bool:
+    """Work may raise an error of its own `from` the cause. `depth` ends a circle of causes."""
+    if error is None or not depth:
+        return False
+    if isinstance(error, BaseExceptionGroup):
+        return all(_is_caused_by(one, is_cause, depth - 1) for one in error.exceptions)
+    return is_cause(error) or _is_caused_by(error.__cause__, is_cause, depth - 1)
+
+
+def member(group: Key, names: Iterable[Key], work: Handler) -> Routine:
+    """Return the routine that works on this process's share of the names."""
+    listed = list(worker_of(LeaseDeadline(time.time, LeaseId(0)), group, names).names.values())
+    backoffs: defaultdict[object, _Backoff] = defaultdict(_Backoff)
+
+    async def share(slot: Slot) -> None:
+        def own(partition: Partition) -> Awaitable[None]:
+            return _own(slot, work, backoffs[partition.name], partition)
+
+        await slot.attempt(lambda session: session.partitions(group, listed, own))
+
+    return share
+
+
+async def _own(slot: Slot, work: Handler, backoff: _Backoff, partition: Partition) -> None:
+    """Begin work again after a failure. To leave the group instead would stop the work on all other names."""
+    lease = partition._contender.lease_deadline
+    while not partition.is_lost:
+        await backoff.wait(slot)
+        began_at = lease.clock()
+        has_failed = False
+        try:
+            await work(partition)
+            return
+        except Exception:  # the handler has logged it
+            has_failed = not partition.is_lost
+        finally:
+            if has_failed or lease.is_lost:
+                # Work that lasts long only because it blocks the event loop has not recovered.
+                had_recovered = min(lease.clock(), lease.expires_at) - began_at > _PAUSE_S_MAX
+                backoff.pause(slot, had_recovered=had_recovered)
+
+
+def caller(
+    name: Key,
+    work: Handler,
+    every: float | str | timedelta | None,
+    cron: str | None,
+    timezone: str | None,
+    at_most_once: bool,
+    time_limit: float | None,
+) -> Routine:
+    """Return the routine that calls a job in each period, until it has succeeded there."""
+    checked_name(name, "the name of a job")
+    schedule = schedule_of(every, cron, host_zone(time.time()) if timezone is None else zone_of(timezone))
+    durations = Durations(time_limit)
+    retries = Retries()
+    again_at = 0.0
+
+    async def call(slot: Slot, session: Session) -> None:
+        nonlocal schedule, again_at
+        job = job_of(name, every, None, at_most_once, time.time, cron, timezone)
+        job.is_supervised = True
+        job.retries = retries
+        try:
+            await session._once(job, partial(slot.perform, work, durations), None)
+        except (RunFailed, LockTimeout) as error:
+            if slot.has_failed:
+                raise
+            LOG.error("a period is skipped: %s", error)
+        except (LockLost, SessionLost):
+            if not await _record_late(slot, schedule.next_start(time.time()) - time.time()):
+                raise
+        finally:
+            schedule = job.schedule or schedule  # in the job's zone
+            again_at = job.again_at_s
+
+    async def call_in_each_period(slot: Slot) -> None:
+        while True:
+            began_at = due_at = time.time()
+            ends_at = schedule.next_start(began_at)
+            while began_at <= (now := time.time()) < ends_at:
+                if now < due_at:
+                    await slot.driver.loop.sleep(min(min(due_at, ends_at) - now + _LATE_S, _SLEEP_S_MAX))
+                else:
+                    is_done = await slot.attempt(partial(call, slot))
+                    ends_at = schedule.next_start(began_at)
+                    due_at = (again_at or ends_at) if is_done else time.time() + _FIRST_PAUSE_S
+
+    return call_in_each_period
+
+
+async def _record_late(slot: Slot, period_left_s: float) -> bool:
+    """Try to record a run that has lost its lock, for as long as this process would repeat it."""
+    if (held := slot.held) is None or held._is_overdue:
+        return False
+    with slot.driver.loop.within(max(period_left_s, _LATE_RECORD_S_MIN)):
+        while True:
+            try:
+                is_recorded = await run(slot.driver, record_late(cast("Caller", held._contender)))
+            except CoordError as error:
+                slot.outlast(error)
+                await slot.driver.loop.sleep(slot.pause_s)
+            else:
+                outcome = "its work was complete, and is recorded" if is_recorded else "it may run again"
+                LOG.warning("%s; %s", held.loss_error(), outcome)
+                return is_recorded
+    return False

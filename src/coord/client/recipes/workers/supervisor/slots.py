@@ -1,0 +1,273 @@
+"""Keeps work running under one session, and stops it. Both clients run this on their event loop."""
+
+from __future__ import annotations
+
+import math
+import signal
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from coord.client.program.log import LOG
+from coord.client.recipes.outages import PAUSE_S, raise_unless_transient
+from coord.client.recipes.session.aio import Session
+from coord.client.recipes.workers.supervisor.handlers import Handler
+from coord.client.recipes.workers.supervisor.refusals import Refusals
+from coord.client.recipes.workers.supervisor.timer import Durations, Timer
+from coord.client.recipes.workers.work.aio import HeldWork
+from coord.client.txn import Key, key_bytes
+from coord.runtime.loop import Scope
+
+GRACE_S: Final = 20.0
+"""Less than the 30 s after which Kubernetes kills a process."""
+_SIGNAL_LAG_S: Final = 1.0
+"""How much later than its children a supervisor may learn of a signal to all of them."""
+_SIGNAL_WAIT_SHARE: Final = 0.25
+"""A slot waits for that at most this share of the time since its last wait, so that many failures slow it little."""
+_REFUSED_PAUSE_S_MAX: Final = 16.0
+"""A wrong password costs a node a hash each time. A mended profile should be noticed soon."""
+_KILLED: Final = (-signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
+
+Routine = Callable[["Slot"], Awaitable[None]]
+
+
+class _Stopped(Exception):
+    """Ends a slot. Under asyncio a cancellation comes only once, and the work may raise an error in its place."""
+
+
+def _checked_grace(grace: object) -> float:
+    if not (isinstance(grace, int | float) and grace >= 0):
+        raise ValueError(f"grace is 0 or more seconds, not {grace!r:.40}")
+    return grace
+
+
+class Slots:
+    """Runs each routine in a slot of its own."""
+
+    session: Session
+
+    def __init__(self, grace: float) -> None:
+        self._grace_s = _checked_grace(grace)
+        self._routines: list[Routine] = []
+        self._titles: set[str] = set()
+        self._slots: list[Slot] = []
+        self._graceful: set[Scope] = set()
+        self._grace_ends_at = math.inf
+        self._errors: list[Exception] = []
+        self._refusals = Refusals()
+        self._outage: BaseException | None = None
+        self.is_stopping = False
+        self.takes_signals = False
+        self.overrun_s = GRACE_S
+        """Work that is handed over after this time has had its chance to finish."""
+
+    def add_only(self, kind: str, name: Key, routine: Routine) -> None:
+        """Add the routine of a job or a group. A second one would want the same key of the session."""
+        if (title := f"the {kind} {key_bytes(name).decode()!r}") in self._titles:
+            raise ValueError(f"the supervisor has {title} already: give each {kind} a name of its own")
+        self.add(routine)
+        self._titles.add(title)
+
+    def add(self, *routines: Routine) -> None:
+        """Add work. Raises `ValueError` once it runs."""
+        if self._slots:
+            raise ValueError("a supervisor takes no more work once it runs")
+        self._routines += routines
+
+    async def run(self, session: Session) -> None:
+        """Run with sessions like this one, until `stop`. Raises the first error that waiting cannot mend."""
+        if self._slots:
+            raise ValueError("a supervisor runs only once: make another one with client.supervisor()")
+        if not self._routines:
+            raise ValueError("the supervisor has no work: first call its queue(), partitions() or job()")
+        self.session, self.loop = session, session.driver.loop
+        self._opening, self._stopping = self.loop.lock(), self.loop.event()
+        self.timer = Timer(self.loop)
+        self._slots = [Slot(self) for _ in self._routines]
+        try:
+            async with self.loop.nursery() as nursery:
+                nursery.start_soon(self.timer.run, nursery)
+                await self._serve_all()
+                nursery.cancel_scope.cancel()
+        finally:
+            await self.session.close()
+        if self._errors:
+            raise self._errors[0]
+
+    async def _serve_all(self) -> None:
+        async with self.loop.nursery() as nursery:
+            for slot, routine in zip(self._slots, self._routines, strict=True):
+                nursery.start_soon(self._serve, slot, routine)
+            try:
+                await self.wait_stopping()
+            finally:
+                self.is_stopping = True  # also after a cancellation
+
+    async def wait_stopping(self) -> None:
+        """Return once it stops."""
+        if not self.is_stopping:
+            await self._stopping.wait()
+
+    def grace_of(self, grace: float | None) -> float:
+        """Return the seconds for a stop that was given `grace`; None means the supervisor's."""
+        return self._grace_s if grace is None else _checked_grace(grace)
+
+    def stop(self, grace_s: float) -> None:
+        """End all waits now, and all work after `grace_s` at the latest."""
+        self.is_stopping = True
+        self.overrun_s = min(self.overrun_s, grace_s or math.inf)
+        if self._slots:
+            self._stopping.set()
+            self._grace_ends_at = min(self._grace_ends_at, self.loop.now() + grace_s)
+        for scope in self._graceful:
+            scope.deadline = self._grace_ends_at
+        for slot in self._slots:
+            if slot.held is None:
+                slot.scope.cancel()
+
+    def fail(self, error: Exception) -> None:
+        """Stop, and then raise an error that waiting cannot mend."""
+        self._errors.append(error)
+        self.stop(self._grace_s)
+
+    @contextmanager
+    def until_grace_ends(self, scope: Scope) -> Iterator[None]:
+        """Enter a scope, which ends with the grace period of a stop."""
+        scope.deadline = self._grace_ends_at
+        self._graceful.add(scope)
+        try:
+            with scope:
+                yield
+        finally:
+            self._graceful.remove(scope)
+
+    async def live_session(self) -> Session:
+        """Return the session, or a new one if it is lost."""
+        async with self._opening:
+            if self.session.is_lost:
+                # S24: the lost one is not revoked. Its work needs the margin before the lease's end to stop.
+                self.session = await self.session.again().__aenter__()
+                self._outage = None
+        return self.session
+
+    def outlast(self, error: Exception) -> bool:
+        """Log a loss, an outage or a refusal, once for all slots. Return True for a refusal. Raise any other error."""
+        if (rest := self._refusals.without(self.session.driver, error)) is not None:
+            self._outage = raise_unless_transient("the supervisor", rest, self._outage)
+        return rest is None
+
+    async def _serve(self, slot: Slot, routine: Routine) -> None:
+        try:
+            with suppress(_Stopped), self.until_grace_ends(slot.scope):
+                await self._through_stray_cancellations(slot, routine)
+        except Exception as error:
+            if not slot.has_failed:
+                self.fail(error)
+        if slot.held is not None and slot.scope.cancelled_caught:
+            LOG.warning("the work on %s did not finish within the grace period, and is handed over", slot.held.name)
+
+    async def _through_stray_cancellations(self, slot: Slot, routine: Routine) -> None:
+        """Work can leave a timer behind that cancels its task later. The slot must not end unnoticed by that."""
+        pause_s = 0.0
+        while True:
+            try:
+                if pause_s:
+                    await self.loop.sleep(pause_s)
+                slot.check()
+                await routine(slot)
+                return
+            except self.loop.cancelled:
+                if self.loop.is_cancelled():
+                    raise
+            LOG.error("the program has cancelled a task of the supervisor, which goes on: to end it, call stop()")
+            slot.held = None
+            slot.has_failed = False
+            pause_s = min(2 * pause_s or PAUSE_S, _REFUSED_PAUSE_S_MAX)
+
+
+class Slot:
+    """Does one piece of work at a time."""
+
+    def __init__(self, slots: Slots) -> None:
+        self._slots = slots
+        self.driver = slots.session.driver
+        self.scope = slots.loop.scope()
+        self.held: HeldWork | None = None
+        """What it works on, until the outcome is recorded."""
+        self.has_failed = False
+        """True if the program's work has raised in this attempt."""
+        self.pause_s = PAUSE_S
+        """How long to wait after the last error that it has outlasted."""
+        self._began_at = 0.0
+        self._waited_until = -math.inf
+
+    def check(self) -> None:
+        """End the slot if the supervisor stops."""
+        if self._slots.is_stopping:
+            raise _Stopped
+
+    async def attempt(self, recipe: Callable[[Session], Awaitable[object]]) -> bool:
+        """Run a recipe through losses and outages, until work has begun. Return False if the recipe has failed then."""
+        while True:
+            try:
+                await recipe(await self._slots.live_session())
+                is_done = True
+            except Exception as error:
+                is_done = False
+                if not self.has_failed:
+                    self.outlast(error)
+            has_begun = self.held is not None
+            self.held = None
+            self.has_failed = False
+            self.check()
+            if is_done or has_begun:
+                self.pause_s = PAUSE_S
+                return is_done
+            await self.driver.loop.sleep(self.pause_s)
+
+    def outlast(self, error: Exception) -> None:
+        """Log a loss, an outage or a refusal, and set `pause_s`. Raise any other error."""
+        self.pause_s = min(2 * self.pause_s, _REFUSED_PAUSE_S_MAX) if self._slots.outlast(error) else PAUSE_S
+
+    async def perform(self, work: Handler, durations: Durations, held: HeldWork) -> None:
+        """Do work that a stop lets finish."""
+        # A stop may have come together with the answer that gave the work to this slot.
+        await self.driver.loop.checkpoint_if_cancelled()
+        self.held = held
+        self._began_at = self.driver.loop.now()
+        try:
+            with self._slots.timer.timing(held, durations):
+                await self.driver.loop.finish(work(held))
+        except BaseException:
+            self.has_failed = True
+            raise
+        held._note_return()
+
+    @property
+    def has_overrun(self) -> bool:
+        """True if its work has lasted for a whole grace period."""
+        return self.driver.loop.now() - self._began_at >= self._slots.overrun_s
+
+    async def is_failure_of_stop(self, error: Exception) -> bool:
+        """Return whether a signal that stops the supervisor may have caused an error of the work.
+
+        1. systemd signals all processes of the unit, one after another.
+        2. A child of the work dies, and the work raises an error of its own choice.
+        3. Only then does the supervisor's signal handler run.
+
+        So this waits a moment for the stop. Under `run`, only the error can tell that a signal has come.
+        """
+        loop, wait_s = self.driver.loop, _SIGNAL_LAG_S
+        if getattr(error, "returncode", None) not in _KILLED:
+            if not self._slots.takes_signals:
+                return False
+            wait_s = min(wait_s, (loop.now() - self._waited_until) * _SIGNAL_WAIT_SHARE)
+        is_stopping = await self.stops_within(wait_s)
+        self._waited_until = loop.now()
+        return is_stopping
+
+    async def stops_within(self, wait_s: float) -> bool:
+        """Wait at most so long for a stop, and return whether one has come."""
+        with self.driver.loop.within(wait_s):
+            await self._slots.wait_stopping()
+        return self._slots.is_stopping

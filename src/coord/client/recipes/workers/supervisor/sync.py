@@ -1,0 +1,282 @@
+"""The supervisor of the blocking client.
+
+It waits for work on the client's thread, where a stop can cancel a wait at once. Only the work has threads of its own.
+"""
+
+from __future__ import annotations
+
+import queue
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future, wait
+from datetime import timedelta
+from functools import partial
+from typing import Any, Final
+
+from coord.client.driver import Driver
+from coord.client.program.arguments import checked
+from coord.client.program.log import LOG
+from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder, keepalive_of
+from coord.client.recipes.locks.lock.aio import KeyWatchers
+from coord.client.recipes.locks.lock.state import Held
+from coord.client.recipes.runner.sync import POLL_S
+from coord.client.recipes.session.aio import Session
+from coord.client.recipes.workers.once.sync import BlockingRun
+from coord.client.recipes.workers.partitions.sync import BlockingPartition
+from coord.client.recipes.workers.queue.aio import Item
+from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S
+from coord.client.recipes.workers.queue.sync import BlockingItem
+from coord.client.recipes.workers.supervisor import routines
+from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun, logging_failure, require_one_argument
+from coord.client.recipes.workers.supervisor.program import as_main_program
+from coord.client.recipes.workers.supervisor.slots import Slots
+from coord.client.recipes.workers.work.kinds import TAKES_PLAIN, is_undone, require_plain
+from coord.client.sync import threads
+from coord.client.sync.driver import BlockingDriver
+from coord.client.sync.portal import Failed
+from coord.client.txn import Key
+
+STUCK_THREADS_MAX: Final = 32
+"""How many threads of one queue or job may go on after their time limit, beside those of its slots."""
+_STUCK_POLL_S: Final = 0.5
+
+
+class BlockingSupervisor:
+    """Runs queue handlers, partitions and periodic jobs until it is stopped; made by `BlockingClient.supervisor`.
+
+        supervisor = client.supervisor()
+        supervisor.queue("images", resize, concurrency=4)
+        supervisor.job("report", report, every="1h")
+        supervisor.main()
+
+    It opens a new session after a loss, and outlasts any outage. An error of the work is logged to `coord.client`, and
+    ends nothing else.
+
+    Work runs in threads, which cannot be cancelled. If it is lost or handed over, its `lost` is set, and writes with
+    its fence fail. A thread that outlasts the grace period does not keep the program from ending.
+    """
+
+    def __init__(self, session: BlockingLeaseHolder, grace: float) -> None:
+        self._session = session
+        self._driver: BlockingDriver = session.driver
+        self._slots = Slots(grace)
+        self._pool = _Pool()
+
+    @checked
+    def queue(
+        self,
+        name: Key,
+        work: Callable[[BlockingItem], object],
+        *,
+        concurrency: int = 1,
+        attempts: int = ATTEMPTS,
+        retry_delays: Iterable[float] = RETRY_DELAYS_S,
+        time_limit: float | None = None,
+    ) -> None:
+        """Run `work(item)` for the items of a queue, `concurrency` at a time.
+
+        Work that lasts longer than `time_limit` seconds has failed, and its item is lost. The rest is as for
+        `Queue.claim`.
+        """
+        handler = self._in_thread(work, partial(_SupervisedItem, self._session))
+        self._slots.add(*routines.consumers(name, handler, concurrency, attempts, retry_delays, time_limit))
+
+    @checked
+    def partitions(self, group: Key, names: Iterable[Key], work: Callable[[BlockingPartition], object]) -> None:
+        """Run `work(partition)` for this process's share of `names`, as `Session.partitions` does.
+
+        Work that raises keeps its name, and begins again after a pause that grows from 1 s to 30 s.
+        """
+        self._slots.add_only("group", group, routines.member(group, names, self._in_thread(work, _blocking_partition)))
+
+    @checked
+    def job(
+        self,
+        name: Key,
+        work: Callable[[BlockingRun], object],
+        *,
+        every: float | str | timedelta | None = None,
+        cron: str | None = None,
+        timezone: str | None = None,
+        at_most_once: bool = False,
+        time_limit: float | None = None,
+    ) -> None:
+        """Run `work(run)` in one process of many, once for each period, as `Session.once` does.
+
+        The current period counts too. Work that raises, or lasts longer than `time_limit` seconds, is tried again while
+        its period lasts. The pause before that grows from 1 s to 10 minutes.
+        """
+        handler = self._in_thread(work, self._blocking_run)
+        self._slots.add_only(
+            "job", name, routines.caller(name, handler, every, cron, timezone, at_most_once, time_limit)
+        )
+
+    def run(self) -> None:
+        """Run the work, and return after `stop`. It leaves signals alone.
+
+        An error that waiting cannot mend, such as `PermissionDenied`, stops it too, and is then raised.
+
+        An exception from a signal handler, such as Ctrl-C, hands all work over at once.
+        """
+        # If this thread made the call itself, Ctrl-C would end the program before the work is handed over.
+        ended: Future[None] = Future()
+        threads.start(_settle, ended, self._run, name="coord supervisor")
+        try:
+            while not wait([ended], POLL_S).done:
+                pass
+        except BaseException:
+            self.stop(0)
+            wait([ended])
+            raise
+        ended.result()
+
+    @checked
+    def stop(self, grace: float | None = None) -> None:
+        """Take nothing new, and let items and runs finish for `grace` seconds; None means the supervisor's.
+
+        Then the rest is handed over, which uses no attempt. The work on partitions has no end of its own, so it is told
+        to end at once. The call does not wait.
+
+        Any thread may call it, and so may a signal handler.
+        """
+        self._driver.portal.post(partial(self._slots.stop, self._slots.grace_of(grace)))
+
+    def main(self) -> None:
+        """Run as the main program: like `run`, but SIGTERM and Ctrl-C call `stop`. A second Ctrl-C ends the grace.
+
+        It sends warnings and errors to standard error, unless the program has set up `logging`.
+        """
+        self._slots.takes_signals = True
+        with as_main_program(lambda at_once: self.stop(0 if at_once else None)):
+            self.run()
+
+    def _run(self) -> None:
+        try:
+            self._driver.run(self._serve)
+        except Failed as failed:
+            raise failed.error from failed.error.__cause__
+        finally:
+            self._pool.close()
+
+    async def _serve(self, driver: Driver) -> None:
+        nursery, keepalive = self._driver.portal.nursery, keepalive_of(self._driver)
+        watchers, ttl_s = KeyWatchers(driver.loop, nursery), self._session._requested_ttl_s
+        await self._slots.run(Session(driver, nursery, keepalive, watchers, self._driver.clock, ttl_s))
+
+    def _blocking_run(self, run: Held) -> BlockingRun:
+        twin = BlockingRun(self._session, run._contender)
+        twin._mark_owned()
+        return twin
+
+    def _in_thread(self, work: Callable[[Any], object], twin_of: Callable[[Any], Held]) -> Handler:
+        """Return a handler that runs `work` in a thread, with the blocking twin of what the handler holds."""
+        require_plain(work)
+        require_one_argument(work)
+        stuck: set[Future[None]] = set()
+
+        async def handle(held: Held) -> None:
+            loop, twin = self._slots.loop, twin_of(held)
+            outcome, ended = self._pool.submit(partial(_perform, work, twin)), loop.event()
+            outcome.add_done_callback(lambda _: self._driver.post(ended.set))
+            self._slots.timer.when_stuck(held, ended.set)
+            try:
+                await ended.wait()
+            except BaseException:
+                twin.end(held._why_lost or "its supervisor stops")
+                # Until its thread has ended, a name must not move, and a slot must not take another item.
+                with self._slots.until_grace_ends(loop.scope(shield=True)):
+                    await ended.wait()
+                    await self._leave_running(held, outcome, stuck)
+                raise
+            twin.end("its work has ended")
+            if isinstance(outcome.exception(), NotRun):
+                self._slots.fail(TypeError(f"{TAKES_PLAIN}, but {work!r:.60} has returned code that has yet to run"))
+            outcome.result()
+
+        return handle
+
+    async def _leave_running(self, held: Held, outcome: Future[None], stuck: set[Future[None]]) -> None:
+        """Return once a slot can go on, although its thread may not have ended."""
+        if len(stuck) >= STUCK_THREADS_MAX and not outcome.done():
+            LOG.error("%d threads are stuck, so %s keeps its slot until one ends: restart", len(stuck), held.name)
+        while len(stuck) >= STUCK_THREADS_MAX and not outcome.done():
+            await self._slots.loop.sleep(_STUCK_POLL_S)
+        stuck.add(outcome)
+        outcome.add_done_callback(stuck.discard)
+
+
+class _SupervisedItem(BlockingItem):
+    """The blocking twin of an item that a slot has claimed."""
+
+    def __init__(self, session: BlockingLeaseHolder, item: Item) -> None:
+        super().__init__(session, item._contender)
+        self._item = item
+        self._mark_owned()
+
+    def leave(self, why: str, in_background: bool = False) -> bool:
+        """Hand it back now. The slot's block ends only with the thread."""
+        self.end(why)
+        try:
+            return self._session.driver.run(self._leave_claim, why)
+        except Failed as failed:
+            raise failed.error from failed.error.__cause__
+
+    async def _leave_claim(self, _: Driver, why: str) -> bool:
+        item = self._item
+        item._is_resigned = True
+        item.end(why)
+        return await item._session.leave(item._contender)
+
+
+def _blocking_partition(partition: Held) -> BlockingPartition:
+    return BlockingPartition(partition._contender)
+
+
+def _perform(work: Callable[[Any], object], held: Held) -> None:
+    # A handler of the log may be slow, and must not keep the client's thread from renewing leases.
+    with logging_failure(held):
+        result = work(held)
+    if is_undone(result):
+        raise NotRun
+    held._note_return()
+
+
+def _settle(outcome: Future[None], call: Callable[[], None]) -> None:
+    try:
+        call()
+    except BaseException as error:
+        outcome.set_exception(error)
+    else:
+        outcome.set_result(None)
+
+
+class _Pool:
+    """Threads that are used again, so that work keeps its thread's connections.
+
+    Python would wait for those of a `ThreadPoolExecutor` before it exits.
+    """
+
+    def __init__(self) -> None:
+        # The class is looked up now, because gevent may have replaced it since the import.
+        self._calls: queue.SimpleQueue[tuple[Future[None], Callable[[], None]] | None] = queue.SimpleQueue()
+        self._threads = 0
+        self._running: set[Future[None]] = set()
+
+    def submit(self, call: Callable[[], None]) -> Future[None]:
+        """Run `call` in a thread at once. Only the client's thread may call this."""
+        if len(self._running) >= self._threads:
+            threads.start(self._serve, name="coord work")
+            self._threads += 1
+        outcome: Future[None] = Future()
+        self._running.add(outcome)
+        outcome.add_done_callback(self._running.remove)
+        self._calls.put((outcome, call))
+        return outcome
+
+    def close(self) -> None:
+        """End each thread after its call."""
+        for _ in range(self._threads):
+            self._calls.put(None)
+
+    def _serve(self) -> None:
+        while (task := self._calls.get()) is not None:
+            _settle(*task)

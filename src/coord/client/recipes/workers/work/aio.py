@@ -1,0 +1,49 @@
+"""Records the outcome of an `async with` block."""
+
+from __future__ import annotations
+
+from types import TracebackType
+from typing import cast
+
+from coord.client.recipes.locks.lock.aio import Lock, LockContext, Owned
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
+
+
+class HeldWork(Lock):
+    """An item or a run. It is lost at its time limit, which is a failure."""
+
+    _limit: tuple[float, float] | None = None
+    """When its time is over, and how many seconds it had."""
+    _is_overdue = False
+    """True once a supervisor has seen its work last beyond the limit, also after another loss."""
+
+    @property
+    def _is_over(self) -> bool:
+        # Work that has blocked the event loop could write before a timer ends its fence.
+        if not super()._is_over and (limit := self._limit) and self._session.driver.now() >= limit[0]:
+            error = TimeLimitExceeded(limit[1])
+            cast("Work", self._contender).note_outcome(error)
+            self._why_lost = str(error)
+        return bool(self._why_lost)
+
+
+class WorkContext(LockContext[Owned]):
+    """Holds a `Work`. Its block ends without an error only if the cluster has recorded the success."""
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        block = self._block_of(self._driver.loop.task(), None)
+        owned = None if block is None else block.held
+        if owned is not None and not owned.is_lost:
+            work = cast("Work", owned._contender)
+            try:
+                work.note_outcome(error)
+                # A failure is recorded on leaving, where no cancellation can take the place of its error.
+                if error is None:
+                    await run(self._session.driver, work.record())
+            except BaseException as raised:
+                await super().__aexit__(type(raised), raised, raised.__traceback__)
+                raise
+        return await super().__aexit__(kind, error, trace)

@@ -1,0 +1,47 @@
+"""Records the outcome of a `with` block."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from types import TracebackType
+from typing import cast
+
+from coord.client.clock import ends_at
+from coord.client.recipes.locks.lock.sync import BlockingLockContext, Owned
+from coord.client.recipes.runner.steps import StepsTimeout
+from coord.client.recipes.runner.sync import Runner
+from coord.client.recipes.workers.work.steps import Work
+from coord.client.sync import threads
+from coord.errors import CoordError
+
+
+class BlockingWorkContext(BlockingLockContext[Owned]):
+    """Holds a `Work`; like `WorkContext`, for threads."""
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            self._record(error)
+        except BaseException as raised:
+            super().__exit__(type(raised), raised, raised.__traceback__)
+            raise
+        super().__exit__(kind, error, trace)
+
+    def acquire(self) -> Owned:
+        """Refuse, because only the end of a block says whether the work has succeeded."""
+        raise TypeError(f"hold the {self._templates[0].name} by a `with` block, whose end records the outcome")
+
+    def _record(self, error: BaseException | None) -> None:
+        driver = self._session.driver
+        block = self._block_of(threads.current_task(), None)
+        owned = None if block is None else block.held
+        if owned is None or owned.is_lost:
+            return
+        work = cast("Work", owned._contender)
+        work.note_outcome(error)
+        if error is None:
+            Runner(driver).run(work.record())
+        elif isinstance(error, Exception):
+            with suppress(CoordError, StepsTimeout):
+                Runner(driver).run(work.record(), ends_at(driver.timeout))

@@ -1,0 +1,206 @@
+"""Health checks: how they are written, what they report, and how many results change an instance's state."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import pytest
+import trio
+import trio.lowlevel
+import trustme
+from attrs import evolve
+
+from coord.client.recipes.views.registration import checks
+from coord.client.recipes.views.registration.checks import (
+    HEAD_BYTES_MAX,
+    Health,
+    HttpCheck,
+    TcpCheck,
+    parse_check,
+    run_check,
+)
+from coord.runtime.on_trio import TRIO
+
+
+def test_checks_are_written_as_urls() -> None:
+    assert parse_check("tcp://db:5432") == parse_check("tcp://db:5432/") == TcpCheck("db", 5432)
+    assert parse_check("tcp://[::1]:80") == TcpCheck("::1", 80)
+    assert parse_check("http://web/healthz?full=1") == HttpCheck("web", 80, "/healthz?full=1")
+    assert parse_check("http://[::1]:8080") == HttpCheck("::1", 8080, "/")
+    assert str(parse_check("http://[::1]:8080")) == "http://[::1]:8080/"
+    assert str(parse_check("tcp://db:5432")) == "tcp://db:5432"
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("", "expected tcp://host:port or http://host:port/path"),
+        ("db:5432", "expected tcp://host:port or"),
+        ("udp://db:53", "expected tcp://host:port or"),
+        ("tcp://:80", "expected tcp://host:port or"),
+        ("tcp://db", "expected tcp://host:port"),
+        ("tcp://db:80/path", "expected tcp://host:port"),
+        ("tcp://db:80000", "out of range"),
+        ("tcp://db:x", "invalid literal|could not be cast"),
+        ("tcp://[::1:80", "Invalid IPv6"),
+        ("http://me@web/", "cannot have a user or a fragment"),
+        ("http://web/#top", "cannot have a user or a fragment"),
+        ("http://web/a b", "without spaces"),
+        ("http://web/\r\nX: y", "without spaces"),
+        ("http://wéb/", "in ASCII"),
+    ],
+)
+def test_an_invalid_check_is_refused(text: str, why: str) -> None:
+    with pytest.raises(ValueError, match=why):
+        parse_check(text)
+
+
+def test_the_http_status_decides_a_check() -> None:
+    check = HttpCheck("web", 80, "/healthz")
+    assert check.request == (
+        b"GET /healthz HTTP/1.1\r\nHost: web:80\r\nUser-Agent: coord\r\nAccept: */*\r\nConnection: close\r\n\r\n"
+    )
+    for head in (b"HTTP/1.1 200 OK\r\n", b"HTTP/1.0 204", b"HTTP/1.1 302 Found\r\nLocation: /"):
+        assert check.failure_in(head) == ""
+    assert check.failure_in(b"HTTP/1.1 503 Service Unavailable\r\n") == "http://web:80/healthz: status 503"
+    assert check.failure_in(b"HTTP/1.1 199 Odd\r\n") == "http://web:80/healthz: status 199"
+    for head in (b"", b"220 mail.example ESMTP\r\n", b"HTTP/1.1 \r\n", b"HTTP/1.1 OK 200\r\n", b"\r\nHTTP/1.1 200 OK"):
+        assert check.failure_in(head) == "http://web:80/healthz: the answer is not HTTP"
+
+
+def test_only_several_failures_in_a_row_change_the_health() -> None:
+    health = Health(3, 2)
+    assert (health.is_healthy, health.why_not) == (False, "it has not been checked yet")
+    verdicts = [("", True), ("x", False), ("x", False), ("", False), ("x", False), ("y", False), ("z", True)]
+    for why_not, is_news in verdicts:
+        assert health.record(why_not) is is_news
+        assert health.why_not == why_not
+    assert not health.is_healthy
+    assert [health.record(why_not) for why_not in ("", "x", "", "")] == [False, False, False, True]
+    assert health.is_healthy
+    # The very first result counts at once, whether it is a pass or a failure.
+    health = Health(3, 2)
+    assert [health.record(why_not) for why_not in ("x", "", "")] == [False, False, True]
+
+
+Serve = Callable[[trio.SocketStream], Awaitable[None]]
+
+
+def against(serve: Serve | None, path: str | None, timeout: float = 5.0) -> str:
+    """Check a server on loopback that runs `serve` for each connection. With None, the port is closed."""
+
+    async def main() -> str:
+        (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        port = listener.socket.getsockname()[1]
+        check = TcpCheck("127.0.0.1", port) if path is None else HttpCheck("127.0.0.1", port, path)
+        if serve is None:
+            await listener.aclose()
+        async with trio.open_nursery() as nursery:
+            if serve is not None:
+                nursery.start_soon(trio.serve_listeners, serve, [listener])
+            found = await run_check(check, timeout)
+            nursery.cancel_scope.cancel()
+        return found.replace(str(port), "PORT")
+
+    return trio.run(main)
+
+
+def answering(*parts: bytes) -> Serve:
+    async def serve(stream: trio.SocketStream) -> None:
+        request = await stream.receive_some(4096)
+        assert request.startswith(b"GET /healthz HTTP/1.1\r\nHost: 127.0.0.1:")
+        for part in parts:
+            await stream.send_all(part)
+            await trio.sleep(0.01)
+        await stream.aclose()
+
+    return serve
+
+
+async def hang(stream: trio.SocketStream) -> None:
+    await trio.sleep_forever()
+
+
+def test_a_tcp_check_passes_if_a_connection_is_accepted() -> None:
+    assert against(hang, None) == ""
+    assert against(None, None).startswith("tcp://127.0.0.1:PORT: Connection refused")
+
+
+def test_an_http_check_reads_the_status() -> None:
+    assert against(answering(b"HT", b"TP/1.1 200 ", b"OK\r\n", b"Content-Length: 1000000\r\n"), "/healthz") == ""
+    assert against(answering(b"HTTP/1.1 500 No\r\n\r\n"), "/healthz") == "http://127.0.0.1:PORT/healthz: status 500"
+    assert "not HTTP" in against(answering(bytes(HEAD_BYTES_MAX + 1)), "/healthz")
+    assert "not HTTP" in against(answering(), "/healthz")
+    assert against(hang, "/healthz", 0.05) == "http://127.0.0.1:PORT/healthz: no answer within 0.05 s"
+    assert "Connection refused" in against(None, "/healthz")
+
+
+def test_a_function_is_healthy_unless_it_says_otherwise() -> None:
+    async def in_time() -> None:
+        await trio.lowlevel.checkpoint()
+
+    def broken() -> bool:
+        raise TimeoutError("too late")
+
+    for check, found in (
+        (lambda: None, ""),
+        (lambda: True, ""),
+        (lambda: 0, ""),
+        (in_time, ""),
+        (lambda: False, "<lambda>: False"),
+        (broken, "broken: TimeoutError: too late"),
+    ):
+        assert trio.run(run_check, check, 5.0) == found
+    assert trio.run(run_check, trio.sleep_forever, 0.01) == "sleep_forever: no answer within 0.01 s"
+
+
+def test_a_socket_that_seems_readable_too_early_is_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def at_once(_: int) -> None:
+        await trio.lowlevel.checkpoint()
+
+    monkeypatch.setattr(checks, "current_loop", lambda: evolve(TRIO, wait_readable=at_once))
+
+    async def main() -> None:
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            ours.setblocking(False)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(answer_late, theirs)
+                assert await checks._first_line(ours, HttpCheck("web", 80, "/")) == b"HTTP/1.1 200 OK\r\n"
+
+    async def answer_late(theirs: socket.socket) -> None:
+        await trio.sleep(0.05)
+        theirs.sendall(b"HTTP/1.1 200 OK\r\n")
+
+    trio.run(main)
+
+
+@pytest.mark.parametrize(
+    ("name", "status", "why"),
+    [("127.0.0.1", 200, ""), ("127.0.0.1", 503, "status 503"), ("other.example", 200, "its certificate is refused")],
+)
+def test_an_https_check_verifies_the_certificate_and_the_status(name, status, why, tmp_path, monkeypatch) -> None:
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert(name).configure_cert(context)
+    authority.cert_pem.write_to_path(tmp_path / "ca")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca"))
+
+    async def answer(stream) -> None:
+        with suppress(trio.BrokenResourceError):
+            assert (await stream.receive_some()).startswith(b"GET /health ")
+            await stream.send_all(b"HTTP/1.1 %d\r\n\r\n" % status)
+
+    async def main() -> str:
+        listeners = await trio.open_ssl_over_tcp_listeners(0, context, host="127.0.0.1")
+        port = listeners[0].transport_listener.socket.getsockname()[1]
+        async with trio.open_nursery() as nursery:
+            await nursery.start(trio.serve_listeners, answer, listeners)
+            found = await run_check(parse_check(f"https://127.0.0.1:{port}/health"), 60)
+            nursery.cancel_scope.cancel()
+        return found
+
+    found = trio.run(main)
+    assert why in found if why else not found

@@ -1,0 +1,191 @@
+"""Work that needs real threads or processes to go wrong."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from functools import partial
+from queue import SimpleQueue
+
+import pytest
+
+import coord
+from coord.errors import LockLost
+from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served, wait_until
+from tests.client.recipes.workers.supervisor.test_bad_handlers import AT_LIMIT, Async, generates, generates_async, idle
+from tests.dates import lasting_period
+from tests.docs.test_examples import on_asyncio, on_threads
+
+PROGRAM = """
+import multiprocessing, os, signal, subprocess, sys, time
+
+import coord
+import trio
+from coord.client.recipes.workers.supervisor import slots
+
+slots._SIGNAL_LAG_S = 60  # the host may be busy
+
+
+def fork(child):
+    if not (pid := os.fork()):
+        child()
+    return pid
+
+
+async def main():
+    async with coord.connect() as client:
+
+        async def work(item):
+            if item.value == b"runs":
+                subprocess.run(["sh", "-c", "echo begun; exec sleep 600"], check=True)
+            with multiprocessing.get_context("fork").Pool(1) as pool:
+                assert pool.apply(signal.set_wakeup_fd, [-1]) == -1
+            pids = [fork(lambda: sys.exit(7))]
+            for _ in range(5):
+                pids.append(fork(lambda: time.sleep(600)))
+                os.kill(pids[-1], signal.SIGTERM)
+            pids.append(fork(lambda: 1 / 0))
+            if not (pid := os.fork()):
+                return
+            print([os.waitstatus_to_exitcode(os.waitpid(one, 0)[1]) for one in [*pids, pid]], flush=True)
+
+        supervisor = client.supervisor(ttl=600)
+        supervisor.queue("q", work, attempts=1)
+        await supervisor.main()
+
+
+trio.run(main)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("translate", [str, on_asyncio, on_threads])
+def test_children_have_their_own_signals_and_a_stop_of_all_uses_no_attempt(translate, monkeypatch):
+    with served() as (_, listener), a_client(listener) as client:
+        monkeypatch.setenv("COORD_ENDPOINTS", listener.endpoint)
+        queue, command = client.queue("q"), [sys.executable, "-c", translate(PROGRAM)]
+        for value in (b"forks", b"runs"):
+            queue.put(value)
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True) as program:
+            try:
+                assert program.stdout.readline() == f"{[7, *[-15] * 5, 1, 0]}\n"
+                assert program.stdout.readline() == "begun\n"
+                os.killpg(program.pid, signal.SIGTERM)
+                assert program.wait(60) == 0
+            finally:
+                if program.poll() is None:
+                    os.killpg(program.pid, signal.SIGKILL)
+        with client.session() as session, queue.claim(session, wait=0) as item:
+            assert (item.value, item.attempt) == (b"runs", 1)
+
+
+def test_stuck_threads_lose_their_items_and_are_bounded(monkeypatch, caplog):
+    monkeypatch.setattr("coord.client.recipes.workers.supervisor.timer.WIND_DOWN_S", 0.01)
+    monkeypatch.setattr("coord.client.recipes.workers.supervisor.sync.STUCK_THREADS_MAX", 2)
+    monkeypatch.setattr("coord.client.recipes.workers.supervisor.sync._STUCK_POLL_S", 0.01)
+    with served() as (_, listener), a_client(listener) as client:
+        queue, supervisor, held, may_end = client.queue("q"), client.supervisor(), [], threading.Semaphore(0)
+        for _ in range(5):
+            queue.put(b"")
+        supervisor.queue("q", lambda item: (held.append(item), may_end.acquire()), attempts=1, time_limit=0.01)
+        thread, raised = in_thread(supervisor.run)
+        try:
+            for count in (3, 4):
+                wait_until(lambda count=count: caplog.text.count("2 threads are stuck") >= count - 2, timeout_s=60)
+                wait_until(lambda count=count: len(queue.list_set_aside()) == len(held) == count, timeout_s=60)
+                assert held[-1].lost.is_set()
+                with pytest.raises(LockLost, match="time limit"):
+                    client.put("k", b"", fence=held[-1])
+                may_end.release()
+        finally:
+            supervisor.stop(0)
+            may_end.release(5)
+        ended(thread)
+        assert raised == []
+
+
+def test_work_that_blocks_the_event_loop_beyond_its_limit_cannot_write_or_succeed():
+    async def main(endpoint):
+        async with coord.connect(endpoint) as client:
+            supervisor, refused = client.supervisor(ttl=600), []
+
+            async def work(item):
+                time.sleep(0.02)  # noqa: ASYNC251
+                if item.value == b"writes":
+                    supervisor.stop()
+                    with pytest.raises(LockLost, match="time limit"):
+                        await client.put("k", b"", fence=item)
+                    refused.append(item.value)
+
+            for value in (b"returns", b"writes"):
+                await client.queue("q").put(value)
+            supervisor.queue("q", work, attempts=1, time_limit=0.01)
+            await supervisor.run()
+            return refused, ["time limit" in item.error for item in await client.queue("q").list_set_aside()]
+
+    with served() as (_, listener):
+        assert asyncio.run(main(listener.endpoint)) == ([b"writes"], [True, True])
+
+
+@pytest.mark.parametrize(
+    ("looks", "status"),
+    [(lambda _: None, "succeeded"), (lambda run: run.lost.wait(), "lost"), (lambda run: run.is_lost, "lost")],
+)
+def test_a_thread_that_outlasts_its_session_is_recorded_unless_it_knew(looks, status):
+    clock = ManualClock()
+    with served() as (node, listener), a_client(listener, clock=clock) as client:
+        supervisor, runs, may_end = client.supervisor(), SimpleQueue(), threading.Event()
+
+        def work(run):
+            client.put("k", b"", fence=run)
+            runs.put(run)
+            may_end.wait()
+            looks(run)
+
+        supervisor.job("j", work, every=lasting_period())
+        thread, raised = in_thread(supervisor.run)
+        runs.get(timeout=60)
+        clock.advance(client, 100)
+        supervisor.stop()
+        may_end.set()
+        ended(thread)
+        for lease in node.leases_left:
+            node.expire(lease)
+        assert (raised, [run.status for run in client.runs("j")]) == ([], [status])
+
+
+def test_a_thread_that_a_limit_refuses_is_called_again_with_a_valid_fence(monkeypatch):
+    monkeypatch.setattr("coord.client.recipes.workers.supervisor.routines._REFUSED_PAUSES_S", (0.001,))
+    with served() as (_, listener), a_client(listener, timeout=60) as client:
+        supervisor, fences = client.supervisor(), []
+
+        def work(item):
+            client.put("k", b"", fence=item)
+            fences.append(item.fence)
+            if len(fences) == 1:
+                raise AT_LIMIT
+            supervisor.stop()
+
+        client.queue("q").put(b"a")
+        supervisor.queue("q", work, attempts=1)
+        supervisor.run()
+        assert (fences, client.queue("q").list_set_aside()) == (fences[:1] * 2, [])
+
+
+def test_async_work_is_refused_and_uses_no_attempt():
+    with served() as (_, listener), a_client(listener) as client:
+        queue, supervisor = client.queue("q"), client.supervisor()
+        for work in (Async(), partial(Async()), generates, generates_async):
+            with pytest.raises(TypeError, match="plain function"):
+                supervisor.queue("q", work)
+        queue.put(b"a")
+        supervisor.queue("q", lambda item: idle(item))
+        with pytest.raises(TypeError, match="plain function"):
+            supervisor.run()
+        with client.session() as session, queue.claim(session, wait=0) as item:
+            assert item.attempt == 1
