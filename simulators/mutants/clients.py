@@ -183,7 +183,7 @@ MUTANTS: Final = (
     _mutant(
         "repeat a release without its guard",
         "S26",
-        ("coord.client.recipes.locks.lock.release", "lease_deadline.lease, delete.fence)", "lease_deadline.lease)"),
+        ("coord.client.recipes.locks.lease.aio", "self.lease, delete.fence)", "self.lease)"),
         setting="a_repeated_release_frees_no_holder",
         seeds_max=5,
     ),

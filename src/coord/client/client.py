@@ -28,10 +28,11 @@ from coord.client.program.lazy import load_all
 from coord.client.program.misuse import EnteredAsync
 from coord.client.recipes.locks.barrier.aio import Barrier
 from coord.client.recipes.locks.lease.keepalive import TTL_S_DEFAULT, KeepAlive
-from coord.client.recipes.locks.lock.aio import KeyWatchers, Lock
+from coord.client.recipes.locks.lock.aio import ClientLockContext, Lock
 from coord.client.recipes.locks.lock.several import locks_of
+from coord.client.recipes.locks.lock.state import Terms
 from coord.client.recipes.locks.lock.steps import Contender, read_lock_of, semaphore_of, write_lock_of
-from coord.client.recipes.locks.session_pool.aio import PooledLockContext, SessionPool
+from coord.client.recipes.locks.session_pool.aio import PooledAcquisition, SessionPool
 from coord.client.recipes.locks.session_pool.state import NO_LEASE
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
@@ -203,8 +204,7 @@ class Client(Methods):
         self._core = driver.core
         self._nursery = nursery
         self._keepalive = keepalive
-        self._key_watchers = KeyWatchers(driver.loop, nursery)
-        self._sessions = SessionPool(driver, nursery, self.session)
+        self._sessions = SessionPool(driver, nursery, keepalive, clock)
         self._name = name
         self._dial, self._profile = dial, profile
         self.clock = clock
@@ -340,9 +340,8 @@ class Client(Methods):
     def _lock(
         self, templates: Sequence[Contender], wait: float | None, ttl: int, in_background: bool
     ) -> AbstractAsyncContextManager[Lock]:
-        return PooledLockContext(
-            self._sessions, self._key_watchers, templates, wait, integer(ttl, "ttl"), in_background
-        )
+        begin = partial(PooledAcquisition, self._sessions, integer(ttl, "ttl"), Lock)
+        return ClientLockContext(self._driver, begin, Terms(templates, wait, in_background))
 
     @checked
     def session(self, ttl: int = TTL_S_DEFAULT) -> Session:
@@ -351,7 +350,7 @@ class Client(Methods):
         With a short TTL, others take over sooner after a crash, but a short interruption can end the session. From 5 s
         on, a session survives the silent failure of the node that the client talks to.
         """
-        return Session(self._driver, self._nursery, self._keepalive, self._key_watchers, self.clock, ttl)
+        return Session(self._driver, self._nursery, self._keepalive, self._sessions.key_watchers, self.clock, ttl)
 
     @checked
     def observe(self, name: Key, *, timeout: float | None = None) -> Observation:

@@ -70,5 +70,4 @@ def forbid(forbidden: Collection[str], patch: Callable[[type, str, object], None
 
     precede(connect, "__aenter__", check_opening)
     precede(Driver, "require_own_run", check_async)
-    for name in ("_usable_portal", "start"):
-        precede(BlockingDriver, name, lambda driver: check(driver.rotation))
+    precede(BlockingDriver, "_usable_portal", lambda driver: check(driver.rotation))

@@ -11,7 +11,7 @@ from random import Random
 import coord
 from bench.launcher import until
 from coord.client.clock import Clock
-from coord.client.recipes.locks.lease.sync import keepalive_of
+from coord.client.recipes.locks.session_pool.sync import pool_of
 from coord.client.sync.client import BlockingClient
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.threaded_fakes import Listener, listening
@@ -31,12 +31,16 @@ class ManualClock:
         self.now += seconds
         portal = client._driver._portal
         if portal is not None:
-            portal.post(lambda: keepalive_of(client._driver)._wakeup.set())
+            portal.post(lambda: pool_of(portal).keepalive._wakeup.set())
 
 
 def a_client(*listeners: Listener, seed: int = 1, timeout: float = 5.0, clock: Clock | None = None) -> BlockingClient:
     endpoints = [listener.endpoint for listener in listeners]
     return coord.connect_sync(endpoints, timeout=timeout, random=Random(seed), clock=clock or ManualClock())
+
+
+def pool_in(client: BlockingClient):
+    return client._driver._portal.sessions
 
 
 @contextmanager

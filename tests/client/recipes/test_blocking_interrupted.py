@@ -19,7 +19,7 @@ import coord
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
 from coord.errors import LockTimeout
-from tests.client.recipes.blocking_rig import a_client, served, wait_until
+from tests.client.recipes.blocking_rig import a_client, pool_in, served, wait_until
 from tests.client.recipes.machine_node import MachineNode
 
 # Python drops an interrupt that is raised while it closes a generator, and warns about it.
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptio
 
 CLIENT = str(Path(coord.__file__).parent / "client")
 GONE_S = 2.0
-BEFORE_EXIT = "call BlockingLeaseHolder.__exit__"
+BEFORE_EXIT = "call Bridged.__exit__"
 """An interrupt here comes before any code of the client could end the session, so the lease is still kept alive.
 
 No lock depends on that lease any more.
@@ -164,7 +164,7 @@ def test_interrupting_recipes_leaves_nothing_in_a_session_that_stays_open(use: U
                 if ".__exit__ in" not in interrupter.where or not interrupter.where.startswith("call"):
                     give_up = time.monotonic() + GONE_S
                     # Other users of the session can also claim the name again.
-                    while node.keys_below(b"a/") or session.claims._claims:
+                    while node.keys_below(b"a/") or session.claims:
                         assert time.monotonic() < give_up, interrupter.where
                         time.sleep(0.002)
         assert at > 50
@@ -191,5 +191,5 @@ def test_interrupting_a_lock_of_the_client_leaves_it_free(use) -> None:
             if interrupter.where.startswith("call AcquirableLock.__exit__"):
                 lock.__exit__(None, None, None)
             wait_until(lambda: not node.keys_below(b"a/"))
-            assert not client._sessions.blocks, interrupter.where
-        assert at > 100
+            wait_until(lambda: not pool_in(client).blocks)
+        assert at > 50

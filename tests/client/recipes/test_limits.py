@@ -13,7 +13,6 @@ from attrs import define
 from coord.client.client import Client
 from coord.client.core.retry import TIMEOUT_DEFAULT_S
 from coord.client.recipes.session.aio import Session
-from coord.client.sync.portal import Failed
 from coord.errors import LockTimeout, ResourceExhausted
 from coord.protocol.ops import Method, Op
 from coord.protocol.user_limits import NO_LIMITS, limit_text
@@ -462,7 +461,8 @@ def test_the_blocking_client_waits_through_a_limit_too(monkeypatch):
         serve = getattr(node, name)
         monkeypatch.setattr(node, name, call)
 
-    monkeypatch.setattr("coord.client.recipes.runner.sync.PAUSE_S", 0)
+    monkeypatch.setattr("coord.client.recipes.runner.aio.PAUSE_S", 0)
+    monkeypatch.setattr("coord.client.recipes.views.cache.aio.PAUSE_S", 0)
     with served() as (node, listener), a_client(listener, timeout=60) as client:
         refusing_once("guarded", writes := {Op.LEASE_GRANT})
         refusing_once("ask", reads := {Method.RANGE})
@@ -471,8 +471,8 @@ def test_the_blocking_client_waits_through_a_limit_too(monkeypatch):
         assert not writes | reads
 
         def refuse_watch(*_):
-            raise Failed(ResourceExhausted(limit_text("ann", "watches", 1)))
+            raise ResourceExhausted(limit_text("ann", "watches", 1))
 
-        monkeypatch.setattr("coord.client.sync.watch.BlockingWatch.begin", refuse_watch)
+        monkeypatch.setattr("coord.client.watch.Watch.__aenter__", refuse_watch)
         with client.observe("leader") as owners:
             assert owners.is_stale

@@ -119,6 +119,6 @@ def test_a_blocking_view_reads_again_although_that_takes_longer_than_its_poll():
         a_client(listener) as client,
         BlockingRangeCache(client._driver, b"a", b"b", None) as cache,
     ):
-        cache._close_watch()
+        cache.__exit__()
         cache.next(0.0)
         assert cache.is_live

@@ -35,7 +35,9 @@ from coord.types import KeyValue
 if TYPE_CHECKING:
     from coord.client.recipes.locks.barrier.sync import BlockingBarrier
     from coord.client.recipes.locks.lock import several
+    from coord.client.recipes.locks.lock import state as lock_state
     from coord.client.recipes.locks.lock import steps as lock_steps
+    from coord.client.recipes.locks.lock import sync as lock_sync
     from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingLock
     from coord.client.recipes.locks.session_pool import state as pool_state
     from coord.client.recipes.locks.session_pool import sync as pool_sync
@@ -50,6 +52,8 @@ if TYPE_CHECKING:
     from coord.transport.tls.context import Tls
 else:
     several = LazyModule("coord.client.recipes.locks.lock.several")
+    lock_state = LazyModule("coord.client.recipes.locks.lock.state")
+    lock_sync = LazyModule("coord.client.recipes.locks.lock.sync")
     lock_steps = LazyModule("coord.client.recipes.locks.lock.steps")
     pool_state = LazyModule("coord.client.recipes.locks.session_pool.state")
     pool_sync = LazyModule("coord.client.recipes.locks.session_pool.sync")
@@ -130,8 +134,6 @@ class BlockingClient(BlockingMethods):
     After `fork`, the child's client has its own connections and client id. So does a copy made by pickling.
     """
 
-    _sessions: pool_sync.BlockingSessionPool | None = None
-
     def __init__(
         self,
         endpoints: list[Endpoint],
@@ -170,11 +172,7 @@ class BlockingClient(BlockingMethods):
 
     def close(self) -> None:
         """Close the client: its sessions are lost, and waiting threads and later calls get `ClientClosed`."""
-        try:
-            if self._sessions is not None:
-                self._sessions.close()
-        finally:
-            self._driver.close()
+        self._driver.close()
 
     @checked
     def range_pages(
@@ -325,9 +323,9 @@ class BlockingClient(BlockingMethods):
         self, templates: Sequence[lock_steps.Contender], wait: float | None, ttl: int, in_background: bool
     ) -> AcquirableLock[BlockingLock]:
         self._require_exactly_once()
-        # Two threads may come first at the same time, and must get the same pool.
-        pool = self._sessions or vars(self).setdefault("_sessions", pool_sync.BlockingSessionPool(self._driver, self))
-        return pool_sync.BlockingPooledLockContext(pool, templates, wait, integer(ttl, "ttl"), in_background)
+        begin = partial(pool_sync.begin_pooled, integer(ttl, "ttl"))
+        terms = lock_state.Terms(templates, wait, in_background)
+        return lock_sync.AcquirableLock(self._driver, begin, lock_sync.BlockingLock, terms)
 
     def _require_exactly_once(self) -> None:
         if not self._driver.exactly_once:
@@ -420,10 +418,10 @@ class BlockingClient(BlockingMethods):
     @checked
     def runs(self, name: Key, *, timeout: float | None = None) -> list[RunRecord]:
         """Return the last 20 runs of the job `name`, the newest first; see `Session.once`."""
-        from coord.client.recipes.runner.sync import Runner
+        from coord.client.recipes.runner.bridge import run_steps
         from coord.client.recipes.workers.once.records import last_runs
 
-        return Runner(self._driver).run(last_runs(name, timeout))
+        return run_steps(self._driver, last_runs(name, timeout))
 
     def _probe(self, endpoint: str, timeout: float | None) -> BlockingClient:
         driver, parsed = self._driver, parse_endpoints(endpoint)

@@ -29,7 +29,7 @@ from coord.client.program import forks
 from coord.client.program.lazy import load_all
 from coord.client.requests import Answer, Request
 from coord.client.sync import threads
-from coord.client.sync.portal import Failed, Portal
+from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed
 from coord.protocol.client_protocol import bad_timeout
 
@@ -108,7 +108,7 @@ class BlockingDriver(forks.Unpicklable):
         core.choices = dict(self.core.choices)
         core.first_revision = self.core.first_revision
         dial = dial_websocket if self.tls is None else partial(dial_websocket, tls=self.tls)
-        return Portal(core, self.timeout, self.name, dial, self.profile, has_thread=has_thread)
+        return Portal(core, self.timeout, self.name, dial, self.clock, self.profile, has_thread=has_thread)
 
     @property
     def portal(self) -> Portal:
@@ -140,72 +140,49 @@ class BlockingDriver(forks.Unpicklable):
         return CLEANUP_TIMEOUT_S_MIN if self._portal is None else self._portal.driver.cleanup_timeout_s
 
     def _usable_portal(self) -> Portal | None:
-        """Return the portal that this thread may wait for. Raises `Failed` if the client is closed.
+        """Return the portal that this thread may wait for. Raises `ClientClosed`.
 
         A destructor may make calls where the client's thread does not run: in that thread itself, and at the end of the
         interpreter. It gets None, and needs a portal without a thread.
         """
         if self.is_closed:
-            raise Failed(ClientClosed("the client is closed"))
+            raise ClientClosed("the client is closed")
         portal = None if sys.is_finalizing() else self.portal
         return None if portal is None or portal.is_this_thread else portal
 
     def _threadless_portal(self) -> closing[Portal]:
         return closing(self._new_portal(has_thread=False))
 
-    def run(
-        self,
-        function: Callable[..., Coroutine[Any, Any, Outcome]],
-        *arguments: Any,
-        poll: Callable[[], object] | None = None,
-    ) -> Outcome:
+    def run(self, function: Callable[..., Coroutine[Any, Any, Outcome]], *arguments: Any) -> Outcome:
         """Run `function(driver, *arguments)` on the client's event loop: see `Portal.run`."""
         if (portal := self._usable_portal()) is not None:
-            return portal.run(function, portal.driver, *arguments, poll=poll)
+            return portal.run(function, portal.driver, *arguments)
         with self._threadless_portal() as threadless:
-            return threadless.run(function, threadless.driver, *arguments, poll=poll)
+            return threadless.run(function, threadless.driver, *arguments)
 
     def send(self, request: Request[Answer], timeout: float | None) -> Answer:
         """Make the call for a request, and return its parsed answer. Raises what `Driver.call` raises."""
-        try:
-            return self.send_wrapped(request, timeout)
-        except Failed as failed:
-            raise failed.error from failed.error.__cause__
-
-    def send_wrapped(self, request: Request[Answer], timeout: float | None) -> Answer:
-        """Do the same as `send`, but wrap errors in `Failed`."""
-        call = self._call(
+        call = self.call(
             request.is_write, request.code, request.arguments, timeout, request.fence, request.attempt_timeout_s
         )
         return request.parse(call.header(), call.reply[2])
-
-    def call(
-        self, is_write: bool, code: int, arguments: Sequence[Any], timeout: float | None, fence: Fence | None = None
-    ) -> Call:
-        """Do the same as `Driver.call`."""
-        try:
-            return self._call(is_write, code, arguments, timeout, fence, NEVER)
-        except Failed as failed:
-            raise failed.error from failed.error.__cause__
 
     def call_all(
         self, code: int, arguments: Sequence[Sequence[Any]], timeout: float | None, fence: Fence | None
     ) -> list[Call]:
         """Do the same as `Driver.call_all`."""
-        try:
-            return self.run(Driver.call_all, code, arguments, self.seconds(timeout), fence)
-        except Failed as failed:
-            raise failed.error from failed.error.__cause__
+        return self.run(Driver.call_all, code, arguments, self.seconds(timeout), fence)
 
-    def _call(
+    def call(
         self,
         is_write: bool,
         code: int,
         arguments: Sequence[Any],
         timeout: float | None,
-        fence: Fence | None,
-        attempt_s: float,
+        fence: Fence | None = None,
+        attempt_s: float = NEVER,
     ) -> Call:
+        """Do the same as `Driver.call`."""
         # S24: the lock may be lost on the way from this thread to the client's, which therefore checks it again.
         guard, check = (None, None) if fence is None else (guard_of(fence), fence.check)
         seconds = self.seconds(timeout)
@@ -215,12 +192,6 @@ class BlockingDriver(forks.Unpicklable):
         if self.connect_timeout is not None and portal.core.active is None:
             portal.run(_await_connection, portal.driver, min(self.connect_timeout, seconds), self.refused_timeout)
         return portal.call(is_write, code, arguments, seconds, guard, attempt_s, check)
-
-    def start(self, function: Callable[..., Coroutine[Any, Any, object]], *arguments: Any) -> Callable[[], object]:
-        """Run `function(driver, *arguments)` without waiting for it. Return a function that cancels it."""
-        threads.require_threads()
-        portal = self.portal
-        return portal.begin(function, portal.driver, *arguments)
 
     def post(self, call: Callable[[], object]) -> None:
         """Have the client's thread call a function soon, if there is one."""

@@ -46,9 +46,9 @@ def send(client: BlockingClient, request: Request[Result]) -> Result:
 
 def run_steps(client: BlockingClient, steps: Steps[Outcome]) -> Outcome:
     """Run the steps of a recipe to their end."""
-    from coord.client.recipes.runner.sync import Runner
+    from coord.client.recipes.runner import bridge
 
-    return Runner(client._driver).run(steps)
+    return bridge.run_steps(client._driver, steps)
 
 
 def range_cache(client: BlockingClient, key: bytes, end: bytes) -> BlockingRangeCache:

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 
 from attrs import evolve
 
+from coord.client.clock import Clock
 from coord.client.connection.profile_file import ProfileFile
 from coord.client.connection.reconnect import Dial, Reconnector
 from coord.client.core.calls import NEVER, Call
@@ -36,25 +37,13 @@ Outcome = TypeVar("Outcome")
 POLL_S: Final = 1.0
 """A signal that comes right before a wait does not end it. So a waiting thread wakes this often, and handles it."""
 CLOSE_S: Final = 1.0
-"""How long `close` waits for the client's thread, which needs no answer from a node."""
+"""How long `close` waits for the client's thread, beyond the time for revoking leases."""
 _CLOSED: Final = "the client is closed"
 _PARENTS: Final[list[Portal]] = []
 """What this process has inherited by `fork`."""
 _NATIVE_IDS: Final[deque[int]] = deque(maxlen=1024)
 """The threads of the latest clients. A thread stays here after its `_run`, because OpenSSL cleans up only then."""
 atexit.register(await_threads, _NATIVE_IDS)
-
-
-class Failed(Exception):
-    """Carries the final `error` of a blocking call through the client's own code.
-
-    The client catches only this class on the way. So an exception from a signal handler passes through every call, even
-    if it is an error of coord.
-    """
-
-    def __init__(self, error: Exception) -> None:
-        super().__init__(error)
-        self.error = error
 
 
 class _Waiter:
@@ -87,12 +76,14 @@ class Portal:
         timeout: float,
         name: str,
         dial: Dial,
+        clock: Clock,
         profile: ProfileFile | None = None,
         *,
         has_thread: bool = True,
     ) -> None:
         self.core = core
-        self._has_thread = has_thread
+        self.clock = clock
+        self.has_thread = has_thread
         self._owner = threading.Lock()
         """Taken for good by the thread of the event loop."""
         self._name = name
@@ -104,8 +95,10 @@ class Portal:
             self._closing = self._loop.event()
             self.nursery = Nursery(self._scheduler)
             """For tasks that end with the client."""
-        self.keepalive: Any = None
-        """What renews the leases of sessions. The first session sets it, so that other scripts load no recipe."""
+        self.sessions: Any = None
+        """The `SessionPool`. The first session sets it, so that other scripts load no recipe."""
+        self.entered: set[object] = set()
+        """What the program has entered. A lock keeps its client open, even if the program forgets both."""
         self._thread = 0
         self._has_ended = threading.Event()
         self._failure: BaseException | None = None
@@ -127,23 +120,18 @@ class Portal:
         """Have the thread call a function soon."""
         self._scheduler.post(call)
 
-    def run(
-        self,
-        function: Callable[..., Coroutine[Any, Any, Outcome]],
-        *arguments: Any,
-        poll: Callable[[], object] | None = None,
-    ) -> Outcome:
-        """Run a function on the event loop, and return its outcome. Errors that it raises are wrapped in `Failed`.
+    def run(self, function: Callable[..., Coroutine[Any, Any, Outcome]], *arguments: Any) -> Outcome:
+        """Run a function on the event loop, and return its outcome. Raises what the function raises.
 
-        `poll` is called once in a while meanwhile. If it raises, or a signal handler does, the function is cancelled.
-        Raises `RuntimeError` if no thread can be started.
+        If a signal handler raises meanwhile, the function is cancelled. Raises `RuntimeError` if no thread can be
+        started.
         """
         waiting, scope = _Waiter(), Scope(self._scheduler)
 
         def start() -> None:
             self._scheduler.start(function(*arguments), scope, lambda _, *end: waiting.end(*end))
 
-        self._wait(waiting, start, scope.cancel, poll)
+        self._wait(waiting, start, scope.cancel)
         outcome: Outcome = waiting.outcome
         return outcome
 
@@ -157,7 +145,7 @@ class Portal:
         attempt_s: float = NEVER,
         check: Callable[[], object] | None = None,
     ) -> Call:
-        """Make a call as `Driver.call` does. Errors are wrapped in `Failed`.
+        """Make a call as `Driver.call` does.
 
         `check` is called right before it is sent, and raises if the call must not be sent. This does the same as `run`
         with `Driver.call`, but needs no task. A single call takes a tenth less time.
@@ -177,37 +165,29 @@ class Portal:
             except Exception as error:
                 waiting.end(None, error)
 
-        self._wait(waiting, start, partial(self.driver.withdraw, call), None)
+        self._wait(waiting, start, partial(self.driver.withdraw, call))
         if call.error is not None:
-            raise Failed(call.error)
+            raise call.error
         return call
 
-    def _wait(
-        self,
-        waiting: _Waiter,
-        start: Callable[[], object],
-        cancel: Callable[[], object],
-        poll: Callable[[], object] | None,
-    ) -> None:
+    def _wait(self, waiting: _Waiter, start: Callable[[], object], cancel: Callable[[], object]) -> None:
         """Have the client's thread call `start`, and wait for the end. Any exception here makes it call `cancel`."""
-        if self._has_thread and not self._thread:
+        if self.has_thread and not self._thread:
             # Ctrl-C may have prevented an earlier start. Of several threads, one serves.
             threads.start(self._run, name="coord client")
         try:
             self._scheduler.post(start)
             while not self._wait_briefly(waiting):
-                if poll is not None:
-                    poll()
                 if not self.is_running and not waiting.has_ended.acquire(timeout=POLL_S):
-                    raise Failed(self._closed())
+                    raise self._closed()
         except BaseException:
             self._scheduler.post(cancel)
             raise
         if isinstance(waiting.error, Exception):
-            raise Failed(waiting.error)
+            raise waiting.error
 
     def _wait_briefly(self, waiting: _Waiter) -> bool:
-        if self._has_thread:
+        if self.has_thread:
             return waiting.has_ended.acquire(timeout=POLL_S)
         with serving(self._loop):
             self._scheduler.run_once()
@@ -219,18 +199,16 @@ class Portal:
         else:
             self._scheduler.wake(waiter)
 
-    def begin(self, function: Callable[..., Coroutine[Any, Any, object]], *arguments: Any) -> Callable[[], object]:
-        """Run a function on the event loop, without waiting for it. Return a function that cancels it."""
-        scope = Scope(self._scheduler)
-        self.post(lambda: self._scheduler.start(function(*arguments), scope, lambda *_: None))
-        return partial(self.post, scope.cancel)
+    def begin(self, function: Callable[..., Coroutine[Any, Any, object]], *arguments: Any) -> None:
+        """Run a function on the event loop, without waiting for it."""
+        self.post(partial(self._loop.spawn, function, *arguments))
 
     def close(self) -> None:
-        """Close the connections gracefully, and end the thread. Waiting threads get `ClientClosed`."""
+        """End the sessions, the connections and the thread. Waiting threads get `ClientClosed`."""
         self.close_soon()
-        if self._has_thread:
+        if self.has_thread:
             if self._thread and not self.is_this_thread:
-                self._has_ended.wait(CLOSE_S)
+                self._has_ended.wait(self.driver.cleanup_timeout_s + CLOSE_S)
             return
         with serving(self._loop):
             while self.is_running:
@@ -239,17 +217,12 @@ class Portal:
 
     def close_soon(self) -> None:
         """Close the client soon, without waiting for that."""
-        if self._has_thread and self._owner.acquire(blocking=False):
+        if self.has_thread and self._owner.acquire(blocking=False):
             # No call was made, so no thread has started, and none will.
             self._has_ended.set()
             self._scheduler.close()
             return
-        self.post(self._shut_down)
-
-    def _shut_down(self) -> None:
-        # All tasks are cancelled first. Otherwise one of them would replace the closed connections.
-        self._closing.set()
-        self.driver.close()
+        self.post(self._closing.set)
 
     def close_after_fork(self) -> None:
         """Close what a forked process has inherited. The parent goes on."""
@@ -287,7 +260,11 @@ class Portal:
         async with self.nursery as nursery:
             Reconnector(self.driver, nursery, self._name, self._dial, self._loop.event(), self._profile).start()
             await self._closing.wait()
+            if self.sessions is not None:
+                await self.sessions.close()
+            # All tasks are cancelled first. Otherwise one of them would replace the closed connections.
             nursery.cancel_scope.cancel()
+            self.driver.close()
 
     def _end(self, _: Task, __: object, error: BaseException | None) -> None:
         self._failure = self._failure or error

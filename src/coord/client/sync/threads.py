@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final, cast
 
@@ -125,3 +126,38 @@ def _new_rlock() -> threading.RLock:
 def rlock() -> threading.RLock:
     """Return a reentrant lock that `with` releases, wherever Ctrl-C comes."""
     return cast("threading.RLock", _LazyRLock())
+
+
+class _Event(threading.Event):
+    """An event whose `set` never waits, so the client's thread may call it.
+
+    Python's own event has a lock inside. A signal handler can interrupt the thread that holds this lock, Ctrl-C can
+    leave the lock taken, and so can a fork.
+    """
+
+    def __init__(self) -> None:
+        self._flag = False
+        self._waiters: set[threading.Lock] = set()
+
+    def set(self) -> None:
+        self._flag = True
+        with suppress(KeyError):
+            while True:
+                self._waiters.pop().release()
+
+    def clear(self) -> None:
+        self._flag = False
+
+    def wait(self, timeout: float | None = None) -> bool:
+        waiter = threading.Lock()
+        waiter.acquire()
+        try:
+            self._waiters.add(waiter)
+            return self._flag or waiter.acquire(timeout=-1 if timeout is None else max(timeout, 0)) or self._flag
+        finally:
+            self._waiters.discard(waiter)
+
+
+def event() -> threading.Event:
+    """Return an event that any thread can set without waiting. gevent's own is one already."""
+    return _Event() if threading.Event.__module__ == "threading" else threading.Event()

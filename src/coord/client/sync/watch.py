@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Final, Self, cast
 
 from attrs import evolve
 
@@ -14,7 +14,6 @@ from coord.client.clock import ends_at
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.program import forks
-from coord.client.sync.portal import Failed
 from coord.client.watch import Watch
 from coord.errors import ClientClosed
 from coord.types import Revision
@@ -89,37 +88,28 @@ class BlockingWatch:
 
     def start(self, timeout: float) -> None:
         """Create the watch. Raises `ConnectionFailed`, or the `ApiError` of a node that refuses it."""
-        try:
-            self.begin(timeout)
-        except Failed as failed:
-            raise failed.error from failed.error.__cause__
-
-    def begin(self, timeout: float) -> None:
-        """Create the watch as `start` does, but wrap errors in `Failed`."""
         if self._watch is None:
-            self._watch = self._calls.run(_create, self._state, timeout)
+            self._watch = self._calls.run(lambda driver: Watch(driver, self._state, timeout).__aenter__())
+
+    begin = start  # its other name since 0.3
 
     def next(self, timeout: float | None = None) -> r.Batch:
         """Return the next batch. Raises `TimeoutError` after `timeout` seconds; None waits forever."""
-        try:
-            batch = self.next_or_none(timeout)
-        except Failed as failed:
-            raise failed.error from failed.error.__cause__
+        batch = self.next_or_none(timeout)
         if batch is None:
             raise TimeoutError(f"no event within {timeout:g} s")
         return batch
 
     def next_or_none(self, timeout: float | None) -> r.Batch | None:
-        """Return the next batch, or None after `timeout` seconds. Errors of the cluster are wrapped in `Failed`."""
+        """Return the next batch, or None after `timeout` seconds."""
         until = ends_at(timeout)
         if self._is_awaited:
             raise ValueError("somebody waits for this watch already: make another one")
         try:
             self._is_awaited = True
             if self._is_closed:
-                raise Failed(ClientClosed(_CLOSED))
-            if self._watch is None:
-                self.begin(self._calls.timeout)
+                raise ClientClosed(_CLOSED)
+            self.start(self._calls.timeout)
             assert self._watch is not None
             arrived = self._watch.arrived
             if not arrived:
@@ -138,10 +128,7 @@ class BlockingWatch:
         if self._is_awaited:
             raise ValueError("somebody waits for this watch already: make another one")
         self.start(timeout)
-        try:
-            return self._calls.run(_request_progress, self._watch, timeout)
-        except Failed as failed:
-            raise failed.error from failed.error.__cause__
+        return self._calls.run(lambda _: cast("Watch", self._watch).request_progress(timeout=timeout))
 
     def close(self) -> None:
         """End the watch. A thread that waits for it gets `ClientClosed`."""
@@ -151,15 +138,6 @@ class BlockingWatch:
             self._calls.post(partial(self._watch.close, ClientClosed(_CLOSED)))
 
 
-async def _create(driver: Driver, state: WatchState, timeout: float) -> Watch:
-    watch = Watch(driver, state, timeout)
-    return await watch.__aenter__()
-
-
 async def _await_batch(driver: Driver, watch: Watch, until: float) -> None:
     with driver.loop.scope(deadline=until):
         await watch.wait()
-
-
-async def _request_progress(_: Driver, watch: Watch, timeout: float) -> Revision:
-    return await watch.request_progress(timeout=timeout)

@@ -15,10 +15,10 @@ from coord.cli.signals import TTL, Interrupted, interrupted_waiting, interruptib
 from coord.cli.stdio import exit_when_reader_closes, show
 from coord.cli.waiting import holding
 from coord.client import responses as r
-from coord.client.recipes.runner.sync import POLL_S
 from coord.client.recipes.views.observer.state import owner_among
 from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
+from coord.client.sync.portal import POLL_S
 from coord.protocol.locks import interval_of
 from coord.tools.errors import CommandError, bad_arguments
 from coord.types import KeyValue

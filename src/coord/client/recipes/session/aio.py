@@ -6,6 +6,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 from coord.client.clock import Clock
@@ -16,8 +17,18 @@ from coord.client.recipes.locks.barrier.steps import party_of
 from coord.client.recipes.locks.election.aio import Leadership
 from coord.client.recipes.locks.lease.aio import LeaseHolder
 from coord.client.recipes.locks.lease.keepalive import KeepAlive
-from coord.client.recipes.locks.lock.aio import KeyWatchers, Lock, LockContext
-from coord.client.recipes.locks.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
+from coord.client.recipes.locks.lock.acquisition import SessionAcquisition
+from coord.client.recipes.locks.lock.aio import Lock, LockContext
+from coord.client.recipes.locks.lock.ownership import KeyWatchers, Owned
+from coord.client.recipes.locks.lock.state import Terms
+from coord.client.recipes.locks.lock.steps import (
+    Contender,
+    election_of,
+    lock_of,
+    read_lock_of,
+    semaphore_of,
+    write_lock_of,
+)
 from coord.client.recipes.views.registration.aio import Registration
 from coord.client.recipes.views.registration.checks import CheckFunction, Health, schedule_of
 from coord.client.recipes.views.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
@@ -28,7 +39,6 @@ from coord.client.recipes.workers.partitions.steps import worker_of
 from coord.client.recipes.workers.work.aio import WorkContext
 from coord.client.recipes.workers.work.kinds import require_async
 from coord.client.txn import Key
-from coord.errors import LockLost
 from coord.runtime.loop import Nursery
 
 
@@ -70,6 +80,17 @@ class Session(LeaseHolder):
             self.driver, self.nursery, self._keepalive, self._key_watchers, self._clock, self._requested_ttl_s
         )
 
+    def _context(
+        self,
+        context: type[LockContext[Any]],
+        kind: type[Owned],
+        template: Contender,
+        wait: float | None,
+        in_background: bool = False,
+    ) -> LockContext[Owned]:
+        begin = partial(SessionAcquisition, self, self._key_watchers, kind)
+        return context(self.driver, begin, Terms([template], wait, in_background))
+
     # -- locks
 
     def lock(
@@ -87,9 +108,7 @@ class Session(LeaseHolder):
 
         Tasks that want the same name take turns. Entering raises `SessionLost` if the session is lost.
         """
-        return LockContext(
-            self, self._key_watchers, Lock, lock_of(self.lease_deadline, name, value), wait, release_in_background
-        )
+        return self._context(LockContext, Lock, lock_of(self.lease_deadline, name, value), wait, release_in_background)
 
     def read_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
@@ -99,16 +118,16 @@ class Session(LeaseHolder):
         Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
         fence is higher than that of every earlier writer. Readers at the same time are not ordered by their fences.
         """
-        return LockContext(
-            self, self._key_watchers, Lock, read_lock_of(self.lease_deadline, name, value), wait, release_in_background
+        return self._context(
+            LockContext, Lock, read_lock_of(self.lease_deadline, name, value), wait, release_in_background
         )
 
     def write_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
     ) -> AbstractAsyncContextManager[Lock]:
         """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
-        return LockContext(
-            self, self._key_watchers, Lock, write_lock_of(self.lease_deadline, name, value), wait, release_in_background
+        return self._context(
+            LockContext, Lock, write_lock_of(self.lease_deadline, name, value), wait, release_in_background
         )
 
     def semaphore(
@@ -125,13 +144,8 @@ class Session(LeaseHolder):
         All users of the name must give the same number, because each client counts for itself. Holders at the same time
         are not ordered by their fences.
         """
-        return LockContext(
-            self,
-            self._key_watchers,
-            Lock,
-            semaphore_of(self.lease_deadline, name, permits, value),
-            wait,
-            release_in_background,
+        return self._context(
+            LockContext, Lock, semaphore_of(self.lease_deadline, name, permits, value), wait, release_in_background
         )
 
     # -- elections
@@ -146,7 +160,7 @@ class Session(LeaseHolder):
 
         If the leadership is lost, the block is cancelled, and raises `LeadershipLost`.
         """
-        return LockContext(self, self._key_watchers, Leadership, election_of(self.lease_deadline, name, value), wait)
+        return self._context(LockContext, Leadership, election_of(self.lease_deadline, name, value), wait)
 
     @checked
     def double_barrier(self, name: Key, parties: int) -> DoubleBarrier:
@@ -197,7 +211,7 @@ class Session(LeaseHolder):
     async def _once(self, job: Job, work: Callable[[Run], Awaitable[object]], wait: float | None) -> bool:
         caller, wait = caller_of(self.lease_deadline, job, class_name), job.default_wait_s if wait is None else wait
         try:
-            async with WorkContext(self, self._key_watchers, Run, caller, wait) as run:
+            async with self._context(WorkContext, Run, caller, wait) as run:
                 await withdraw_if_cancelled(run)
                 await self.driver.loop.finish(work(run))
         except AlreadyDone:
@@ -218,13 +232,7 @@ class Session(LeaseHolder):
         The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the session is lost.
         """
         require_async(work)
-        worker = worker_of(self.lease_deadline, group, names)
-        try:
-            async with LockContext(self, self._key_watchers, Lock, worker, None):
-                await work_on_share(self.driver, worker, work)
-        except LockLost:
-            if not self.was_closed:
-                raise
+        await work_on_share(self, self._key_watchers, worker_of(self.lease_deadline, group, names), work)
 
     # -- service discovery
 

@@ -15,12 +15,19 @@ from coord.client.program.arguments import checked
 from coord.client.program.lazy import LazyModule
 from coord.client.recipes.locks.election.sync import BlockingLeadership
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
-from coord.client.recipes.locks.lock.steps import election_of, lock_of, read_lock_of, semaphore_of, write_lock_of
-from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingLock, BlockingLockContext
+from coord.client.recipes.locks.lock.state import Terms
+from coord.client.recipes.locks.lock.steps import (
+    Contender,
+    election_of,
+    lock_of,
+    read_lock_of,
+    semaphore_of,
+    write_lock_of,
+)
+from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingLock, Owned
 from coord.client.recipes.views.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
 from coord.client.recipes.workers.once.sync import BlockingRun
 from coord.client.txn import Key
-from coord.errors import LockLost
 
 if TYPE_CHECKING:
     from coord.client.recipes.locks.barrier import steps as barrier_steps
@@ -68,6 +75,11 @@ class BlockingSession(BlockingLeaseHolder):
         """Return a new session like this one, to be entered; it gets a lease of its own."""
         return BlockingSession(self.driver, self._requested_ttl_s)
 
+    def _context(
+        self, kind: type[Owned], template: Contender, wait: float | None, in_background: bool = False
+    ) -> AcquirableLock[Owned]:
+        return AcquirableLock(self.driver, self._begin, kind, Terms([template], wait, in_background))
+
     # -- locks
 
     def lock(
@@ -86,9 +98,7 @@ class BlockingSession(BlockingLeaseHolder):
 
         Threads that want the same name take turns. Entering raises `SessionLost` if the session is lost.
         """
-        return BlockingLockContext(
-            self, BlockingLock, lock_of(self.lease_deadline, name, value), wait, release_in_background
-        )
+        return self._context(BlockingLock, lock_of(self.lease_deadline, name, value), wait, release_in_background)
 
     def read_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
@@ -98,17 +108,13 @@ class BlockingSession(BlockingLeaseHolder):
         Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
         fence is higher than that of every earlier writer. Readers at the same time are not ordered by their fences.
         """
-        return BlockingLockContext(
-            self, BlockingLock, read_lock_of(self.lease_deadline, name, value), wait, release_in_background
-        )
+        return self._context(BlockingLock, read_lock_of(self.lease_deadline, name, value), wait, release_in_background)
 
     def write_lock(
         self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
     ) -> AcquirableLock[BlockingLock]:
         """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
-        return BlockingLockContext(
-            self, BlockingLock, write_lock_of(self.lease_deadline, name, value), wait, release_in_background
-        )
+        return self._context(BlockingLock, write_lock_of(self.lease_deadline, name, value), wait, release_in_background)
 
     def semaphore(
         self,
@@ -124,8 +130,8 @@ class BlockingSession(BlockingLeaseHolder):
         All users of the name must give the same number, because each client counts for itself. Holders at the same time
         are not ordered by their fences.
         """
-        return BlockingLockContext(
-            self, BlockingLock, semaphore_of(self.lease_deadline, name, permits, value), wait, release_in_background
+        return self._context(
+            BlockingLock, semaphore_of(self.lease_deadline, name, permits, value), wait, release_in_background
         )
 
     @checked
@@ -153,7 +159,7 @@ class BlockingSession(BlockingLeaseHolder):
         If the leadership is lost, `leadership.lost` is set. Calls that depend on it raise `LeadershipLost`, and so does
         the end of the block.
         """
-        return BlockingLockContext(self, BlockingLeadership, election_of(self.lease_deadline, name, value), wait)
+        return self._context(BlockingLeadership, election_of(self.lease_deadline, name, value), wait)
 
     # -- jobs
 
@@ -211,13 +217,7 @@ class BlockingSession(BlockingLeaseHolder):
         The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the session is lost.
         """
         work_kinds.require_plain(work)
-        worker = partitions_steps.worker_of(self.lease_deadline, group, names)
-        try:
-            with BlockingLockContext(self, BlockingLock, worker, None):
-                partitions_sync.work_on_share(self, worker, work)
-        except LockLost:
-            if not self.was_closed:
-                raise
+        partitions_sync.work_on_share(self, partitions_steps.worker_of(self.lease_deadline, group, names), work)
 
     # -- service discovery
 

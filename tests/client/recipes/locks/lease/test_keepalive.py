@@ -151,16 +151,13 @@ def test_a_session_whose_thread_cannot_be_started_leaves_no_lease(monkeypatch: p
             pass
 
 
-def test_a_pending_delete_whose_thread_failed_to_start_is_done_before_the_next_claim(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_release_that_is_left_to_the_background_is_done_before_the_next_claim() -> None:
     """S26: the session removes the key before it claims the name again."""
     with served() as (node, listener), a_client(listener) as client, client.session(ttl=9) as session:
         lock = session.lock("a").__enter__()
-        with no_thread_once(monkeypatch):
-            lock.end("it was given up")
-            session.claims.finish_leaving(lock._contender, False)
-        assert node.keys_below(b"a/") == [lock.key]
+        with listener.lock:
+            lock._entered.leave_soon()
+            assert node.keys_below(b"a/") == [lock.key]
         with session.lock("a", wait=5) as again:
             assert again.fence > lock.fence
 

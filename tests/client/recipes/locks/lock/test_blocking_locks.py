@@ -13,11 +13,10 @@ import pytest
 
 import coord
 from coord.client.clock import boot_time
-from coord.client.recipes.locks.lock.steps import lock_of
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
 from coord.errors import FenceLost, LockLost, LockTimeout, SessionLost
-from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served, wait_until
+from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, pool_in, served, wait_until
 
 
 def test_a_session_is_a_lease_that_lives_as_long_as_its_block() -> None:
@@ -54,7 +53,7 @@ def test_a_release_in_the_background_needs_no_answer_and_each_block_has_a_new_fe
         with lock as held:
             node.is_silent = True
         assert held.is_lost
-        assert not session.claims._claims, "a release that waited in vain would have left a pending delete"
+        assert not session.claims, "a release that waited in vain would have left a pending delete"
         node.is_silent = False
 
 
@@ -263,7 +262,7 @@ def test_an_old_fence_is_refused_after_the_lock_changed_hands() -> None:
             with session.lock("a") as lock:
                 guard = [lock.key, lock.fence]
             with other.session() as next_session, next_session.lock("a"):
-                lock._why_lost = ""  # as if this process had been paused since
+                lock._why_lost = lock._inner._why_lost = ""  # as if this process had been paused since
                 with pytest.raises(FenceLost):
                     client.put("k", b"v", fence=lock)
         assert guard[0] not in node.keys_below(b"")
@@ -294,12 +293,12 @@ def test_a_fork_leaves_the_child_no_lock_of_a_thread_that_it_does_not_have() -> 
     with served() as (node, listener), a_client(listener) as client:
         jobs = client.queue("jobs")
         jobs.put(b"1")
-        with client.session() as session, session.lock("a"):
-            with session.claims.lock, jobs._get_lock:
+        with client.session() as session, session.lock("a") as lock:
+            with jobs._get_lock:
                 child = os.fork()
                 if not child:
                     signal.alarm(5)
-                    session.claims.leave(lock_of(session.lease_deadline, "a"))
+                    lock.leave("the child leaves")
                     os._exit(jobs.get() != b"1")
             assert os.waitpid(child, 0)[1] == 0
             assert len(node.keys_below(b"a/")) == 1
@@ -317,7 +316,7 @@ def child_scenario(session: BlockingSession, lock: coord.BlockingLock, client: B
     seen.append("a" if kv is not None else "gone")
     # A new session of the child is kept alive by a thread of the child.
     with client.session() as own, own.lock("b") as other:
-        wait_until(lambda: getattr(client._driver._portal.keepalive, "_is_running", False))
+        wait_until(lambda: pool_in(client).keepalive._is_running)
         seen.append("b/1")
         other.check()
     session.close()
@@ -341,7 +340,7 @@ def test_an_unanswered_renewal_does_not_delay_closing_the_client() -> None:
     with served() as (node, listener):
         client = a_client(listener, clock=clock)
         client.session(ttl=60).__enter__()
-        wait_until(lambda: getattr(client._driver._portal.keepalive, "_is_running", False))
+        wait_until(lambda: pool_in(client).keepalive._is_running)
         node.is_silent = True
         clock.advance(client, 21)
         wait_until(lambda: len(node.renewals) == 1)

@@ -42,8 +42,8 @@ def a_session() -> Iterator[tuple[MachineNode, BlockingClient, BlockingSession]]
     with served() as (node, listener), a_client(listener) as client, client.session() as session:
         yield node, client, session
         assert node.keys_below(b"a/") == []
-        assert not session.claims._claims
-        assert session.dependents == set()
+        assert not session.claims
+        assert session._inner.dependents == {}
         session.check()
 
 
@@ -102,7 +102,7 @@ def test_the_end_of_the_session_ends_all_waits() -> None:
             shared = session.lock("a")
             shared.__enter__()
             threads = [in_thread(shared.__enter__) for _ in range(3)]
-            wait_until(lambda: len(session.claims._claims._queues[b"a/%x" % session.lease]) == 4)
+            wait_until(lambda: len(session.claims._queues[b"a/%x" % session.lease]) == 4)
         for thread, raised in threads:
             ended(thread)
             assert [type(error) for error in raised] == [SessionLost]

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.locks.lock.aio import WATCH_DELAY_S, KeyWatchers
+from coord.client.recipes.locks.lock.ownership import WATCH_DELAY_S, KeyWatchers
 from coord.client.recipes.session.aio import Session
 from coord.errors import LockLost
 from coord.runtime.current import current_loop

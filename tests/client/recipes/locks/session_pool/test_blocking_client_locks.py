@@ -4,14 +4,15 @@ import contextvars
 import multiprocessing
 import pickle
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
 import pytest
 
-from coord.client.recipes.locks.session_pool import sync
+from coord.client.recipes.locks.session_pool import aio
 from coord.errors import ClientClosed, FenceLost, LockLost, LockTimeout
-from tests.client.recipes.blocking_rig import a_client, served, wait_until
+from tests.client.recipes.blocking_rig import a_client, pool_in, served, wait_until
 
 
 @pytest.fixture
@@ -40,7 +41,7 @@ def test_threads_take_turns(listener, client):
         list(pool.map(add, [lock for some in locks for lock in some]))
     assert client.get("n").value == b"+" * 18
     assert tokens == sorted(set(tokens))
-    assert not client._sessions.blocks
+    assert not pool_in(client).blocks
     assert len(listener.node.leases_left) == 1
     client.close()
     assert not listener.node.leases_left
@@ -50,7 +51,7 @@ def test_threads_take_turns(listener, client):
 
 @pytest.mark.parametrize("make", [lambda client: client.read_lock("a"), lambda client: client.semaphore("a", 3)])
 def test_sharers_hold_together_and_their_sessions_end(listener, client, make, monkeypatch):
-    monkeypatch.setattr(sync, "IDLE_CHECK_S", 0.1)
+    monkeypatch.setattr(aio, "IDLE_CHECK_S", 0.1)
     shared = make(client)
     together = threading.Barrier(3)
 
@@ -61,17 +62,15 @@ def test_sharers_hold_together_and_their_sessions_end(listener, client, make, mo
 
     with ThreadPoolExecutor(6) as pool:
         list(pool.map(hold, range(6)))
-    wait_until(lambda: len(client._sessions._sessions) == 1)
+    wait_until(lambda: len(pool_in(client)._sessions) == 1)
     wait_until(lambda: len(listener.node.leases_left) == 1)
 
 
-def test_a_forgotten_client_ends_its_session_once_it_holds_nothing(listener, monkeypatch):
-    monkeypatch.setattr(sync, "IDLE_CHECK_S", 0.05)
+def test_a_forgotten_client_ends_its_session_once_it_holds_nothing(listener):
     lock = a_client(listener).lock("a").acquire()
     assert not lock.lost.wait(0.2)
     lock.release()
     wait_until(lambda: not listener.node.leases_left)
-    lock._session.driver.close()
 
 
 @pytest.mark.parametrize("wait", [0, 0.05])
@@ -199,7 +198,7 @@ def test_at_the_limit_of_leases_a_reader_gets_the_session_of_another(listener, c
             wait_until(lambda: listener.node.grants > 1)
         assert second.result().key == first.key
         second.result().release()
-    assert not client._sessions.blocks
+    assert not pool_in(client).blocks
 
 
 @pytest.mark.slow
@@ -229,10 +228,11 @@ def test_a_wait_for_a_permit_in_this_client_ends(client):
 
 
 def test_the_first_session_stays_while_it_is_unused(client, monkeypatch):
-    monkeypatch.setattr(sync, "IDLE_CHECK_S", 0.02)
+    monkeypatch.setattr(aio, "IDLE_CHECK_S", 0.02)
     with client.lock("a") as lock:
         pass
-    assert not lock._session.lost.wait(0.2)
+    time.sleep(0.2)
+    assert not lock._inner._session.is_lost
 
 
 @pytest.mark.parametrize("name", ["a", "b", "c"])

@@ -55,7 +55,8 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
     It may be entered again for another round, but only by one task at a time: a session is one party.
     """
 
-    def __init__(self, session: LeaseHolder, party: Party) -> None:
+    def __init__(self, session: LeaseHolder, party: Party, thread: object = None) -> None:
+        self._thread = thread
         self._session = session
         self._party = party
         self._scope = session.driver.loop.scope()
@@ -68,7 +69,7 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
         session.check()
         party = self._party.clone(session.lease_deadline)
         # Two tasks of one session could never be in the barrier together, so the second one is refused.
-        await session.claim(party, party)
+        await session.claim(party, party, task=self._thread)
         self._party, self._scope = party, session.driver.loop.scope()
         session.dependents[self] = None
         has_entered = False

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
-from types import TracebackType
-from typing import Self
+from functools import partial
 
+from coord.client import requests
 from coord.client.clock import ends_at
 from coord.client.program.misuse import true_with_warning
 from coord.client.recipes.locks.barrier import steps
+from coord.client.recipes.locks.barrier.aio import DoubleBarrier
 from coord.client.recipes.locks.barrier.steps import Party
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
+from coord.client.recipes.runner.bridge import Bridged, Entered, run_steps
 from coord.client.recipes.runner.steps import StepsTimeout
-from coord.client.recipes.runner.sync import Runner
+from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
+from coord.client.sync.portal import Portal
 from coord.client.txn import Key, integer, key_bytes, value_bytes
 
 
@@ -29,7 +32,7 @@ class BlockingBarrier:
     """
 
     def __init__(self, driver: BlockingDriver, name: Key) -> None:
-        self._runner = Runner(driver)
+        self._driver = driver
         self._key = key_bytes(name)
 
     def __bool__(self) -> bool:
@@ -41,11 +44,11 @@ class BlockingBarrier:
         With the `lease` of a session, it comes down when the session ends. Otherwise it stays up until it is released.
         `value` is for people who read the key.
         """
-        return self._runner.run(steps.hold(self._key, value_bytes(value), integer(lease, "lease")))
+        return run_steps(self._driver, steps.hold(self._key, value_bytes(value), integer(lease, "lease")))
 
     def release(self) -> bool:
         """Take the barrier down, whoever put it up. Returns False if it was down already."""
-        return self._runner.run(steps.release(self._key))
+        return run_steps(self._driver, steps.release(self._key))
 
     def wait(self, timeout: float | None = None) -> None:
         """Return once the barrier is down; it waits through any outage.
@@ -54,12 +57,12 @@ class BlockingBarrier:
         """
         until = ends_at(timeout)
         try:
-            self._runner.run(steps.await_release(self._key), until)
+            run_steps(self._driver, steps.await_release(self._key), until)
         except StepsTimeout:
             raise TimeoutError(f"the barrier was not released within {timeout:g} s") from None
 
 
-class BlockingDoubleBarrier(AbstractContextManager["BlockingDoubleBarrier"]):
+class BlockingDoubleBarrier(Bridged[DoubleBarrier], AbstractContextManager["BlockingDoubleBarrier"]):
     """A barrier that several parties enter and leave together; made by `BlockingSession.double_barrier`.
 
     It may be entered again for another round, but only by one thread at a time: a session is one party.
@@ -72,33 +75,13 @@ class BlockingDoubleBarrier(AbstractContextManager["BlockingDoubleBarrier"]):
     def __bool__(self) -> bool:
         return true_with_warning("enter it to wait for the others")
 
-    def __enter__(self) -> Self:
+    def _bridge(self) -> Entered[DoubleBarrier]:
         session = self._session
-        session.check()
-        party = self._party.clone(session.lease_deadline)
-        try:
-            # Two threads of one session could never be in the barrier together, so the second one is refused.
-            session.claims.claim(party, party)
-            self._party = party
-            Runner(session.driver, lambda: session.is_lost).run(party.enter())
-        except BaseException as error:
-            # S26: leave no key behind, even after Ctrl-C.
-            session.claims.leave(party)
-            if isinstance(error, StepsTimeout):
-                session.check()
-            raise
-        return self
+        return Entered(
+            session.driver,
+            partial(self._new_barrier, threads.current_task()),
+            lambda barrier: requests.delete_key(barrier._party.key, None),
+        )
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        try:
-            self._session.claims.leave(self._party)
-        except BaseException:
-            # S26: finish in the background what Ctrl-C interrupted.
-            self._session.claims.finish_leaving(self._party, False)
-            raise
-        if kind is None and not self._party.lease_deadline.is_inherited:
-            # A party that failed leaves at once, and does not wait for the others. A forked child is no party (S21): it
-            # and its parent would wait for each other.
-            Runner(self._session.driver).run(self._party.await_others())
+    def _new_barrier(self, task: object, portal: Portal) -> DoubleBarrier:
+        return DoubleBarrier(self._session._holder_on(portal), self._party, task)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord.client.recipes.locks.lock.aio import Ownership
+from coord.client.recipes.locks.lock.ownership import Ownership
 from coord.client.recipes.runner.aio import run
 from coord.errors import FenceLost
 from coord.types import Revision
@@ -43,7 +43,4 @@ class Leadership(Ownership):
         """
         self._session.driver.require_own_run()
         self.check()
-        self._is_resigned = True
-        self._left = self._loop.event()
-        self.end("it was resigned")
-        await self._left.wait()
+        await self._resign("it was resigned")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coord.client.recipes.locks.lock.sync import BlockingOwnership
-from coord.client.recipes.runner.sync import Runner
+from coord.client.recipes.runner.bridge import run_steps
 from coord.errors import FenceLost
 from coord.types import Revision
 
@@ -26,7 +26,7 @@ class BlockingLeadership(BlockingOwnership):
         """
         self.check()
         try:
-            return Runner(self._session.driver).run(self._contender.proclaim(value))
+            return run_steps(self._driver, self._contender.proclaim(value))
         except FenceLost:
             self.end("its key was deleted")
             # S24: the error gives the reason that was noticed first.

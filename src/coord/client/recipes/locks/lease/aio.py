@@ -5,19 +5,31 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, Self
 
 from coord.client import requests
 from coord.client.clock import Clock
 from coord.client.driver import Driver
-from coord.client.recipes.locks.lease.claims import Claim, Claimant, Claims, Dependent, claim_timeout_text, remove_keys
+from coord.client.recipes.locks.lease.claims import (
+    Claim,
+    Claimant,
+    Claims,
+    Dependent,
+    claim_timeout_text,
+    remove_key,
+    remove_keys,
+)
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.recipes.locks.lease.keepalive import KeepAlive, is_renewal_due
+from coord.client.recipes.locks.lease.stalls import Stalls
 from coord.client.recipes.locks.lease.state import LeaseState
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import RETRY_S, StepsTimeout, call
-from coord.errors import CoordError, LockTimeout, OutcomeUnknown
+from coord.client.recipes.runner.steps import RETRY_S, Steps, StepsTimeout, call
+from coord.client.requests import Request
+from coord.errors import ClientClosed, CoordError, FenceLost, LockTimeout, OutcomeUnknown
 from coord.runtime.loop import Loop, Nursery
-from coord.types import LeaseId
+from coord.types import LEASE_ID_MAX, LeaseId
 
 _CLOSING_PASSES: Final = 3
 """The passes of asyncio's event loop until the blocks of a dropped generator have begun to end."""
@@ -40,13 +52,19 @@ class LeaseHolder(LeaseState):
         self.dependents: dict[Dependent, None] = {}
         """What ends with the session: locks, leaderships and waits."""
         self._keepalive = keepalive
+        self._is_closed = False
+        self._waits_at_limit = True
+        """False if its owner tries again by itself, and needs to know of each refusal."""
         self._ended = self._loop.event()
         self._claims = Claims()
+        self._on_end: Callable[[], object] = lambda: None
 
     async def __aenter__(self) -> Self:
         self.driver.require_own_run()
-        lease_deadline = self._choose_lease(self.driver.core.rotation.random)
-        lease = lease_deadline.lease
+        self._note_entry()
+        # The client chooses the id. So a retry asks for the same lease, and a grant without an answer can be revoked.
+        lease = LeaseId(self.driver.core.rotation.random.randint(1, LEASE_ID_MAX))
+        lease_deadline = LeaseDeadline(self._clock, lease, stalls=Stalls(self._clock))
         sent_at = self._clock()
         grant = requests.lease_grant(self._requested_ttl_s, lease)
         try:
@@ -108,18 +126,19 @@ class LeaseHolder(LeaseState):
     def end(self) -> None:
         """Cancel what depends on the session, because its lease is lost."""
         self._ended.set()
+        self._on_end()
         for dependent in tuple(self.dependents):
             dependent.end(self.why_lost)
         self._claims.wake_all()
 
-    async def claim(self, claimant: Claimant, shared: object, deadline: float = math.inf) -> None:
-        """Claim a key for one task, until `leave`.
+    async def claim(self, claimant: Claimant, shared: object, deadline: float = math.inf, task: object = None) -> None:
+        """Claim a key until `leave`, for this task or for `task`, which is a thread of a blocking client.
 
         While another task has the key, or it is still to be removed (S26), this waits. Raises `LockTimeout` at the
         deadline, and `ValueError` if the key was claimed through another object than `shared`.
         """
         self.driver.require_own_run()
-        claim = Claim(claimant, shared, self._loop.task())
+        claim = Claim(claimant, shared, task or self._loop.task())
         try:
             has_key = self._claims.join(claim)
         except ValueError:
@@ -170,12 +189,28 @@ class LeaseHolder(LeaseState):
         """Let the next task have a key at once. The caller sees to its delete."""
         self._claims.leave(claimant)
 
+    def _release_in_background(self, claimant: Claimant, delete: Request[None]) -> None:
+        """Send the fenced delete of a key, and do not wait for it. It needs a task only if it fails."""
+
+        def on_error(error: Exception) -> None:
+            if not isinstance(error, FenceLost | ClientClosed):
+                self.nursery.start_soon(self._retry, partial(remove_key, claimant.key, self.lease, delete.fence))
+
+        with suppress(ClientClosed):
+            self.driver.post(delete, on_error)
+        self.unclaim(claimant)
+
     async def _retry_delete(self, claimant: Claimant) -> None:
         """Remove a key that could not be removed in time. Until then, the session cannot queue there again."""
-        while not self.is_lost:
-            # Whatever fails, the key must go, and the error must not end the client.
-            with suppress(Exception):
-                await run(self.driver, claimant.leave())
-                break
-            await self._loop.sleep(RETRY_S)
+        await self._retry(claimant.leave)
         self._claims.leave(claimant)
+
+    async def _retry(self, removal: Callable[[], Steps[object]]) -> None:
+        """S26: whatever fails, the key must go. Otherwise it would hold its name for as long as the session lives."""
+        while not self.is_lost:
+            # After `FenceLost` the key is gone, or is a newer one. No other error may end the client.
+            with suppress(Exception):
+                with suppress(FenceLost):
+                    await run(self.driver, removal())
+                return
+            await self._loop.sleep(RETRY_S)

@@ -95,8 +95,7 @@ class Claim:
 class Claims:
     """The claims of a session: a queue for each key, whose first claim has the key.
 
-    Ctrl-C may come between any two steps, and `leave` then cleans up. No step visits a whole queue: thousands of tasks
-    may join one at once, and must not block the event loop.
+    No step visits a whole queue: thousands of tasks may join one at once, and must not block the event loop.
     """
 
     _queues: dict[bytes, OrderedDict[int, Claim]] = field(factory=dict)

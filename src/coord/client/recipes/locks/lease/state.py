@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from random import Random
 
 from coord.client.clock import Clock
 from coord.client.program.forks import Unpicklable
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
-from coord.client.recipes.locks.lease.stalls import Stalls
 from coord.client.txn import integer
-from coord.types import LEASE_ID_MAX, LeaseId
+from coord.types import LeaseId
 
 
 class LeaseState(Unpicklable, ABC):
@@ -22,17 +20,12 @@ class LeaseState(Unpicklable, ABC):
         self.lease_deadline: LeaseDeadline = LeaseDeadline(clock, LeaseId(0))
         self.lease_deadline.lose(f"it was not entered: write `{keyword} client.session() as session:`")
         self._was_entered = False
-        self._is_closed = False
-        self._waits_at_limit = True
-        """False if its owner tries again by itself, and needs to know of each refusal."""
 
-    def _choose_lease(self, random: Random) -> LeaseDeadline:
-        """Return the lease to ask for. Raises `ValueError` the second time."""
+    def _note_entry(self) -> None:
+        """Raise `ValueError` the second time."""
         if self._was_entered:
             raise ValueError("a session can only be entered once: make another one with client.session()")
         self._was_entered = True
-        # The client chooses the id. So a retry asks for the same lease, and a grant without an answer can be revoked.
-        return LeaseDeadline(self._clock, LeaseId(random.randint(1, LEASE_ID_MAX)), stalls=Stalls(self._clock))
 
     @property
     def lease(self) -> LeaseId:

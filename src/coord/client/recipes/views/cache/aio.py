@@ -30,12 +30,14 @@ class RangeCache:
     wait.
     """
 
-    def __init__(self, driver: Driver, start: bytes, end: bytes, timeout: float | None) -> None:
+    def __init__(
+        self, driver: Driver, start: bytes, end: bytes, timeout: float | None, state: CacheState | None = None
+    ) -> None:
         self._driver = driver
         self._start = start
         self._end = end
         self._timeout = timeout
-        self._state = CacheState()
+        self._state = state or CacheState()
         self._watch: Watch | None = None
 
     async def __aenter__(self) -> Self:
@@ -54,7 +56,7 @@ class RangeCache:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._close_watch()
+        self.close_watch()
 
     @property
     def kvs(self) -> dict[bytes, KeyValue]:
@@ -88,7 +90,7 @@ class RangeCache:
             # An old copy is better than none, and any error may be transient.
             if self._watch is None:
                 await self._driver.loop.sleep(RELIST_PAUSE_S)
-            await self._close_watch()
+            self.close_watch()
 
     async def _read(self, timeout: float | None) -> None:
         found = await Methods(self._driver).range_response(self._start, range_end=self._end, timeout=timeout)
@@ -99,9 +101,10 @@ class RangeCache:
         watch = Watch(self._driver, WatchState(0, self._start, self._end, self._state.revision + 1), timeout)
         self._watch = await watch.__aenter__()
 
-    async def _close_watch(self) -> None:
+    def close_watch(self) -> None:
+        """Stop following. The next wait reads again."""
         if self._watch is not None:
-            await self._watch.__aexit__(None, None, None)
+            self._watch.close(ClientClosed("the watch was closed"))
             self._watch = None
 
 

@@ -8,10 +8,10 @@ from typing import Self
 
 from coord.client.clock import ends_at
 from coord.client.program.misuse import true_with_warning
-from coord.client.recipes.runner.sync import POLL_S
 from coord.client.recipes.views.cache.sync import BlockingRangeCache
 from coord.client.recipes.views.observer.state import Owner, owner_among
 from coord.client.sync.driver import BlockingDriver
+from coord.client.sync.portal import POLL_S
 from coord.client.txn import Key, key_bytes
 from coord.protocol.locks import interval_of
 

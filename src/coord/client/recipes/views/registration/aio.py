@@ -4,45 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Protocol
+from typing import Any
 
-from coord.client.driver import Driver
 from coord.client.program.arguments import checked
 from coord.client.recipes.locks.lease.aio import LeaseHolder
-from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.recipes.outages import PAUSE_S, is_outage
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.views.registration.checks import CheckSchedule, Health, watch_health
 from coord.client.recipes.views.registration.steps import InstanceClaim, Registrar, RegistrationState, instance_claim
 from coord.errors import ClientClosed, CoordError, NotFound
-from coord.runtime.loop import Nursery
-
-
-class SessionPort(Protocol):
-    """What a registration needs of its session, which may be a blocking one."""
-
-    driver: Driver
-    nursery: Nursery
-
-    @property
-    def lease_deadline(self) -> LeaseDeadline:
-        """The lease of the session."""
-
-    @property
-    def was_closed(self) -> bool:
-        """True if the program closed the session."""
-
-    async def claim(self, claim: InstanceClaim, shared: object, /) -> None:
-        """Claim the key of the registration."""
-
-    async def leave(self, claim: InstanceClaim, /) -> object:
-        """Remove the key, and give up the claim."""
-
-    async def wait_lost(self) -> None:
-        """Return once the session is lost or closed."""
-
-    def clone(self) -> LeaseHolder:
-        """Return a new session, to be entered; it gets a lease of its own."""
 
 
 class Registration(RegistrationState, AbstractAsyncContextManager["Registration"]):
@@ -58,10 +28,16 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
     """
 
     def __init__(
-        self, session: SessionPort, registrar: Registrar, health: Health, schedule: CheckSchedule | None
+        self,
+        session: LeaseHolder,
+        registrar: Registrar,
+        health: Health,
+        schedule: CheckSchedule | None,
+        thread: object = None,
     ) -> None:
         super().__init__(registrar, session.lease_deadline.lease)
         self._session = session
+        self._thread = thread
         self._loop = session.driver.loop
         self._health = health
         self._schedule = schedule
@@ -75,7 +51,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         session, registrar = self._session, self._registrar
         session.lease_deadline.check()
         claim = instance_claim(registrar.service, session.lease_deadline.lease)
-        await session.claim(claim, claim)
+        await session.claim(claim, claim, task=self._thread)
         self._reset(claim)
         try:
             registrar.move_to(session.lease_deadline.lease)
@@ -183,7 +159,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
                 self._last_error = str(error) or repr(error)
             await self._loop.sleep(PAUSE_S)
 
-    async def _keep_under(self, session: SessionPort) -> None:
+    async def _keep_under(self, session: LeaseHolder) -> None:
         """Keep the instance registered under a session's lease, until that is lost."""
         async with self._loop.nursery() as nursery:
             nursery.start_soon(self._reconcile, session)
@@ -193,7 +169,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         self._last_error = session.lease_deadline.why_lost
         self._notify()
 
-    async def _reconcile(self, session: SessionPort) -> None:
+    async def _reconcile(self, session: LeaseHolder) -> None:
         while True:
             desired_changed = self._desired_changed
             try:

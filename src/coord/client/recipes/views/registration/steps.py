@@ -126,7 +126,11 @@ class RegistrationState(ABC):
         self._is_entered = False
 
     def __bool__(self) -> bool:
-        return self._is_entered or true_with_warning("enter it and test `.is_registered`")
+        return self._is_open or true_with_warning("enter it and test `.is_registered`")
+
+    @property
+    def _is_open(self) -> bool:
+        return self._is_entered
 
     def __repr__(self) -> str:
         state = "registered" if self.is_registered else f"not registered: {self.why_not}"

@@ -12,11 +12,6 @@ from coord.client.recipes.workers.work.aio import HeldWork
 class Run(HeldRun, HeldWork):
     """A run of a job; `Session.once` gives it to the work. Pass it to writes as `fence=run`, like a lock."""
 
-    @property
-    def id(self) -> str:
-        """The id, or the start of the period."""
-        return self._contender.value.decode()
-
 
 async def withdraw_if_cancelled(run: Run) -> None:
     """Raise a cancellation that has come together with the answer that began a run."""

@@ -49,6 +49,11 @@ class HeldRun(Held):
     """A run that notes what its work learns of a loss. Work that knows of it may return half done."""
 
     @property
+    def id(self) -> str:
+        """The id, or the start of the period."""
+        return self._contender.value.decode()
+
+    @property
     def _completion(self) -> Completion:
         return cast("_Caller", self._contender).completion
 

@@ -12,11 +12,6 @@ class BlockingRun(HeldRun, BlockingLock):
     """A run of a job; `BlockingSession.once` gives it to the work. Pass it to writes as `fence=run`, like a lock."""
 
     @property
-    def id(self) -> str:
-        """The id, or the start of the period."""
-        return self._contender.value.decode()
-
-    @property
     def lost(self) -> threading.Event:
         """An event that is set once it is lost. Threads can wait for it."""
         self._completion.watches_loss = True

@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from coord.client.driver import Driver
+from coord.client.recipes.locks.lease.aio import LeaseHolder
+from coord.client.recipes.locks.lock.acquisition import SessionAcquisition
+from coord.client.recipes.locks.lock.aio import Lock, LockContext
+from coord.client.recipes.locks.lock.ownership import KeyWatchers
+from coord.client.recipes.locks.lock.state import Terms
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.workers.partitions.steps import LEFT, MOVED, HeldName, Worker
+from coord.errors import LockLost
 from coord.runtime.loop import Scope
 
 
@@ -27,7 +34,20 @@ class Partition(HeldName):
         self._scope.cancel()
 
 
-async def work_on_share(driver: Driver, worker: Worker, work: Callable[[Partition], Awaitable[object]]) -> None:
+async def work_on_share(
+    session: LeaseHolder, key_watchers: KeyWatchers, worker: Worker, work: Callable[[Partition], Awaitable[object]]
+) -> None:
+    """Be a member of a group until the session is closed. Raises `LockLost` if the session is lost."""
+    begin = partial(SessionAcquisition, session, key_watchers, Lock)
+    try:
+        async with LockContext(session.driver, begin, Terms([worker], None)):
+            await _start_and_stop(session.driver, worker, work)
+    except LockLost:
+        if not session.was_closed:
+            raise
+
+
+async def _start_and_stop(driver: Driver, worker: Worker, work: Callable[[Partition], Awaitable[object]]) -> None:
     """Start and stop work until something fails. Raises the first error, after all work has ended."""
     owned: dict[Contender, Partition] = {}
     errors: list[Exception] = []

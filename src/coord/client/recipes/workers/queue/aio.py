@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager
 from random import Random
-from typing import cast
 
 from coord.client.driver import Driver
 from coord.client.program.arguments import checked
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.workers.queue import inspect, steps
-from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S, Consumer, consumer_of
+from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S, HeldItem, consumer_of
 from coord.client.recipes.workers.queue.inspect import QueueCounts, SetAsideItem
 from coord.client.recipes.workers.queue.layout import checked_delay
 from coord.client.recipes.workers.queue.state import state_of
@@ -20,26 +19,8 @@ from coord.client.recipes.workers.work.aio import HeldWork, WorkContext
 from coord.client.txn import Key, key_bytes, value_bytes
 
 
-class Item(HeldWork):
+class Item(HeldItem, HeldWork):
     """An item that this worker holds; made by `Queue.claim`. Pass it to writes as `fence=item`, like a lock."""
-
-    @property
-    def value(self) -> bytes:
-        """What was put."""
-        return self._contender.value
-
-    @property
-    def attempt(self) -> int:
-        """The number of this attempt, from 1. A claim that was handed back does not count."""
-        return self._consumer.attempt
-
-    @property
-    def _consumer(self) -> Consumer:
-        return cast("Consumer", self._contender)
-
-    def retry_after(self, delay: float) -> None:
-        """If this attempt fails, let the item wait for `delay` seconds, whatever `retry_delays` says."""
-        self._consumer.retry_delay_s = checked_delay(delay)
 
     async def hand_back(self, *, delay: float = 0) -> None:
         """Give the item back without using an attempt. It is free again after `delay` seconds.
@@ -50,10 +31,7 @@ class Item(HeldWork):
         self._session.driver.require_own_run()
         self.check()
         self._consumer.hand_back_delay_s = checked_delay(delay)
-        self._is_resigned = True
-        self._left = self._loop.event()
-        self.end("it was handed back")
-        await self._left.wait()
+        await self._resign("it was handed back")
 
 
 class Queue:
@@ -98,7 +76,7 @@ class Queue:
         is lost, the block raises `LockLost`, as that of a lock does. A session may hold many claims.
         """
         consumer = consumer_of(session.lease_deadline, self._state, self._prefix, attempts, retry_delays)
-        return WorkContext(session, session._key_watchers, Item, consumer, wait)
+        return session._context(WorkContext, Item, consumer, wait)
 
     async def counts(self) -> QueueCounts:
         """Return how many items wait, are delayed, run and are set aside, and the age of the oldest."""

@@ -19,6 +19,7 @@ from coord.client import op, requests
 from coord.client.core.retry import is_at_limit
 from coord.client.recipes.locks.lease.claims import remove_key
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_with_lease
+from coord.client.recipes.locks.lock.state import Held
 from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, is_outage, report_wait
 from coord.client.recipes.runner.steps import Answer, AwaitChange, Pause, Reply, Steps
 from coord.client.recipes.workers.queue.head import Stored, read_head
@@ -555,6 +556,28 @@ def checked_retries(attempts: int, retry_delays: Iterable[float]) -> tuple[float
     ):
         raise ValueError(f"retry_delays is a list of seconds, such as [0, 5, 20], not {retry_delays!r:.40}")
     return delays_s
+
+
+class HeldItem(Held):
+    """What the items of both clients have in common."""
+
+    @property
+    def value(self) -> bytes:
+        """What was put."""
+        return self._contender.value
+
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt, from 1. A claim that was handed back does not count."""
+        return self._consumer.attempt
+
+    @property
+    def _consumer(self) -> Consumer:
+        return cast("Consumer", self._contender)
+
+    def retry_after(self, delay: float) -> None:
+        """If this attempt fails, let the item wait for `delay` seconds, whatever `retry_delays` says."""
+        self._consumer.retry_delay_s = checked_delay(delay)
 
 
 def consumer_of(

@@ -5,17 +5,16 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
-from typing import cast
 
 from coord.client.clock import ends_at
 from coord.client.program import forks
 from coord.client.program.arguments import checked
 from coord.client.recipes.locks.lock.sync import BlockingLock
+from coord.client.recipes.runner.bridge import run_steps
 from coord.client.recipes.runner.steps import StepsTimeout
-from coord.client.recipes.runner.sync import Runner
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.recipes.workers.queue import inspect, steps
-from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S, Consumer, consumer_of
+from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S, HeldItem, consumer_of
 from coord.client.recipes.workers.queue.inspect import QueueCounts, SetAsideItem
 from coord.client.recipes.workers.queue.layout import checked_delay
 from coord.client.recipes.workers.queue.state import state_of
@@ -25,26 +24,8 @@ from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, key_bytes, value_bytes
 
 
-class BlockingItem(BlockingLock):
+class BlockingItem(HeldItem, BlockingLock):
     """An item that this worker holds; made by `BlockingQueue.claim`. Pass it to writes as `fence=item`, like a lock."""
-
-    @property
-    def value(self) -> bytes:
-        """What was put."""
-        return self._contender.value
-
-    @property
-    def attempt(self) -> int:
-        """The number of this attempt, from 1. A claim that was handed back does not count."""
-        return self._consumer.attempt
-
-    @property
-    def _consumer(self) -> Consumer:
-        return cast("Consumer", self._contender)
-
-    def retry_after(self, delay: float) -> None:
-        """If this attempt fails, let the item wait for `delay` seconds, whatever `retry_delays` says."""
-        self._consumer.retry_delay_s = checked_delay(delay)
 
     def hand_back(self, *, delay: float = 0) -> None:
         """Give the item back without using an attempt. It is free again after `delay` seconds.
@@ -82,7 +63,7 @@ class BlockingQueue:
 
     def put(self, value: bytes, *, delay: float = 0) -> None:
         """Add an item at the end, or one that waits for `delay` seconds. After `OutcomeUnknown` it may be added."""
-        Runner(self._driver).run(steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay)))
+        run_steps(self._driver, steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay)))
 
     @checked
     def claim(
@@ -108,12 +89,12 @@ class BlockingQueue:
 
     def counts(self) -> QueueCounts:
         """Return how many items wait, are delayed, run and are set aside, and the age of the oldest."""
-        return Runner(self._driver).run(inspect.counts(self._state, self._prefix))
+        return run_steps(self._driver, inspect.counts(self._state, self._prefix))
 
     @checked
     def list_set_aside(self, *, limit: int = 100, after: Key = "") -> list[SetAsideItem]:
         """Return items that are set aside, with their last errors. For the next ones, pass the last id as `after`."""
-        return Runner(self._driver).run(inspect.list_set_aside(self._prefix, limit, after))
+        return run_steps(self._driver, inspect.list_set_aside(self._prefix, limit, after))
 
     @checked
     def put_back(self, ids: Iterable[Key] | None = None) -> int:
@@ -121,7 +102,7 @@ class BlockingQueue:
 
         None means all. An id that is not set aside is skipped. So after an error, call it again.
         """
-        return Runner(self._driver).run(inspect.put_back(self._state, self._prefix, ids))
+        return run_steps(self._driver, inspect.put_back(self._state, self._prefix, ids))
 
     def get(self, timeout: float | None = None) -> bytes:
         """Wait for the first item, remove it, and return it. It waits through any outage.
@@ -151,12 +132,11 @@ class BlockingQueue:
         raise TimeoutError(f"no item within {timeout:g} s: other threads wait for one")
 
     def _take_first(self, until: float) -> bytes:
-        runner = Runner(self._driver)
         while True:
-            for item in runner.run(steps.first_items(self._state, self._prefix), until):
+            for item in run_steps(self._driver, steps.first_items(self._state, self._prefix), until):
                 # Leave time for the answer even at the deadline. Without the answer, the item could be taken and lost.
                 left_s = max(until - time.monotonic(), self._driver.cleanup_timeout_s)
-                is_taken = runner.run(steps.take(self._prefix, item, min(left_s, self._driver.timeout)))
+                is_taken = run_steps(self._driver, steps.take(self._prefix, item, min(left_s, self._driver.timeout)))
                 if is_taken:
                     return item.value
                 if is_taken is None:

@@ -100,8 +100,9 @@ class Slots:
                 nursery.start_soon(self._serve, slot, routine)
             try:
                 await self.wait_stopping()
-            finally:
-                self.is_stopping = True  # also after a cancellation
+            except BaseException:
+                self.stop(0)  # a cancellation hands all work over at once
+                raise
 
     async def wait_stopping(self) -> None:
         """Return once it stops."""

@@ -7,22 +7,20 @@ from __future__ import annotations
 
 import queue
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final
 
-from coord.client.driver import Driver
 from coord.client.program.arguments import checked
 from coord.client.program.log import LOG
-from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder, keepalive_of
-from coord.client.recipes.locks.lock.aio import KeyWatchers
+from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.locks.lock.state import Held
-from coord.client.recipes.runner.sync import POLL_S
+from coord.client.recipes.locks.session_pool.sync import pool_of
+from coord.client.recipes.runner.bridge import run_to_end, settle
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.workers.once.sync import BlockingRun
 from coord.client.recipes.workers.partitions.sync import BlockingPartition
-from coord.client.recipes.workers.queue.aio import Item
 from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.workers.queue.sync import BlockingItem
 from coord.client.recipes.workers.supervisor import routines
@@ -32,7 +30,7 @@ from coord.client.recipes.workers.supervisor.slots import Slots
 from coord.client.recipes.workers.work.kinds import TAKES_PLAIN, is_undone, require_plain
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
-from coord.client.sync.portal import Failed
+from coord.client.sync.portal import Portal
 from coord.client.txn import Key
 
 STUCK_THREADS_MAX: Final = 32
@@ -56,7 +54,7 @@ class BlockingSupervisor:
     """
 
     def __init__(self, session: BlockingLeaseHolder, grace: float) -> None:
-        self._session = session
+        self._ttl_s = session._requested_ttl_s
         self._driver: BlockingDriver = session.driver
         self._slots = Slots(grace)
         self._pool = _Pool()
@@ -77,7 +75,7 @@ class BlockingSupervisor:
         Work that lasts longer than `time_limit` seconds has failed, and its item is lost. The rest is as for
         `Queue.claim`.
         """
-        handler = self._in_thread(work, partial(_SupervisedItem, self._session))
+        handler = self._in_thread(work, partial(BlockingItem, self._driver))
         self._slots.add(*routines.consumers(name, handler, concurrency, attempts, retry_delays, time_limit))
 
     @checked
@@ -86,7 +84,7 @@ class BlockingSupervisor:
 
         Work that raises keeps its name, and begins again after a pause that grows from 1 s to 30 s.
         """
-        self._slots.add_only("group", group, routines.member(group, names, self._in_thread(work, _blocking_partition)))
+        self._slots.add_only("group", group, routines.member(group, names, self._in_thread(work, BlockingPartition)))
 
     @checked
     def job(
@@ -105,7 +103,7 @@ class BlockingSupervisor:
         The current period counts too. Work that raises, or lasts longer than `time_limit` seconds, is tried again while
         its period lasts. The pause before that grows from 1 s to 10 minutes.
         """
-        handler = self._in_thread(work, self._blocking_run)
+        handler = self._in_thread(work, partial(BlockingRun, self._driver))
         self._slots.add_only(
             "job", name, routines.caller(name, handler, every, cron, timezone, at_most_once, time_limit)
         )
@@ -117,17 +115,11 @@ class BlockingSupervisor:
 
         An exception from a signal handler, such as Ctrl-C, hands all work over at once.
         """
-        # If this thread made the call itself, Ctrl-C would end the program before the work is handed over.
-        ended: Future[None] = Future()
-        threads.start(_settle, ended, self._run, name="coord supervisor")
+        portal = self._driver.portal
         try:
-            while not wait([ended], POLL_S).done:
-                pass
-        except BaseException:
-            self.stop(0)
-            wait([ended])
-            raise
-        ended.result()
+            run_to_end(portal, partial(self._serve, portal))
+        finally:
+            self._pool.close()
 
     @checked
     def stop(self, grace: float | None = None) -> None:
@@ -149,23 +141,11 @@ class BlockingSupervisor:
         with as_main_program(lambda at_once: self.stop(0 if at_once else None)):
             self.run()
 
-    def _run(self) -> None:
-        try:
-            self._driver.run(self._serve)
-        except Failed as failed:
-            raise failed.error from failed.error.__cause__
-        finally:
-            self._pool.close()
-
-    async def _serve(self, driver: Driver) -> None:
-        nursery, keepalive = self._driver.portal.nursery, keepalive_of(self._driver)
-        watchers, ttl_s = KeyWatchers(driver.loop, nursery), self._session._requested_ttl_s
-        await self._slots.run(Session(driver, nursery, keepalive, watchers, self._driver.clock, ttl_s))
-
-    def _blocking_run(self, run: Held) -> BlockingRun:
-        twin = BlockingRun(self._session, run._contender)
-        twin._mark_owned()
-        return twin
+    async def _serve(self, portal: Portal) -> None:
+        pool = pool_of(portal)
+        await self._slots.run(
+            Session(portal.driver, portal.nursery, pool.keepalive, pool.key_watchers, portal.clock, self._ttl_s)
+        )
 
     def _in_thread(self, work: Callable[[Any], object], twin_of: Callable[[Any], Held]) -> Handler:
         """Return a handler that runs `work` in a thread, with the blocking twin of what the handler holds."""
@@ -204,33 +184,6 @@ class BlockingSupervisor:
         outcome.add_done_callback(stuck.discard)
 
 
-class _SupervisedItem(BlockingItem):
-    """The blocking twin of an item that a slot has claimed."""
-
-    def __init__(self, session: BlockingLeaseHolder, item: Item) -> None:
-        super().__init__(session, item._contender)
-        self._item = item
-        self._mark_owned()
-
-    def leave(self, why: str, in_background: bool = False) -> bool:
-        """Hand it back now. The slot's block ends only with the thread."""
-        self.end(why)
-        try:
-            return self._session.driver.run(self._leave_claim, why)
-        except Failed as failed:
-            raise failed.error from failed.error.__cause__
-
-    async def _leave_claim(self, _: Driver, why: str) -> bool:
-        item = self._item
-        item._is_resigned = True
-        item.end(why)
-        return await item._session.leave(item._contender)
-
-
-def _blocking_partition(partition: Held) -> BlockingPartition:
-    return BlockingPartition(partition._contender)
-
-
 def _perform(work: Callable[[Any], object], held: Held) -> None:
     # A handler of the log may be slow, and must not keep the client's thread from renewing leases.
     with logging_failure(held):
@@ -238,15 +191,6 @@ def _perform(work: Callable[[Any], object], held: Held) -> None:
     if is_undone(result):
         raise NotRun
     held._note_return()
-
-
-def _settle(outcome: Future[None], call: Callable[[], None]) -> None:
-    try:
-        call()
-    except BaseException as error:
-        outcome.set_exception(error)
-    else:
-        outcome.set_result(None)
 
 
 class _Pool:
@@ -279,4 +223,4 @@ class _Pool:
 
     def _serve(self) -> None:
         while (task := self._calls.get()) is not None:
-            _settle(*task)
+            settle(*task)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from types import TracebackType
 from typing import cast
 
-from coord.client.recipes.locks.lock.aio import Lock, LockContext, Owned
+from coord.client.recipes.locks.lock.aio import Lock, LockContext
+from coord.client.recipes.locks.lock.ownership import Owned
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
 
@@ -42,7 +43,7 @@ class WorkContext(LockContext[Owned]):
                 work.note_outcome(error)
                 # A failure is recorded on leaving, where no cancellation can take the place of its error.
                 if error is None:
-                    await run(self._session.driver, work.record())
+                    await run(self._driver, work.record())
             except BaseException as raised:
                 await super().__aexit__(type(raised), raised, raised.__traceback__)
                 raise

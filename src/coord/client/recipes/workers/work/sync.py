@@ -7,16 +7,21 @@ from types import TracebackType
 from typing import cast
 
 from coord.client.clock import ends_at
-from coord.client.recipes.locks.lock.sync import BlockingLockContext, Owned
+from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
+from coord.client.recipes.locks.lock.state import Terms
+from coord.client.recipes.locks.lock.sync import AcquirableLock, Owned
+from coord.client.recipes.runner.bridge import run_steps
 from coord.client.recipes.runner.steps import StepsTimeout
-from coord.client.recipes.runner.sync import Runner
 from coord.client.recipes.workers.work.steps import Work
 from coord.client.sync import threads
 from coord.errors import CoordError
 
 
-class BlockingWorkContext(BlockingLockContext[Owned]):
+class BlockingWorkContext(AcquirableLock[Owned]):
     """Holds a `Work`; like `WorkContext`, for threads."""
+
+    def __init__(self, session: BlockingLeaseHolder, kind: type[Owned], work: Work, wait: float | None) -> None:
+        super().__init__(session.driver, session._begin, kind, Terms([work], wait))
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -30,10 +35,10 @@ class BlockingWorkContext(BlockingLockContext[Owned]):
 
     def acquire(self) -> Owned:
         """Refuse, because only the end of a block says whether the work has succeeded."""
-        raise TypeError(f"hold the {self._templates[0].name} by a `with` block, whose end records the outcome")
+        raise TypeError(f"hold the {self._terms.templates[0].name} by a `with` block, whose end records the outcome")
 
     def _record(self, error: BaseException | None) -> None:
-        driver = self._session.driver
+        driver = self._driver
         block = self._block_of(threads.current_task(), None)
         owned = None if block is None else block.held
         if owned is None or owned.is_lost:
@@ -41,7 +46,7 @@ class BlockingWorkContext(BlockingLockContext[Owned]):
         work = cast("Work", owned._contender)
         work.note_outcome(error)
         if error is None:
-            Runner(driver).run(work.record())
+            run_steps(driver, work.record())
         elif isinstance(error, Exception):
             with suppress(CoordError, StepsTimeout):
-                Runner(driver).run(work.record(), ends_at(driver.timeout))
+                run_steps(driver, work.record(), ends_at(driver.timeout))

@@ -1,0 +1,137 @@
+"""A lock or a leadership on the event loop, and the watch on its key."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from coord.client.program.forks import Unpicklable
+from coord.client.recipes.locks.lease.aio import LeaseHolder
+from coord.client.recipes.locks.lock.block_scope import BlockScope
+from coord.client.recipes.locks.lock.state import RELEASED, Held
+from coord.client.recipes.locks.lock.steps import Contender
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner.steps import RETRY_S
+from coord.errors import ClientClosed
+from coord.runtime.loop import Event, Loop, Nursery, Scope
+
+WATCH_DELAY_S: Final = 0.02
+"""A watch costs two more requests, which a shorter block is not worth. It begins in the past, so it misses nothing."""
+
+
+class Ownership(Held):
+    """A lock or a leadership that is held.
+
+    If it is lost, or may be lost, its block is cancelled, and raises `LockLost` or `LeadershipLost`.
+    """
+
+    _release: Callable[[], Awaitable[object]]
+    """Ends its acquisition."""
+
+    def __init__(self, session: LeaseHolder, contender: Contender) -> None:
+        super().__init__(contender)
+        self._session = session
+        self._loop = session.driver.loop
+        self._scope = BlockScope(self._loop, self._loop.task())
+        self._watching: Scope | None = None
+        self._is_resigned = False
+        self._left: Event | None = None
+        """Set when its block has ended. It is made only if a task waits for that."""
+
+    @property
+    def has_failed(self) -> bool:
+        """True if it is lost, and the program did not resign it."""
+        return self.is_lost and not self._is_resigned
+
+    def end(self, why: str) -> None:
+        """Mark it as lost, and cancel its block."""
+        super().end(why)
+        self._scope.scope.cancel()
+
+    async def _resign(self, why: str) -> None:
+        """End it without an error, and return when its block has ended."""
+        self._is_resigned = True
+        self._left = self._loop.event()
+        self.end(why)
+        await self._left.wait()
+
+    async def _remove_keys(self, why: str) -> bool:
+        """End it without an error, and let the next one have it although its block goes on."""
+        self._is_resigned = True
+        self.end(why)
+        return await self._session._leave_all(self._contenders, None)
+
+    def mark_released(self) -> None:
+        """Mark it as released, because its block has ended."""
+        super().end(RELEASED)
+        if self._watching is not None:
+            self._watching.cancel()
+
+    async def watch_key(self) -> None:
+        """Watch its key while it is held, and end it if the key is no longer its own."""
+        with self._loop.scope() as self._watching:
+            if len(self._contenders) == 1:
+                await self._watch(self._contender)
+                return
+            async with self._loop.nursery() as nursery:
+                for contender in self._contenders:
+                    nursery.start_soon(self._watch, contender)
+
+    async def _watch(self, contender: Contender) -> None:
+        # It may be released before this task first runs, and then nobody cancels the task.
+        while not self._is_over:
+            try:
+                why = await run(self._session.driver, contender.watch_key())
+            except ClientClosed:
+                return
+            except Exception:
+                # The key could not be read. Until it can, the lease's deadline and the fence protect the owner's work.
+                await self._loop.sleep(RETRY_S)
+            else:
+                self.end(why)
+                return
+
+
+Owned = TypeVar("Owned", bound=Ownership)
+
+
+class KeyWatchers(Unpicklable):
+    """Starts a task that watches the key of each lock that is still held after `WATCH_DELAY_S` at most.
+
+    Many blocks have ended by then, and need no watch. All locks of that time share one timer.
+    """
+
+    def __init__(self, loop: Loop, nursery: Nursery) -> None:
+        self._loop = loop
+        self._nursery = nursery
+        self._acquired: list[Ownership] = []
+        self._parked: object | None = None
+        self._is_running = False
+
+    def add(self, owned: Ownership) -> None:
+        """Watch the key of `owned` if it is still held in a moment."""
+        self._acquired.append(owned)
+        if not self._is_running:
+            self._is_running = True
+            self._nursery.start_soon(self._run)
+        elif self._parked is not None:
+            task, self._parked = self._parked, None
+            self._loop.wake(task)
+
+    async def _run(self) -> None:
+        while True:
+            while self._acquired:
+                await self._loop.sleep(WATCH_DELAY_S)
+                self._start()
+            self._parked = self._loop.task()
+            await self._loop.wait(self._abort)
+
+    def _start(self) -> None:
+        acquired, self._acquired = self._acquired, []
+        for owned in acquired:
+            if not owned._is_over:
+                self._nursery.start_soon(owned.watch_key)
+
+    def _abort(self, _: object) -> object:
+        self._parked = None
+        return self._loop.abort_succeeded

@@ -1,0 +1,177 @@
+"""The bridge over which threads use the async recipes, which run on the client's thread.
+
+The state of a recipe belongs to that thread alone. So Ctrl-C cannot interrupt a change of it, and a forked process,
+which gets a new thread, begins without any.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Any, Generic, Self, TypeVar
+
+from coord.client.driver import Driver
+from coord.client.program import forks
+from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner.steps import Outcome, Steps, StepsTimeout
+from coord.client.requests import Request
+from coord.client.sync import threads
+from coord.client.sync.driver import BlockingDriver
+from coord.client.sync.portal import Portal
+from coord.errors import ClientClosed, CoordError
+
+Value = TypeVar("Value")
+
+
+class Entered(Generic[Value]):
+    """One `async with` block on the client's thread, which other threads enter and leave.
+
+    `make` returns the context manager. `undo` returns the request that takes the place of its exit at the end of the
+    interpreter, where the client's thread no longer runs.
+    """
+
+    def __init__(
+        self,
+        driver: BlockingDriver,
+        make: Callable[[Portal], AbstractAsyncContextManager[Value]],
+        undo: Callable[[Value], Request[Any]],
+    ) -> None:
+        threads.require_threads()
+        self._driver = driver
+        self._make = make
+        self._undo = undo
+        self._forks = forks.count()
+        self.portal = driver._usable_portal() or driver._new_portal(has_thread=False)
+        self._turn = self.portal.driver.loop.lock()
+        """Makes the exit wait for an entry that is being cancelled."""
+        self._open: tuple[AbstractAsyncContextManager[Value], Value] | None = None
+
+    def enter(self) -> Value:
+        """Enter the block. If this raises, the caller has to `leave` it all the same."""
+        return self.portal.run(self._enter)
+
+    def leave(self, *, has_failed: bool = False) -> None:
+        """Leave the block if it is entered, and wait for that. Raises what the exit raises."""
+        portal = self.portal
+        if self._forks != forks.count() or not portal.is_running:
+            return  # S21: what a forked process has inherited stays the parent's
+        if sys.is_finalizing():
+            if self._open is not None:
+                with suppress(CoordError):
+                    self._driver.send(self._undo(self._open[1]), self._driver.cleanup_timeout_s)
+        elif portal.is_this_thread:
+            self.leave_soon()
+        else:
+            with suppress(ClientClosed):
+                portal.run(self._leave, has_failed)
+            if not portal.has_thread:
+                portal.close()
+
+    def leave_soon(self) -> None:
+        """S26: finish in the background what Ctrl-C has interrupted."""
+        if self._forks == forks.count():
+            self.portal.begin(self._leave, True)
+
+    async def _enter(self) -> Value:
+        async with self._turn:
+            manager = self._make(self.portal)
+            value = await manager.__aenter__()
+            self._open = manager, value
+            self.portal.entered.add(self)
+            return value
+
+    async def _leave(self, has_failed: bool) -> None:
+        async with self._turn:
+            if self._open is not None:
+                manager, _ = self._open
+                self._open = None
+                self.portal.entered.remove(self)
+                # The error itself stays behind, because its methods are the program's code.
+                await manager.__aexit__(Exception if has_failed else None, None, None)
+
+
+class Bridged(ABC, Generic[Value]):
+    """The blocking form of an async context manager that has one block at a time."""
+
+    _entered: Entered[Value] | None = None
+
+    @abstractmethod
+    def _bridge(self) -> Entered[Value]:
+        """Return the next block, to be entered."""
+
+    def _adopt(self, value: Value) -> None:
+        """Take over what the entry has returned."""
+
+    def __enter__(self) -> Self:
+        entered = self._bridge()
+        try:
+            self._adopt(entered.enter())
+            self._entered = entered
+        except BaseException:
+            entered.leave(has_failed=True)  # S26: leave no key behind, even after Ctrl-C
+            raise
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
+        # There is no call before the `try`, because Ctrl-C could interrupt it.
+        if (entered := self._entered) is not None:
+            try:
+                entered.leave(has_failed=kind is not None)
+            except BaseException:
+                entered.leave_soon()
+                raise
+
+
+def run_steps(driver: BlockingDriver, steps: Steps[Outcome], until: float = math.inf) -> Outcome:
+    """Run a recipe on the client's thread, and return its outcome.
+
+    Raises what the recipe raises, or `StepsTimeout` at `until` on the monotonic clock.
+    """
+    if time.monotonic() >= until:
+        raise StepsTimeout
+
+    async def run_in_time(on_loop: Driver) -> Outcome:
+        with on_loop.loop.scope(deadline=until):
+            return await run(on_loop, steps)
+        raise StepsTimeout
+
+    return driver.run(run_in_time)
+
+
+def run_to_end(portal: Portal, work: Callable[[], Awaitable[None]]) -> None:
+    """Run async code. If Ctrl-C cancels it, wait for its cleanup, because the program may end right after this call."""
+    turn = portal.driver.loop.lock()
+
+    async def in_turn(step: Callable[[], Awaitable[object]]) -> None:
+        async with turn:
+            await step()
+
+    try:
+        portal.run(in_turn, work)
+    except BaseException:
+        with suppress(ClientClosed):
+            portal.run(in_turn, portal.driver.loop.checkpoint)
+        raise
+
+
+async def in_thread(portal: Portal, work: Callable[[], Value], name: str) -> Value:
+    """Call the program's code in a new thread, where it delays no renewal. A cancellation leaves it running."""
+    outcome: Future[Value] = Future()
+    has_ended = portal.driver.loop.event()
+    outcome.add_done_callback(lambda _: portal.post(has_ended.set))
+    threads.start(settle, outcome, work, name=name)
+    await has_ended.wait()
+    return outcome.result()
+
+
+def settle(outcome: Future[Value], work: Callable[[], Value]) -> None:
+    """Call a function, and give its result or its error to a future."""
+    try:
+        outcome.set_result(work())
+    except BaseException as error:
+        outcome.set_exception(error)
