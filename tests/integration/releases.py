@@ -26,7 +26,9 @@ FOURTH: Final = "ae44e43048c4c9298d2a8c84d0651f614bb94b7e"
 """Release 0.4.0."""
 FIFTH: Final = "dae00819b17932e87d9d851ef7a4911e1f0df606"
 """Release 0.5.0."""
-EARLIER: Final = {"0.1": FIRST, "0.2": SECOND, "0.3": THIRD, "0.4": FOURTH, "0.5": FIFTH}
+SIXTH: Final = "8adc7634ffe570c59952ceebf2d660c3d9e2c324"
+"""Release 0.6.0."""
+EARLIER: Final = {"0.1": FIRST, "0.2": SECOND, "0.3": THIRD, "0.4": FOURTH, "0.5": FIFTH, "0.6": SIXTH}
 EACH_EARLIER: Final = [
     pytest.param(name, marks=[] if name == list(EARLIER)[-1] else pytest.mark.nightly) for name in EARLIER
 ]

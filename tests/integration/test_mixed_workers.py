@@ -91,7 +91,7 @@ def test_an_earlier_worker_takes_an_item_that_has_outlasted_a_stop(node, tmp_pat
     assert (attempt, attempts) == (3 if release == "0.4" else 2, [1, 2, 3])  # 0.4 counts each claim
 
 
-@pytest.mark.parametrize("release", [pytest.param("0.4", marks=pytest.mark.nightly), "0.5"])
+@pytest.mark.parametrize("release", EACH_EARLIER[3:])
 def test_callers_of_two_releases_agree_on_a_period(node, tmp_path, release):
     earlier = unpack(EARLIER[release], tmp_path / "earlier")
     node.start()

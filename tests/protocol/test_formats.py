@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import hashlib
 
-from coord.protocol.features import CA_ROTATION, FEATURES, NEWEST, OLDEST, RELEASES
+from coord.protocol.features import FEATURES, NEWEST, OLDEST, RELEASES, SPARED_LEASES
 from tests.protocol.formats import changed, fingerprints, written_down
 
-RELEASED = FEATURES[: FEATURES.index(CA_ROTATION) + 1]
-"""The features of release 0.5."""
-RELEASED_SHA256 = "b5af590ab01b8d2bc875a6a833afbca21e6209666c354a845531d97f21c70222"
+RELEASED = FEATURES[: FEATURES.index(SPARED_LEASES) + 1]
+"""The features of release 0.6."""
+RELEASED_SHA256 = "3b2750132ebd9f7309a871c3202943d5c5b4da808aede61d660b562460e411e0"
 
 
 def test_every_change_of_a_format_is_a_feature_with_the_cluster_version_that_it_needs() -> None:
