@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 from attrs import evolve, frozen
 
@@ -15,6 +15,9 @@ from coord.client.responses import Header, LeaseRevokeResponse
 from coord.client.txn import Key, integer, key_bytes
 from coord.protocol.ops import Method
 from coord.types import Holder, LeaseId
+
+_LOCKS_OF_A_NAME: Final = 2
+"""A plain lock and a read-write lock. A list is sorted by name, so both come before all longer names."""
 
 
 @frozen
@@ -106,6 +109,20 @@ class ServicesResponse:
 def locks(prefix: Key, lease: int = 0) -> Request[LocksResponse]:
     """Ask for the locks whose names begin with `prefix`."""
     return Request(False, Method.LOCKS, [_prefix(prefix), integer(lease)], _locks)
+
+
+def holder(name: Key) -> Request[LockRequest | None]:
+    """Ask for the oldest holder of exactly this name."""
+    exact = key_bytes(name)
+
+    def oldest(header: Header, wire: Any) -> LockRequest | None:
+        # S25: the oldest contender holds. A list can show it as a waiter behind an older lock `name/sub`, because the
+        # node only guesses whether it follows etcd's rule. Either way, nobody else can take the lock.
+        named = [lock for lock in _locks(header, wire).locks if lock.name == exact]
+        contenders = [one for lock in named for one in (*lock.holders, *lock.waiters)]
+        return min(contenders, key=lambda one: one.fence, default=None)
+
+    return Request(False, Method.LOCKS, [exact, 0, _LOCKS_OF_A_NAME], oldest)
 
 
 def break_lock(holder: LockRequest) -> Request[LeaseRevokeResponse]:

@@ -372,8 +372,21 @@ class BlockingMethods:
         return self._driver.send(held.locks(prefix, lease), timeout)
 
     @checked
+    def holder(self, name: Key, *, timeout: float | None = None) -> held.LockRequest | None:
+        """Return who holds exactly this lock, semaphore or election, or None if nobody does.
+
+        Of several holders, return the oldest. An outage raises an error, and never gives None. A user that may not
+        read the keys below `name/` gets `PermissionDenied`.
+        """
+        deadline = self._driver.now() + self._driver.seconds(timeout)
+        below = self.range_response(key_bytes(name) + b"/", prefix=True, count_only=True, timeout=timeout)
+        if not below.count:
+            return None
+        return self._driver.send(held.holder(name), deadline - self._driver.now())
+
+    @checked
     def break_lock(self, holder: held.LockRequest, *, timeout: float | None = None) -> None:
-        """End the session of a holder that `locks` has returned, with all its locks and keys.
+        """End the session of a holder that `holder` or `locks` has returned, with all its locks and keys.
 
         Raises `FenceLost`, and ends nothing, if that session has lost or released the lock since.
         """
