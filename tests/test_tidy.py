@@ -34,7 +34,7 @@ LAYERS = (
     {"transport"},
     {"runtime"},
     {"_version", "types", "errors", "limits", "printable", "durations", "moments", "codec", "config", "disk", "moved"}
-    | {"sizes", "reasons", "redaction", "atomic_file", "members_file", "host_files", "text_file"},
+    | {"sizes", "reasons", "redaction", "atomic_file", "members_file", "host_files", "text_file", "windows"},
 )
 """A package imports only from the layers below its own. The lowest layer may import from itself."""
 
@@ -58,6 +58,7 @@ OF_CLIENTS = {
     "members_file",
     "host_files",
     "text_file",
+    "windows",
 }
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {

@@ -134,7 +134,7 @@ MUTANTS: Final = (
     _mutant(
         "leave suspended time out of a lease deadline",
         "S24",
-        ("coord.client.clock", "    return time.clock_gettime(BOOT_TIME)\n", "    return time.monotonic()\n"),
+        ("coord.client.clock", "else time.clock_gettime(BOOT_TIME)\n", "else time.monotonic()\n"),
         setting="the_holders_machine_sleeps",
         seeds_max=5,
     ),

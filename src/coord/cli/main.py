@@ -19,6 +19,7 @@ from coord.printable import Lines, printable
 from coord.redaction import redact
 from coord.runtime.running_threads import await_all_threads
 from coord.tools.errors import EXIT_ARGUMENTS, SHOWN_MAX, CommandError
+from coord.windows import IS_WINDOWS, ONLY_THE_CLIENT
 
 _OUT_OF_MEMORY: Final = -1
 _START_OBJECTS: Final = 100_000
@@ -155,6 +156,8 @@ variable (COORD_COMMAND_TIMEOUT, COORD_WRITE_OUT, …), and may stand before or 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command line, that of the process by default, and return the exit status."""
+    if IS_WINDOWS:
+        sys.exit(f"Error: {ONLY_THE_CLIENT}")
     if arguments is None:
         arguments = ["etcd", *sys.argv[1:]] if sys.argv[0].rpartition("/")[2] == "etcd" else sys.argv[1:]
         _skip_collections_at_start_and_exit()

@@ -12,7 +12,7 @@ from coord.protocol.client_protocol import bad_timeout
 Clock = Callable[[], float]
 """Returns seconds since some moment; only differences count."""
 
-BOOT_TIME: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+BOOT_TIME: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 
 
 def boot_time() -> float:
@@ -20,8 +20,9 @@ def boot_time() -> float:
 
     S24: a laptop that slept for longer than a TTL must find its locks lost. On Linux, the monotonic clocks of Python
     and Trio stop during that time. macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC goes on.
+    Windows has neither. There, Python's monotonic clock is GetTickCount64 or QueryPerformanceCounter, and both go on.
     """
-    return time.clock_gettime(BOOT_TIME)
+    return time.monotonic() if BOOT_TIME is None else time.clock_gettime(BOOT_TIME)
 
 
 def ends_at(timeout: float | None) -> float:

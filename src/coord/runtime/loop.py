@@ -156,6 +156,8 @@ class Loop:
 
     Under Trio, each is. Under asyncio, a program's work can cancel its own task, or await a cancelled one.
     """
+    check_sockets: Callable[[], None] = lambda: None
+    """Raises `RuntimeError` if the running loop cannot wait for sockets."""
 
     def within(self, seconds: float, *, shield: bool = False) -> Scope:
         """Return a scope that is cancelled after `seconds`."""

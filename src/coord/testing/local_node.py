@@ -21,6 +21,7 @@ from typing import Final
 
 from coord.client.sync.client import connect_sync
 from coord.errors import NotFound
+from coord.windows import refuse_windows
 
 _URL: Final = "http://127.0.0.1:0"
 _POLL_S: Final = 0.01
@@ -31,6 +32,7 @@ START_WITHIN_S: Final = 120.0
 @contextmanager
 def local_node() -> Iterator[str]:
     """Run a node, and yield its endpoint."""
+    refuse_windows()
     with TemporaryDirectory(prefix="coord-") as name:
         log = Path(name, "log")
         command = [sys.executable, "-m", __name__, str(Path(name, "data"))]

@@ -8,10 +8,14 @@ import socket
 import sys
 from typing import Any, Final
 
+from coord.windows import IS_WINDOWS
+
 Address = tuple[Any, ...]
 Addresses = list[Address]
 """The result of `socket.getaddrinfo`."""
 
+DESCRIPTORS: Final = socket if IS_WINDOWS else os
+"""Has `dup` and `close` for the file of a lookup. Windows can wait only for sockets, which `os` does not know there."""
 _LIBRARIES: Final = ("coord.transport", "socket", "websockets")
 _pending: Final[dict[tuple[str, int], Lookup]] = {}
 """Lookups in progress. Others join them, so a silent name server blocks one thread for each host, not for each call."""
@@ -56,10 +60,10 @@ class Lookup:
     def __init__(self, host: str, port: int) -> None:
         self._key = host, port
         self.result: Addresses | OSError | None = None
-        self._read_fd, self._write_fd = os.pipe()
+        self._read_fd, self._write_fd = [end.detach() for end in socket.socketpair()] if IS_WINDOWS else os.pipe()
 
     def __del__(self) -> None:
-        os.close(self._read_fd)
+        DESCRIPTORS.close(self._read_fd)
 
     def fileno(self) -> int:
         """The file descriptor."""
@@ -76,7 +80,7 @@ class Lookup:
                 if _is_from_signal_handler(error):
                     raise
         if not may_block:
-            os.close(self._write_fd)
+            DESCRIPTORS.close(self._write_fd)
             raise OSError("can't start a thread to look up the name")
         self._run()
 
@@ -92,7 +96,7 @@ class Lookup:
         finally:
             if _pending.get(self._key) is self:
                 del _pending[self._key]
-            os.close(self._write_fd)
+            DESCRIPTORS.close(self._write_fd)
 
 
 def is_resolving(host: str, port: int) -> bool:
@@ -112,4 +116,5 @@ def look_up(host: str, port: int, may_block: bool) -> Lookup:
 
 
 # The lookup threads run only in the parent.
-os.register_at_fork(after_in_child=_pending.clear)
+if hasattr(os, "register_at_fork"):  # Windows has no forks
+    os.register_at_fork(after_in_child=_pending.clear)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import socket
@@ -12,7 +13,8 @@ from typing import Final
 from coord.limits import HTTP_HEAD_BYTES_MAX
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Event
-from coord.transport.resolver import Address, Addresses, Lookup, address_of, look_up
+from coord.transport.resolver import DESCRIPTORS, Address, Addresses, Lookup, address_of, look_up
+from coord.windows import IS_WINDOWS
 
 Resolver = Callable[[str, int], Awaitable[Addresses]]
 """Takes the place of `resolve`."""
@@ -79,11 +81,11 @@ async def result_of(lookup: Lookup) -> Addresses:
     """Wait for the end of a lookup. Raises `OSError`."""
     while lookup.result is None:
         # Others may wait for the same lookup, and a file can have only one reader.
-        fd = os.dup(lookup.fileno())
+        fd = DESCRIPTORS.dup(lookup.fileno())
         try:
             await current_loop().wait_readable(fd)
         finally:
-            os.close(fd)
+            DESCRIPTORS.close(fd)
     if isinstance(lookup.result, OSError):
         raise lookup.result
     return lookup.result
@@ -99,7 +101,8 @@ async def _connect_to(found: Address) -> socket.socket:
         except BlockingIOError:
             await current_loop().wait_writable(sock.fileno())
             if status := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-                raise OSError(status, os.strerror(status)) from None
+                # On Windows, `strerror` calls each error of a socket unknown.
+                raise OSError(status, errno.errorcode.get(status) if IS_WINDOWS else os.strerror(status)) from None
     except BaseException:
         sock.close()
         raise

@@ -81,7 +81,8 @@ def _await_starts() -> None:
         time.sleep(0.001)
 
 
-os.register_at_fork(after_in_child=_starting.clear)
+if hasattr(os, "register_at_fork"):  # Windows has no forks
+    os.register_at_fork(after_in_child=_starting.clear)
 
 
 class _RLock(_thread.RLock):  # type: ignore[misc]

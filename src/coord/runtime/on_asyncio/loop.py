@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from asyncio import CancelledError, Task
+from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
@@ -99,6 +100,15 @@ def spawn(function: Callable[..., Coroutine[Any, Any, object]], *args: Any, name
     task.add_done_callback(_spawned.discard)
 
 
+def check_sockets() -> None:
+    """Raise `RuntimeError` under the default loop of Windows, which has no `add_reader`."""
+    if isinstance(asyncio.get_running_loop(), BaseProactorEventLoop):
+        raise RuntimeError(
+            "on Windows, coord.connect cannot use asyncio's default loop: run the program with "
+            "asyncio.Runner(loop_factory=asyncio.SelectorEventLoop), or use coord.connect_sync, or WSL"
+        )
+
+
 ASYNCIO: Final[Loop] = Loop(
     event=lambda: Event(ASYNCIO),
     lock=lambda: Lock(ASYNCIO),
@@ -132,6 +142,7 @@ ASYNCIO: Final[Loop] = Loop(
     nests_scopes=False,
     finish=finish,
     is_cancelled=is_cancelled,
+    check_sockets=check_sockets,
 )
 
 

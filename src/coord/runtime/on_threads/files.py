@@ -10,9 +10,9 @@ from typing import Any, Final, Protocol
 
 from coord.runtime.primitives import ABORT_SUCCEEDED, BusyError, ClosedError, NoBusyPoll
 
-_READ: Final = select.POLLIN
-_WRITE: Final = select.POLLOUT
-_FAILED: Final = ~(select.POLLIN | select.POLLOUT)
+_READ: Final = getattr(select, "POLLIN", 1)
+_WRITE: Final = getattr(select, "POLLOUT", 4)
+_FAILED: Final = ~(_READ | _WRITE)
 """Errors and hang-ups, which wake readers and writers."""
 _DAY_S: Final = 86_400
 
@@ -26,7 +26,7 @@ class _Scheduler(Protocol):
 
 
 class _Select:
-    """Stands for `select.poll`, which eventlet removes. Its `select` lets other green threads run meanwhile."""
+    """Stands for `select.poll`, which Windows lacks. eventlet removes it, and lets green threads run in `select`."""
 
     def __init__(self) -> None:
         self._events: dict[int, int] = {}
@@ -39,8 +39,9 @@ class _Select:
 
     def poll(self, timeout_ms: int) -> list[tuple[int, int]]:
         readers, writers = ([fd for fd, events in self._events.items() if events & one] for one in (_READ, _WRITE))
-        readable, writable, _ = select.select(readers, writers, [], timeout_ms / 1000)
-        return [(fd, _READ) for fd in readable] + [(fd, _WRITE) for fd in writable]
+        # Windows reports a failed `connect` only in the third list.
+        readable, writable, failed = select.select(readers, writers, writers, timeout_ms / 1000)
+        return [(fd, _READ) for fd in readable] + [(fd, _WRITE) for fd in writable + failed]
 
 
 class Files:

@@ -267,6 +267,6 @@ def _load_certificate(context: ssl.SSLContext, cert_file: str, key_file: str) ->
 def _why(error: Exception, otherwise: str) -> str:
     if isinstance(error, ssl.SSLError):
         return otherwise
-    if isinstance(error, PermissionError):
+    if isinstance(error, PermissionError) and hasattr(os, "geteuid"):
         return f"{error.strerror}: make it readable by the user of this process, whose id is {os.geteuid()}"
     return error.strerror or str(error) if isinstance(error, OSError) else str(error)

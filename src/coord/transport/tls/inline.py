@@ -42,8 +42,10 @@ def _as_file(text: str) -> Iterator[str]:
             memory.write(text.encode())
             yield f"/proc/self/fd/{memory.fileno()}"
     else:
-        from tempfile import NamedTemporaryFile
+        from tempfile import TemporaryDirectory
 
-        with NamedTemporaryFile(buffering=0) as file:
-            file.write(text.encode())
-            yield file.name
+        # Windows lets nobody else open a `NamedTemporaryFile`. Only this user can enter the directory.
+        with TemporaryDirectory() as directory:
+            path = Path(directory, "pem")
+            path.write_bytes(text.encode())
+            yield str(path)

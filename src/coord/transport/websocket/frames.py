@@ -30,7 +30,8 @@ _MASKED_HEADS: Final = tuple(bytes((BINARY, MASKED | length)) for length in rang
 _masks: list[bytes] = []
 
 # Two processes must not use the same masks.
-os.register_at_fork(after_in_child=_masks.clear)
+if hasattr(os, "register_at_fork"):  # Windows has no forks
+    os.register_at_fork(after_in_child=_masks.clear)
 
 
 def new_mask() -> bytes:

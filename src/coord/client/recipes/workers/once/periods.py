@@ -165,7 +165,7 @@ def schedule_of(every: float | str | timedelta | None, cron: str | None, zone: Z
         raise ValueError(f"a schedule is the five fields of a crontab's line, such as '0 3 * * 1-5', not {cron!r:.40}")
     expression = " ".join(cron.split())
     schedule = Cron(_NICKNAMES.get(expression, expression), zone)
-    schedule.next_start(0)
+    schedule.next_start(100 * _HOUR_S)  # any time does, but Windows has no local times around 0
     return schedule
 
 
