@@ -232,7 +232,7 @@ MUTANTS: Final = (
         "S26",
         (
             "coord.client.recipes.locks.lease.aio",
-            "await run(self.driver, remove_keys(claimants), self.driver.cleanup_timeout_s, when_sent)",
+            "await run(self.driver, remove_keys(claimants), timeout_s or self.driver.cleanup_timeout_s, when_sent)",
             "self.nursery.start_soon(self._retry_delete, claimants[0])",
         ),
         setting="a_wait_that_times_out_leaves_no_key",
@@ -243,7 +243,7 @@ MUTANTS: Final = (
         "S26",
         (
             "coord.client.recipes.locks.lease.aio",
-            "await run(self.driver, remove_keys(claimants), self.driver.cleanup_timeout_s, when_sent)",
+            "await run(self.driver, remove_keys(claimants), timeout_s or self.driver.cleanup_timeout_s, when_sent)",
             "pass",
         ),
         setting="owners",

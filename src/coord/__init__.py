@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.locks.election.elected import elected as elected
     from coord.client.recipes.locks.election.sync import BlockingLeadership as BlockingLeadership
     from coord.client.recipes.locks.lock.aio import Lock as Lock
+    from coord.client.recipes.locks.lock.decorator import current_lock as current_lock
     from coord.client.recipes.locks.lock.sync import BlockingLock as BlockingLock
     from coord.client.recipes.session.aio import Session as Session
     from coord.client.recipes.session.sync import BlockingSession as BlockingSession
@@ -61,6 +62,23 @@ if TYPE_CHECKING:
     from coord.client.txn import value as value
     from coord.client.txn import version as version
     from coord.client.watch import Watch as Watch
+    from coord.errors import ClientClosed as ClientClosed
+    from coord.errors import ConnectionFailed as ConnectionFailed
+    from coord.errors import CoordError as CoordError
+    from coord.errors import DeadlineExceeded as DeadlineExceeded
+    from coord.errors import FenceLost as FenceLost
+    from coord.errors import LeadershipLost as LeadershipLost
+    from coord.errors import LockLost as LockLost
+    from coord.errors import LockTaken as LockTaken
+    from coord.errors import LockTimeout as LockTimeout
+    from coord.errors import LockUnreachable as LockUnreachable
+    from coord.errors import OutcomeUnknown as OutcomeUnknown
+    from coord.errors import OwnershipLost as OwnershipLost
+    from coord.errors import PermissionDenied as PermissionDenied
+    from coord.errors import ResourceExhausted as ResourceExhausted
+    from coord.errors import SessionLost as SessionLost
+    from coord.errors import Unauthenticated as Unauthenticated
+    from coord.errors import Unavailable as Unavailable
     from coord.transport.tls.context import Tls as Tls
     from coord.types import Event as Event
     from coord.types import EventType as EventType
@@ -84,6 +102,7 @@ _NAMES = {
     "coord.client.recipes.locks.election.elected": "elected",
     "coord.client.recipes.locks.election.sync": "BlockingLeadership",
     "coord.client.recipes.locks.lock.aio": "Lock",
+    "coord.client.recipes.locks.lock.decorator": "current_lock",
     "coord.client.recipes.locks.lock.sync": "BlockingLock",
     "coord.client.recipes.views.observer.aio": "Observation",
     "coord.client.recipes.views.observer.state": "Owner",
@@ -108,6 +127,11 @@ _NAMES = {
     "coord.client.sync.client": "BlockingClient connect_sync",
     "coord.client.txn": "create_revision lease_of mod_revision value version",
     "coord.client.watch": "Watch",
+    "coord.errors": (
+        "ClientClosed ConnectionFailed CoordError DeadlineExceeded FenceLost LeadershipLost LockLost LockTaken "
+        "LockTimeout LockUnreachable OutcomeUnknown OwnershipLost PermissionDenied ResourceExhausted "
+        "SessionLost Unauthenticated Unavailable"
+    ),
     "coord.transport.tls.context": "Tls",
     "coord.types": "Event EventType KeyValue SortOrder SortTarget to_json",
 }

@@ -607,10 +607,18 @@ class LeadershipLost(OwnershipLost):
 
 
 class LockTimeout(ClientError, TimeoutError):
-    """The lock was not acquired within `wait` seconds; the message names the holder. No key is left behind."""
+    """The lock was not acquired within `wait` seconds. No key is left behind.
 
-    _is_conflict = False
-    """True if the cluster has said that somebody else has the lock. Otherwise it may have been away."""
+    A lock raises one of the two subclasses. This class itself says that a queue had no item to claim.
+    """
+
+
+class LockTaken(LockTimeout):
+    """Somebody else has the lock, in this process or in another one; the message names the holder."""
+
+
+class LockUnreachable(LockTimeout):
+    """The cluster has not answered in time, or is full, so the lock may be free; the message names the cause."""
 
 
 class RunFailed(ClientError):

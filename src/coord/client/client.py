@@ -25,10 +25,10 @@ from coord.client.methods import Methods
 from coord.client.pages import Cursor, Pages
 from coord.client.program.arguments import checked
 from coord.client.program.lazy import load_all
-from coord.client.program.misuse import EnteredAsync
+from coord.client.program.misuse import EnteredAsync, require_exactly_once
 from coord.client.recipes.locks.barrier.aio import Barrier
 from coord.client.recipes.locks.lease.keepalive import TTL_S_DEFAULT, KeepAlive
-from coord.client.recipes.locks.lock.aio import ClientLockContext, Lock
+from coord.client.recipes.locks.lock.aio import ClientLockContext, Lock, LockContext
 from coord.client.recipes.locks.lock.several import locks_of
 from coord.client.recipes.locks.lock.state import Terms
 from coord.client.recipes.locks.lock.steps import Contender, read_lock_of, semaphore_of, write_lock_of
@@ -48,6 +48,7 @@ from coord.client.requests import RangeOptions
 from coord.client.txn import Key, integer, interval
 from coord.client.watch import Watch
 from coord.errors import CoordError, PermissionDenied
+from coord.runtime import forks
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Event, Nursery
 
@@ -115,10 +116,13 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         self._dial = dial if tls is None else partial(dial_websocket, tls=tls)
         self._clock = clock
         self._is_lazy = lazy
+        self._forks = forks.count()
         load_all()
 
     async def __aenter__(self) -> Client:
         loop = current_loop()
+        if self._forks != forks.count():
+            self._core.rotation.random.seed()  # S21: siblings would choose the same leases
         self._driver = Driver(self._core, self._timeout)
         self._serving = loop.scope(shield=True)
         self._nursery_manager = loop.nursery()
@@ -283,7 +287,8 @@ class Client(Methods):
         ttl: int = TTL_S_DEFAULT,
         value: bytes = b"",
         release_in_background: bool = False,
-    ) -> AbstractAsyncContextManager[Lock]:
+        reentrant: bool = False,
+    ) -> LockContext[Lock]:
         """Hold a [lock](../locks.md) while the block runs: `async with client.lock("report", wait=30) as lock: ...`.
 
         - `names`: further locks to hold with it. All are taken in byte order, so such calls cannot deadlock.
@@ -292,13 +297,18 @@ class Client(Methods):
         - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
         - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
           find the lock taken for a moment longer.
+        - `reentrant`: inside a block that holds the lock, the same task enters again, with the same token.
 
-        The client keeps a session for its locks. Tasks take turns, as processes do. A task that asks for a name
-        that it holds gets `ValueError`.
+        The client keeps a session for its locks. Tasks take turns, as processes do. Without `reentrant`, a
+        task that asks for a name that it holds gets `ValueError`.
+
+        After `wait`, it raises `LockTaken` if somebody has the lock, and `LockUnreachable` in an outage.
+
+        The result also decorates a function: `@client.lock("account/{account_id}")`.
 
         If the lock is lost, the block is cancelled, and raises `LockLost`.
         """
-        return self._lock(locks_of(NO_LEASE, (name, *names), value), wait, ttl, release_in_background)
+        return self._lock(locks_of(NO_LEASE, (name, *names), value), wait, ttl, release_in_background, reentrant)
 
     def read_lock(
         self,
@@ -308,9 +318,10 @@ class Client(Methods):
         ttl: int = TTL_S_DEFAULT,
         value: bytes = b"",
         release_in_background: bool = False,
-    ) -> AbstractAsyncContextManager[Lock]:
+        reentrant: bool = False,
+    ) -> LockContext[Lock]:
         """Share the read-write lock `name` with other readers, also of this client; otherwise as `lock`."""
-        return self._lock([read_lock_of(NO_LEASE, name, value)], wait, ttl, release_in_background)
+        return self._lock([read_lock_of(NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant)
 
     def write_lock(
         self,
@@ -320,9 +331,10 @@ class Client(Methods):
         ttl: int = TTL_S_DEFAULT,
         value: bytes = b"",
         release_in_background: bool = False,
-    ) -> AbstractAsyncContextManager[Lock]:
+        reentrant: bool = False,
+    ) -> LockContext[Lock]:
         """Hold the read-write lock `name` alone; otherwise as `lock`."""
-        return self._lock([write_lock_of(NO_LEASE, name, value)], wait, ttl, release_in_background)
+        return self._lock([write_lock_of(NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant)
 
     def semaphore(
         self,
@@ -333,15 +345,17 @@ class Client(Methods):
         ttl: int = TTL_S_DEFAULT,
         value: bytes = b"",
         release_in_background: bool = False,
-    ) -> AbstractAsyncContextManager[Lock]:
+        reentrant: bool = False,
+    ) -> LockContext[Lock]:
         """Hold one of the `permits` of the semaphore `name`; otherwise as `lock`. All must give the same number."""
-        return self._lock([semaphore_of(NO_LEASE, name, permits, value)], wait, ttl, release_in_background)
+        return self._lock([semaphore_of(NO_LEASE, name, permits, value)], wait, ttl, release_in_background, reentrant)
 
     def _lock(
-        self, templates: Sequence[Contender], wait: float | None, ttl: int, in_background: bool
-    ) -> AbstractAsyncContextManager[Lock]:
+        self, templates: Sequence[Contender], wait: float | None, ttl: int, in_background: bool, reentrant: bool
+    ) -> LockContext[Lock]:
+        require_exactly_once(self._core.exactly_once)
         begin = partial(PooledAcquisition, self._sessions, integer(ttl, "ttl"), Lock)
-        return ClientLockContext(self._driver, begin, Terms(templates, wait, in_background))
+        return ClientLockContext(self._driver, begin, Terms(templates, wait, in_background, reentrant))
 
     @checked
     def session(self, ttl: int = TTL_S_DEFAULT) -> Session:
@@ -349,7 +363,10 @@ class Client(Methods):
 
         With a short TTL, others take over sooner after a crash, but a short interruption can end the session. From 5 s
         on, a session survives the silent failure of the node that the client talks to.
+
+        Raises `ValueError` if the client was made with `exactly_once=False`.
         """
+        require_exactly_once(self._core.exactly_once)
         return Session(self._driver, self._nursery, self._keepalive, self._sessions.key_watchers, self.clock, ttl)
 
     @checked

@@ -11,6 +11,7 @@ from attrs import define, evolve
 
 from coord.client import fence_txn
 from coord.client import responses as r
+from coord.client.core.calls import LockWait
 from coord.client.fence import Fence, Fences, all_fences
 from coord.client.program.arguments import wrong_type
 from coord.client.txn import (
@@ -70,7 +71,7 @@ class Request(Generic[Answer]):
     """After this time without an answer, another node is asked; only for calls that may be repeated."""
     fence: Fence | None = None
     """For a write: it is applied only while this is held; otherwise the answer is `FenceLost` (S27)."""
-    lock_wait: Sequence[int] | None = None
+    lock_wait: LockWait | None = None
     """See `Call.lock_wait`."""
 
 
@@ -325,13 +326,13 @@ def queue_and_wait(
     key: bytes, value: bytes, lease: int, kind: int, permits: int, tries_once: bool
 ) -> Request[LockStatus]:
     """Put the key of a lock's contender, and wait on the node until it owns the name."""
-    return Request(True, Op.PUT, [key, value, lease], _lock_status, inf, None, (kind, permits, tries_once))
+    return Request(True, Op.PUT, [key, value, lease], _lock_status, inf, None, LockWait((kind, permits, tries_once)))
 
 
 def lock_wait(key: bytes, create_revision: int, kind: int, permits: int, tries_once: bool) -> Request[LockStatus]:
     """Wait on the node for a contender that is queued already."""
     return Request(
-        False, Method.LOCK_WAIT, [key, create_revision, kind, permits, tries_once], _lock_status, lock_wait=()
+        False, Method.LOCK_WAIT, [key, create_revision, kind, permits, tries_once], _lock_status, lock_wait=LockWait()
     )
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import copyreg
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Final
 
@@ -38,6 +38,28 @@ def current_loop() -> Loop:
     from coord.runtime.on_asyncio.loop import current
 
     return current()
+
+
+def running_task() -> object:
+    """Return the task of Trio or asyncio that runs this code, or None."""
+    # asyncio raises the first error without a running loop. Another thread may still be importing the module.
+    with suppress(RuntimeError, AttributeError):
+        if (trio := sys.modules.get("trio")) is not None and trio.lowlevel.in_trio_run():
+            return trio.lowlevel.current_task()
+        if (asyncio := sys.modules.get("asyncio")) is not None:
+            return asyncio.current_task()
+    return None
+
+
+def from_any_thread(call: Callable[[], object]) -> Callable[[], None]:
+    """Return a function by which any thread has the running event loop make a call, unless that loop has ended."""
+    post = current_loop().from_thread()
+
+    def post_call() -> None:
+        with suppress(RuntimeError):
+            post(call)
+
+    return post_call
 
 
 # The copy of an object that holds a loop uses the loop that runs where it is made.

@@ -133,6 +133,8 @@ class Loop:
     end the wait, or `abort_failed` to go on waiting."""
     wake: Callable[[Any], None]
     """Wakes a task that waits in `wait`."""
+    from_thread: Callable[[], Callable[[Callable[[], object]], object]]
+    """Returns a function by which any thread has this run call a function. It raises `RuntimeError` after the run."""
     abort_succeeded: object
     abort_failed: object
     spawn: Callable[..., object]

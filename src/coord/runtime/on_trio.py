@@ -70,6 +70,7 @@ TRIO: Final = Loop(
     wait=trio.lowlevel.wait_task_rescheduled,
     # Without a frame of Python: a busy client wakes a task for each call.
     wake=partial(trio.lowlevel.reschedule, next_send=_NOTHING),  # type: ignore[arg-type]  # Trio only unwraps it
+    from_thread=lambda: trio.lowlevel.current_trio_token().run_sync_soon,
     abort_succeeded=Abort.SUCCEEDED,
     abort_failed=Abort.FAILED,
     spawn=spawn,

@@ -8,6 +8,7 @@ import socket
 import sys
 from typing import Any, Final
 
+from coord.runtime import forks
 from coord.windows import IS_WINDOWS
 
 Address = tuple[Any, ...]
@@ -116,5 +117,4 @@ def look_up(host: str, port: int, may_block: bool) -> Lookup:
 
 
 # The lookup threads run only in the parent.
-if hasattr(os, "register_at_fork"):  # Windows has no forks
-    os.register_at_fork(after_in_child=_pending.clear)
+forks.after_fork(_pending.clear)

@@ -14,7 +14,6 @@ from coord.client import requests
 from coord.client.core.calls import NEVER, Call
 from coord.client.core.exactly_once import Sequencer
 from coord.client.core.sequence import SequenceNumbers
-from coord.client.program import forks
 from coord.codec import decode
 from coord.errors import (
     ApiError,
@@ -30,6 +29,7 @@ from coord.errors import (
 from coord.limits import CLIENT_WINDOW
 from coord.protocol.ops import Op
 from coord.protocol.write_batches import registers
+from coord.runtime import forks
 from tests.client.fake_node import FakeNode
 from tests.client.threaded_fakes import listening
 from tests.client.trio_fakes import Network, a_client, run, run_until_idle

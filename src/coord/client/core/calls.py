@@ -24,6 +24,13 @@ NEVER: Final = math.inf
 _REGISTER: Final = int(Op.REGISTER)
 
 
+class LockWait(list[int]):
+    """What a call that waits for a lock on the node sends beside its request."""
+
+    is_queued = False
+    """True once the node has said that others are ahead."""
+
+
 @define(eq=False)
 class Call:
     """A write (`code` is an op) or another request (`code` is a method), until it is done.
@@ -62,7 +69,7 @@ class Call:
     """How often it was sent. S20: the answer to a write that was sent more than once may be a recorded one."""
     doubt: str = ""
     """For a write: why an attempt was not answered. That attempt may have been applied, or may still be."""
-    lock_wait: Sequence[int] | None = None
+    lock_wait: LockWait | None = None
     """For a call that waits for a lock on the node: the `put-wait` of a put without its position, or else empty."""
     on_error: Callable[[Exception], object] | None = None
     """For a call without a waiter: called if it fails."""

@@ -682,6 +682,7 @@ class ClientCore:
                 if call.subscription is not None and not self._handle_watch_reply(connection, call, reply[2], now):
                     continue
                 if call.lock_wait is not None and _is_queued(call, reply):
+                    call.lock_wait.is_queued = True
                     self._queue(connection, call, frame, reply)
                     continue
                 call.reply = reply

@@ -30,6 +30,16 @@ class Counters:
     """Renewals of a session that began when more than half of its TTL had passed."""
     sessions_lost: int = 0
     """Sessions whose lease has ended, or may have."""
+    locks_acquired: int = 0
+    """Waits for a lock, a read-write lock or a permit that have succeeded."""
+    lock_timeouts: int = 0
+    """Such waits that have ended with `LockTimeout`."""
+    locks_lost: int = 0
+    """Locks that were lost before their release."""
+    lock_wait_s: float = 0.0
+    """The seconds of all waits for locks that have ended, with or without the lock."""
+    lock_held_s: float = 0.0
+    """The seconds for which locks were held, counted at their release or their loss."""
 
-    def __iter__(self) -> Iterator[tuple[str, int]]:
+    def __iter__(self) -> Iterator[tuple[str, float]]:
         return ((field.name, getattr(self, field.name)) for field in fields(Counters))

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import warnings
+import weakref
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 
@@ -14,10 +16,35 @@ def refuse_another_run() -> NoReturn:
     )
 
 
+def require_exactly_once(exactly_once: bool) -> None:
+    """Raise `ValueError` for a client that cannot have sessions."""
+    if not exactly_once:
+        raise ValueError("a session needs a client with exactly_once=True, or a late write could undo a lock")
+
+
 def true_with_warning(remedy: str) -> bool:
     """Return True, for the `__bool__` of an object that a program may take for a "no"."""
     warnings.warn(f"this object is always true: {remedy}, or test `is not None`", RuntimeWarning, stacklevel=3)
     return True
+
+
+def if_forgotten(one: object, call: Callable[..., object], *arguments: object) -> weakref.finalize[..., Any]:
+    """Call a function once nothing refers to an object any more, unless the result is detached or the program ends."""
+    finalizer = weakref.finalize(one, call, *arguments)
+    finalizer.atexit = False
+    return finalizer
+
+
+class Unpicklable:
+    """Cannot be pickled for another process. All objects that are made from a client refer to one of these."""
+
+    __slots__ = ()
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "this object belongs to its client's process, and cannot be pickled: give the other process the endpoints, "
+            "or the client of connect_sync, and make the object there"
+        )
 
 
 class EnteredAsync:

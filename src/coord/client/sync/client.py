@@ -24,6 +24,7 @@ from coord.client.core.watch_state import WatchState
 from coord.client.pages import PAGE_KEYS_MAX, Cursor, pages
 from coord.client.program.arguments import checked
 from coord.client.program.lazy import LazyModule
+from coord.client.program.misuse import require_exactly_once
 from coord.client.requests import RangeOptions
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.methods import BlockingMethods
@@ -171,7 +172,10 @@ class BlockingClient(BlockingMethods):
         self.close()
 
     def close(self) -> None:
-        """Close the client: its sessions are lost, and waiting threads and later calls get `ClientClosed`."""
+        """Close the client. Its holders learn of their loss, and then all its sessions end at once.
+
+        Waiting threads and later calls get `ClientClosed`.
+        """
         self._driver.close()
 
     @checked
@@ -257,6 +261,7 @@ class BlockingClient(BlockingMethods):
         ttl: int = 10,
         value: bytes = b"",
         release_in_background: bool = False,
+        reentrant: bool = False,
     ) -> AcquirableLock[BlockingLock]:
         """Hold a [lock](../locks.md) while the block runs: `with client.lock("report", wait=30) as lock: ...`.
 
@@ -266,16 +271,23 @@ class BlockingClient(BlockingMethods):
         - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
         - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
           find the lock taken for a moment longer.
+        - `reentrant`: inside a block that holds the lock, the same thread enters again, with the same token.
 
-        The client keeps a session for its locks. Threads take turns, as processes do. A thread that asks for a name
-        that it holds gets `ValueError`.
+        The client keeps a session for its locks. Threads take turns, as processes do. Without `reentrant`, a
+        thread that asks for a name that it holds gets `ValueError`.
+
+        After `wait`, it raises `LockTaken` if somebody has the lock, and `LockUnreachable` in an outage.
+
+        The result also decorates a function: `@client.lock("account/{account_id}")`.
 
         If the lock is lost, `lock.lost` is set. Writes with its fence raise `LockLost`, and so does the block's end.
 
         To hold it without a block, call `acquire()` of the returned object, and later `release()`.
+
+        A task of Trio or asyncio enters it by `async with`. The event loop goes on, and a loss cancels the block.
         """
         return self._lock(
-            several.locks_of(pool_state.NO_LEASE, (name, *names), value), wait, ttl, release_in_background
+            several.locks_of(pool_state.NO_LEASE, (name, *names), value), wait, ttl, release_in_background, reentrant
         )
 
     def read_lock(
@@ -286,9 +298,12 @@ class BlockingClient(BlockingMethods):
         ttl: int = 10,
         value: bytes = b"",
         release_in_background: bool = False,
+        reentrant: bool = False,
     ) -> AcquirableLock[BlockingLock]:
         """Share the read-write lock `name` with other readers, also of this client; otherwise as `lock`."""
-        return self._lock([lock_steps.read_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background)
+        return self._lock(
+            [lock_steps.read_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant
+        )
 
     def write_lock(
         self,
@@ -298,10 +313,11 @@ class BlockingClient(BlockingMethods):
         ttl: int = 10,
         value: bytes = b"",
         release_in_background: bool = False,
+        reentrant: bool = False,
     ) -> AcquirableLock[BlockingLock]:
         """Hold the read-write lock `name` alone; otherwise as `lock`."""
         return self._lock(
-            [lock_steps.write_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background
+            [lock_steps.write_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant
         )
 
     def semaphore(
@@ -313,23 +329,29 @@ class BlockingClient(BlockingMethods):
         ttl: int = 10,
         value: bytes = b"",
         release_in_background: bool = False,
+        reentrant: bool = False,
     ) -> AcquirableLock[BlockingLock]:
         """Hold one of the `permits` of the semaphore `name`; otherwise as `lock`. All must give the same number."""
         return self._lock(
-            [lock_steps.semaphore_of(pool_state.NO_LEASE, name, permits, value)], wait, ttl, release_in_background
+            [lock_steps.semaphore_of(pool_state.NO_LEASE, name, permits, value)],
+            wait,
+            ttl,
+            release_in_background,
+            reentrant,
         )
 
     def _lock(
-        self, templates: Sequence[lock_steps.Contender], wait: float | None, ttl: int, in_background: bool
+        self,
+        templates: Sequence[lock_steps.Contender],
+        wait: float | None,
+        ttl: int,
+        in_background: bool,
+        reentrant: bool,
     ) -> AcquirableLock[BlockingLock]:
-        self._require_exactly_once()
+        require_exactly_once(self._driver.exactly_once)
         begin = partial(pool_sync.begin_pooled, integer(ttl, "ttl"))
-        terms = lock_state.Terms(templates, wait, in_background)
+        terms = lock_state.Terms(templates, wait, in_background, reentrant)
         return lock_sync.AcquirableLock(self._driver, begin, lock_sync.BlockingLock, terms)
-
-    def _require_exactly_once(self) -> None:
-        if not self._driver.exactly_once:
-            raise ValueError("a session needs a client with exactly_once=True, or a late write could undo a lock")
 
     @checked
     def session(self, ttl: int = 10) -> BlockingSession:
@@ -343,7 +365,7 @@ class BlockingClient(BlockingMethods):
         # Imported here, so that scripts that only put and get do not load it.
         from coord.client.recipes.session.sync import BlockingSession
 
-        self._require_exactly_once()
+        require_exactly_once(self._driver.exactly_once)
         return BlockingSession(self._driver, ttl)
 
     @checked

@@ -6,7 +6,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -25,13 +25,14 @@ from coord.client.core.namespace import Namespace
 from coord.client.core.retry import unreachable
 from coord.client.driver import CLEANUP_TIMEOUT_S_MIN, Driver
 from coord.client.fence import Fence, guard_of
-from coord.client.program import forks
 from coord.client.program.lazy import load_all
-from coord.client.requests import Answer, Request
+from coord.client.program.misuse import Unpicklable
+from coord.client.requests import Answer, Request, lease_revoke
 from coord.client.sync import threads
 from coord.client.sync.portal import Portal
-from coord.errors import ClientClosed
+from coord.errors import ClientClosed, CoordError
 from coord.protocol.client_protocol import bad_timeout
+from coord.runtime import forks
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import Tls
@@ -42,7 +43,7 @@ LONGEST_S: Final = 1e6
 
 
 @define(eq=False)
-class BlockingDriver(forks.Unpicklable):
+class BlockingDriver(Unpicklable):
     """The calls of one client; `timeout` and `connect_timeout` are in seconds.
 
     The client's thread starts with the first call.
@@ -77,8 +78,7 @@ class BlockingDriver(forks.Unpicklable):
 
     def __del__(self) -> None:
         # A client that the program has forgotten must not keep its thread and its connections.
-        portal = getattr(self, "_portal", None)
-        if portal is not None and not sys.is_finalizing():
+        if not sys.is_finalizing() and hasattr(self, "_portal") and (portal := self._started_portal) is not None:
             portal.close_soon()
 
     def reset_after_fork(self) -> None:
@@ -111,9 +111,15 @@ class BlockingDriver(forks.Unpicklable):
         return Portal(core, self.timeout, self.name, dial, self.clock, self.profile, has_thread=has_thread)
 
     @property
+    def _started_portal(self) -> Portal | None:
+        """The portal of this process, if it has one."""
+        forks.count()
+        return self._portal
+
+    @property
     def portal(self) -> Portal:
         """The portal of this process, which is made if needed."""
-        portal = self._portal
+        portal = self._started_portal
         if portal is None or not (portal.is_running or self.is_closed):
             with self._portal_lock:
                 portal = self._portal
@@ -195,14 +201,20 @@ class BlockingDriver(forks.Unpicklable):
 
     def post(self, call: Callable[[], object]) -> None:
         """Have the client's thread call a function soon, if there is one."""
-        if self._portal is not None:
-            self._portal.post(call)
+        if (portal := self._started_portal) is not None:
+            portal.post(call)
 
     def close(self) -> None:
-        """Close the connections. Waiting threads and later calls get `ClientClosed`."""
+        """End the sessions, and close the connections. Waiting threads and later calls get `ClientClosed`."""
+        portal = self._started_portal
+        if portal is not None and portal.sessions is not None and sys.is_finalizing():
+            # The client's thread no longer runs.
+            with suppress(CoordError):
+                for session in portal.sessions.keepalive.sessions():
+                    self.send(lease_revoke(session.lease), self.cleanup_timeout_s)
         self.is_closed = True
-        if self._portal is not None and not sys.is_finalizing():
-            self._portal.close()
+        if portal is not None and not sys.is_finalizing():
+            portal.close()
 
 
 async def _await_connection(driver: Driver, seconds: float, refused_s: float) -> None:

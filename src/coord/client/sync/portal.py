@@ -27,7 +27,7 @@ from coord.client.fence import Guard
 from coord.client.sync import threads
 from coord.errors import ClientClosed
 from coord.protocol.client_protocol import milliseconds
-from coord.runtime.current import serving
+from coord.runtime.current import current_loop, from_any_thread, serving
 from coord.runtime.on_threads.loop import loop_of
 from coord.runtime.on_threads.scheduler import Scheduler, Task
 from coord.runtime.on_threads.scopes import Nursery, Scope
@@ -97,8 +97,8 @@ class Portal:
             """For tasks that end with the client."""
         self.sessions: Any = None
         """The `SessionPool`. The first session sets it, so that other scripts load no recipe."""
-        self.entered: set[object] = set()
-        """What the program has entered. A lock keeps its client open, even if the program forgets both."""
+        self.kept_open: object = None
+        """The client's driver, once the program has forgotten a lock. The client has to renew that for good."""
         self._thread = 0
         self._has_ended = threading.Event()
         self._failure: BaseException | None = None
@@ -132,6 +132,28 @@ class Portal:
             self._scheduler.start(function(*arguments), scope, lambda _, *end: waiting.end(*end))
 
         self._wait(waiting, start, scope.cancel)
+        outcome: Outcome = waiting.outcome
+        return outcome
+
+    async def run_async(self, function: Callable[..., Coroutine[Any, Any, Outcome]], *arguments: Any) -> Outcome:
+        """Do the same as `run` for a task of the program's event loop, which goes on meanwhile."""
+        waiting = _Waiter()
+        scope = Scope(self._scheduler)
+        has_ended = current_loop().event()
+        wake = from_any_thread(has_ended.set)
+
+        def end(_: Task, outcome: object, error: BaseException | None) -> None:
+            waiting.end(outcome, error)
+            wake()
+
+        try:
+            self._start(lambda: self._scheduler.start(function(*arguments), scope, end))
+            await has_ended.wait()
+        except BaseException:
+            self._scheduler.post(scope.cancel)
+            raise
+        if isinstance(waiting.error, Exception):
+            raise waiting.error
         outcome: Outcome = waiting.outcome
         return outcome
 
@@ -172,11 +194,8 @@ class Portal:
 
     def _wait(self, waiting: _Waiter, start: Callable[[], object], cancel: Callable[[], object]) -> None:
         """Have the client's thread call `start`, and wait for the end. Any exception here makes it call `cancel`."""
-        if self.has_thread and not self._thread:
-            # Ctrl-C may have prevented an earlier start. Of several threads, one serves.
-            threads.start(self._run, name="coord client")
         try:
-            self._scheduler.post(start)
+            self._start(start)
             while not self._wait_briefly(waiting):
                 if not self.is_running and not waiting.has_ended.acquire(timeout=POLL_S):
                     raise self._closed()
@@ -185,6 +204,15 @@ class Portal:
             raise
         if isinstance(waiting.error, Exception):
             raise waiting.error
+
+    def _start(self, start: Callable[[], object]) -> None:
+        if self.has_thread and not self._thread and self.is_running:
+            # Ctrl-C may have prevented an earlier start. Of several threads, one serves.
+            threads.start(self._run, name="coord client")
+        self._scheduler.post(start)
+        # The thread looks for posted functions once more after its end was noted.
+        if not self.is_running:
+            raise self._closed()
 
     def _wait_briefly(self, waiting: _Waiter) -> bool:
         if self.has_thread:
@@ -228,7 +256,6 @@ class Portal:
         """Close what a forked process has inherited. The parent goes on."""
         # The parent's thread may have been in the middle of anything. Nothing of it must be cleaned up here.
         _PARENTS.append(self)
-        self._scheduler.files.is_inherited = True
         with suppress(Exception):
             self.driver.abort_links()
         self._scheduler.close()
@@ -250,6 +277,8 @@ class Portal:
             raise
         finally:
             self._has_ended.set()
+            with suppress(Exception):
+                self._scheduler.run_posted()
             for task in tuple(self._scheduler.tasks):
                 with suppress(Exception):
                     task.coroutine.close()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import _thread
 import atexit
-import os
 import sys
 import threading
 import time
@@ -12,6 +11,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final, cast
+
+from coord.runtime import forks
 
 _context: ContextVar[object] = ContextVar("context")
 _START_S_MAX: Final = 5.0
@@ -47,6 +48,7 @@ def start(work: Callable[..., object], *arguments: object, name: str | None = No
     At the end of the interpreter, destructors may still ask for a thread, but it would never run.
     """
     require_threads()
+    forks.count()
     thread = threading.Thread(target=work, args=arguments, name=name, daemon=True)
 
     def begin() -> None:
@@ -77,13 +79,13 @@ def _await_starts() -> None:
     2. The program ends, and Python frees the states of all daemon threads.
     3. The new thread gets a processor, and reads its state.
     """
+    forks.count()
     deadline = time.monotonic() + _START_S_MAX
     while _starting and time.monotonic() < deadline:
         time.sleep(0.001)
 
 
-if hasattr(os, "register_at_fork"):  # Windows has no forks
-    os.register_at_fork(after_in_child=_starting.clear)
+forks.after_fork(_starting.clear)
 
 
 class _RLock(_thread.RLock):  # type: ignore[misc]

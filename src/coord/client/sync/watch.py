@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Iterator
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self, cast
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 from attrs import evolve
 
@@ -13,9 +14,11 @@ from coord.client import responses as r
 from coord.client.clock import ends_at
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
-from coord.client.program import forks
+from coord.client.program.log import warn
+from coord.client.program.misuse import if_forgotten
 from coord.client.watch import Watch
 from coord.errors import ClientClosed
+from coord.runtime import forks
 from coord.types import Revision
 
 if TYPE_CHECKING:
@@ -46,6 +49,7 @@ class BlockingWatch:
         """What the client's thread serves; None until it is needed, also after a fork."""
         self._is_awaited = False
         self._is_closed = False
+        self._if_forgotten: weakref.finalize[..., Any] | None = None
         forks.register(self)
 
     def __enter__(self) -> Self:
@@ -68,6 +72,7 @@ class BlockingWatch:
     @property
     def is_live(self) -> bool:
         """True while a node feeds the watch, as far as is known."""
+        forks.count()
         return self._watch is not None and self._watch.is_live
 
     def header(self, revision: Revision) -> r.Header:
@@ -90,6 +95,7 @@ class BlockingWatch:
         """Create the watch. Raises `ConnectionFailed`, or the `ApiError` of a node that refuses it."""
         if self._watch is None:
             self._watch = self._calls.run(lambda driver: Watch(driver, self._state, timeout).__aenter__())
+            self._if_forgotten = if_forgotten(self, _end_forgotten, self._calls, self._watch, forks.count())
 
     begin = start  # its other name since 0.3
 
@@ -103,6 +109,7 @@ class BlockingWatch:
     def next_or_none(self, timeout: float | None) -> r.Batch | None:
         """Return the next batch, or None after `timeout` seconds."""
         until = ends_at(timeout)
+        forks.count()
         if self._is_awaited:
             raise ValueError("somebody waits for this watch already: make another one")
         try:
@@ -125,6 +132,7 @@ class BlockingWatch:
 
     def request_progress(self, timeout: float = 5.0) -> Revision:
         """Return a revision up to which all events have arrived; an empty batch follows them."""
+        forks.count()
         if self._is_awaited:
             raise ValueError("somebody waits for this watch already: make another one")
         self.start(timeout)
@@ -132,10 +140,21 @@ class BlockingWatch:
 
     def close(self) -> None:
         """End the watch. A thread that waits for it gets `ClientClosed`."""
+        forks.count()
         self._is_closed = True
+        if self._if_forgotten is not None:
+            self._if_forgotten.detach()
         if self._watch is not None:
             self.header(Revision(0))
             self._calls.post(partial(self._watch.close, ClientClosed(_CLOSED)))
+
+
+def _end_forgotten(calls: BlockingDriver, watch: Watch, fork_count: int) -> None:
+    """Otherwise the client would receive its events, and a node would count it against the user's limit, for good."""
+    if fork_count == forks.count() and not calls.is_closed and watch._subscription.error is None:
+        calls.post(partial(watch.close, ClientClosed(_CLOSED)))
+        key = watch._subscription.state.key.decode(errors="backslashreplace")
+        warn(f"nothing refers to the watch of {key!r} any more, so it ends: use it in a `with` block, or close() it")
 
 
 async def _await_batch(driver: Driver, watch: Watch, until: float) -> None:

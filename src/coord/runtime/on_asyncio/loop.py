@@ -129,6 +129,7 @@ ASYNCIO: Final[Loop] = Loop(
     run=asyncio.get_running_loop,
     wait=wait,
     wake=wake,
+    from_thread=lambda: asyncio.get_running_loop().call_soon_threadsafe,
     abort_succeeded=ABORT_SUCCEEDED,
     abort_failed=ABORT_FAILED,
     spawn=spawn,

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
+from coord.runtime import forks
 from coord.runtime.primitives import ABORT_SUCCEEDED, BusyError, ClosedError, NoBusyPoll
 
 _READ: Final = getattr(select, "POLLIN", 1)
@@ -49,8 +50,7 @@ class Files:
 
     def __init__(self, scheduler: _Scheduler) -> None:
         self.busy_poll = NoBusyPoll()
-        self.is_inherited = False
-        """True in a forked process."""
+        self._forks = forks.count()
         self._scheduler = scheduler
         self._poll = select.poll() if hasattr(select, "poll") else _Select()
         self._waiting: dict[tuple[int, int], Any] = {}
@@ -64,7 +64,7 @@ class Files:
             found = self._poll.poll(math.ceil(max(timeout_s, 0.0) * 1000))
         finally:
             # S21: a green thread outlives a fork. It must not go on as the parent's client, nor clean up.
-            while self.is_inherited:
+            while self._forks != forks.count():
                 time.sleep(_DAY_S)
         for fd, events in found:
             if (handle := self._handlers.get(fd)) is not None and events & ~_WRITE:

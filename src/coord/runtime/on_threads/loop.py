@@ -80,6 +80,7 @@ def loop_of(scheduler: Scheduler) -> Loop:
         run=lambda: scheduler,
         wait=scheduler.wait,
         wake=scheduler.wake,
+        from_thread=lambda: scheduler.post,
         abort_succeeded=ABORT_SUCCEEDED,
         abort_failed=ABORT_FAILED,
         spawn=spawn,

@@ -128,6 +128,11 @@ class Scheduler:
             with suppress(OSError):
                 self._wakeup_writer.send(b"\0")
 
+    def run_posted(self) -> None:
+        """Call the functions that were posted so far."""
+        for _ in range(len(self._posted)):
+            self._posted.popleft()()
+
     def _drain_wakeups(self) -> None:
         self._wakeup_reader.recv(4096)
 
@@ -253,8 +258,7 @@ class Scheduler:
                 call, timer.call = timer.call, None
                 assert call is not None
                 call()
-        for _ in range(len(self._posted)):
-            self._posted.popleft()()
+        self.run_posted()
         for _ in range(len(self._ready)):
             self._step(self._ready.popleft())
 

@@ -10,6 +10,7 @@ import os
 import struct
 from typing import Final
 
+from coord.runtime import forks
 from coord.transport.websocket import library
 
 BINARY: Final = 0x82
@@ -30,8 +31,7 @@ _MASKED_HEADS: Final = tuple(bytes((BINARY, MASKED | length)) for length in rang
 _masks: list[bytes] = []
 
 # Two processes must not use the same masks.
-if hasattr(os, "register_at_fork"):  # Windows has no forks
-    os.register_at_fork(after_in_child=_masks.clear)
+forks.after_fork(_masks.clear)
 
 
 def new_mask() -> bytes:

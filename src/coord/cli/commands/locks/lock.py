@@ -15,7 +15,7 @@ from coord.cli.stdio import report_ignored, show
 from coord.cli.waiting import holding
 from coord.client.recipes.locks.lock.sync import BlockingLock
 from coord.client.sync.client import BlockingClient
-from coord.errors import LockTimeout
+from coord.errors import LockTaken
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.guardian.launcher import check_executable
 
@@ -42,8 +42,8 @@ def _lock(line: Parsed, settings: Settings) -> None:
                     run_guarded(command, session, lock, has_stdin=line.given.get("stdin", os.isatty(0)))
                 else:
                     _hold(client, lock, printer)
-        except LockTimeout as error:
-            if conflict_status is None or not error._is_conflict:
+        except LockTaken as error:
+            if conflict_status is None:
                 raise
             raise CommandError("", status=conflict_status) from error
         except Interrupted:

@@ -16,7 +16,6 @@ from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, Generic, Self, TypeVar
 
 from coord.client.driver import Driver
-from coord.client.program import forks
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import Outcome, Steps, StepsTimeout
 from coord.client.requests import Request
@@ -24,6 +23,8 @@ from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed, CoordError
+from coord.runtime import forks
+from coord.runtime.current import current_loop, from_any_thread
 
 Value = TypeVar("Value")
 
@@ -58,8 +59,8 @@ class Entered(Generic[Value]):
     def leave(self, *, has_failed: bool = False) -> None:
         """Leave the block if it is entered, and wait for that. Raises what the exit raises."""
         portal = self.portal
-        if self._forks != forks.count() or not portal.is_running:
-            return  # S21: what a forked process has inherited stays the parent's
+        if self._is_gone:
+            return
         if sys.is_finalizing():
             if self._open is not None:
                 with suppress(CoordError):
@@ -72,9 +73,25 @@ class Entered(Generic[Value]):
             if not portal.has_thread:
                 portal.close()
 
+    async def enter_async(self) -> Value:
+        """Do the same as `enter` for a task of the program's event loop."""
+        return await self.portal.run_async(self._enter)
+
+    async def leave_async(self) -> None:
+        """Do the same as `leave` for a task of the program's event loop, also if the task is cancelled."""
+        self.leave_soon()  # the program's event loop may end before this wait does
+        if not self._is_gone:
+            with current_loop().scope(shield=True), suppress(ClientClosed):
+                await self.portal.run_async(self._leave, True)
+
+    @property
+    def _is_gone(self) -> bool:
+        """S21: what a forked process has inherited stays the parent's. A closed client has revoked its leases."""
+        return self._forks != forks.count() or self._driver.is_closed or not self.portal.is_running
+
     def leave_soon(self) -> None:
         """S26: finish in the background what Ctrl-C has interrupted."""
-        if self._forks == forks.count():
+        if not self._is_gone:
             self.portal.begin(self._leave, True)
 
     async def _enter(self) -> Value:
@@ -82,7 +99,6 @@ class Entered(Generic[Value]):
             manager = self._make(self.portal)
             value = await manager.__aenter__()
             self._open = manager, value
-            self.portal.entered.add(self)
             return value
 
     async def _leave(self, has_failed: bool) -> None:
@@ -90,7 +106,6 @@ class Entered(Generic[Value]):
             if self._open is not None:
                 manager, _ = self._open
                 self._open = None
-                self.portal.entered.remove(self)
                 # The error itself stays behind, because its methods are the program's code.
                 await manager.__aexit__(Exception if has_failed else None, None, None)
 
@@ -159,11 +174,12 @@ def run_to_end(portal: Portal, work: Callable[[], Awaitable[None]]) -> None:
         raise
 
 
-async def in_thread(portal: Portal, work: Callable[[], Value], name: str) -> Value:
-    """Call the program's code in a new thread, where it delays no renewal. A cancellation leaves it running."""
+async def in_thread(work: Callable[[], Value], name: str) -> Value:
+    """Call a function in a new thread, so that the event loop goes on. A cancellation leaves it running."""
     outcome: Future[Value] = Future()
-    has_ended = portal.driver.loop.event()
-    outcome.add_done_callback(lambda _: portal.post(has_ended.set))
+    has_ended = current_loop().event()
+    wake = from_any_thread(has_ended.set)
+    outcome.add_done_callback(lambda _: wake())
     threads.start(settle, outcome, work, name=name)
     await has_ended.wait()
     return outcome.result()

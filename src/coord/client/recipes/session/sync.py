@@ -76,14 +76,25 @@ class BlockingSession(BlockingLeaseHolder):
         return BlockingSession(self.driver, self._requested_ttl_s)
 
     def _context(
-        self, kind: type[Owned], template: Contender, wait: float | None, in_background: bool = False
+        self,
+        kind: type[Owned],
+        template: Contender,
+        wait: float | None,
+        in_background: bool = False,
+        reentrant: bool = False,
     ) -> AcquirableLock[Owned]:
-        return AcquirableLock(self.driver, self._begin, kind, Terms([template], wait, in_background))
+        return AcquirableLock(self.driver, self._begin, kind, Terms([template], wait, in_background, reentrant))
 
     # -- locks
 
     def lock(
-        self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
+        self,
+        name: Key,
+        *,
+        wait: float | None = None,
+        value: bytes = b"",
+        release_in_background: bool = False,
+        reentrant: bool = False,
     ) -> AcquirableLock[BlockingLock]:
         """Hold the lock `name` while the block runs: `with session.lock("jobs/nightly", wait=30) as lock: ...`.
 
@@ -92,29 +103,48 @@ class BlockingSession(BlockingLeaseHolder):
         - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
         - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
           find the lock taken for a moment longer.
+        - `reentrant`: inside a block that holds the lock, the same thread enters again, with the same token.
 
         If the lock is lost, `lock.lost` is set. Calls that depend on the lock raise `LockLost`, and so does the end of
         the block.
 
         Threads that want the same name take turns. Entering raises `SessionLost` if the session is lost.
         """
-        return self._context(BlockingLock, lock_of(self.lease_deadline, name, value), wait, release_in_background)
+        return self._context(
+            BlockingLock, lock_of(self.lease_deadline, name, value), wait, release_in_background, reentrant
+        )
 
     def read_lock(
-        self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
+        self,
+        name: Key,
+        *,
+        wait: float | None = None,
+        value: bytes = b"",
+        release_in_background: bool = False,
+        reentrant: bool = False,
     ) -> AcquirableLock[BlockingLock]:
         """Share the read-write lock `name` with other readers while the block runs; otherwise as `lock`.
 
         Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
         fence is higher than that of every earlier writer. Readers at the same time are not ordered by their fences.
         """
-        return self._context(BlockingLock, read_lock_of(self.lease_deadline, name, value), wait, release_in_background)
+        return self._context(
+            BlockingLock, read_lock_of(self.lease_deadline, name, value), wait, release_in_background, reentrant
+        )
 
     def write_lock(
-        self, name: Key, *, wait: float | None = None, value: bytes = b"", release_in_background: bool = False
+        self,
+        name: Key,
+        *,
+        wait: float | None = None,
+        value: bytes = b"",
+        release_in_background: bool = False,
+        reentrant: bool = False,
     ) -> AcquirableLock[BlockingLock]:
         """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
-        return self._context(BlockingLock, write_lock_of(self.lease_deadline, name, value), wait, release_in_background)
+        return self._context(
+            BlockingLock, write_lock_of(self.lease_deadline, name, value), wait, release_in_background, reentrant
+        )
 
     def semaphore(
         self,
@@ -124,6 +154,7 @@ class BlockingSession(BlockingLeaseHolder):
         wait: float | None = None,
         value: bytes = b"",
         release_in_background: bool = False,
+        reentrant: bool = False,
     ) -> AcquirableLock[BlockingLock]:
         """Hold one of the `permits` of the semaphore `name` while the block runs; otherwise as `lock`.
 
@@ -131,7 +162,11 @@ class BlockingSession(BlockingLeaseHolder):
         are not ordered by their fences.
         """
         return self._context(
-            BlockingLock, semaphore_of(self.lease_deadline, name, permits, value), wait, release_in_background
+            BlockingLock,
+            semaphore_of(self.lease_deadline, name, permits, value),
+            wait,
+            release_in_background,
+            reentrant,
         )
 
     @checked

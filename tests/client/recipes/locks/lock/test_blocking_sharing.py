@@ -14,7 +14,7 @@ import pytest
 
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync.client import BlockingClient
-from coord.errors import ClientClosed, LockLost, LockTimeout, OwnershipLost, SessionLost
+from coord.errors import ClientClosed, LockLost, LockTaken, OwnershipLost, SessionLost
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
 from tests.client.recipes.machine_node import MachineNode
 
@@ -92,7 +92,7 @@ def test_the_timeout_also_limits_the_wait_for_another_thread() -> None:
                 thread, raised = in_thread(shared.__enter__)
                 ended(thread)
                 assert time.monotonic() - began >= wait_s
-                assert [type(error) for error in raised] == [LockTimeout]
+                assert [type(error) for error in raised] == [LockTaken]
                 assert "another task or thread of this process" in str(raised[0])
 
 

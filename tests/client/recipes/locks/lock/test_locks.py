@@ -340,13 +340,13 @@ def test_a_wait_ends_in_time_though_no_node_answers() -> None:
             ):
                 async with session.lock("a", wait=2):
                     raise AssertionError
-            # The client takes one more second to remove the key that may exist.
-            assert trio.current_time() - began == pytest.approx(3)
+            # The client takes 0.3 s more to remove the key that may exist.
+            assert trio.current_time() - began == pytest.approx(2.3)
             # `wait=0` makes one attempt, with the client's timeout.
             with pytest.raises(OutcomeUnknown):
                 async with session.lock("b", wait=0):
                     raise AssertionError
-            assert trio.current_time() - began == pytest.approx(3 + 5 + 1)
+            assert trio.current_time() - began == pytest.approx(2.3 + 5 + 0.3)
             network.resume(ONE)
             async with session.lock("a", wait=5), session.lock("b", wait=5):
                 assert len(node.keys_below(b"a/")) == len(node.keys_below(b"b/")) == 1

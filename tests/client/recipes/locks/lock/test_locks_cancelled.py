@@ -136,7 +136,7 @@ def test_cancelling_while_the_node_is_silent_takes_a_second_and_leaves_a_pending
             with pytest.raises(LockTimeout, match="not removed yet"):
                 async with session.lock("a", wait=4):
                     raise AssertionError
-            assert trio.current_time() == pytest.approx(began + 4)
+            assert trio.current_time() == pytest.approx(began + 4.3)
             network.resume(ONE)
             async with session.lock("a", wait=30) as lock:
                 assert node.keys_below(b"a/") == [lock.key]

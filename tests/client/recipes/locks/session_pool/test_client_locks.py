@@ -113,7 +113,7 @@ async def test_wait_covers_the_turn_and_all_names(node, client, other):
             await hold(client.lock("a", "b"), 0)
         assert node.keys_below(b"") == [blocker.key]
     assert not client._sessions.blocks
-    claims = (await client._sessions.session(10, 0, 0))._claims
+    claims = client._sessions.session(10, 0).session._claims
     assert not claims
     assert not claims._by_task
 
@@ -249,11 +249,12 @@ async def test_refused_readers_ask_seldom_and_go_on_when_the_limit_is_raised(nod
 
 @with_two_clients
 async def test_a_refused_reader_takes_an_open_session_that_its_name_does_not_use(node, client, other):
-    await client._sessions.session(20, 1, trio.current_time() + 1)
-    session = await client._sessions.session(10, 2, trio.current_time() + 1)
+    await client._sessions.session(20, 1).opened.wait()
+    pooled = client._sessions.session(10, 2)
+    await pooled.opened.wait()
     node.leases_max = 2
     async with client.read_lock("a", wait=0.1) as lock:
-        assert lock.key == b"a/read/%x" % session.lease
+        assert lock.key == b"a/read/%x" % pooled.session.lease
     assert node.grants == 3
 
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from coord.client import requests
 from coord.client.clock import Clock
@@ -16,7 +16,7 @@ from coord.client.recipes.locks.lease.claims import (
     Claimant,
     Claims,
     Dependent,
-    claim_timeout_text,
+    claim_timeout_cause,
     remove_key,
     remove_keys,
 )
@@ -24,6 +24,7 @@ from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.recipes.locks.lease.keepalive import KeepAlive, is_renewal_due
 from coord.client.recipes.locks.lease.stalls import Stalls
 from coord.client.recipes.locks.lease.state import LeaseState
+from coord.client.recipes.outages import is_outage
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import RETRY_S, Steps, StepsTimeout, call
 from coord.client.requests import Request
@@ -31,6 +32,8 @@ from coord.errors import ClientClosed, CoordError, FenceLost, LockTimeout, Outco
 from coord.runtime.loop import Loop, Nursery
 from coord.types import LEASE_ID_MAX, LeaseId
 
+Holders = dict[tuple[object, bytes], dict[Any, Any]]
+"""For each task and name, the locks by which the task holds the name: see `lock/reentry.py`."""
 _CLOSING_PASSES: Final = 3
 """The passes of asyncio's event loop until the blocks of a dropped generator have begun to end."""
 
@@ -57,11 +60,13 @@ class LeaseHolder(LeaseState):
         """False if its owner tries again by itself, and needs to know of each refusal."""
         self._ended = self._loop.event()
         self._claims = Claims()
+        self._holders: Holders = {}
         self._on_end: Callable[[], object] = lambda: None
 
     async def __aenter__(self) -> Self:
         self.driver.require_own_run()
         self._note_entry()
+        self._require_open_client()
         # The client chooses the id. So a retry asks for the same lease, and a grant without an answer can be revoked.
         lease = LeaseId(self.driver.core.rotation.random.randint(1, LEASE_ID_MAX))
         lease_deadline = LeaseDeadline(self._clock, lease, stalls=Stalls(self._clock))
@@ -73,16 +78,21 @@ class LeaseHolder(LeaseState):
                 with suppress(CoordError):
                     await run(self.driver, call(requests.lease_keep_alive(lease, reply.answer.ttl_s)))
                     sent_at = now
+            self._require_open_client()
             lease_deadline.acknowledged(sent_at, reply.answer.ttl_s)
             self.lease_deadline = lease_deadline
             self._keepalive.add(self)
         except BaseException as error:
             # After a clear refusal there is no lease. After any other error there may be one.
-            if isinstance(error, OutcomeUnknown) or not isinstance(error, CoordError):
+            if isinstance(error, OutcomeUnknown | ClientClosed) or not isinstance(error, CoordError):
                 self._keepalive.discard(self)
                 await self._revoke(lease)
             raise
         return self
+
+    def _require_open_client(self) -> None:
+        if self._keepalive.is_closed:
+            raise ClientClosed("the client is closed")
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
@@ -98,10 +108,32 @@ class LeaseHolder(LeaseState):
             return
         self.driver.require_own_run()
         self._is_closed = True
-        self._keepalive.discard(self)
-        self.lease_deadline.lose("it was closed")
-        self.end()
+        self._give_up("it was closed")
         await self._revoke(self.lease_deadline.lease)
+
+    def _give_up(self, why: str) -> None:
+        """Tell all that depends on the session. This has to come before the revocation."""
+        self._keepalive.discard(self)
+        self.lease_deadline.lose(why)
+        self.end()
+
+    async def _revoke_when_unused(self) -> None:
+        """Revoke a lost lease, which the cluster may keep for a further TTL, with keys that stand in the client's way.
+
+        S24: this waits for the blocks of its locks, which need the margin before the lease's end to stop.
+        """
+        if self._claims:
+            is_unused = self._loop.event()
+            self._claims.on_empty = is_unused.set
+            await is_unused.wait()
+        while not self._keepalive.is_closed:
+            try:
+                await run(self.driver, call(requests.lease_revoke(self.lease)))
+            except CoordError as error:
+                if is_outage(error):
+                    await self._loop.sleep(RETRY_S)
+                    continue
+            return
 
     async def _revoke(self, lease: LeaseId) -> None:
         with self._loop.within(self.driver.cleanup_timeout_s, shield=True), suppress(CoordError):
@@ -154,7 +186,9 @@ class LeaseHolder(LeaseState):
                     await woken.wait()
                 self.check()
                 if not woken.is_set():
-                    raise LockTimeout(claim_timeout_text(self._claims, claimant, self.driver.core))
+                    raise LockTimeout(
+                        f"{claimant.name} was not acquired: {claim_timeout_cause(self._claims, claimant)}"
+                    )
         except BaseException:
             self._claims.leave(claimant)
             raise
@@ -166,14 +200,16 @@ class LeaseHolder(LeaseState):
         """
         return await self._leave_all([claimant], when_sent)
 
-    async def _leave_all(self, claimants: Sequence[Claimant], when_sent: Callable[[], object] | None) -> bool:
+    async def _leave_all(
+        self, claimants: Sequence[Claimant], when_sent: Callable[[], object] | None, timeout_s: float = 0.0
+    ) -> bool:
         claimants = list(filter(self._claims.has_key, claimants))
         is_removed = not claimants or self.is_lost  # a key is deleted with its lease
         for claimant in claimants:
             self._claims.leave(claimant, pending_delete=True)  # from now on, any claim may wait for the key
         try:
             if not is_removed:
-                await run(self.driver, remove_keys(claimants), self.driver.cleanup_timeout_s, when_sent)
+                await run(self.driver, remove_keys(claimants), timeout_s or self.driver.cleanup_timeout_s, when_sent)
                 is_removed = True
         except (CoordError, StepsTimeout):
             pass

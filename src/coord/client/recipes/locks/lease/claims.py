@@ -14,9 +14,7 @@ from typing import Final, Protocol
 from attrs import define, field
 
 from coord.client import requests
-from coord.client.core.client_core import ClientCore
 from coord.client.fence import Fence
-from coord.client.recipes.outages import why_unanswered
 from coord.client.recipes.runner.steps import CallCluster, Steps, call
 from coord.errors import PermissionDenied
 
@@ -101,6 +99,8 @@ class Claims:
     _queues: dict[bytes, OrderedDict[int, Claim]] = field(factory=dict)
     """The claims of each key, by the `id` of their claimants."""
     _by_task: dict[tuple[bytes, object], Claim] = field(factory=dict)
+    on_empty: Callable[[], object] = _nobody_waits
+    """Called when the last claim has left."""
 
     def __bool__(self) -> bool:
         return bool(self._queues)
@@ -129,23 +129,28 @@ class Claims:
             self.join(Claim(claimant, TAKES_TURNS, task))
         return True
 
-    def _first(self, key: bytes) -> Claim | None:
+    def first(self, key: bytes) -> Claim | None:
+        """Return the claim that has a key."""
         queue = self._queues.get(key)
         return next(iter(queue.values())) if queue else None
 
     def has_turn(self, claim: Claim) -> bool:
         """Return whether a claim is the first in its queue."""
-        return self._first(claim.claimant.key) is claim
+        return self.first(claim.claimant.key) is claim
 
     def has_key(self, claimant: Claimant) -> bool:
         """Return whether `claimant` has its key and has not left. One that only waits must not remove the key."""
-        first = self._first(claimant.key)
+        first = self.first(claimant.key)
         return first is not None and first.claimant is claimant and not first.is_pending_delete
 
     def has_pending_delete(self, key: bytes) -> bool:
         """Return whether a key is still to be removed after its task has left."""
-        first = self._first(key)
+        first = self.first(key)
         return first is not None and first.is_pending_delete
+
+    def is_being_freed(self, key: bytes) -> bool:
+        """Return whether nothing but a pending delete stands before the next claim."""
+        return self.has_pending_delete(key) and len(self._queues[key]) == 1
 
     def leave(self, claimant: Claimant, *, pending_delete: bool = False) -> None:
         """Give up a key, or a place in its queue. With `pending_delete`, the next claim waits for the delete.
@@ -166,6 +171,8 @@ class Claims:
             next(iter(queue.values())).wake()
         else:
             del self._queues[key]
+            if not self._queues:
+                self.on_empty()
 
     def wake_all(self) -> None:
         """Wake all waiting claims, because the session is lost."""
@@ -174,12 +181,9 @@ class Claims:
                 claim.wake()
 
 
-def claim_timeout_text(claims: Claims, claimant: Claimant, core: ClientCore) -> str:
-    """Return the message for a claim that had no turn in time."""
-    cause = "the key of an earlier try is not removed yet" if claims.has_pending_delete(claimant.key) else HELD_HERE
-    if core.active is None:
-        cause += f"; {why_unanswered(core)}"
-    return f"{claimant.name} was not acquired: {cause}"
+def claim_timeout_cause(claims: Claims, claimant: Claimant) -> str:
+    """Say why a claim had no turn in time."""
+    return "the key of an earlier try is not removed yet" if claims.has_pending_delete(claimant.key) else HELD_HERE
 
 
 def reentry_error(name: str, advice: str = "") -> ValueError:

@@ -23,6 +23,7 @@ from coord.runtime.loop import Nursery
 
 TTL_S_DEFAULT: Final = 10
 """A session outlasts a failover, and others take over soon after a crash."""
+CLIENT_CLOSED: Final = "the client was closed"
 BATCH_DIVISOR: Final = 12
 """A request also renews the leases that are due within their TTL divided by this."""
 STALL_DIVISOR: Final = 5
@@ -59,6 +60,10 @@ class Renewals:
     def discard(self, session: LeaseState) -> None:
         """Stop renewing a lease."""
         self._due.pop(session, None)
+
+    def sessions(self) -> list[LeaseState]:
+        """Return the sessions whose leases are renewed."""
+        return list(self._due)
 
     def pop_all(self) -> list[LeaseState]:
         """Stop renewing all leases, and return their sessions."""
@@ -142,6 +147,8 @@ class KeepAlive:
         self._renewals = Renewals(clock, driver.core.counters)
         self._wakeup = self._loop.event()
         self._is_running = False
+        self.is_closed = False
+        """True once the client is ending its sessions."""
         self._stalls = Stalls(clock)
         # A thread cannot follow a simulated clock.
         self._watchdog = Watchdog(self._stalls) if shares_loop and clock is boot_time else None
@@ -165,6 +172,10 @@ class KeepAlive:
         self._note_run()  # a block may end right after its stall, before the task runs
         self._renewals.discard(session)
         self._wakeup.set()
+
+    def sessions(self) -> list[LeaseState]:
+        """Return the sessions that are open."""
+        return self._renewals.sessions()
 
     def _note_run(self, pause_s: float = 0.0) -> None:
         stall = self._stalls.note_run(pause_s)
@@ -207,7 +218,7 @@ class KeepAlive:
             self._note_run(math.inf)
             # There are leases left only if the client was closed before its sessions.
             for session in self._renewals.pop_all():
-                session.lease_deadline.lose("the client was closed")
+                session.lease_deadline.lose(CLIENT_CLOSED)
                 session.end()
 
     async def _renew(self, sessions: Sequence[LeaseState], sent_at: float) -> None:

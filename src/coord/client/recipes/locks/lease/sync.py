@@ -10,7 +10,7 @@ from coord.client.recipes.locks.lease.claims import Dependent
 from coord.client.recipes.locks.lease.state import LeaseState
 from coord.client.recipes.locks.lock.acquisition import Acquisition, SessionAcquisition
 from coord.client.recipes.locks.lock.ownership import Ownership
-from coord.client.recipes.locks.lock.state import Terms
+from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.session_pool.sync import begin_pooled, pool_of
 from coord.client.recipes.runner.bridge import Bridged, Entered
 from coord.client.sync import threads
@@ -49,13 +49,13 @@ class BlockingLeaseHolder(LeaseState, Bridged[LeaseHolder]):
             raise RuntimeError("a destructor cannot use this session here: open a session in the program's own code")
         return self._inner
 
-    def _begin(self, terms: Terms, task: object, portal: Portal) -> Acquisition[Ownership]:
+    def _begin(self, terms: Terms, asker: Asker, portal: Portal) -> Acquisition[Ownership]:
         """Return an acquisition under this session."""
         if self._inner is not None and self._inner.driver is portal.driver:
-            return SessionAcquisition(self._inner, pool_of(portal).key_watchers, Ownership, terms, task)
+            return SessionAcquisition(self._inner, pool_of(portal).key_watchers, Ownership, terms, asker)
         # A destructor keeps the client's thread from serving this session. Any other lease holds a lock as well.
         self.check()
-        return begin_pooled(self.ttl_s, terms, task, portal)
+        return begin_pooled(self.ttl_s, terms, asker, portal)
 
     def close(self) -> None:
         """Revoke the lease: its locks are released, and its registrations are removed.

@@ -5,21 +5,38 @@ from __future__ import annotations
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from typing import Generic
+from typing import Final, Generic, cast
 
+from coord.client.clock import boot_time
+from coord.client.core.counters import Counters
+from coord.client.core.retry import unreachable
 from coord.client.driver import Driver
-from coord.client.recipes.locks.lease.aio import LeaseHolder
-from coord.client.recipes.locks.lease.claims import TAKES_TURNS
+from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder, let_generators_close
+from coord.client.recipes.locks.lease.claims import TAKES_TURNS, claim_timeout_cause
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline, margin_s
+from coord.client.recipes.locks.lock.owner_question import WITHDRAW_S, OwnerQuestion
 from coord.client.recipes.locks.lock.ownership import KeyWatchers, Owned, Ownership
+from coord.client.recipes.locks.lock.reentry import (
+    TakenByCaller,
+    add_holder,
+    block_to_reenter,
+    holdings_of,
+    reenter,
+    remove_holder,
+)
 from coord.client.recipes.locks.lock.several import confirm, enter_if_free
-from coord.client.recipes.locks.lock.state import Terms
+from coord.client.recipes.locks.lock.state import RELEASED, Asker, Terms
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.client.recipes.outages import why_unanswered
 from coord.client.recipes.runner.aio import run
-from coord.errors import CoordError, LockTimeout
+from coord.client.recipes.runner.steps import RETRY_S
+from coord.errors import CoordError, LockTaken, LockTimeout, LockUnreachable
+from coord.runtime.loop import Event, Nursery, Scope
+from coord.types import LeaseId
 
 Kind = Callable[[LeaseHolder, Contender], Owned]
+REFUSED_S: Final = 1.2
+"""A single try ends after this time if every endpoint refuses. A node that restarts may be back by then."""
 
 
 class Acquisition(ABC, Generic[Owned]):
@@ -29,34 +46,59 @@ class Acquisition(ABC, Generic[Owned]):
     """
 
     def __init__(
-        self, driver: Driver, key_watchers: KeyWatchers, kind: Kind[Owned], terms: Terms, task: object
+        self, driver: Driver, watchers: KeyWatchers, holders: Holders, kind: Kind[Owned], terms: Terms, asker: Asker
     ) -> None:
         self._driver = driver
-        self._key_watchers = key_watchers
+        self._key_watchers = watchers
+        self._holders = holders
         self._kind = kind
         self.terms = terms
-        self.task = task
+        self.asker = asker
         self.held: Owned | None = None
+        self._contender = terms.templates[0]
+        """The one that was awaited last."""
+        self._last_error: CoordError | None = None
+        self._claims_as = asker.task
+        self._is_released = False
         self._tries_once = terms.wait is not None and not terms.wait > 0
-        self._deadline = math.inf if terms.wait is None else driver.now() + terms.wait
+        self._began_at = driver.now()
+        self._deadline = math.inf if terms.wait is None else self._began_at + terms.wait
+        self._waiting: Scope | None = None
+        self._has_tried: Event | None = None
+        self._is_refused = False
+        # A campaign or a claim may wait all day, and would hide the locks among the figures.
+        self._counters = driver.core.counters if self._contender.given_name else Counters()
 
     async def acquire(self) -> Owned:
         """Wait for the lock, and enter the scope that its loss cancels."""
+        if self._holders and (outer := await self._outer_block()) is not None:
+            self.held = reenter(outer, self._kind, self.terms)
+            return self.held
         try:
-            self.held = await self._acquire()
-        except BaseException:
+            held = self.held = await self._acquire()
+        except BaseException as error:
+            self._counters.lock_timeouts += isinstance(error, LockTimeout)
             self._finish()
             raise
-        self.held._release = self.release
-        return self.held
-
-    async def release(self) -> None:
-        """Release the lock, also if the caller is cancelled."""
-        assert self.held is not None
-        try:
-            await _leave(self.held, self.terms.releases_in_background)
         finally:
-            self._finish()
+            if self._has_tried is not None:
+                self._has_tried.set()
+            self._counters.lock_wait_s += (now := self._driver.now()) - self._began_at
+        self._counters.locks_acquired += 1
+        self._began_at = now
+        held._release = self._release
+        held._on_end.append(self._note_end)
+        add_holder(self._holders, self.asker, held)
+        return held
+
+    async def _release(self) -> None:
+        """Release the lock, also if the caller is cancelled. A second call does nothing."""
+        if self.held is not None and not self._is_released:
+            self._is_released = True
+            try:
+                await _leave(self.held, self.terms.releases_in_background)
+            finally:
+                self._finish()
 
     async def __aenter__(self) -> Owned:
         """Acquire it for a block that runs in another thread, and so has no use for the scope."""
@@ -65,42 +107,92 @@ class Acquisition(ABC, Generic[Owned]):
         return owned
 
     async def __aexit__(self, *_: object) -> None:
-        await self.release()
+        await cast("Owned", self.held)._release()
+
+    @property
+    def is_in_outage(self) -> bool:
+        """True if its last call has failed."""
+        return (self._contender.outage or self._last_error) is not None
 
     @abstractmethod
     def _acquire(self) -> Awaitable[Owned]:
         """Choose a session, and call `_acquire_in`."""
 
     def _finish(self) -> None:
-        """Clean up after a block that has ended, or has not got its lock."""
+        """Clean up after a block that has ended, or has not got its lock. It can be repeated."""
+        if self.held is not None:
+            remove_holder(self._holders, self.asker, self.held)
+
+    async def _outer_block(self) -> Ownership | None:
+        """Return the lock that the task enters again, if any. Raises `ValueError` if it would wait for itself."""
+        if not holdings_of(self._holders, self.asker, self.terms):
+            return None
+        await let_generators_close(self._driver.loop)
+        holdings = holdings_of(self._holders, self.asker, self.terms)
+        if any(one.asker.is_acquire for one in holdings):
+            self._claims_as = self  # another thread may have the lock by now, so this one waits like any other
+        return block_to_reenter(holdings, self.asker, self.terms)
+
+    def _note_end(self) -> None:
+        held = cast("Owned", self.held)
+        held._on_end.remove(self._note_end)
+        self._counters.lock_held_s += self._driver.now() - self._began_at
+        self._counters.locks_lost += held._why_lost != RELEASED and not held._is_resigned
+        if self.asker.is_acquire and not self._is_released:
+            # It has no block whose end would let the next thread have the name.
+            self._finish()
+            held._session.nursery.start_soon(self._release_lost, held._session)
+
+    async def _release_lost(self, session: LeaseHolder) -> None:
+        if session.is_lost:
+            # S24: the release may revoke the lease, and the lock's thread needs this margin to stop.
+            await self._driver.loop.sleep(margin_s(session.ttl_s))
+        await self._release()
+
+    # -- waiting
 
     async def _acquire_in(self, session: LeaseHolder, shared: object) -> Owned:
         session.check()
         contenders = [template.clone(session.lease_deadline) for template in self.terms.templates]
-        await session.claim(contenders[0], shared, self._deadline, self.task)
+        self._contender = contenders[0]
+        if not await self._claim(session, shared):
+            raise await self._timeout_behind(session)
         owned = self._kind(session, contenders[0])
         owned._contenders = contenders
         session.dependents[owned] = None
-        error: BaseException | None = None
-        is_owner = False
+        is_owner = error = None
         try:
-            if self.terms.wait is None or self._tries_once:
+            if self.terms.wait is None:
                 is_owner = await self._contend(owned, owned._scope.enter)
             else:
                 owned._scope.enter()
-                with self._driver.loop.scope(deadline=self._deadline):
+                with self._wait_for_cluster(session):
                     is_owner = await self._contend(owned, None)
-            if is_owner:
-                owned._why_lost = ""
-                self._key_watchers.add(owned)
-                return owned
+                if is_owner is None:
+                    self._raise_if_refused()
         except BaseException as raised:
             error = owned._scope.leave_with(raised)
-        is_removed = await _leave(owned)
         if error is not None:
+            await _leave(owned, timeout_s=self._withdraw_s if isinstance(error, CoordError) else 0.0)
             raise error
-        session.check()
-        raise await self._timeout(owned._contender, is_removed)
+        if not is_owner:
+            raise await self._withdraw(owned, was_behind=is_owner is not None)
+        owned._why_lost = ""
+        for contender in contenders:
+            contender.is_owner = True
+        self._key_watchers.add(owned)
+        return owned
+
+    async def _claim(self, session: LeaseHolder, shared: object) -> bool:
+        """Wait for the session's other tasks. Return False at the deadline."""
+        deadline = self._deadline
+        if self._tries_once and session._claims.is_being_freed(self._contender.key):
+            deadline = self._driver.now() + self._driver.cleanup_timeout_s  # nobody here has the lock
+        try:
+            await session.claim(self._contender, shared, deadline, self._claims_as)
+        except LockTimeout:
+            return False
+        return True
 
     def _contend(self, owned: Owned, enter_scope: Callable[[], object] | None) -> Awaitable[bool]:
         if len(owned._contenders) == 1:
@@ -115,53 +207,119 @@ class Acquisition(ABC, Generic[Owned]):
         session = owned._session
         driver = self._driver
         first, *others = owned._contenders
-        if session._claims.join_if_free(others, self.task):
+        if session._claims.join_if_free(others, self._claims_as):
             if await run(driver, enter_if_free(owned._contenders, self._tries_once)):
                 return True
             # A claim keeps this process's other tasks out. So claims too must follow the order of the names.
             for contender in others:
                 session.unclaim(contender)
         for contender in owned._contenders:
-            owned._contender = contender
-            if contender is not first:
-                await session.claim(contender, TAKES_TURNS, self._deadline, self.task)
+            owned._contender = self._contender = contender
+            if contender is not first and not await self._claim(session, TAKES_TURNS):
+                return False
             if not await run(driver, contender.enter(tries_once=self._tries_once, on_node=driver.core.has_lock_wait)):
                 return False
         await run(driver, confirm(owned._contenders, self._tries_once))
         return True
 
-    async def _timeout(self, contender: Contender, is_answering: bool) -> LockTimeout:
-        """Return the error of a wait that has ended. It names the outage or the owner, if that is known."""
-        owner = ""
-        if is_answering:
-            with self._driver.loop.within(self._driver.cleanup_timeout_s), suppress(CoordError):
-                owner = await run(self._driver, contender.describe_owner())
-        error = self._timeout_error(
-            contender, contender.outage or (owner if is_answering else why_unanswered(self._driver.core))
-        )
-        # A single try was refused, even if the owner has left since.
-        error._is_conflict = bool(owner) or (self._tries_once and contender.outage is None)
-        return error
+    def _wait_for_cluster(self, session: LeaseHolder) -> Scope:
+        """Return a scope that ends with `wait`. A single try lasts as a plain call does, unless it is refused."""
+        is_open = self._tries_once and not self._is_refused
+        if is_open and self._has_tried is None:
+            self._has_tried = self._driver.loop.event()
+            session.nursery.start_soon(self._end_try_if_refused, self._has_tried)
+        self._waiting = self._driver.loop.scope(deadline=math.inf if is_open else self._deadline)
+        return self._waiting
 
-    def _timeout_error(self, contender: Contender, cause: object) -> LockTimeout:
-        text = f"{contender.name} was not acquired within {self.terms.wait:g} s"
-        return LockTimeout(f"{text}: {cause}" if cause else text)
+    async def _end_try_if_refused(self, has_tried: Event) -> None:
+        core = self._driver.core
+        pause_s = REFUSED_S
+        while not self._is_refused:
+            with self._driver.loop.within(pause_s):
+                await has_tried.wait()
+                return
+            self._is_refused = core.active is None and all(map(core.rotation.has_failed, core.rotation.targets))
+            pause_s = RETRY_S
+        if self._waiting is not None:
+            self._waiting.cancel()
+
+    def _raise_if_refused(self) -> None:
+        if self._is_refused:
+            raise unreachable(REFUSED_S, self._driver.core.rotation)
+
+    # -- telling a taken lock from an outage
+
+    @property
+    def _withdraw_s(self) -> float:
+        # An item or a run may have been taken just now. It counts as failed if the session ends before its return.
+        is_work = type(self._contender) is not Contender and self._driver.core.active is not None
+        return self._driver.cleanup_timeout_s if is_work else WITHDRAW_S
+
+    async def _withdraw(self, owned: Owned, *, was_behind: bool) -> CoordError:
+        """Remove the keys of a wait that has ended, and return its error. `was_behind` is the answer to a try."""
+        session = owned._session
+        contender = self._contender
+        core = self._driver.core
+        has_turn = session._claims.has_key(contender)
+        was_queued = contender.is_queued and contender.outage is None
+        question = (
+            OwnerQuestion(self._driver, session.nursery, contender, self._tries_once)
+            if has_turn and not session.is_lost
+            else None
+        )
+        is_removed = await _leave(owned, timeout_s=self._withdraw_s)
+        if not has_turn and not session.is_lost:
+            return await self._timeout_behind(session)
+        owner = None if question is None else await question.answer()
+        session._require_open_client()
+        session.check()
+        # A cluster that is far away cannot confirm in time what it has said before.
+        answers = core.active is not None and (is_removed or 2 * core.round_trip_s > WITHDRAW_S)
+        if was_behind or owner or (answers and (was_queued or contender.taken is LockTimeout) and not contender.outage):
+            return self._timeout(contender.taken, contender.outage or owner)
+        return self._timeout(LockUnreachable, contender.outage or why_unanswered(core))
+
+    async def _timeout_behind(self, session: LeaseHolder) -> LockTimeout:
+        """Return the error of a wait that has ended behind another task of the session."""
+        cause = claim_timeout_cause(session._claims, self._contender)
+        first = session._claims.first(self._contender.key)
+        ahead = self._contender if first is None else cast("Contender", first.claimant)
+        is_leaving = first is not None and first.is_pending_delete
+        if ahead.is_owner and not is_leaving:
+            return self._timeout(LockTaken, cause)
+        is_stuck = ahead.outage is not None or (is_leaving and not ahead.is_owner)
+        return await self._timeout_behind_waiter(session.nursery, cause, is_stuck=is_stuck)
+
+    async def _timeout_behind_waiter(self, nursery: Nursery, cause: str, *, is_stuck: bool) -> LockTimeout:
+        """Return the error of a wait behind tasks that wait themselves, for a holder or else for the cluster."""
+        bystander = self._contender.clone(LeaseDeadline(boot_time, LeaseId(0)))
+        owner = await OwnerQuestion(self._driver, nursery, bystander, self._tries_once).answer()
+        if owner or (owner is not None and not is_stuck):
+            return self._timeout(LockTaken, cause)
+        return self._timeout(LockUnreachable, f"{cause}; {why_unanswered(self._driver.core)}")
+
+    def _timeout(self, kind: type[LockTimeout], cause: object) -> LockTimeout:
+        if kind is LockTaken and any(one.is_held for one in holdings_of(self._holders, self.asker, self.terms)):
+            kind = TakenByCaller
+            cause = "this thread has taken it by acquire(), and nobody has released it"
+        text = f"{self._contender.name} was not acquired within {self.terms.wait:g} s"
+        return kind(f"{text}: {cause}" if cause else text)
 
 
 class SessionAcquisition(Acquisition[Owned]):
     """Holds a lock or a leadership under a session of the program."""
 
     def __init__(
-        self, session: LeaseHolder, watchers: KeyWatchers, kind: Kind[Owned], terms: Terms, task: object
+        self, session: LeaseHolder, watchers: KeyWatchers, kind: Kind[Owned], terms: Terms, asker: Asker
     ) -> None:
-        super().__init__(session.driver, watchers, kind, terms, task)
+        super().__init__(session.driver, watchers, session._holders, kind, terms, asker)
         self._session = session
 
     def _acquire(self) -> Awaitable[Owned]:
-        return self._acquire_in(self._session, TAKES_TURNS if self.terms.templates[0].is_exclusive else self.terms)
+        return self._acquire_in(self._session, TAKES_TURNS if self._contender.is_exclusive else self.terms.origin)
 
 
-async def _leave(owned: Ownership, in_background: bool = False) -> bool:
+async def _leave(owned: Ownership, in_background: bool = False, timeout_s: float = 0.0) -> bool:
     """Release the lock, and return whether the cluster has removed the key."""
     session = owned._session
     # Code that kept the object must see it as released before anybody else can hold the lock.
@@ -170,10 +328,10 @@ async def _leave(owned: Ownership, in_background: bool = False) -> bool:
     is_removed = False
     try:
         if in_background and not session.is_lost:
-            for contender in owned._contenders:
+            for contender in filter(session._claims.has_key, owned._contenders):
                 session._release_in_background(contender, contender.release())
         else:
-            is_removed = await session._leave_all(owned._contenders, owned._scope.leave)
+            is_removed = await session._leave_all(owned._contenders, owned._scope.leave, timeout_s)
     finally:
         owned._scope.leave()
         if owned._left is not None:

@@ -11,7 +11,7 @@ from coord.client.driver import Driver
 from coord.client.program.misuse import EnteredAsync
 from coord.client.recipes.locks.lock.acquisition import Acquisition
 from coord.client.recipes.locks.lock.ownership import Owned, Ownership
-from coord.client.recipes.locks.lock.state import HeldLock, Reusable, Terms
+from coord.client.recipes.locks.lock.state import Asker, HeldLock, Reusable, Terms
 
 
 class Lock(Ownership, HeldLock):
@@ -30,7 +30,7 @@ class LockContext(Reusable[Owned], AbstractAsyncContextManager[Owned]):
     enter it, again and again, and wait for each other. Each block has its own contender, fence and scope.
     """
 
-    def __init__(self, driver: Driver, begin: Callable[[Terms, object], Acquisition[Owned]], terms: Terms) -> None:
+    def __init__(self, driver: Driver, begin: Callable[[Terms, Asker], Acquisition[Owned]], terms: Terms) -> None:
         super().__init__(terms)
         self._driver = driver
         self._begin = begin
@@ -38,26 +38,19 @@ class LockContext(Reusable[Owned], AbstractAsyncContextManager[Owned]):
     async def __aenter__(self) -> Owned:
         self._driver.require_own_run()
         block = self._new_block(self._driver.loop.task(), sys._getframe(1))
-        block.held = await self._begin(self._terms, block.task).acquire()
+        block.held = await self._begin(self._terms, Asker(block.task)).acquire()
         self._blocks[block] = None
         return block.held
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool:
+    ) -> bool | None:
         block = self._block_of(self._driver.loop.task(), sys._getframe(1))
         if block is None or (owned := block.held) is None:
             return False
         owned._scope.require_own_task(owned.name)
         del self._blocks[block]
-        left = None if error is None else owned._scope.leave_with(error)
-        owned._end_if_fenced_off(left)
-        if owned.has_failed:
-            left = owned._error_of_block(left)
-        await owned._release()
-        if left is not None and left is not error:
-            raise left
-        return left is None
+        return await owned._scope.end_block(owned, error, owned._release)
 
 
 class ClientLockContext(LockContext[Lock], EnteredAsync):

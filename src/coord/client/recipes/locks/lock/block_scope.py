@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import ContextVar
 
+from coord.client.recipes.locks.lock.state import Held
 from coord.runtime.loop import Loop
 
 _innermost: ContextVar[BlockScope | None] = ContextVar("innermost", default=None)
@@ -30,6 +32,21 @@ class BlockScope:
         self._task = task
         self._outer: BlockScope | None = None
         self._has_ended = self._is_open = False
+
+    def cancel(self) -> None:
+        """Cancel the block, unless it has ended."""
+        if not self._has_ended:
+            self.scope.cancel()
+
+    async def end_block(
+        self, held: Held, error: BaseException | None, release: Callable[[], Awaitable[object]]
+    ) -> bool:
+        """Do the work of `__aexit__`: release the lock, and raise its loss unless `error` says more."""
+        left = held._error_of_block(None if error is None else self.leave_with(error))
+        await release()
+        if left is not None and left is not error:
+            raise left
+        return left is None
 
     def require_own_task(self, name: str) -> None:
         """Raise `RuntimeError` if another task runs the block. A task that ended without leaving it does not count."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from coord.client.program.forks import Unpicklable
+from coord.client.program.misuse import Unpicklable
 from coord.client.recipes.locks.lease.aio import LeaseHolder
 from coord.client.recipes.locks.lock.block_scope import BlockScope
 from coord.client.recipes.locks.lock.state import RELEASED, Held
@@ -27,6 +27,8 @@ class Ownership(Held):
 
     _release: Callable[[], Awaitable[object]]
     """Ends its acquisition."""
+    _is_reentry = False
+    """True if its keys belong to a block around its own."""
 
     def __init__(self, session: LeaseHolder, contender: Contender) -> None:
         super().__init__(contender)
@@ -34,14 +36,13 @@ class Ownership(Held):
         self._loop = session.driver.loop
         self._scope = BlockScope(self._loop, self._loop.task())
         self._watching: Scope | None = None
-        self._is_resigned = False
         self._left: Event | None = None
         """Set when its block has ended. It is made only if a task waits for that."""
 
     @property
     def has_failed(self) -> bool:
         """True if it is lost, and the program did not resign it."""
-        return self.is_lost and not self._is_resigned
+        return self._has_failed
 
     def end(self, why: str) -> None:
         """Mark it as lost, and cancel its block."""
@@ -59,6 +60,8 @@ class Ownership(Held):
         """End it without an error, and let the next one have it although its block goes on."""
         self._is_resigned = True
         self.end(why)
+        if self._is_reentry:
+            return False
         return await self._session._leave_all(self._contenders, None)
 
     def mark_released(self) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import cast
 
 from coord.client import op, requests
@@ -18,13 +18,18 @@ from coord.protocol.locks import interval_of, needs_note
 
 
 def locks_of(lease_deadline: LeaseDeadline, names: Sequence[Key], value: bytes) -> list[Contender]:
-    """Return a contender for each name, in byte order. All programs take that order, so they cannot deadlock."""
-    by_name: dict[bytes, Contender] = {}
+    """Return a contender for each name, in the order in which they are taken."""
+    contenders: list[Contender] = []
     for name in names:
-        if by_name and not isinstance(cast("object", name), str | bytes):
+        if contenders and not isinstance(cast("object", name), str | bytes):
             raise wrong_type("each of names", "str or bytes", name)
-        contender = lock_of(lease_deadline, name, value)
-        by_name[contender.prefix[:-1]] = contender
+        contenders.append(lock_of(lease_deadline, name, value))
+    return in_order(contenders)
+
+
+def in_order(contenders: Iterable[Contender]) -> list[Contender]:
+    """Return one contender for each name, in byte order. All programs take that order, so they cannot deadlock."""
+    by_name = {contender.prefix[:-1]: contender for contender in contenders}
     if len(by_name) > FENCES_MAX:
         raise ValueError(f"a lock has at most {FENCES_MAX} names, not {len(by_name)}: use one name for a group of them")
     return [by_name[name] for name in sorted(by_name)]

@@ -14,11 +14,13 @@ contender when it owns the name. With a node before 0.3, each contender watches 
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import takewhile
 from typing import ClassVar, Final
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from coord.client import op, requests
+from coord.client.core.calls import LockWait
 from coord.client.fence import KeyFence
 from coord.client.program.arguments import wrong_type
 from coord.client.recipes.locks.lease.claims import remove_key
@@ -36,6 +38,8 @@ from coord.errors import (
     FenceLost,
     LeadershipLost,
     LockLost,
+    LockTaken,
+    LockTimeout,
     NotFound,
     OwnershipLost,
     Unimplemented,
@@ -82,6 +86,11 @@ class Contender:
     """The create revision of its key, once known: the fence of an owner (S27)."""
     key: bytes = field(init=False)
     outage: CoordError | None = field(default=None, init=False)
+    is_owner: bool = field(default=False, init=False)
+    """True once its block has begun."""
+    _node_wait: LockWait | None = field(default=None, init=False)
+    taken: ClassVar[type[LockTimeout]] = LockTaken
+    """The error of a wait that has ended although the cluster answers."""
     advice: ClassVar[str] = "use a session for each task, as client.read_lock and client.semaphore do"
 
     def __attrs_post_init__(self) -> None:
@@ -100,6 +109,17 @@ class Contender:
             given_name=self.given_name,
             is_exclusive=self.is_exclusive,
         )
+
+    def renamed(self, name: Key) -> Contender:
+        """Return a template like this one of a lock, for another name."""
+        title = self.name.removesuffix(_quoted(self.given_name)) + _quoted(name)
+        prefix = _prefix_of(name) + self.prefix.removeprefix(_prefix_of(self.given_name))
+        return evolve(self, name=title, prefix=prefix, given_name=name)
+
+    @property
+    def is_queued(self) -> bool:
+        """True while it waits at a node which has said that others are ahead."""
+        return self._node_wait is not None and self._node_wait.is_queued
 
     @property
     def owner_key(self) -> bytes:
@@ -174,10 +194,11 @@ class Contender:
         return reply.answer.header.revision
 
     def find_owner(self) -> Steps[KeyValue | None]:
-        """Return the first contender, or None if there is none."""
+        """Return the first contender, if the others leave no room for this one."""
         options: RangeOptions = {"sort_target": SortTarget.CREATE, "sort_order": SortOrder.ASCEND}
-        _, _, found = yield from self._contenders(options, 1, keys_only=False)
-        return min(found, key=_by_creation, default=None)
+        _, _, found = yield from self._contenders(options, self.permits, keys_only=False)
+        ahead = list(takewhile(lambda kv: kv.key != self.key, sorted(found, key=_by_creation)))
+        return ahead[0] if len(ahead) >= self.permits else None
 
     def describe_owner(self) -> Steps[str]:
         """Return who has the name, for a message, or an empty string if nobody has it."""
@@ -222,6 +243,7 @@ class Contender:
         put = requests.queue_and_wait(
             self.key, self.value, self.lease_deadline.lease, self.kind, self.permits, tries_once
         )
+        self._node_wait = put.lock_wait
         status: LockStatus = (yield from self._put(put, tries_once)).answer
         while status.state in (None, LockState.ABSENT):
             # S26: the put may have found a key that was released, and whose delete is still on its way. Only a key
@@ -234,10 +256,12 @@ class Contender:
         while status.state == LockState.QUEUED:
             # The wait has ended without an answer, for example with its connection. The key keeps its place.
             again = requests.lock_wait(self.key, self.create_revision, self.kind, self.permits, tries_once)
+            self._node_wait = again.lock_wait
             try:
                 status = (yield from self._call(again, tries_once)).answer
             except Unimplemented:
                 return (yield from self._watch_until_owned(tries_once))
+        self._node_wait = None
         if status.state == LockState.OWNED:
             return status.revision
         if status.state == LockState.BEHIND:

@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-import math
+from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from attrs import define
 
 from coord.client.clock import Clock
 from coord.client.core.retry import unreachable
 from coord.client.driver import Driver
-from coord.client.recipes.locks.lease.aio import LeaseHolder, let_generators_close
+from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder
 from coord.client.recipes.locks.lease.claims import HELD_HERE, TAKES_TURNS
-from coord.client.recipes.locks.lease.keepalive import KeepAlive
+from coord.client.recipes.locks.lease.keepalive import CLIENT_CLOSED, KeepAlive
 from coord.client.recipes.locks.lock.acquisition import Acquisition, Kind
 from coord.client.recipes.locks.lock.ownership import KeyWatchers, Owned
-from coord.client.recipes.locks.lock.state import Terms
+from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.session_pool.state import IDLE_CHECK_S, Blocks
 from coord.client.recipes.outages import PAUSE_S, is_outage, report_wait
-from coord.errors import ClientClosed, CoordError, LockLost, ResourceExhausted, SessionLost
+from coord.errors import ClientClosed, CoordError, LockLost, LockTaken, LockUnreachable, ResourceExhausted, SessionLost
 from coord.runtime.loop import Event, Nursery
 
 
@@ -49,31 +49,27 @@ class SessionPool:
         self.keepalive = keepalive
         self.key_watchers = KeyWatchers(driver.loop, nursery)
         self.blocks = Blocks()
+        self.holders: Holders = {}
         self.new_session = partial(LeaseHolder, driver, nursery, keepalive, clock)
-        self._nursery = nursery
+        self.nursery = nursery
         self._sessions: dict[SessionKey, Pooled] = {}
         self._kept: SessionKey | None = None
         """The one session that stays open while it is unused."""
-        self._is_closed = False
+        self._lost: dict[LeaseHolder, None] = {}
+        """The sessions that are lost, and still to be revoked."""
 
-    async def session(self, ttl_s: int, number: int, deadline: float) -> LeaseHolder | None:
-        """Return an open session, or None at the deadline. Raises the error of its grant."""
-        if self._is_closed:
+    def session(self, ttl_s: int, number: int) -> Pooled:
+        """Return a session that is open, or is being opened."""
+        if self.keepalive.is_closed:
             raise ClientClosed("the client is closed")
         key = SessionKey(self.driver.core.credentials.user, ttl_s, number)
         if not number:
             self._kept = key
         pooled = self._sessions.get(key)
-        if pooled is not None and not pooled.session.is_lost:
-            return pooled.session
-        if pooled is None or pooled.opened.is_set():
+        if pooled is None or (pooled.opened.is_set() and pooled.session.is_lost):
             pooled = self._sessions[key] = Pooled(self.new_session(ttl_s), self.driver.loop.event())
-            self._nursery.start_soon(self._keep, key, pooled)
-        with self.driver.loop.scope(deadline=deadline):
-            await pooled.opened.wait()
-        if pooled.error is not None:
-            raise pooled.error
-        return pooled.session if pooled.opened.is_set() else None
+            self.nursery.start_soon(self._keep, key, pooled)
+        return pooled
 
     def open_numbers(self, ttl_s: int) -> set[int]:
         """Return the numbers of the sessions that need no grant."""
@@ -88,7 +84,6 @@ class SessionPool:
         try:
             await session.__aenter__()
             pooled.opened.set()
-            # S24: a lost session is not revoked. Its blocks need the rest of the TTL to stop.
             while not session.is_lost:
                 with self.driver.loop.within(IDLE_CHECK_S):
                     await session.wait_lost()
@@ -100,60 +95,69 @@ class SessionPool:
             pooled.opened.set()
             if self._sessions.get(key) is pooled and session.is_lost:
                 del self._sessions[key]
+        if pooled.error is None and not session.was_closed:
+            self._lost[session] = None
+            # No error of this may end the client.
+            with suppress(Exception):
+                await session._revoke_when_unused()
+            del self._lost[session]
 
     async def close(self) -> None:
-        """Revoke the leases, also if the caller is cancelled."""
-        self._is_closed = True
-        if self._sessions:
+        """End all sessions of the client, also those of the program, and also if the caller is cancelled."""
+        self.keepalive.is_closed = True
+        sessions = [*cast("list[LeaseHolder]", self.keepalive.sessions()), *self._lost]
+        for session in sessions:
+            session._give_up(CLIENT_CLOSED)
+        if sessions or self._sessions:
             with self.driver.loop.within(self.driver.cleanup_timeout_s, shield=True):
                 async with self.driver.loop.nursery() as nursery:
+                    for session in sessions:
+                        nursery.start_soon(session._revoke, session.lease)
+                    # A session that gets its lease now revokes it by itself.
                     for pooled in self._sessions.values():
-                        nursery.start_soon(_close, pooled)
-
-
-async def _close(pooled: Pooled) -> None:
-    await pooled.opened.wait()
-    if not pooled.session.is_lost:
-        await pooled.session.close()
+                        nursery.start_soon(pooled.opened.wait)
 
 
 class PooledAcquisition(Acquisition[Owned]):
     """Holds a lock under a session of the pool. Only a block that has not begun moves to another session."""
 
-    def __init__(self, pool: SessionPool, ttl_s: int, kind: Kind[Owned], terms: Terms, task: object) -> None:
-        super().__init__(pool.driver, pool.key_watchers, kind, terms, task)
+    def __init__(self, pool: SessionPool, ttl_s: int, kind: Kind[Owned], terms: Terms, asker: Asker) -> None:
+        super().__init__(pool.driver, pool.key_watchers, pool.holders, kind, terms, asker)
         self._pool = pool
         self._ttl_s = ttl_s
-        self._last_error: CoordError | None = None
 
     async def _acquire(self) -> Owned:
         driver = self._driver
-        deadline = self._deadline
         template = self.terms.templates[0]
-        try:
-            self._pool.blocks.add(self)
-        except ValueError:
-            await let_generators_close(driver.loop)
-            self._pool.blocks.add(self)
         while True:
             number = 0 if template.is_exclusive else await self._session_number()
-            if number is None:
-                raise self._timeout_error(template, HELD_HERE)
             try:
-                session = await self._pool.session(self._ttl_s, number, math.inf if self._tries_once else deadline)
-                if session is not None:
+                if (session := await self._session(number)) is not None:
                     return await self._acquire_in(session, TAKES_TURNS)
             except CoordError as error:
                 self._raise_unless_tried_again(error)
                 if isinstance(error, ResourceExhausted) and not template.is_exclusive:
                     await self._await_open_session()
                 elif is_outage(error):
-                    await driver.loop.sleep_until(min(driver.now() + PAUSE_S, deadline))
+                    await driver.loop.sleep_until(min(driver.now() + PAUSE_S, self._deadline))
             else:
                 cause = self._last_error or "the cluster has not granted a session yet"
                 if driver.core.active is None:
                     cause = unreachable(self.terms.wait or 0, driver.core.rotation)
-                raise self._timeout_error(template, cause)
+                raise self._timeout(LockUnreachable, cause)
+
+    async def _session(self, number: int) -> LeaseHolder | None:
+        """Return an open session, or None at the deadline. Raises the error of its grant."""
+        pooled = self._pool.session(self._ttl_s, number)
+        if not pooled.opened.is_set():
+            with self._wait_for_cluster(pooled.session):
+                await pooled.opened.wait()
+        if not pooled.opened.is_set():
+            self._raise_if_refused()
+            return None
+        if pooled.error is not None:
+            raise pooled.error
+        return pooled.session
 
     def _raise_unless_tried_again(self, error: CoordError) -> None:
         template = self.terms.templates[0]
@@ -168,14 +172,18 @@ class PooledAcquisition(Acquisition[Owned]):
             is_late = False
         self._last_error = error
         if is_late:
-            raise self._timeout_error(template, error) from error
+            raise self._timeout(LockUnreachable, error) from error
 
-    async def _session_number(self) -> int | None:
+    async def _session_number(self) -> int:
         woken = self._driver.loop.event()
         with self._driver.loop.scope(deadline=self._deadline):
             while (number := self._pool.blocks.session_number(self, woken.set)) is None:
                 await woken.wait()
-        return number
+            return number
+        if waiters := [one for one in self._pool.blocks.with_sessions(self) if one.held is None]:
+            is_stuck = any(one.is_in_outage for one in waiters)
+            raise await self._timeout_behind_waiter(self._pool.nursery, HELD_HERE, is_stuck=is_stuck)
+        raise self._timeout(LockTaken, HELD_HERE)
 
     async def _await_open_session(self) -> None:
         loop = self._driver.loop
@@ -185,4 +193,5 @@ class PooledAcquisition(Acquisition[Owned]):
             await woken.wait()
 
     def _finish(self) -> None:
+        super()._finish()
         self._pool.blocks.remove(self)

@@ -14,7 +14,6 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.client.clock import boot_time
-from coord.client.recipes.locks.lease.claims import reentry_error
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.recipes.locks.lock.acquisition import Acquisition
 from coord.client.recipes.outages import PAUSE_S
@@ -41,23 +40,16 @@ class _Sharers:
 
 @define(eq=False)
 class Blocks:
-    """The blocks of a client's locks, from their first wait to their end."""
+    """The blocks that share a name, from their first wait to their end."""
 
-    _by_task: dict[tuple[object, bytes], Block] = field(factory=dict)
     _sharers: dict[bytes, _Sharers] = field(factory=dict)
 
     def __bool__(self) -> bool:
-        return bool(self._by_task or self._sharers)
+        return bool(self._sharers)
 
-    def add(self, block: Block) -> None:
-        """Add a block. Raises `ValueError` if its task holds one of the names, because it would wait for itself."""
-        for template in block.terms.templates:
-            # The readers and the writers of a name have the same last rival.
-            key = block.task, template.rivals[-1]
-            other = self._by_task.get(key)
-            if other is not None and other.held is not None and not other.held.is_lost:
-                raise reentry_error(other.held.name)
-            self._by_task[key] = block
+    def with_sessions(self, block: Block) -> list[Block]:
+        """Return the blocks that keep a block waiting for a session."""
+        return list(self._sharers[block.terms.templates[0].prefix].numbers)
 
     def session_number(self, block: Block, wake: Callable[[], object]) -> int | None:
         """Return the session of a block that shares a name. After None, `wake` says when to ask again.
@@ -92,10 +84,6 @@ class Blocks:
 
     def remove(self, block: Block) -> None:
         """Remove a block, and pass its session on."""
-        for template in block.terms.templates:
-            key = block.task, template.rivals[-1]
-            if self._by_task.get(key) is block:
-                del self._by_task[key]
         prefix = block.terms.templates[0].prefix
         if (sharers := self._sharers.get(prefix)) is None:
             return

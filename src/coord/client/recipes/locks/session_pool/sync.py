@@ -5,7 +5,7 @@ from __future__ import annotations
 from coord.client.recipes.locks.lease.keepalive import KeepAlive
 from coord.client.recipes.locks.lock.acquisition import Acquisition
 from coord.client.recipes.locks.lock.ownership import Ownership
-from coord.client.recipes.locks.lock.state import Terms
+from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.session_pool.aio import PooledAcquisition, SessionPool
 from coord.client.sync.portal import Portal
 
@@ -19,6 +19,6 @@ def pool_of(portal: Portal) -> SessionPool:
     return pool
 
 
-def begin_pooled(ttl_s: int, terms: Terms, task: object, portal: Portal) -> Acquisition[Ownership]:
+def begin_pooled(ttl_s: int, terms: Terms, asker: Asker, portal: Portal) -> Acquisition[Ownership]:
     """Return an acquisition under a session of the pool."""
-    return PooledAcquisition(pool_of(portal), ttl_s, Ownership, terms, task)
+    return PooledAcquisition(pool_of(portal), ttl_s, Ownership, terms, asker)

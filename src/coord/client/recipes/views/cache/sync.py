@@ -12,7 +12,6 @@ from typing import Self
 
 from coord.client.clock import ends_at
 from coord.client.driver import Driver
-from coord.client.program import forks
 from coord.client.recipes.views.cache.aio import RangeCache
 from coord.client.recipes.views.cache.state import CATCH_UP_S, CacheState
 from coord.client.responses import Header
@@ -20,6 +19,7 @@ from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import POLL_S
 from coord.errors import ClientClosed
+from coord.runtime import forks
 from coord.types import KeyValue, prefix_end
 
 
@@ -129,6 +129,7 @@ class BlockingInformer:
 
     def start(self) -> None:
         """Start the thread if this process has none."""
+        forks.count()
         if not self._is_running and not self._is_stopped:
             # Without a thread the view stays as it is. The next use tries again.
             with suppress(RuntimeError):
@@ -158,6 +159,7 @@ class BlockingInformer:
 
     def stop(self) -> None:
         """Stop following, and wake all threads."""
+        forks.count()
         with self.lock:
             self._is_stopped = True
             self._on_stop()

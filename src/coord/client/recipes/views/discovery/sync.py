@@ -8,12 +8,12 @@ from contextlib import AbstractContextManager, contextmanager
 from random import Random
 from typing import Self
 
-from coord.client.program import forks
 from coord.client.recipes.views.cache.sync import BlockingInformer
 from coord.client.recipes.views.discovery.instances import Instance
 from coord.client.recipes.views.discovery.state import Picker, Policy, ServiceView
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, integer
+from coord.runtime import forks
 
 
 class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]):

@@ -12,7 +12,6 @@ from attrs import evolve
 from coord.client import requests
 from coord.client.clock import ends_at
 from coord.client.driver import Driver
-from coord.client.program import forks
 from coord.client.program.arguments import checked
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.runner.bridge import Bridged, Entered, in_thread
@@ -22,6 +21,7 @@ from coord.client.recipes.views.registration.steps import Registrar, Registratio
 from coord.client.sync import threads
 from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed
+from coord.runtime import forks
 
 
 class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractContextManager["BlockingRegistration"]):
@@ -45,12 +45,10 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
         self._schedule = schedule
         self._inner: Registration | None = None
         """The registration itself, which the client's thread keeps."""
-        self._is_inherited = False
         forks.register(self)
 
     def reset_after_fork(self) -> None:
         """S21: the registration belongs to the parent."""
-        self._is_inherited = True
         self._registrar.move_to(0)
 
     def _bridge(self) -> Entered[Registration]:
@@ -60,11 +58,20 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
     def _new_registration(self, task: object, portal: Portal) -> Registration:
         schedule = self._schedule
         if schedule is not None and callable(check := schedule.check):
-            schedule = evolve(schedule, check=wraps(check)(lambda: in_thread(portal, check, "coord check")))
+            schedule = evolve(schedule, check=wraps(check)(lambda: in_thread(check, "coord check")))
         return Registration(self._session._holder_on(portal), self._registrar, self._health, schedule, task)
 
     def _adopt(self, value: Registration) -> None:
         self._inner = value
+
+    @property
+    def _is_inherited(self) -> bool:
+        return self._session.lease_deadline.is_inherited
+
+    @property
+    def is_registered(self) -> bool:
+        """True if the instance is in the registry, as far as is known."""
+        return not self._is_inherited and super().is_registered
 
     @property
     def _is_open(self) -> bool:

@@ -30,7 +30,7 @@ def work_on_share(session: BlockingLeaseHolder, worker: Worker, work: Callable[[
     async def own(partition: Partition) -> None:
         # Until its thread has ended, a name must not move.
         with portal.driver.loop.scope(shield=True):
-            await in_thread(portal, partial(_perform, work, partition), f"coord partition {partition.name}")
+            await in_thread(partial(_perform, work, partition), f"coord partition {partition.name}")
 
     try:
         run_to_end(portal, lambda: aio.work_on_share(holder, pool_of(portal).key_watchers, worker, own))

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, takewhile
 from traceback import format_exception_only
-from typing import Final, cast
+from typing import ClassVar, Final, cast
 
 from attrs import define, evolve, field
 
@@ -51,6 +51,7 @@ from coord.errors import (
     FenceLost,
     InvalidArgument,
     Kind,
+    LockTimeout,
     NotFound,
     OutcomeUnknown,
     QuotaExceeded,
@@ -90,6 +91,7 @@ _NEWEST: Final[RangeOptions] = {"limit": 1, "sort_target": SortTarget.CREATE, "s
 class Consumer(Work):
     """A contender for the next item. Its own key is its place in the line, and its fence is on the item's owner key."""
 
+    taken: ClassVar[type[LockTimeout]] = LockTimeout
     state: QueueState
     token: bytes
     """Tells the claims of one session apart."""

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
 
 from coord.client.clock import ends_at
-from coord.client.program import forks
 from coord.client.program.arguments import checked
 from coord.client.recipes.locks.lock.sync import BlockingLock
 from coord.client.recipes.runner.bridge import run_steps
@@ -22,6 +21,7 @@ from coord.client.recipes.workers.work.sync import BlockingWorkContext
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, key_bytes, value_bytes
+from coord.runtime import forks
 
 
 class BlockingItem(HeldItem, BlockingLock):
@@ -113,6 +113,7 @@ class BlockingQueue:
         call can lose an item too.
         """
         until = ends_at(timeout)
+        forks.count()
         # A signal handler that interrupts a waiting thread holds the lock already.
         lock, has_lock = self._get_lock, None
         lock_timeout_s = -1 if timeout is None else max(timeout, 0.0)

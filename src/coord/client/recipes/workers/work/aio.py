@@ -34,7 +34,7 @@ class WorkContext(LockContext[Owned]):
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool:
+    ) -> bool | None:
         block = self._block_of(self._driver.loop.task(), None)
         owned = None if block is None else block.held
         if owned is not None and not owned.is_lost:

@@ -37,6 +37,10 @@ class BlockingWorkContext(AcquirableLock[Owned]):
         """Refuse, because only the end of a block says whether the work has succeeded."""
         raise TypeError(f"hold the {self._terms.templates[0].name} by a `with` block, whose end records the outcome")
 
+    async def __aenter__(self) -> Owned:
+        """Refuse, because the end of its block would not record the outcome."""
+        raise TypeError(f"hold the {self._terms.templates[0].name} by a plain `with` block, or use coord.connect")
+
     def _record(self, error: BaseException | None) -> None:
         driver = self._driver
         block = self._block_of(threads.current_task(), None)

@@ -1,0 +1,115 @@
+"""What happens if a task asks for a name that it holds: it enters again, waits, or is refused.
+
+A session has its own table of holders, and so have the locks of the client itself. Separate sessions stay separate
+holders.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder
+from coord.client.recipes.locks.lease.claims import reentry_error
+from coord.client.recipes.locks.lock.ownership import Owned, Ownership
+from coord.client.recipes.locks.lock.state import Asker, Terms
+from coord.client.recipes.locks.lock.steps import Contender
+from coord.errors import LockTaken
+from coord.protocol.locks import LockKind
+
+
+class TakenByCaller(LockTaken, ValueError):
+    """The caller has acquired the lock itself. Programs for 0.6 expect a `ValueError` then."""
+
+
+class Holding(NamedTuple):
+    """A lock with the one who has asked for it."""
+
+    asker: Asker
+    held: Ownership
+
+    @property
+    def is_held(self) -> bool:
+        """False once it is lost."""
+        return not self.held._is_over
+
+
+def _name_of(contender: Contender) -> bytes:
+    # The readers and the writers of a name have the same last rival.
+    return contender.rivals[-1]
+
+
+def _keys_of(asker: Asker, held: Ownership) -> list[tuple[object, bytes]]:
+    # A session may hold many claims of one queue. They, and the runs of jobs, are of subclasses.
+    names = [_name_of(one) for one in held._contenders if type(one) is Contender]
+    return [(task, name) for task in (asker.task, asker.beside) if task is not None for name in names]
+
+
+def add_holder(holders: Holders, asker: Asker, held: Ownership) -> None:
+    """Note that a task has got a lock."""
+    for key in _keys_of(asker, held):
+        holders.setdefault(key, {})[held] = asker
+
+
+def remove_holder(holders: Holders, asker: Asker, held: Ownership) -> None:
+    """Note that a task no longer has a lock. It can be repeated."""
+    for key in _keys_of(asker, held):
+        if holders.get(key, {}).pop(held, None) and not holders[key]:
+            del holders[key]
+
+
+def holdings_of(holders: Holders, asker: Asker, terms: Terms) -> list[Holding]:
+    """Return the locks with one of these names that cannot be released while the asker waits."""
+    found = (holders.get((asker.task, _name_of(template)), {}) for template in terms.templates)
+    return [Holding(other, held) for some in found for held, other in some.items()]
+
+
+def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) -> Ownership | None:
+    """Return the lock that the asker enters again, or None if it has to wait. Raises `ValueError` if it must not."""
+    for other, held in holdings:
+        # Two tasks in one thread are two owners, also if both write a plain `with`.
+        is_own_block = not (other.is_acquire or asker.is_acquire) and {*other[:2]} == {*asker[:2]}
+        if terms.is_reentrant and is_own_block and all(_covers(held, one) for one in terms.templates):
+            return held
+    for other, held in (one for one in holdings if one.is_held):
+        if not other.is_acquire:
+            advice = "; reentrant=True enters only the same names and kind of lock, by a block" * terms.is_reentrant
+            raise reentry_error(held.name, advice)
+        if terms.wait is None:
+            raise ValueError(
+                f"this thread already holds {held.name} by acquire(): release it first, "
+                "or give wait= if another thread will"
+            )
+    return None
+
+
+def _covers(held: Ownership, template: Contender) -> bool:
+    return any(
+        (one.prefix, one.kind, one.permits) == (template.prefix, template.kind, template.permits)
+        or (one.kind == LockKind.WRITE and _name_of(one) == _name_of(template))
+        for one in held._contenders
+    )
+
+
+def reenter(outer: Ownership, kind: Callable[[LeaseHolder, Contender], Owned], terms: Terms) -> Owned:
+    """Return the lock of an inner block, which has the keys of the outer block. Raises `LockLost`."""
+    outer.check()
+    names = set(map(_name_of, terms.templates))
+    contenders = [one for one in outer._contenders if _name_of(one) in names]
+    inner = kind(outer._session, contenders[0])
+    inner._contenders = contenders
+    inner._why_lost = ""
+    inner._is_reentry = True
+
+    def end_with_outer() -> None:
+        inner.end(outer._why_lost)
+
+    async def release() -> None:
+        outer._on_end.remove(end_with_outer)
+        inner.mark_released()
+        inner._scope.leave()
+
+    outer._on_end.append(end_with_outer)
+    inner._release = release
+    inner._scope.enter()
+    return inner

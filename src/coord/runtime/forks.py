@@ -1,0 +1,91 @@
+"""What a forked process must not share with its parent (S21).
+
+Two processes with one client id would give the same sequence number to different writes. Two processes with one session
+would both believe that they own its locks. A thread lock is no use to the child either, because the thread that held it
+does not exist there.
+
+uWSGI forks in C, and runs none of Python's hooks. So each entry of a client calls `count`, which compares process ids.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from _thread import get_ident
+from collections.abc import Callable
+from typing import Final, Protocol
+from weakref import ref
+
+
+class Inherited(Protocol):
+    """An object that a forked process cannot use as it is."""
+
+    def reset_after_fork(self) -> None:
+        """Make it usable in the child: with new thread locks, and without anything that belongs to the parent."""
+
+
+_count = 0
+_pid = os.getpid()
+_inherited: Final[set[ref[Inherited]]] = set()
+_resets: Final[list[Callable[[], object]]] = []
+_first_threads: Final[dict[int, int]] = {}
+"""The thread that has noticed the fork of each process. A lock cannot choose one, because the parent may hold it."""
+
+
+def count() -> int:
+    """Return how many forks lie between the process that loaded this module and this one.
+
+    All that was registered has been reset by then.
+    """
+    if os.getpid() != _pid:
+        _notice()
+    return _count
+
+
+def register(one: Inherited) -> None:
+    """Call `reset_after_fork` in each forked process, before anything else there uses the object."""
+    count()
+    # The callback must be written in C. An exception from a signal handler that interrupts a Python callback would be
+    # lost.
+    _inherited.add(ref(one, _inherited.discard))
+
+
+def after_fork(reset: Callable[[], object]) -> None:
+    """Call a function in each forked process, before a client is used there."""
+    _resets.append(reset)
+
+
+def _notice() -> None:
+    pid = os.getpid()
+    thread = get_ident()
+    if _first_threads.get(pid) == thread:
+        return  # a reset, or a signal handler during one, has called `count`
+    try:
+        while _first_threads.setdefault(pid, thread) != thread:
+            time.sleep(0.001)
+        if pid != _pid:
+            _in_child()
+    finally:
+        if _first_threads.get(pid) == thread:
+            del _first_threads[pid]
+
+
+def _in_child() -> None:
+    global _count, _pid  # noqa: PLW0603  # the process is one thing, and Python's hook takes no argument
+    _count += 1
+    for reset in _resets:
+        reset()
+    for known in tuple(_inherited):
+        if (one := known()) is not None:
+            one.reset_after_fork()
+    _pid = os.getpid()
+
+
+def _in_hook() -> None:
+    global _pid  # noqa: PLW0603
+    _pid = 0  # in a new namespace of process ids, a child can have the id of its parent
+    _notice()
+
+
+if hasattr(os, "register_at_fork"):  # Windows has no forks
+    os.register_at_fork(after_in_child=_in_hook)
