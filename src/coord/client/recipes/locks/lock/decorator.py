@@ -112,5 +112,7 @@ class _Formatter(Formatter):
         kind = type(value)
         # The default text has the object's address. Each process would take another lock, and nothing would tell.
         if all(getattr(kind, one) is getattr(object, one) for one in ("__format__", "__str__", "__repr__")):
-            raise TypeError(f"{{{field_name}}} is a {kind.__name__}, which has no text for a lock's name: use its id")
+            raise TypeError(
+                f"{{{field_name}}} is of the class {kind.__name__}, which has no text for a lock's name: use its id"
+            )
         return value, key

@@ -1,0 +1,182 @@
+"""`acquire` and `release`: a lock without a block, which may be handed on, lost or forgotten."""
+
+# ruff: noqa: PT012  # the statements are those of a program
+
+import logging
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext, suppress
+
+import pytest
+
+from coord import LockLost, LockTaken
+from tests.client.recipes.blocking_rig import ManualClock, a_client, served, wait_until
+
+KINDS = {
+    "lock": lambda source, **options: source.lock("a", **options),
+    "write": lambda source, **options: source.write_lock("a", **options),
+    "semaphore": lambda source, **options: source.semaphore("a", 1, **options),
+}
+kinds = pytest.mark.parametrize("make", KINDS.values(), ids=KINDS)
+
+
+@pytest.fixture
+def listener():
+    with served() as (_, listener):
+        yield listener
+
+
+@pytest.fixture
+def client(listener):
+    with a_client(listener) as client:
+        yield client
+
+
+@pytest.fixture
+def pool():
+    with ThreadPoolExecutor(1) as pool:
+        yield pool
+
+
+@kinds
+@pytest.mark.parametrize("is_session", [False, True])
+@pytest.mark.parametrize("wait", [None, 0])
+def test_a_lost_lock_is_taken_anew(client, make, is_session, wait):
+    with client.session() if is_session else nullcontext(client) as source:
+        first = make(source).acquire()
+        client.delete(first.key)
+        assert first.lost.wait(5)
+        second = make(source, wait=wait).acquire()
+        with pytest.raises(LockLost, match="deleted"):
+            first.release()
+        client.put("k", b"", fence=second)
+        second.release()
+    assert client.counters.locks_lost == 1
+
+
+@kinds
+def test_a_lock_is_taken_anew_at_once_after_its_lease_was_revoked(client, make):
+    first = make(client).acquire()
+    client.lease_revoke(int(first.key.rpartition(b"/")[2], 16))
+    assert first.lost.wait(5)
+    make(client, wait=0).acquire().release()
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+def test_the_lease_of_a_lost_lock_is_revoked_at_the_release_or_after_the_margin(listener, is_released):
+    """S24: the cluster still has the lease, and the thread that holds the lock needs a moment to stop."""
+    clock = ManualClock()
+    with a_client(listener, clock=clock) as client:
+        lock = client.lock("a", ttl=600 if is_released else 3).acquire()
+        began = time.monotonic()
+        clock.advance(client, 600)
+        wait_until(lambda: client.counters.locks_lost)
+        if is_released:
+            assert listener.node.leases_left
+            with pytest.raises(LockLost):
+                lock.release()
+        wait_until(lambda: not listener.node.leases_left)
+        assert is_released or time.monotonic() - began >= 0.3
+
+
+@kinds
+def test_a_thread_that_has_handed_its_lock_on_waits_like_any_other(client, pool, make):
+    first = make(client).acquire()
+    with pytest.raises(LockTaken, match=r"this thread has taken it by acquire"), make(client, wait=0.01):
+        raise AssertionError
+    with pytest.raises(ValueError, match=r"already holds .* by acquire.*give wait="):
+        make(client).acquire()
+    pool.submit(lambda: (time.sleep(0.05), first.release()))
+    with make(client, wait=5) as second:
+        assert second.fence > first.fence
+
+
+def test_reentrant_enters_no_acquired_lock_and_acquires_none_of_a_block(client):
+    lock = client.lock("a", wait=0, reentrant=True)
+    held = lock.acquire()
+    for enter in (lock.__enter__, lock.acquire):
+        with pytest.raises(LockTaken):
+            enter()
+    held.release()
+    with lock as outer:
+        with lock as inner:
+            assert inner.fence == outer.fence
+            assert not inner.leave("an inner block frees nothing")
+        with pytest.raises(ValueError, match="by a block"):
+            lock.acquire()
+        client.put("k", b"", fence=outer)
+
+
+def test_a_thread_whose_acquire_has_failed_frees_no_lock(client, pool):
+    shared = client.lock("a", wait=0)
+
+    def request():
+        with suppress(LockTaken):
+            shared.acquire()
+        shared.release()
+
+    held = shared.acquire()
+    assert "has not taken" in str(pool.submit(request).exception())
+    with pytest.raises(RuntimeError, match="has not taken"):
+        try:
+            shared.acquire()
+        finally:
+            shared.release()
+    client.put("k", b"", fence=held)
+    # The lock can still be handed to that thread.
+    pool.submit(shared.release).result()
+    assert held.is_lost
+
+
+def test_a_failure_is_forgotten_after_a_success_and_keeps_nobody_from_releasing_their_own(client, pool):
+    shared = client.lock("a", wait=0)
+    held = shared.acquire()
+    assert isinstance(pool.submit(shared.acquire).exception(), LockTaken)
+    with pytest.raises(LockTaken):
+        shared.acquire()
+    shared.release()
+    assert held.is_lost
+    pool.submit(lambda: shared.acquire().release()).result()
+    held = shared.acquire()
+    pool.submit(shared.release).result()
+    assert held.is_lost
+    assert len(shared._blocks) == 1, "released locks do not pile up"
+
+
+def test_a_forgotten_lock_is_reported_and_stays_held_with_its_client(listener, caplog):
+    caplog.set_level(logging.WARNING)
+    client = a_client(listener)
+    client.lock("released").acquire().release()
+    kept = client.lock("kept")
+    kept.acquire()
+    assert caplog.messages == []
+    kept.release()
+    client.lock("a").acquire()
+    (message,) = caplog.messages
+    assert "nothing refers to lock 'a'" in message
+    portal = client._driver.portal
+    del client, kept
+    time.sleep(0.1)
+    assert len(listener.node.keys_below(b"a/")) == 1
+    portal.close()
+
+
+def test_a_forgotten_watch_is_reported_and_ends(listener, client, caplog):
+    client.watch("closed").close()
+    for _ in client.watch("cfg/", prefix=True, since=client.put("cfg/a", b"")):
+        break
+    (message,) = caplog.messages
+    assert "nothing refers to the watch of 'cfg/'" in message
+    wait_until(lambda: not listener.node.sessions[0].watches)
+
+
+@pytest.mark.slow
+def test_a_program_without_logging_gets_a_warning_but_not_at_its_end(listener):
+    program = "import coord, sys; c = coord.connect_sync(sys.argv[1]); c.lock('a').acquire(); b = c.lock('b').acquire()"
+    ended = subprocess.run(
+        [sys.executable, "-c", program, listener.endpoint], capture_output=True, text=True, check=True
+    )
+    assert "RuntimeWarning: nothing refers to lock 'a'" in ended.stderr
+    assert "'b'" not in ended.stderr

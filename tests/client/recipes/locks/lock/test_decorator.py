@@ -1,0 +1,174 @@
+"""A lock as the decorator of a function."""
+
+import asyncio
+import functools
+import inspect
+import subprocess
+import sys
+from types import SimpleNamespace
+from uuid import UUID
+
+import pytest
+import trio
+
+import coord
+from tests.client.recipes.async_rig import run_scenario
+from tests.client.recipes.blocking_rig import a_client, served
+
+
+@pytest.fixture
+def client():
+    with served() as (_, listener), a_client(listener) as client:
+        yield client
+
+
+def test_the_name_is_made_from_the_arguments(client):
+    @client.lock("account/{account_id}/{currency}")
+    def pay(account_id, amount, *, currency="EUR"):
+        """Pay."""
+        client.put("paid", b"%d" % amount, fence=coord.current_lock())
+        return list(coord.current_lock().fences)
+
+    assert pay(7, 1) == pay(b"7", 2) == pay(amount=3, account_id="7") == ["account/7/EUR"]
+    assert pay(UUID(int=1), 4, currency="{x}") == ["account/00000000-0000-0000-0000-000000000001/{x}"]
+    assert (pay.__name__, pay.__doc__) == ("pay", "Pay.")
+    assert str(inspect.signature(pay)) == "(account_id, amount, *, currency='EUR')"
+    assert not list(client.range("account/", prefix=True))
+    with pytest.raises(RuntimeError, match="only inside a function"):
+        coord.current_lock()
+
+
+def test_a_field_may_have_attributes_items_and_a_format(client):
+    class Shop:
+        id = 3
+
+        @client.lock(b"{{x}}/{self.id:0{width}}/{order[number]!r}")
+        def ship(self, order, width=2):
+            return coord.current_lock().name
+
+    assert Shop().ship({"number": "n"}) == "lock \"{x}/03/'n'\""
+
+
+@pytest.mark.parametrize(
+    ("make", "key"),
+    [
+        (lambda source: source.read_lock("a/{n}"), b"a/1/read/"),
+        (lambda source: source.write_lock("a/{n}"), b"a/1/write/"),
+        (lambda source: source.semaphore("a/{n}", 2, value=b"me"), b"a/1/"),
+    ],
+)
+def test_each_kind_decorates_also_under_a_session(client, make, key):
+    with client.session() as session:
+        for source in (client, session):
+            lock = make(source)(lambda n: coord.current_lock())(1)
+            assert lock.key.startswith(key)
+            assert lock.name.endswith(" 'a/1'")
+
+
+def test_several_names_are_taken_in_the_order_of_their_values(client):
+    transfer = client.lock("account/{source}", "account/{target}")(lambda source, target: coord.current_lock().fences)
+    assert list(transfer(2, 1)) == ["account/1", "account/2"]
+    assert list(transfer(1, 1)) == ["account/1"]
+
+
+def test_options_hold_for_each_call(client):
+    @client.lock("tree/{root}", reentrant=True, wait=0)
+    def walk(root, depth):
+        fence = coord.current_lock().fence
+        below = walk(root, depth - 1) if depth else []
+        coord.current_lock().check()
+        return [fence, *below]
+
+    assert len(set(walk("r", 3))) == 1
+    with client.session() as session, session.lock("tree/r"), pytest.raises(coord.LockTaken):
+        walk("r", 0)
+
+
+def test_an_async_function_holds_its_lock_while_it_runs(client):
+    steps = []
+
+    @client.lock("view/{number}")
+    async def view(number):
+        steps.append(coord.current_lock().fence)
+        await asyncio.sleep(0.02)
+        steps.append(coord.current_lock().fence)
+
+    async def serve():
+        await asyncio.gather(view(1), view(1))
+
+    assert inspect.iscoroutinefunction(view)
+    asyncio.run(serve())
+    assert steps[0] == steps[1] < steps[2] == steps[3]
+
+
+def test_the_async_client_decorates_async_functions():
+    async def scenario(node, network, opened):
+        @opened[0].lock("job/{number}")
+        async def job(number):
+            await opened[0].delete(coord.current_lock().key)
+            await trio.sleep_forever()
+
+        with pytest.raises(coord.LockLost, match="'job/7'"):
+            await job(7)
+        with pytest.raises(TypeError, match="only an async function"):
+            opened[0].lock("job")(lambda: None)
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize("name", ["a/{acount}", "a/{}", "a/{0}", "a/{account", "a}", "{account!x}", "{account:{w}}"])
+def test_a_wrong_name_fails_before_any_call(name):
+    with pytest.raises(ValueError, match=r"the lock's name .* (\(account, more\)|double a brace)"):
+        coord.connect_sync().lock(name)(lambda account, **more: None)
+
+
+def test_what_would_run_without_the_lock_is_refused(client):
+    def numbers():
+        yield 1
+
+    async def async_numbers():
+        yield 1
+
+    for generator in (numbers, async_numbers, functools.wraps(numbers)(lambda: numbers())):
+        with pytest.raises(TypeError, match="yields"):
+            client.lock("a")(generator)
+    for wrapper in (functools.cache(len), classmethod(len), SimpleNamespace):
+        with pytest.raises(TypeError, match="directly above `def`"):
+            client.lock("a")(wrapper)
+    with pytest.raises(TypeError, match="returned a coroutine"):
+        client.lock("a")(lambda: asyncio.sleep(0))()
+    with pytest.raises(TypeError, match=r"\{user\} is of the class object, which has no text"):
+        client.lock("a/{user}")(lambda user: None)(object())
+    with client.session() as session, pytest.raises(TypeError, match=r"coord\.elected"):
+        session.lead("a")(lambda: None)
+
+
+TYPED = """
+import coord
+
+client = coord.connect_sync()
+
+@client.lock("a/{number}")
+def plain(number: int) -> str:
+    client.put("k", b"", fence=coord.current_lock())
+    return ""
+
+async def main(other: coord.Client) -> None:
+    @other.lock("a/{number}")
+    async def job(number: int) -> bytes:
+        async with client.lock("b") as lock:
+            return lock.key
+
+    reveal_type(plain)
+    reveal_type(job)
+"""
+
+
+@pytest.mark.slow
+def test_a_type_checker_keeps_the_signature(tmp_path):
+    (program := tmp_path / "program.py").write_text(TYPED)
+    found = subprocess.run([sys.executable, "-m", "mypy", program], capture_output=True, text=True, check=False)
+    plain, job, summary = found.stdout.replace("builtins.", "").splitlines()
+    assert plain.endswith('"def (number: int) -> str"')
+    assert job.endswith('"def (number: int) -> typing.Coroutine[Any, Any, bytes]"')
+    assert summary.startswith("Success")

@@ -1,0 +1,87 @@
+"""S21: uWSGI forks in C, and runs none of Python's hooks. The client notices that at each of its entries."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.client.recipes.blocking_rig import served
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = """
+import asyncio, ctypes, os, signal, sys, time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import make_dataclass
+import coord
+
+client = coord.connect_sync(sys.argv[1])
+opening = coord.connect(sys.argv[1])
+if sys.argv[2] == "used":
+    held = client.lock("held").acquire()
+    session = client.session().__enter__()
+    registration = session.register("api", "a:1").__enter__()
+    view = client.discover("api").__enter__()
+    settings = client.settings("cfg", make_dataclass("Limits", [("rate", int, 0)])).open()
+    watch = client.watch("cfg/rate")
+    time.sleep(0.1)  # no other thread wants the GIL during the fork
+
+def key_of_lock(name="a"):
+    with client.lock(name) as lock:
+        return lock.key
+
+def keys_of_threads():
+    with ThreadPoolExecutor(8) as pool:
+        (lease,) = {key[2:] for key in pool.map(key_of_lock, "abcdefgh")}
+    return lease
+
+async def key_of_async_lock():
+    async with opening as other, other.lock("a") as lock:
+        return lock.key
+
+children = []
+for _ in range(2):
+    if not (child := ctypes.PyDLL(None).fork()):
+        signal.alarm(20)
+        os.write(1, f"{eval(sys.argv[3])}\\n".encode())
+        os._exit(0)
+    children.append(child)
+client.put("cfg/rate", b"7")
+assert [os.waitpid(child, 0)[1] for child in children] == [0, 0]
+if sys.argv[2] == "used":
+    client.put("k", b"", fence=held)
+    assert watch.next(5) and len(view) == 1
+    session.check()
+"""
+
+
+def results_of_two_children(state, expression):
+    with served() as (_, listener):
+        command = [sys.executable, "-c", PROGRAM, listener.endpoint, state, expression]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout.splitlines()
+
+
+@pytest.mark.parametrize("state", ["unused", "used"])
+@pytest.mark.parametrize("expression", ["key_of_lock()", "keys_of_threads()", "asyncio.run(key_of_async_lock())"])
+def test_siblings_draw_different_leases(state, expression):
+    assert len(set(results_of_two_children(state, expression))) == 2
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "held.is_lost",
+        "session.close() is None",
+        "client.close() is None",
+        "not registration.is_registered",
+        "view.pick().address == 'a:1' and not view.is_stale",
+        "settings.changed(settings._current, timeout=5).rate == 7",
+        "watch.next(5).events[0].kv.value == b'7'",
+        "not watch.is_live",
+        "client.get('nothing') is None",
+    ],
+)
+def test_the_first_use_in_a_child_leaves_the_parent_alone(expression):
+    assert results_of_two_children("used", expression) == ["True", "True"]
