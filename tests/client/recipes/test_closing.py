@@ -52,6 +52,21 @@ def test_a_thread_that_waits_gets_client_closed_and_leaves_no_key(is_session):
             assert [type(error) for error in raised] == [coord.ClientClosed]
 
 
+def test_a_party_that_waits_for_the_others_gets_client_closed():
+    with served() as (node, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
+
+        def pass_barrier():
+            with client.session() as session, session.double_barrier("b", 2):
+                pass
+
+        thread, raised = in_thread(pass_barrier)
+        with other.session() as session, session.double_barrier("b", 2):
+            wait_until(lambda: len(node.keys_below(b"b/")) == 2)
+            client.close()
+            ended(thread)
+        assert [type(error) for error in raised] == [coord.ClientClosed]
+
+
 def test_what_the_program_has_added_to_a_session_ends_in_another_thread():
     ends = []
 

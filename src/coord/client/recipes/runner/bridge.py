@@ -122,6 +122,9 @@ class Bridged(ABC, Generic[Value]):
     def _adopt(self, value: Value) -> None:
         """Take over what the entry has returned."""
 
+    def _after_success(self) -> None:
+        """Check the end of a block that has not raised."""
+
     def __enter__(self) -> Self:
         entered = self._bridge()
         try:
@@ -140,6 +143,8 @@ class Bridged(ABC, Generic[Value]):
             except BaseException:
                 entered.leave_soon()
                 raise
+            if kind is None:
+                self._after_success()
 
 
 def run_steps(driver: BlockingDriver, steps: Steps[Outcome], until: float = math.inf) -> Outcome:

@@ -11,7 +11,7 @@ from contextlib import nullcontext, suppress
 
 import pytest
 
-from coord import LockLost, LockTaken
+from coord import FenceLost, LockLost, LockTaken
 from tests.client.recipes.blocking_rig import ManualClock, a_client, served, wait_until
 
 KINDS = {
@@ -54,6 +54,18 @@ def test_a_lost_lock_is_taken_anew(client, make, is_session, wait):
         client.put("k", b"", fence=second)
         second.release()
     assert client.counters.locks_lost == 1
+
+
+@kinds
+@pytest.mark.parametrize("wait", [None, 0])
+def test_a_lock_is_taken_anew_before_its_watch_has_seen_the_loss(client, make, wait, monkeypatch):
+    monkeypatch.setattr("coord.client.recipes.locks.lock.ownership.WATCH_DELAY_S", 60)
+    first = make(client).acquire()
+    client.delete(first.key)
+    with pytest.raises(FenceLost):
+        client.put("k", b"", fence=first)
+    make(client, wait=wait).acquire().release()
+    assert first.lost.is_set()
 
 
 @kinds

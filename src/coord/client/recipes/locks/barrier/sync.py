@@ -18,6 +18,7 @@ from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Portal
 from coord.client.txn import Key, integer, key_bytes, value_bytes
+from coord.errors import ClientClosed
 
 
 class BlockingBarrier:
@@ -82,6 +83,10 @@ class BlockingDoubleBarrier(Bridged[DoubleBarrier], AbstractContextManager["Bloc
             partial(self._new_barrier, threads.current_task()),
             lambda barrier: requests.delete_key(barrier._party.key, None),
         )
+
+    def _after_success(self) -> None:
+        if self._session.driver.is_closed:
+            raise ClientClosed("the client is closed, so the other parties may still be in their blocks")
 
     def _new_barrier(self, task: object, portal: Portal) -> DoubleBarrier:
         return DoubleBarrier(self._session._holder_on(portal), self._party, task)

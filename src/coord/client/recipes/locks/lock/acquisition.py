@@ -129,8 +129,9 @@ class Acquisition(ABC, Generic[Owned]):
             return None
         await let_generators_close(self._driver.loop)
         holdings = holdings_of(self._holders, self.asker, self.terms)
-        if any(one.asker.is_acquire for one in holdings):
+        for acquired in (one.held for one in holdings if one.asker.is_acquire):
             self._claims_as = self  # another thread may have the lock by now, so this one waits like any other
+            await acquired._confirm(WITHDRAW_S)
         return block_to_reenter(holdings, self.asker, self.terms)
 
     def _note_end(self) -> None:

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, TypeVar
 
 from coord.client.program.misuse import Unpicklable
 from coord.client.recipes.locks.lease.aio import LeaseHolder
 from coord.client.recipes.locks.lock.block_scope import BlockScope
+from coord.client.recipes.locks.lock.several import confirm
 from coord.client.recipes.locks.lock.state import RELEASED, Held
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import RETRY_S
-from coord.errors import ClientClosed
+from coord.errors import ClientClosed, CoordError, LockLost
 from coord.runtime.loop import Event, Loop, Nursery, Scope
 
 WATCH_DELAY_S: Final = 0.02
@@ -48,6 +50,15 @@ class Ownership(Held):
         """Mark it as lost, and cancel its block."""
         super().end(why)
         self._scope.scope.cancel()
+
+    async def _confirm(self, timeout_s: float) -> None:
+        """End it if its key is gone. The program may have learned that from `FenceLost`, sooner than the watch."""
+        with self._loop.within(timeout_s), suppress(CoordError):
+            try:
+                await run(self._session.driver, confirm(self._contenders, tries_once=True))
+            except LockLost:
+                self.end("its key was deleted")
+                await self._loop.checkpoint()
 
     async def _resign(self, why: str) -> None:
         """End it without an error, and return when its block has ended."""
