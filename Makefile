@@ -126,6 +126,10 @@ torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes u
 lifecycle: $(VENV)/.dev ## take the manual's example through deploys, outages and upkeep; STEPS="deploy ca" runs some (half an hour)
 	@$(BIN)/python -m tests.lifecycle.run $(STEPS)
 
+.PHONY: frameworks
+frameworks: $(VENV)/.dev build/frameworks/.installed ## run the manual's recipes for Django, Celery and others through kills of the leader; STEPS="uwsgi" (five minutes)
+	@$(BIN)/python -m tests.frameworks.run $(STEPS)
+
 systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (up to an hour); STEPS="…"
 	@command -v debootstrap >/dev/null && command -v qemu-system-x86_64 >/dev/null && [ "$$(id -u)" = 0 ] || \
 		{ echo 'needs root, debootstrap and qemu: apt-get install debootstrap qemu-system-x86'; exit 1; }
@@ -212,6 +216,14 @@ $(VENV)/.site: pyproject.toml | $(VENV)/.made
 $(VENV)/.ui: $(VENV)/.dev
 	@echo 'Installing the driver of the browser into $(VENV) (once) ...'
 	@'$(DOWNLOAD)' $(PIP) --editable '.[ui]'
+	@touch $@
+
+# Not in .venv: pytest would load pytest-django in every run, and uWSGI needs a compiler.
+build/frameworks/.installed: pyproject.toml tests/frameworks/requirements.txt
+	@echo 'Installing coord and the frameworks into $(@D) (once) ...'
+	@$(PYTHON) -m venv $(@D)
+	@'$(DOWNLOAD)' $(@D)/bin/python -m pip install --quiet --disable-pip-version-check --editable . \
+		--requirement tests/frameworks/requirements.txt
 	@touch $@
 
 build/ui/.installed: tests/ui/package.json tests/ui/package-lock.json

@@ -35,6 +35,7 @@ STAGES: Final = {
     "dns": ("ps", "dnsmasq", "haproxy", "unbound"),
     "torture": ("ps", "strace"),
     "lifecycle": ("ps", "nginx", "postgres"),
+    "frameworks": ("ps", "cc", "postgres", "redis-server"),
     "model": (),
     "mutants": (),
     "sim": ("ps",),

@@ -17,6 +17,7 @@ SYSTEM_PYTHON: Final = "/usr/bin/python3"
 
 DEBIAN: Final = {
     "buildah": "buildah",
+    "cc": "gcc libc6-dev python3-dev",  # pip compiles uWSGI
     "chromium": "chromium",
     "curl": "curl",
     "debootstrap": "debootstrap",
@@ -48,6 +49,7 @@ DEBIAN: Final = {
     "ps": "procps",
     "psql": "postgresql",
     "qemu-system-x86_64": "qemu-system-x86",
+    "redis-server": "redis-server",
     "strace": "strace",
     "systemd-analyze": "systemd",
     "unbound": "unbound",

@@ -15,9 +15,10 @@ from .test_examples import ROOT, examples
 WAIT_S = 300
 PAGES = sorted(
     # The examples on the protocol page do not use coord, and depend on the types of other libraries.
+    # Those for frameworks have a test of their own.
     str(page.relative_to(ROOT))
     for page in (ROOT / "README.md", *(ROOT / "docs").rglob("*.md"))
-    if page.name != "protocol.md"
+    if page.name not in {"protocol.md", "frameworks.md"}
 )
 ENVIRON = {
     **os.environ,
@@ -100,6 +101,16 @@ def test_the_examples_pass_mypy(directory: Path) -> None:
     # Some libraries that users come from have no types.
     flags = ["--strict", "--disable-error-code=import-untyped", f"--cache-dir={ROOT / '.mypy_cache'}"]
     found = check([sys.executable, "-m", "mypy", *flags, "--scripts-are-modules", "."], directory)
+    assert found.returncode == 0, found.stdout + found.stderr
+
+
+@pytest.mark.slow
+def test_the_examples_for_frameworks_call_coord_rightly(tmp_path: Path) -> None:
+    """Only `make frameworks` installs the frameworks. So CI, which does not run these examples, checks the rest."""
+    for where, code in examples("python", "docs/frameworks.md"):
+        (tmp_path / Path(module(where, code)).name).write_text(code, encoding="utf-8")
+    flags = ["--ignore-missing-imports", f"--cache-dir={tmp_path / 'cache'}"]
+    found = check([sys.executable, "-m", "mypy", *flags, "."], tmp_path)
     assert found.returncode == 0, found.stdout + found.stderr
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -14,7 +15,7 @@ from typing import Any
 from attrs import define, field
 
 from bench.launcher import STOP_TIMEOUT_S, until
-from scripts.needs import search_path
+from scripts.needs import find, search_path
 
 ENVIRON = {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{search_path()}", "LANG": "C.UTF-8"}
 WAIT_S = 240
@@ -104,6 +105,19 @@ class Processes:
             return is_so()
 
         return until(checked, timeout_s, what, each_s=0.25)
+
+
+def add_postgres(processes: Processes, directory: Path, port: int) -> Process:
+    """Make an empty database in a new directory, and return its server, which does not run yet."""
+    # PostgreSQL refuses to run as root.
+    user = "postgres" if os.geteuid() == 0 else None
+    directory.mkdir()
+    if user:
+        shutil.chown(directory, user)
+    programs = Path(find("postgres")).resolve().parent
+    output_of(f"{programs}/initdb --no-sync --username postgres data", directory, {}, user)
+    command = f"{programs}/postgres -D data -h 127.0.0.1 -p {port} -k '' -F"
+    return processes.add("postgres", command, directory, {}, user=user)
 
 
 def family_of(pid: int) -> set[int]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import signal
@@ -15,10 +14,10 @@ import psycopg
 
 import coord
 from bench.launcher import free_port
-from scripts.needs import ROOT, find
+from scripts.needs import ROOT
 from tests.lifecycle.cluster import Cluster
 from tests.lifecycle.customers import Customers
-from tests.lifecycle.processes import WAIT_S, Processes, output_of
+from tests.lifecycle.processes import WAIT_S, Processes, add_postgres, output_of
 
 EXAMPLE = ROOT / "examples/shop"
 PROCFILE = dict(re.findall(r"^(\w+): (.*)", (EXAMPLE / "Procfile").read_text(), re.MULTILINE))
@@ -85,15 +84,7 @@ class Shop(ExitStack):
         self.callback(self.customers.stop)
 
     def create_database(self) -> None:
-        # PostgreSQL refuses to run as root.
-        directory, user = self.directory / "database", "postgres" if os.geteuid() == 0 else None
-        directory.mkdir()
-        if user:
-            shutil.chown(directory, user)
-        programs = Path(find("postgres")).resolve().parent
-        output_of(f"{programs}/initdb --no-sync --username postgres data", directory, {}, user)
-        command = f"{programs}/postgres -D data -h 127.0.0.1 -p {self._login['port']} -k '' -F"
-        self.database = self.processes.add("postgres", command, directory, {}, user=user)
+        self.database = add_postgres(self.processes, self.directory / "database", self._login["port"])
         self.start_database()
         self.sql((EXAMPLE / "schema.sql").read_text() + _TRIGGERS)
 
