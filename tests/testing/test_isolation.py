@@ -33,12 +33,8 @@ def test_before():
     loop.run_forever()
 
 def test_node(coord_endpoints):
+    connected.put("redirected", b"")
     for use in (
-        lambda: connected.put("leak", b""),
-        lambda: connected.queue("leak").put(b""),
-        lambda: connected.queue("leak").get(),
-        lambda: connected.watch("leak"),
-        connected.session().__enter__,
         lambda: asyncio.run(opening.__aenter__()),
         lambda: loop.run_until_complete(opened[1].put("leak", b"")),
     ):
@@ -49,12 +45,20 @@ def test_node(coord_endpoints):
 
 def test_late(request):
     request.getfixturevalue("coord_endpoints")
-    with refused():
-        connected.put("leak", b"")
+    connected.put("redirected", b"")
 
 async def test_simulated(coord_cluster):
-    with refused():
-        coord.connect_sync(profile=PROFILE).put("leak", b"")
+    for use in (
+        lambda: connected.put("leak", b""),
+        lambda: connected.queue("leak").put(b""),
+        lambda: connected.queue("leak").get(),
+        lambda: connected.watch("leak"),
+        connected.session().__enter__,
+        connected.lock("leak").acquire,
+        lambda: coord.connect_sync(profile=PROFILE).put("leak", b""),
+    ):
+        with refused():
+            use()
     async with coord_cluster.client() as client:
         await client.put("own", b"")
 
@@ -66,7 +70,9 @@ def test_without_fixtures():
 
 
 @pytest.mark.slow
-def test_clients_from_before_the_test_are_refused(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_from_before_the_test_are_refused_or_redirected(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with local_node() as endpoint, coord.connect_sync(endpoint, timeout=60) as real:
         monkeypatch.setenv("COORD_PROFILE", str(pytester.makefile(".toml", f'endpoints = ["{endpoint}"]')))
         monkeypatch.setenv("SHOP", endpoint.replace("127.0.0.1", "localhost"))

@@ -1,28 +1,46 @@
 """Keeps the clients in a test away from the developer's own cluster.
 
-To hide the shell's variables is not enough. A module may have read them at its import, and even have connected.
+To hide the shell's variables is not enough. A module may have read them at its import, and even have connected. Such a
+client is redirected if it is a blocking one and the test has a real node. Otherwise it is refused.
 """
 
 from __future__ import annotations
 
 import gc
+import os
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
+from weakref import WeakSet
 
 from coord.client.client import connect
 from coord.client.connection import endpoints, profile
 from coord.client.connection.endpoints import Rotation, parse_endpoints
 from coord.client.connection.reconnect import dial_websocket
 from coord.client.driver import Driver
+from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
+from coord.client.recipes.views.cache.sync import BlockingInformer
 from coord.client.sync.driver import BlockingDriver
+from coord.client.sync.portal import Portal
+from coord.client.sync.watch import BlockingWatch
 from coord.errors import ConnectionFailed
 from coord.runtime.on_threads.scheduler import Scheduler
+from coord.testing.redirect import Redirect, existing, pause_views
+
+Patch = Callable[[type, str, object], None]
+"""Sets an attribute for the time of a test."""
+_OF_ASYNC: Final = "open the async client inside a test or a fixture that takes coord_endpoints"
+_OF_BLOCKING: Final = (
+    "a blocking client can use only a real node, so take coord_endpoints before the client's first use"
+)
+_OF_EARLIER: Final = "this session, lock or watch is from before the test, so open another one inside the test"
+_of_earlier_tests: Final[WeakSet[BlockingDriver]] = WeakSet()
+"""The clients that tests have made for the node, and that the program may have kept."""
 
 
 def endpoints_of_clients() -> set[str]:
     """Return the endpoints of all clients in this process."""
-    return {str(endpoint) for one in gc.get_objects() if type(one) is Rotation for endpoint in one.endpoints}
+    return {name for one in gc.get_objects() if type(one) is Rotation for name in _names(one)}
 
 
 def endpoints_named_by(variables: Mapping[str, str]) -> set[str]:
@@ -35,39 +53,104 @@ def endpoints_named_by(variables: Mapping[str, str]) -> set[str]:
     return set(map(str, found))
 
 
-def forbid(forbidden: Collection[str], patch: Callable[[type, str, object], None]) -> None:
-    """Make each call of a client with one of these endpoints raise `ConnectionFailed`. `patch` sets an attribute."""
-    simulated: set[Rotation] = set()
+def _names(rotation: Rotation) -> set[str]:
+    return set(map(str, rotation.endpoints))
 
-    def check(rotation: Rotation) -> None:
-        for endpoint in () if rotation in simulated else rotation.endpoints:
-            if str(endpoint) in forbidden:
-                raise ConnectionFailed(
-                    f"a test with coord's fixtures must not reach {endpoint}, which may be a real cluster: "
-                    "make the client, or import its module, inside a test or a fixture that takes coord_endpoints",
-                    may_pass=False,
-                )
 
-    def check_opening(opening: connect) -> None:
-        # A simulated node may have the name of a real one.
-        if getattr(opening._dial, "func", opening._dial) is not dial_websocket and opening._profile is None:
-            simulated.add(opening._core.rotation)
-        check(opening._core.rotation)
+class Isolation:
+    """Guards one test. `forbidden` are endpoints that may be a real cluster's, as are those of each module's client."""
 
-    def check_async(driver: Driver) -> None:
-        # A blocking client's own thread goes on renewing its sessions, which later tests may need.
-        if not isinstance(driver.loop.run(), Scheduler):
-            check(driver.core.rotation)
+    def __init__(self, forbidden: Collection[str], shell_namespace: str, patch: Patch) -> None:
+        self._forbidden = set(forbidden)
+        self._shell_namespace = shell_namespace
+        self._simulated: set[Rotation] = set()
+        self._redirect: Redirect | None = None
+        for driver in existing(BlockingDriver):
+            if driver.is_of_module:
+                self._forbidden |= _names(driver.rotation)
+        for driver in existing(BlockingDriver):
+            if _names(driver.rotation) & self._forbidden:
+                pause_views(driver)
+        self._guard(patch)
 
-    def precede(owner: type, name: str, first: Callable[[Any], None]) -> None:
-        method = getattr(owner, name)
+    def redirect_to(self, node: str) -> None:
+        """Let the blocking clients that would be refused, and those of earlier tests, begin anew at the node."""
+        self.end_redirect()
+        self._forbidden.discard(node)
+        self._redirect = Redirect(node, self._shell_namespace)
+        for driver in existing(BlockingDriver):
+            is_kept = driver in _of_earlier_tests or driver.is_of_module
+            if not driver.is_closed and (is_kept or _names(driver.rotation) & self._forbidden):
+                self._redirect.add(driver)
 
-        def both(self: object, *arguments: object) -> object:
-            first(self)
-            return method(self, *arguments)
+    def end_redirect(self) -> None:
+        """End what these clients hold at the node. They are refused again."""
+        if self._redirect is not None:
+            self._redirect.end()
+            self._redirect = None
 
-        patch(owner, name, both)
+    def _note_new(self, driver: BlockingDriver) -> None:
+        names = _names(driver.rotation)
+        is_of_variable = names <= endpoints_named_by(os.environ)
+        is_for_node = self._redirect is not None and names == {self._redirect.node}
+        if driver.is_of_module and not is_for_node:
+            if is_of_variable and not names & self._forbidden:
+                driver.is_of_module = False  # the test has named a server of its own
+            else:
+                self._forbidden |= names
+        if self._redirect is None:
+            return
+        if driver.is_of_module or names & self._forbidden:
+            self._redirect.add(driver)
+        elif is_for_node and is_of_variable:  # without the variable, a fixture of a wider scope may have made it
+            _of_earlier_tests.add(driver)
+            self._redirect.add_new(driver)
 
-    precede(connect, "__aenter__", check_opening)
-    precede(Driver, "require_own_run", check_async)
-    precede(BlockingDriver, "_usable_portal", lambda driver: check(driver.rotation))
+    def _check(self, rotation: Rotation, advice: str) -> None:
+        if rotation not in self._simulated and (found := _names(rotation) & self._forbidden):
+            text = f"a test with coord's fixtures must not reach {min(found)}, which may be a real cluster: {advice}"
+            raise ConnectionFailed(text, may_pass=False)
+
+    def _guard(self, patch: Patch) -> None:
+        """Make each call that would reach a forbidden endpoint raise `ConnectionFailed`."""
+
+        def check_opening(opening: connect) -> None:
+            # A simulated node may have the name of a real one.
+            if getattr(opening._dial, "func", opening._dial) is not dial_websocket and opening._profile is None:
+                self._simulated.add(opening._core.rotation)
+            self._check(opening._core.rotation, _OF_ASYNC)
+
+        def check_async(driver: Driver) -> None:
+            # A blocking client's own thread goes on renewing its sessions, which later tests may need.
+            if not isinstance(driver.loop.run(), Scheduler):
+                self._check(driver.core.rotation, _OF_ASYNC)
+
+        def check_earlier(driver: Driver | None) -> None:
+            if driver is not None:
+                self._check(driver.core.rotation, _OF_EARLIER)
+
+        def precede(owner: type, name: str, first: Callable[[Any], None]) -> None:
+            method = getattr(owner, name)
+
+            def both(self: object, *arguments: object) -> object:
+                first(self)
+                return method(self, *arguments)
+
+            patch(owner, name, both)
+
+        def make(driver: BlockingDriver) -> None:
+            finish(driver)
+            self._note_new(driver)
+
+        finish = BlockingDriver.__attrs_post_init__
+        patch(BlockingDriver, "__attrs_post_init__", make)
+        precede(connect, "__aenter__", check_opening)
+        precede(Driver, "require_own_run", check_async)
+        precede(BlockingDriver, "_usable_portal", lambda driver: self._check(driver.rotation, _OF_BLOCKING))
+        precede(BlockingInformer, "resume", lambda informer: self._check(informer._driver.rotation, _OF_BLOCKING))
+        # These stay with the portal on which they were opened, also while their client is redirected.
+        for name in ("run", "run_async", "begin"):
+            precede(Portal, name, lambda portal: check_earlier(portal.driver))
+        precede(BlockingLeaseHolder, "_holder_on", lambda one: check_earlier(one._inner and one._inner.driver))
+        for name in ("start", "close"):
+            precede(BlockingWatch, name, lambda watch: check_earlier(watch._watch and watch._watch._driver))

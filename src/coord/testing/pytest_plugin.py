@@ -8,7 +8,8 @@
         ...
 
 `coord_endpoints` is the address of a real node, for programs that do not run on Trio. A test with one of these
-fixtures does not see the developer's profile, namespace or login, and cannot reach their cluster.
+fixtures does not see the developer's profile, namespace or login, and cannot reach their cluster. A blocking
+client that a module has made talks to the real node instead.
 
 The plugin is there wherever coord and pytest are installed. It loads nothing of coord until a test asks for a cluster.
 """
@@ -26,6 +27,7 @@ import pytest
 
 if TYPE_CHECKING:
     from coord.testing.cluster import Cluster
+    from coord.testing.isolation import Isolation
 
 LASTS_S_MAX: Final = 600.0
 """In virtual time. A cluster is never idle, so a test that hangs would never end."""
@@ -43,17 +45,36 @@ class _DevelopersCluster:
         self.inherited = _variables()
         self.after_imports: dict[str, str] = {}
         self.of_clients: set[str] = set()
-        self.patch = pytest.MonkeyPatch()
+        self.node = ""
+        """The endpoint of `coord_node`, while that runs."""
+        self._patch = pytest.MonkeyPatch()
+        self._isolation: Isolation | None = None
 
-    def hide(self) -> None:
-        """Hide it until `patch` is undone."""
-        from coord.testing.isolation import endpoints_named_by, forbid
+    def hide(self) -> Isolation:
+        """Hide it until `show`."""
+        from coord.testing.isolation import Isolation, endpoints_named_by
 
-        for name, value in self.inherited.items():
-            if os.environ.get(name) == value:  # what the tests have set stays
-                self.patch.delenv(name)
-        named = endpoints_named_by(self.inherited) | endpoints_named_by(self.after_imports)
-        forbid(named | self.of_clients, self.patch.setattr)
+        if self._isolation is None:
+            for name, value in self.inherited.items():
+                if os.environ.get(name) == value:  # what the tests have set stays
+                    self._patch.delenv(name)
+            named = endpoints_named_by(self.inherited) | endpoints_named_by(self.after_imports)
+            namespace = self.inherited.get("COORD_NAMESPACE", "").strip()
+            self._isolation = Isolation(named | self.of_clients, namespace, self._patch.setattr)
+        return self._isolation
+
+    def end_redirect(self) -> None:
+        """End what the clients of modules hold at the node."""
+        if self._isolation is not None:
+            self._isolation.end_redirect()
+
+    def show(self) -> None:
+        """Put the variables and the clients back as they were."""
+        try:
+            self.end_redirect()
+        finally:
+            self._isolation = None
+            self._patch.undo()
 
 
 _DEVELOPER: Final = pytest.StashKey[_DevelopersCluster]()
@@ -94,12 +115,15 @@ async def coord_cluster(request: pytest.FixtureRequest, coord_seed: int) -> Asyn
 
 
 @pytest.fixture(scope="session")
-def coord_node() -> Iterator[str]:
+def coord_node(request: pytest.FixtureRequest) -> Iterator[str]:
     """The endpoint of a real node, which all tests share. It starts with the first test that needs it."""
     from coord.testing.local_node import local_node
 
-    with local_node() as endpoint:
-        yield endpoint
+    developer = request.config.stash[_DEVELOPER]
+    with local_node() as developer.node:
+        developer.hide().redirect_to(developer.node)
+        yield developer.node
+        developer.end_redirect()  # without the node, the clients would wait for the end of their sessions
 
 
 @pytest.fixture
@@ -109,7 +133,8 @@ def coord_endpoints(coord_node: str, request: pytest.FixtureRequest, monkeypatch
 
     if "coord_cluster" in request.fixturenames:
         pytest.fail("use coord_cluster or coord_endpoints: simulated time does not wait for a real node", pytrace=False)
-    request.config.stash[_DEVELOPER].hide()  # the test may have asked by `getfixturevalue`
+    # The test may have asked by `getfixturevalue`. And a fixture may have opened a session, which would now be lost.
+    request.config.stash[_DEVELOPER].hide().redirect_to(coord_node)
     empty(coord_node)
     monkeypatch.setenv("COORD_ENDPOINTS", coord_node)
     return coord_node
@@ -129,12 +154,15 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
     """Hide the developer's cluster from a test with a node or a cluster, and from its fixtures of every scope."""
     developer = item.config.stash[_DEVELOPER]
+    fixtures = getattr(item, "fixturenames", ())
     try:
-        if {"coord_node", "coord_cluster"} & set(getattr(item, "fixturenames", ())):
+        if "coord_node" in fixtures and developer.node:
+            developer.hide().redirect_to(developer.node)
+        elif "coord_node" in fixtures or "coord_cluster" in fixtures:
             developer.hide()
         return (yield)
     finally:
-        developer.patch.undo()
+        developer.show()
 
 
 # Other plugins run async tests and fixtures too, and in some modes all of them. The hooks below come before theirs.

@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from random import Random
+from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from attrs import define, field
@@ -42,6 +43,13 @@ LONGEST_S: Final = 1e6
 """Stands for no limit, which the locks of threads do not accept."""
 
 
+def _is_importing() -> bool:
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_code.co_filename != "<frozen importlib._bootstrap>":
+        frame = frame.f_back
+    return frame is not None
+
+
 @define(eq=False)
 class BlockingDriver(Unpicklable):
     """The calls of one client; `timeout` and `connect_timeout` are in seconds.
@@ -66,6 +74,8 @@ class BlockingDriver(Unpicklable):
     """Takes the place of a longer `connect_timeout` if every endpoint has failed by then."""
     is_command: bool = field(default=False, init=False)
     """True in coord's own commands. They do not fork, so the client's thread may load modules."""
+    is_of_module: bool = field(factory=_is_importing, init=False)
+    """True if an import has made it. coord's fixtures redirect such a client, and cannot tell that afterwards."""
     is_closed: bool = field(default=False, init=False)
     core: ClientCore = field(init=False)
     _portal: Portal | None = field(default=None, init=False)
