@@ -381,7 +381,7 @@ def test_an_async_client_is_closed_in_a_forked_process(monkeypatch: pytest.Monke
         async with a_client(network) as client:
             await client.put("k", b"v")
             with monkeypatch.context() as patched:
-                patched.setattr(forks, "_count", 1)
+                patched.setattr(forks, "_count", forks.count() + 1)
                 with pytest.raises(ClientClosed, match="forked"):
                     await client.put("k", b"v")
             await client.put("k", b"v")
