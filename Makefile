@@ -127,7 +127,7 @@ lifecycle: $(VENV)/.dev ## take the manual's example through deploys, outages an
 	@$(BIN)/python -m tests.lifecycle.run $(STEPS)
 
 .PHONY: frameworks
-frameworks: $(VENV)/.dev build/frameworks/.installed ## run the manual's recipes for Django, Celery and others through kills of the leader; STEPS="uwsgi" (five minutes)
+frameworks: $(VENV)/.dev build/frameworks/.installed ## run the manual's recipes for Django, Celery and others through kills of the leader; STEPS="uwsgi" (three minutes)
 	@$(BIN)/python -m tests.frameworks.run $(STEPS)
 
 systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (up to an hour); STEPS="…"

@@ -30,9 +30,7 @@ from coord.testing.redirect import Redirect, existing, pause_views
 Patch = Callable[[type, str, object], None]
 """Sets an attribute for the time of a test."""
 _OF_ASYNC: Final = "open the async client inside a test or a fixture that takes coord_endpoints"
-_OF_BLOCKING: Final = (
-    "a blocking client can use only a real node, so take coord_endpoints before the client's first use"
-)
+_OF_BLOCKING: Final = "take coord_endpoints before the client's first use, or coord_node in a fixture of a wider scope"
 _OF_EARLIER: Final = "this session, lock or watch is from before the test, so open another one inside the test"
 _of_earlier_tests: Final[WeakSet[BlockingDriver]] = WeakSet()
 """The clients that tests have made for the node, and that the program may have kept."""

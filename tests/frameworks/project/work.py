@@ -19,7 +19,7 @@ def counted(name):
     """Add one to a number, in such a way that two callers at a time lose an update."""
     note(name, "begin")
     count = Path("notes", f"{name}.count")
-    before = int(count.read_text()) if count.exists() else 0
+    before = int(count.read_text() or 0) if count.exists() else 0
     yield
     count.write_text(str(before + 1))
     note(name, "end")
