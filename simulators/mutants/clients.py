@@ -223,7 +223,7 @@ MUTANTS: Final = (
     _mutant(
         "give up a release that failed",
         "S26",
-        ("coord.client.recipes.locks.lock.release", "if not isinstance(error, FenceLost | ClientClosed):", "if False:"),
+        ("coord.client.recipes.locks.lease.aio", "if not isinstance(error, FenceLost | ClientClosed):", "if False:"),
         setting="a_release_outlasts_an_outage",
         seeds_max=5,
     ),
