@@ -18,7 +18,15 @@ SECTIONS: Final = {
     "The client": ("Client",),
     "Transactions": ("version", "create_revision", "mod_revision", "value", "lease_of", "op"),
     "Watches": ("Watch",),
-    "Sessions, locks and elections": ("Session", "Lock", "Leadership", "elected", "Observation", "Owner"),
+    "Sessions, locks and elections": (
+        "Session",
+        "Lock",
+        "current_lock",
+        "Leadership",
+        "elected",
+        "Observation",
+        "Owner",
+    ),
     "Barriers and queues": ("Barrier", "DoubleBarrier", "Queue", "Item", "QueueCounts", "SetAsideItem"),
     "Jobs and partitions": ("Run", "RunRecord", "Partition"),
     "Workers": ("Supervisor",),
@@ -143,6 +151,7 @@ def _entry(name: str, home: Any, types: dict[str, Any]) -> str:
 def page() -> str:
     """Return the text of the page."""
     public = {name: getattr(coord, name) for name in vars(coord)["__all__"]}
+    public = {name: one for name, one in public.items() if name not in vars(errors)}  # errors have their own list
     types = public | named_types([*public.values(), *_functions(coord.op)])
     parts = []
     for title, names in SECTIONS.items():

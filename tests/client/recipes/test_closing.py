@@ -5,6 +5,7 @@
 import subprocess
 import sys
 import threading
+import time
 from random import Random
 
 import pytest
@@ -50,6 +51,22 @@ def test_a_thread_that_waits_gets_client_closed_and_leaves_no_key(is_session):
             assert node.keys_below(b"a/") == [lock.key]
             ended(thread)
             assert [type(error) for error in raised] == [coord.ClientClosed]
+
+
+def test_partitions_end_only_after_their_work():
+    with served() as (_, listener), a_client(listener) as client:
+        ended_work = []
+
+        def work(partition):
+            threading.Thread(target=client.close).start()
+            partition.lost.wait()
+            wait_until(lambda: not client._driver.portal.is_running)
+            time.sleep(0.05)
+            ended_work.append(partition.name)
+
+        with pytest.raises(coord.LockLost, match="the client was closed"):
+            client.session().__enter__().partitions("g", ["a"], work)
+        assert ended_work == ["a"]
 
 
 def test_a_party_that_waits_for_the_others_gets_client_closed():

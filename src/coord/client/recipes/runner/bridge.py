@@ -181,11 +181,21 @@ def run_to_end(portal: Portal, work: Callable[[], Awaitable[None]]) -> None:
 
 async def in_thread(work: Callable[[], Value], name: str) -> Value:
     """Call a function in a new thread, so that the event loop goes on. A cancellation leaves it running."""
+    return await result_of(start_thread(work, name))
+
+
+def start_thread(work: Callable[[], Value], name: str) -> Future[Value]:
+    """Call a function in a new thread."""
     outcome: Future[Value] = Future()
+    threads.start(settle, outcome, work, name=name)
+    return outcome
+
+
+async def result_of(outcome: Future[Value]) -> Value:
+    """Wait for a thread without blocking the event loop."""
     has_ended = current_loop().event()
     wake = from_any_thread(has_ended.set)
     outcome.add_done_callback(lambda _: wake())
-    threads.start(settle, outcome, work, name=name)
     await has_ended.wait()
     return outcome.result()
 

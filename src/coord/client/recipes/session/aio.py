@@ -31,7 +31,8 @@ from coord.client.recipes.locks.lock.steps import (
 )
 from coord.client.recipes.views.registration.aio import Registration
 from coord.client.recipes.views.registration.checks import CheckFunction, Health, schedule_of
-from coord.client.recipes.views.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
+from coord.client.recipes.views.registration.defaults import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER
+from coord.client.recipes.views.registration.steps import Registrar
 from coord.client.recipes.workers.once.aio import Run, withdraw_if_cancelled
 from coord.client.recipes.workers.once.steps import AlreadyDone, Job, caller_of, class_name, job_of
 from coord.client.recipes.workers.partitions.aio import Partition, work_on_share

@@ -25,7 +25,7 @@ from coord.client.recipes.locks.lock.steps import (
     write_lock_of,
 )
 from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingLock, Owned
-from coord.client.recipes.views.registration.steps import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER, Registrar
+from coord.client.recipes.views.registration.defaults import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER
 from coord.client.recipes.workers.once.sync import BlockingRun
 from coord.client.txn import Key
 
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.locks.barrier import steps as barrier_steps
     from coord.client.recipes.locks.barrier import sync as barrier_sync
     from coord.client.recipes.views.registration import checks as registration_checks
+    from coord.client.recipes.views.registration import steps as registration_steps
     from coord.client.recipes.views.registration import sync as registration_sync
     from coord.client.recipes.workers.once import steps as once_steps
     from coord.client.recipes.workers.partitions import steps as partitions_steps
@@ -46,6 +47,7 @@ else:
     partitions_steps = LazyModule("coord.client.recipes.workers.partitions.steps")
     partitions_sync = LazyModule("coord.client.recipes.workers.partitions.sync")
     registration_checks = LazyModule("coord.client.recipes.views.registration.checks")
+    registration_steps = LazyModule("coord.client.recipes.views.registration.steps")
     registration_sync = LazyModule("coord.client.recipes.views.registration.sync")
     work_kinds = LazyModule("coord.client.recipes.workers.work.kinds")
     work_sync = LazyModule("coord.client.recipes.workers.work.sync")
@@ -290,7 +292,7 @@ class BlockingSession(BlockingLeaseHolder):
         soon as it can. If the session is lost, the client registers the instance again under a new lease. Entering
         raises `SessionLost` if the session was lost before.
         """
-        registrar = Registrar(service, address, metadata, is_healthy=check is None)
+        registrar = registration_steps.Registrar(service, address, metadata, is_healthy=check is None)
         schedule = None if check is None else registration_checks.schedule_of(check, check_interval, check_timeout)
         return registration_sync.BlockingRegistration(
             self, registrar, registration_checks.Health(fail_after, pass_after), schedule

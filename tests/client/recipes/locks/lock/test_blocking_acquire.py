@@ -121,6 +121,18 @@ def test_reentrant_enters_no_acquired_lock_and_acquires_none_of_a_block(client):
         client.put("k", b"", fence=outer)
 
 
+@pytest.mark.parametrize("reentrant", [False, True])
+def test_a_block_whose_release_was_interrupted_is_not_entered_again(client, monkeypatch, reentrant):
+    def interrupted(entered):
+        entered.leave_soon()
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt), monkeypatch.context() as patched, client.lock("a") as first:
+        patched.setattr("coord.client.recipes.runner.bridge.Entered.leave", interrupted)
+    with client.lock("a", reentrant=reentrant) as second:
+        assert second.fence > first.fence
+
+
 def test_a_thread_whose_acquire_has_failed_frees_no_lock(client, pool):
     shared = client.lock("a", wait=0)
 
@@ -142,19 +154,78 @@ def test_a_thread_whose_acquire_has_failed_frees_no_lock(client, pool):
     assert held.is_lost
 
 
-def test_a_failure_is_forgotten_after_a_success_and_keeps_nobody_from_releasing_their_own(client, pool):
+def test_a_thread_that_has_handed_its_lock_on_does_not_free_it_after_a_timeout(client):
     shared = client.lock("a", wait=0)
     held = shared.acquire()
-    assert isinstance(pool.submit(shared.acquire).exception(), LockTaken)
-    with pytest.raises(LockTaken):
+    with suppress(LockTaken):
         shared.acquire()
-    shared.release()
-    assert held.is_lost
-    pool.submit(lambda: shared.acquire().release()).result()
+    with pytest.raises(RuntimeError, match=r"call release\(\) on what acquire\(\) has returned"):
+        shared.release()
+    client.put("k", b"", fence=held)
+
+
+def test_a_thread_that_was_told_to_release_first_can_do_so(client):
+    shared = client.lock("a")
     held = shared.acquire()
+    with pytest.raises(RuntimeError, match="has not taken"):
+        try:
+            shared.acquire()
+        finally:
+            shared.release()
+    with pytest.raises(ValueError, match="release it first"):
+        shared.acquire()
+    with pytest.raises(KeyError):
+        try:
+            raise KeyError
+        finally:
+            shared.release()
+    assert held.is_lost
+
+
+def test_a_failure_forbids_a_later_lock_only_within_the_same_job(client, pool):
+    shared = client.lock("a", wait=0)
+
+    def fail_and_let_it_change_hands():
+        with pytest.raises(LockTaken):
+            shared.acquire()
+        with ThreadPoolExecutor(1) as other:
+            other.submit(shared.release).result()
+            return other.submit(shared.acquire).result()
+
+    shared.acquire()
+    refusal = pool.submit(lambda: (fail_and_let_it_change_hands(), shared.release())).exception()
+    assert "has not taken" in str(refusal)
+    assert isinstance(pool.submit(shared.acquire).exception(), LockTaken)
+    assert "has not taken" in str(pool.submit(shared.release).exception())
+    held = pool.submit(fail_and_let_it_change_hands).result()
     pool.submit(shared.release).result()
     assert held.is_lost
+
+
+def test_a_failure_is_forgotten_after_a_success(client, pool):
+    shared = client.lock("a", wait=0)
+    held = pool.submit(shared.acquire).result()
+    with pytest.raises(LockTaken):
+        shared.acquire()
+    held.release()
+    shared.acquire()
+    shared.release()
+    shared.acquire()
     assert len(shared._blocks) == 1, "released locks do not pile up"
+    shared.release()
+
+
+@pytest.mark.parametrize("is_same_thread", [False, True])
+def test_a_lock_that_was_taken_anew_can_be_handed_on(client, pool, is_same_thread):
+    shared = client.lock("a", wait=5)
+    with ThreadPoolExecutor(1) as other:
+        first = shared.acquire() if is_same_thread else other.submit(shared.acquire).result()
+        client.delete(first.key)
+        assert first.lost.wait(5)
+        shared.acquire()
+        assert len(shared._blocks) == 2 - is_same_thread
+        pool.submit(shared.release).result()
+    assert not list(client.range("a/", prefix=True))
 
 
 def test_a_forgotten_lock_is_reported_and_stays_held_with_its_client(listener, caplog):

@@ -139,6 +139,10 @@ def test_what_would_run_without_the_lock_is_refused(client):
         client.lock("a")(lambda: asyncio.sleep(0))()
     with pytest.raises(TypeError, match=r"\{user\} is of the class object, which has no text"):
         client.lock("a/{user}")(lambda user: None)(object())
+    for value, text in (([object()], "class list, which has no text"), (lambda: 0, "class function"), ({"a"}, "a set")):
+        with pytest.raises(TypeError, match=text):
+            client.lock("a/{user}")(lambda user: None)(value)
+    client.lock("a/{user}")(lambda user: None)(repr(object()))
     with client.session() as session, pytest.raises(TypeError, match=r"coord\.elected"):
         session.lead("a")(lambda: None)
 

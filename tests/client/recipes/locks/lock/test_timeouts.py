@@ -245,6 +245,33 @@ def test_a_waiter_in_the_line_of_a_node_asks_whether_the_node_still_answers(faul
     play(scenario, size=1)
 
 
+@pytest.mark.parametrize(
+    "make", [*KINDS.values(), lambda source, **options: source.semaphore("a", 2, **options)], ids=[*KINDS, "permits"]
+)
+def test_a_crowded_lock_of_a_healthy_cluster_is_never_unreachable(make):
+    """In a long queue, the turn of a task often comes just before its deadline."""
+
+    async def scenario(cluster):
+        errors = set()
+
+        async def contend(number):
+            await trio.sleep(number * 0.007)
+            for _ in range(4):
+                try:
+                    await hold(make(client, wait=0.15), 0.02)
+                except LockTimeout as error:
+                    errors.add(type(error))
+
+        async with cluster.client("near") as client, trio.open_nursery() as nursery:
+            await hold(make(client), 0)
+            cluster.slow("near", "n1", 0.005)
+            for number in range(20):
+                nursery.start_soon(contend, number)
+        assert errors == {LockTaken}
+
+    play(scenario, size=1)
+
+
 @pytest.mark.slow
 def test_a_far_client_believes_what_the_node_has_said():
     async def scenario(cluster):

@@ -66,6 +66,8 @@ class Acquisition(ABC, Generic[Owned]):
         self._waiting: Scope | None = None
         self._has_tried: Event | None = None
         self._is_refused = False
+        self._has_waited_here = False
+        """True once another task of this process was ahead."""
         # A campaign or a claim may wait all day, and would hide the locks among the figures.
         self._counters = driver.core.counters if self._contender.given_name else Counters()
 
@@ -189,6 +191,7 @@ class Acquisition(ABC, Generic[Owned]):
         deadline = self._deadline
         if self._tries_once and session._claims.is_being_freed(self._contender.key):
             deadline = self._driver.now() + self._driver.cleanup_timeout_s  # nobody here has the lock
+        self._has_waited_here |= session._claims.first(self._contender.key) is not None
         try:
             await session.claim(self._contender, shared, deadline, self._claims_as)
         except LockTimeout:
@@ -262,7 +265,8 @@ class Acquisition(ABC, Generic[Owned]):
         contender = self._contender
         core = self._driver.core
         has_turn = session._claims.has_key(contender)
-        was_queued = contender.is_queued and contender.outage is None
+        # In a long queue, its turn often comes just before the deadline. Nobody is ahead then, but somebody was.
+        has_waited = self._has_waited_here or any(one.has_waited for one in owned._contenders)
         question = (
             OwnerQuestion(self._driver, session.nursery, contender, self._tries_once)
             if has_turn and not session.is_lost
@@ -276,7 +280,7 @@ class Acquisition(ABC, Generic[Owned]):
         session.check()
         # A cluster that is far away cannot confirm in time what it has said before.
         answers = core.active is not None and (is_removed or 2 * core.round_trip_s > WITHDRAW_S)
-        if was_behind or owner or (answers and (was_queued or contender.taken is LockTimeout) and not contender.outage):
+        if was_behind or owner or (answers and (has_waited or contender.taken is LockTimeout) and not contender.outage):
             return self._timeout(contender.taken, contender.outage or owner)
         return self._timeout(LockUnreachable, contender.outage or why_unanswered(core))
 
@@ -288,14 +292,23 @@ class Acquisition(ABC, Generic[Owned]):
         is_leaving = first is not None and first.is_pending_delete
         if ahead.is_owner and not is_leaving:
             return self._timeout(LockTaken, cause)
-        is_stuck = ahead.outage is not None or (is_leaving and not ahead.is_owner)
-        return await self._timeout_behind_waiter(session.nursery, cause, is_stuck=is_stuck)
 
-    async def _timeout_behind_waiter(self, nursery: Nursery, cause: str, *, is_stuck: bool) -> LockTimeout:
+        def withdraws() -> bool:
+            return is_leaving and not ahead.is_owner and session._claims.first(self._contender.key) is first
+
+        return await self._timeout_behind_waiter(session.nursery, cause, withdraws, is_stuck=ahead.outage is not None)
+
+    async def _timeout_behind_waiter(
+        self, nursery: Nursery, cause: str, withdraws: Callable[[], bool] = bool, *, is_stuck: bool
+    ) -> LockTimeout:
         """Return the error of a wait behind tasks that wait themselves, for a holder or else for the cluster."""
         bystander = self._contender.clone(LeaseDeadline(boot_time, LeaseId(0)))
+        ends_at = self._driver.now() + WITHDRAW_S
         owner = await OwnerQuestion(self._driver, nursery, bystander, self._tries_once).answer()
-        if owner or (owner is not None and not is_stuck):
+        # A read is faster than the removal of a key that the task ahead has just begun.
+        while owner == "" and withdraws() and self._driver.now() < ends_at:
+            await self._driver.loop.sleep(WITHDRAW_S / 30)
+        if owner or (owner is not None and not is_stuck and not withdraws()):
             return self._timeout(LockTaken, cause)
         return self._timeout(LockUnreachable, f"{cause}; {why_unanswered(self._driver.core)}")
 

@@ -16,6 +16,8 @@ from coord.client.txn import Key
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 _current: Final[ContextVar[Any]] = ContextVar("lock")
+_ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+>")
+"""As in the default text of an object."""
 _PLACE: Final = "write the lock directly above `def`, below other decorators"
 
 
@@ -109,10 +111,10 @@ class _Formatter(Formatter):
         value, key = super().get_field(field_name, args, kwargs)
         if isinstance(value, bytes):
             return value.decode(errors="backslashreplace"), key
-        kind = type(value)
-        # The default text has the object's address. Each process would take another lock, and nothing would tell.
-        if all(getattr(kind, one) is getattr(object, one) for one in ("__format__", "__str__", "__repr__")):
-            raise TypeError(
-                f"{{{field_name}}} is of the class {kind.__name__}, which has no text for a lock's name: use its id"
-            )
+        # Each process would take another lock, and nothing would tell.
+        if isinstance(value, set | frozenset):
+            raise TypeError(f"{{{field_name}}} is a set, whose order differs between processes: sort it")
+        if not isinstance(value, str) and _ADDRESS.search(format(value)):
+            kind = type(value).__name__
+            raise TypeError(f"{{{field_name}}} is of the class {kind}, which has no text for a lock's name: use its id")
         return value, key

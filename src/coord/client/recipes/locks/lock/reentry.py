@@ -12,7 +12,7 @@ from typing import NamedTuple
 from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder
 from coord.client.recipes.locks.lease.claims import reentry_error
 from coord.client.recipes.locks.lock.ownership import Owned, Ownership
-from coord.client.recipes.locks.lock.state import Asker, Terms
+from coord.client.recipes.locks.lock.state import RELEASED, Asker, Terms
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.errors import LockTaken
 from coord.protocol.locks import LockKind
@@ -69,6 +69,8 @@ def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) ->
     for other, held in holdings:
         # Two tasks in one thread are two owners, also if both write a plain `with`.
         is_own_block = not (other.is_acquire or asker.is_acquire) and {*other[:2]} == {*asker[:2]}
+        # After Ctrl-C during its release, a block stays here until its key is gone.
+        is_own_block &= held._why_lost != RELEASED
         if terms.is_reentrant and is_own_block and all(_covers(held, one) for one in terms.templates):
             return held
     for other, held in (one for one in holdings if one.is_held):

@@ -89,6 +89,7 @@ class Contender:
     is_owner: bool = field(default=False, init=False)
     """True once its block has begun."""
     _node_wait: LockWait | None = field(default=None, init=False)
+    _has_waited: bool = field(default=False, init=False)
     taken: ClassVar[type[LockTimeout]] = LockTaken
     """The error of a wait that has ended although the cluster answers."""
     advice: ClassVar[str] = "use a session for each task, as client.read_lock and client.semaphore do"
@@ -117,9 +118,9 @@ class Contender:
         return evolve(self, name=title, prefix=prefix, given_name=name)
 
     @property
-    def is_queued(self) -> bool:
-        """True while it waits at a node which has said that others are ahead."""
-        return self._node_wait is not None and self._node_wait.is_queued
+    def has_waited(self) -> bool:
+        """True once a node has said that others are ahead."""
+        return self._has_waited or (self._node_wait is not None and self._node_wait.is_queued)
 
     @property
     def owner_key(self) -> bytes:
@@ -257,11 +258,11 @@ class Contender:
             # The wait has ended without an answer, for example with its connection. The key keeps its place.
             again = requests.lock_wait(self.key, self.create_revision, self.kind, self.permits, tries_once)
             self._node_wait = again.lock_wait
+            self._has_waited = True
             try:
                 status = (yield from self._call(again, tries_once)).answer
             except Unimplemented:
                 return (yield from self._watch_until_owned(tries_once))
-        self._node_wait = None
         if status.state == LockState.OWNED:
             return status.revision
         if status.state == LockState.BEHIND:

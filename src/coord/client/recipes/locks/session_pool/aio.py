@@ -178,6 +178,7 @@ class PooledAcquisition(Acquisition[Owned]):
         woken = self._driver.loop.event()
         with self._driver.loop.scope(deadline=self._deadline):
             while (number := self._pool.blocks.session_number(self, woken.set)) is None:
+                self._has_waited_here = True
                 await woken.wait()
             return number
         if waiters := [one for one in self._pool.blocks.with_sessions(self) if one.held is None]:

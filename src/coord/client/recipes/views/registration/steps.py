@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar
 
 from attrs import define, field, frozen
 
@@ -17,11 +17,6 @@ from coord.client.recipes.views.discovery.instances import Instance, instance_ke
 from coord.client.txn import Key, key_bytes
 from coord.protocol.services import encode_document
 from coord.types import LeaseId
-
-CHECK_INTERVAL_S: Final = 2.0
-"""The default of `check_interval`: a sick instance leaves the list sooner than a dead one."""
-FAIL_AFTER: Final = 2
-PASS_AFTER: Final = 1
 
 
 @frozen

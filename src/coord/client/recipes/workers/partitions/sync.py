@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import Future, wait
 from functools import partial
 
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.locks.lock.sync import BlockingHeld
 from coord.client.recipes.locks.session_pool.sync import pool_of
-from coord.client.recipes.runner.bridge import in_thread, run_to_end
+from coord.client.recipes.runner.bridge import result_of, run_to_end, start_thread
 from coord.client.recipes.workers.partitions import aio
 from coord.client.recipes.workers.partitions.aio import Partition
 from coord.client.recipes.workers.partitions.steps import HeldName, Worker
 from coord.client.recipes.workers.work.kinds import require_done
+from coord.errors import ClientClosed, LockLost
 
 
 class BlockingPartition(BlockingHeld, HeldName):
@@ -26,16 +28,23 @@ def work_on_share(session: BlockingLeaseHolder, worker: Worker, work: Callable[[
     """Be a member of a group until the session is closed, or something fails. All work has ended by then."""
     portal = session.driver.portal
     holder = session._holder_on(portal)
+    running: set[Future[None]] = set()
 
     async def own(partition: Partition) -> None:
+        outcome = start_thread(partial(_perform, work, partition), f"coord partition {partition.name}")
+        running.add(outcome)
+        outcome.add_done_callback(running.discard)
         # Until its thread has ended, a name must not move.
         with portal.driver.loop.scope(shield=True):
-            await in_thread(partial(_perform, work, partition), f"coord partition {partition.name}")
+            await result_of(outcome)
 
     try:
         run_to_end(portal, lambda: aio.work_on_share(holder, pool_of(portal).key_watchers, worker, own))
     except _Ended as ended:
         raise ended.args[0] from None
+    except ClientClosed:
+        wait(running.copy())  # the tasks that waited for these threads have ended with the client
+        raise LockLost(f"{worker.name} is lost: the client was closed") from None
 
 
 class _Ended(Exception):
@@ -46,6 +55,6 @@ def _perform(work: Callable[[BlockingPartition], object], partition: Partition) 
     try:
         require_done(work(BlockingPartition(partition)))
     except BaseException as error:
-        if isinstance(error, Exception):
+        if isinstance(error, Exception) and not isinstance(error, StopIteration):
             raise
         raise _Ended(error) from None

@@ -102,6 +102,8 @@ class BlockingQueue:
 
         None means all. An id that is not set aside is skipped. So after an error, call it again.
         """
+        if ids is not None and not isinstance(ids, str | bytes):
+            ids = list(ids)  # a generator is the program's code
         return run_steps(self._driver, inspect.put_back(self._state, self._prefix, ids))
 
     def get(self, timeout: float | None = None) -> bytes:
