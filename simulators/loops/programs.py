@@ -109,6 +109,17 @@ class Program:
     timeout: float
     tasks: int
 
+    def connect(self) -> connect:
+        """Return a new client, to be entered."""
+        return connect(
+            self.world.network.names,
+            timeout=self.timeout,
+            name=self.name,
+            random=fork(self.randomness),
+            dial=self.world.network.dial,
+            clock=self.world.loop.clock(),
+        )
+
     async def run(self) -> None:
         """Open clients, one after the other, until the end."""
         world, run = self.world, 0
@@ -116,14 +127,7 @@ class Program:
             run += 1
             lasts_s = self.randomness.choice((2.0, 10.0, 1000.0))
             try:
-                async with connect(
-                    world.network.names,
-                    timeout=self.timeout,
-                    name=self.name,
-                    random=fork(self.randomness),
-                    dial=world.network.dial,
-                    clock=world.loop.clock(),
-                ) as client:
+                async with self.connect() as client:
                     world.drivers.append(client._driver)
                     await self._use(client, f"{self.name}.{run}", world.loop.now() + lasts_s)
                     world.drivers.remove(client._driver)

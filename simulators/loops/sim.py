@@ -7,6 +7,7 @@ A run fails in these cases:
 - an acknowledged write is lost, a write is applied twice, or one that was refused is applied
 - a call lasts longer than its timeout, or goes on after it was cancelled
 - by their own clocks, two own a lock at once, or fenced writes come in another order than their fences
+- a call of a lock breaks one of the promises in `checks/lock_uses.py`
 - a watch has a gap, or an event twice
 - an item of a queue is lost or taken twice
 - a call fails, or a session is lost, though there was no fault for a while
@@ -29,12 +30,15 @@ from attrs import define, field
 from coord.protocol.markers import MARKER
 from coord.runtime.current import current_loop
 from coord.testing.deterministic import Trace, fork
+from coord.types import LeaseId
+from simulators.checks.lock_uses import LockUses
 from simulators.loops.cluster import Cluster
 from simulators.loops.faults import FAULTS, strike
 from simulators.loops.network import Network
 from simulators.loops.programs import QUEUE, TTL_S, Attempt, CallLog, Outcome, Program
 from simulators.loops.virtual import RUNS
 from simulators.loops.world import World
+from simulators.programs.lock_callers import CALLS, call_locks
 from simulators.seeds import play
 
 CALM_S: Final = 2.5 * TTL_S
@@ -44,6 +48,8 @@ QUIET_S: Final = 1.5 * TTL_S
 ENDS_WITHIN_S: Final = 10.0 * TTL_S
 MUST_HAPPEN: Final = (
     *FAULTS,
+    *CALLS,
+    "blocks that outlasted their lease",
     *(f"writes {outcome.value}" for outcome in Outcome),
     "cancelled writes that happened",
     "forks of an owner",
@@ -51,6 +57,7 @@ MUST_HAPPEN: Final = (
     "leases that ended during a pause",
     "locks owned",
     "sessions lost",
+    "tries that all endpoints refused",
 )
 COVERAGE_SEEDS: Final = 20
 """In this many seeds, everything must happen at least once."""
@@ -124,12 +131,22 @@ async def _play(report: Report, trace: Trace) -> None:
         network = Network(cluster, servers, fork(randomness), tuple(f"n{index + 1}:1" for index in range(plan.nodes)))
         world, call_log = World(plan.on, virtual, cluster, network, fork(randomness), trace), CallLog()
         servers.start_soon(_expire_leases, cluster)
+        uses = LockUses(
+            world,
+            has_key=lambda lease, key: key in cluster.machine.lease_keys(LeaseId(lease)),
+            all_refuse=lambda: network.down.issuperset(network.names),
+            forgets_clients=plan.clients_max == 2,
+            revoked=world.revoked,
+        )
+        # This cluster cannot list its locks.
+        caller = partial(call_locks, uses, ttl_s=TTL_S, asks_for_holders=False)
         tasks_before = virtual.count_tasks()
         with loop.scope() as limit:
             async with loop.nursery() as nursery:
                 for index in range(plan.programs):
                     program = Program(world, call_log, fork(randomness), f"p{index}", plan.timeout, plan.tasks)
                     nursery.start_soon(program.run)
+                    nursery.start_soon(caller, fork(randomness), program.name, program.connect)
                 await _inject_faults(world, plan)
                 limit.deadline = loop.now() + ENDS_WITHIN_S
         if limit.cancelled_caught:

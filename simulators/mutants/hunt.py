@@ -29,6 +29,7 @@ LISTS: Final = (
     "simulators.mutants.nodes",
     "simulators.mutants.clients",
     "simulators.mutants.loops",
+    "simulators.mutants.lock_calls",
     "simulators.mutants.rollback",
     "simulators.mutants.lost_disks",
     "simulators.mutants.successors",

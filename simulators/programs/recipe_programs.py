@@ -18,6 +18,7 @@ from coord.client.recipes.locks.election.aio import Leadership
 from coord.client.recipes.session.aio import Session
 from coord.errors import CoordError, LockTimeout, OutcomeUnknown, OwnershipLost, SessionLost
 from coord.testing.cluster import Cluster
+from coord.types import LeaseId
 from simulators.programs.beliefs import Belief, Observer
 from simulators.programs.lock_scenarios import pretend_older
 
@@ -174,10 +175,7 @@ class ProgramRun:
         owes = session._claims.has_pending_delete(key)
         if session.is_lost or (owes and not self.observer.is_quiet):
             return
-        nodes = [member.node for member in self.cluster.members.values() if member.node is not None]
-        newest = max((node.machine for node in nodes), key=lambda machine: machine.applied_index)
-        # A member that has applied everything committed knows of every acknowledged removal.
-        if newest.applied_index >= len(self.cluster.ledger.entries) and key in newest.lease_keys(session.lease):
+        if has_key(self.cluster, session.lease, key):
             self.observer.report_violation(f"{self.run} timed out, and left {key!r}")
 
     # -- the others
@@ -238,6 +236,14 @@ class ProgramRun:
             except CoordError:
                 observer.gets_in_doubt -= 1
             await trio.sleep(self.randomness.choice((0.2, 1.0)))
+
+
+def has_key(cluster: Cluster, lease: int, key: bytes) -> bool | None:
+    """Return whether a lease has a key, or None if no member has applied all that is committed."""
+    for member in cluster.members.values():
+        if member.node is not None and member.node.machine.applied_index >= len(cluster.ledger.entries):
+            return key in member.node.machine.lease_keys(LeaseId(lease))
+    return None
 
 
 def lock_context(

@@ -2,12 +2,14 @@
 
     python -m simulators.programs.recipe_sim --seed 7 --trace
     python -m simulators.programs.recipe_sim --seeds 0:100
+    python -m simulators.programs.recipe_sim --locks --seeds 0:100
 
 A run fails in these cases:
 
 - by their own deadlines, two programs own what only one may own (S24)
 - fenced writes come in another order than their fences (S27)
 - a wait that gave up leaves a key (S26)
+- with `--locks`, a call of a lock breaks one of the promises in `checks/lock_uses.py`
 - a key, a lease, a watch, a link or a task is left at the end
 - an instance is not registered again (S28)
 - an item is lost or taken twice
@@ -20,6 +22,7 @@ import random
 import sys
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -28,8 +31,9 @@ from attrs import define, field
 from coord.client.client import Client
 from coord.protocol.markers import MARKER
 from coord.testing.checks.history import History
-from coord.testing.cluster import Cluster, open_cluster
+from coord.testing.cluster import Cluster, State, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
+from simulators.checks.lock_uses import LockUses
 from simulators.model.replay import replay
 from simulators.nodes.clients import World
 from simulators.nodes.convergence import check_end, converge, until_converged
@@ -37,7 +41,8 @@ from simulators.nodes.faults import FAULTS, Fault, Nemesis
 from simulators.nodes.operator_faults import CHANGES
 from simulators.programs.beliefs import Observer
 from simulators.programs.link_faults import LINK_FAULTS
-from simulators.programs.recipe_programs import EFFECT, LEAD, SERVICE, TTL_S, ProgramRun, drain
+from simulators.programs.lock_callers import CALLS, call_locks
+from simulators.programs.recipe_programs import EFFECT, LEAD, SERVICE, TTL_S, ProgramRun, drain, has_key
 from simulators.seeds import play
 
 DURATION_S_MAX: Final = 300.0
@@ -74,6 +79,7 @@ MUST_HAPPEN: Final = (
     "elections",
     "leases expired",
 )
+MUST_HAPPEN_TO_LOCKS: Final = (*CALLS, "holders named")
 COVERAGE_SEEDS: Final = 20
 """In this many seeds, everything must happen at least once."""
 
@@ -86,6 +92,7 @@ class Plan:
     seconds: float
     programs: int
     kinds: tuple[str, ...]
+    """Without any, the programs are those of `lock_callers.py`."""
     faults: tuple[str, ...]
     tracks: int
     """0 means one fault at a time, with a TTL between two."""
@@ -136,16 +143,29 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
     return report
 
 
+def run_locks(seed: int, show: Callable[[str], None] | None = None) -> Report:
+    """Run a seed with the programs of `lock_callers.py`."""
+    plan = Plan.of(seed)
+    plan.kinds = ()
+    return run(seed, show, plan)
+
+
 async def _play(report: Report, trace: Trace) -> None:
     plan = report.plan
     randomness = random.Random(plan.seed)
     async with open_cluster(3, seed=plan.seed, trace=trace, **plan.options) as cluster:
         faults_end_at = trio.current_time() + plan.seconds
         observer = Observer(trace)
+        uses = LockUses(
+            observer,
+            has_key=partial(has_key, cluster),
+            all_refuse=lambda: cluster.in_state(State.DOWN) == cluster.names,
+            forgets_clients=plan.options["client_records_max"] == 2,
+        )
         nemesis = Nemesis(cluster, fork(randomness), {name: ALL_FAULTS[name] for name in plan.faults}, faults_end_at)
         async with trio.open_nursery() as nursery:
             for index in range(plan.programs):
-                nursery.start_soon(_supervise, cluster, observer, fork(randomness), f"p{index}", plan.kinds)
+                nursery.start_soon(_supervise, cluster, observer, fork(randomness), f"p{index}", plan.kinds, uses)
             await (nemesis.run(plan.tracks) if plan.tracks else _strike_one_by_one(nemesis))
             await trio.sleep_until(faults_end_at)
             observer.is_calm = True
@@ -164,15 +184,21 @@ async def _strike_one_by_one(nemesis: Nemesis) -> None:
 
 
 async def _supervise(
-    cluster: Cluster, observer: Observer, randomness: random.Random, name: str, kinds: tuple[str, ...]
+    cluster: Cluster, observer: Observer, randomness: random.Random, name: str, kinds: tuple[str, ...], uses: LockUses
 ) -> None:
     """Run a program, and start it again after it was killed."""
     for count in range(1_000):
         if observer.is_over:
             return
         run = observer.running[name] = f"{name}.{count}"
-        program = ProgramRun(cluster, observer, fork(randomness), name, run, kinds)
-        await cluster.launch(name, program.main).ended.wait()
+        if kinds:
+            program = cluster.launch(name, ProgramRun(cluster, observer, fork(randomness), name, run, kinds).main)
+        else:
+            connect = partial(cluster.client, timeout=4.0)
+            program = cluster.launch(
+                name, call_locks, uses, fork(randomness), run, connect, TTL_S, asks_for_holders=True
+            )
+        await program.ended.wait()
         del observer.running[name]
         await trio.sleep(0.5)
 
@@ -185,6 +211,8 @@ async def _check_progress(report: Report, cluster: Cluster, observer: Observer) 
     after = sum(count for name, count in observer.happened.items() if name.endswith("owned"))
     if after < before + 3:
         report.found.append(f"{after - before} became owners in {QUIET_S:g} s without a fault")
+    if not report.plan.kinds:
+        return
     led = observer.last_fence.get(LEAD, 0)
     await cluster.advance(1.0)
     async with cluster.client("checker") as client, client.discover(SERVICE) as service:
@@ -262,7 +290,8 @@ def _check_queue(report: Report, observer: Observer) -> None:
 
 def main(arguments: list[str] | None = None) -> int:
     """See the module's docstring. Return the number of failed seeds."""
-    return play(arguments, run, MUST_HAPPEN, COVERAGE_SEEDS)
+    must_happen = MUST_HAPPEN_TO_LOCKS if "--locks" in (arguments or sys.argv) else MUST_HAPPEN
+    return play(arguments, run, must_happen, COVERAGE_SEEDS, {"locks": run_locks})
 
 
 if __name__ == "__main__":

@@ -52,6 +52,7 @@ QUICK = {
         "send a single call of a forked child",
         "let a forked child keep the locks of its parent",
     ),
+    "simulators.mutants.lock_calls": ("remove the key at the end of an inner block", "take an outage for a taken lock"),
     "simulators.mutants.features": (
         "delete the owner's key for a call that was given up",
         "let a watch outlive its permission",

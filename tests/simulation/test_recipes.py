@@ -14,7 +14,17 @@ from coord.protocol.markers import MARKER
 from coord.testing import Cluster
 from simulators.nodes.scenarios import play
 from simulators.programs.recipe_scenarios import SCENARIOS
-from simulators.programs.recipe_sim import COVERAGE_SEEDS, KINDS, MUST_HAPPEN, ONE_BY_ONE, Plan, Report, run
+from simulators.programs.recipe_sim import (
+    COVERAGE_SEEDS,
+    KINDS,
+    MUST_HAPPEN,
+    MUST_HAPPEN_TO_LOCKS,
+    ONE_BY_ONE,
+    Plan,
+    Report,
+    run,
+    run_locks,
+)
 from tests.long_runs import long_run
 from tests.simulation.conftest import Reports
 
@@ -69,10 +79,18 @@ def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     assert not never, happened
 
 
+@pytest.mark.slow
+def test_the_calls_of_locks_keep_their_promises() -> None:
+    report = run_locks(5)
+    assert report.found == []
+    assert [name for name in MUST_HAPPEN_TO_LOCKS if not report.happened[name]] == []
+
+
 @pytest.mark.sim
 @pytest.mark.parametrize("seed", MORE)
-def test_more_seeds(reports: Reports, seed: int) -> None:
-    assert reports.of_long_run(run, seed).found == []
+@pytest.mark.parametrize("simulate", [run, run_locks])
+def test_more_seeds(reports: Reports, simulate: Callable[[int], Report], seed: int) -> None:
+    assert reports.of_long_run(simulate, seed).found == []
 
 
 @pytest.mark.sim
