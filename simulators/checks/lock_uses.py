@@ -146,7 +146,7 @@ class LockUses:
                 if not self.all_refuse():
                     return
                 await loop.sleep(_POLL_S)
-        self.require(use.answered.is_set(), "a wait has passed its bound", use)
+        self.require(use.answered.is_set(), f"a {'wait' if use.wait else 'refused try'} has passed its bound", use)
 
     def check_timeout(self, use: Use, error: LockTimeout) -> None:
         """Check that an outage does not look like a taken lock, nor a taken lock like an outage."""

@@ -13,8 +13,6 @@ _ACQUISITION: Final = _LOCKS + "lock.acquisition"
 _REENTRY: Final = _LOCKS + "lock.reentry"
 _POOL: Final = _LOCKS + "session_pool.aio"
 _REAL_NODES: Final = "real nodes"
-_SILENCES: Final = "silences"
-"""The only node is silent again and again. So sometimes it is back just when a client has given up its lease."""
 
 
 def _mutant(name: str, rule: str, patch: Patch, finds: str, on: str = "threads") -> Mutant:
@@ -67,7 +65,8 @@ MUTANTS: Final = (
         "go on with a try that all endpoints refuse",
         "S26",
         Patch(_ACQUISITION, "REFUSED_S: Final = 1.2", "REFUSED_S: Final = 60"),
-        "passed its bound",
+        "a refused try has passed its bound",
+        on="kill",
     ),
     _mutant(
         "take an outage for a taken lock",
@@ -105,7 +104,7 @@ MUTANTS: Final = (
         "S24",
         Patch(_LOCKS + "lease.aio", "        if self._claims:\n", "        if False:\n"),
         "a key is gone",
-        on=_SILENCES,
+        on="hold back",
     ),
     _mutant(
         "keep the name of a lost acquired lock",
@@ -125,11 +124,13 @@ MUTANTS: Final = (
 def hunt(seed: int, setting: str) -> SeedResult:
     """Run one seed on real nodes, or on the event loop of the blocking client."""
     from simulators.loops import sim
+    from simulators.loops.faults import FAULTS
     from simulators.programs.recipe_sim import run_locks
 
     plan = sim.Plan.of(seed, "threads")
-    if setting == _SILENCES:
-        plan = evolve(plan, seconds=30.0, nodes=1, programs=3, tasks=1, faults=("hold back",), clients_max=10_000)
+    if setting in FAULTS:
+        # The only node has this fault again and again, so that it meets rare moments.
+        plan = evolve(plan, seconds=30.0, nodes=1, programs=3, tasks=1, faults=(setting,), clients_max=10_000)
     try:
         report = run_locks(seed) if setting == _REAL_NODES else sim.run(seed, plan=plan)
     except Exception as error:

@@ -60,8 +60,9 @@ _CORE: Final = (
             "        if False:\n",
         ),
     ),
+    # With this bug a shielded cleanup can last forever, and only the other event loops can end such a run.
     _mutant(
-        "trio",
+        "threads",
         "do not move the timer for a call that is due earlier",
         (
             "coord.client.driver",
