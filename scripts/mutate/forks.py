@@ -138,6 +138,11 @@ class Forks:
         failed, passed = _last_word_of(work)
         return failed, passed
 
+    @pytest.hookimpl(trylast=True)
+    def pytest_exception_interact(self) -> None:
+        """Start the timer again, which pytest has just stopped. The teardown of a failed test may hang too."""
+        faulthandler.dump_traceback_later(HANG_S, exit=True, file=2)
+
     def _passes(self, test: str, following: str) -> bool:
         item = self.items[test]
         item.config.hook.pytest_runtest_protocol(item=item, nextitem=self.items.get(following))

@@ -120,7 +120,7 @@ def test_cancelling_a_lock_at_every_await(use: Use) -> None:
     run_scenario(scenario, 2)
 
 
-def test_cancelling_while_the_node_is_silent_takes_a_second_and_leaves_a_pending_delete() -> None:
+def test_cancelling_while_the_node_is_silent_takes_a_moment_and_leaves_a_pending_delete() -> None:
     """S26: the session does not queue for the name again until the key that may exist is gone."""
 
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
@@ -131,7 +131,7 @@ def test_cancelling_while_the_node_is_silent_takes_a_second_and_leaves_a_pending
                 async with session.lock("a"):
                     raise AssertionError
             assert scope.cancelled_caught
-            assert trio.current_time() == pytest.approx(began + 3)
+            assert trio.current_time() == pytest.approx(began + 2.3)
             began = trio.current_time()
             with pytest.raises(LockTimeout, match="not removed yet"):
                 async with session.lock("a", wait=4):

@@ -176,7 +176,7 @@ class Acquisition(ABC, Generic[Owned]):
         except BaseException as raised:
             error = owned._scope.leave_with(raised)
         if error is not None:
-            await _leave(owned, timeout_s=self._withdraw_s if isinstance(error, CoordError) else 0.0)
+            await _leave(owned, timeout_s=self._withdraw_s)
             raise error
         if not is_owner:
             raise await self._withdraw(owned, was_behind=is_owner is not None)
@@ -191,7 +191,8 @@ class Acquisition(ABC, Generic[Owned]):
         deadline = self._deadline
         if self._tries_once and session._claims.is_being_freed(self._contender.key):
             deadline = self._driver.now() + self._driver.cleanup_timeout_s  # nobody here has the lock
-        self._has_waited_here |= session._claims.first(self._contender.key) is not None
+        if (first := session._claims.first(self._contender.key)) is not None and first.task != self._claims_as:
+            self._has_waited_here = True
         try:
             await session.claim(self._contender, shared, deadline, self._claims_as)
         except LockTimeout:
@@ -296,7 +297,9 @@ class Acquisition(ABC, Generic[Owned]):
         def withdraws() -> bool:
             return is_leaving and not ahead.is_owner and session._claims.first(self._contender.key) is first
 
-        return await self._timeout_behind_waiter(session.nursery, cause, withdraws, is_stuck=ahead.outage is not None)
+        # Behind the removal of its own earlier key, it has waited for the cluster alone.
+        is_stuck = ahead.outage is not None or not self._has_waited_here
+        return await self._timeout_behind_waiter(session.nursery, cause, withdraws, is_stuck=is_stuck)
 
     async def _timeout_behind_waiter(
         self, nursery: Nursery, cause: str, withdraws: Callable[[], bool] = bool, *, is_stuck: bool
