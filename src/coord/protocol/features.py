@@ -13,9 +13,9 @@ from typing import Final
 from attrs import frozen
 
 OLDEST: Final = 1
-NEWEST: Final = 5
+NEWEST: Final = 6
 
-RELEASES: Final[Mapping[int, str]] = {1: "0.1", 2: "0.2", 3: "0.3", 4: "0.5", 5: "0.6"}
+RELEASES: Final[Mapping[int, str]] = {1: "0.1", 2: "0.2", 3: "0.3", 4: "0.5", 5: "0.6", 6: "0.7"}
 """For each cluster version, the first release that knows it. A release without new formats, such as 0.4, has no row."""
 
 
@@ -328,6 +328,7 @@ SPARED_LEASES: Final = Feature(
         "file store imports",
     ),
 )
+KEPT_LEASES: Final = Feature("contenders-keep-their-leases", 6)
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -389,6 +390,7 @@ FEATURES: Final = (
     LASTING_BYTES,
     USER_DETAILS,
     SPARED_LEASES,
+    KEPT_LEASES,
 )
 
 
