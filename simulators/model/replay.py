@@ -189,15 +189,21 @@ class ReplayModel(Model):
             puts, others = part
             self._is_import = True
             for op, arguments in others:
+                if op == Op.DELETE_RANGE and not any(arguments[1:2]) and self._is_contender(arguments[0]):
+                    continue
                 if op not in AUTH_CHANGES:
                     self._write_unchecked(op, None, arguments)
                     continue
                 with suppress(Refused):
                     self.users.change(op, arguments)
             puts = self.imports.end_step(lease, puts, self.now, is_alive=lease in self.leases)
+            puts = [put for put in puts if not self._is_contender(put[0])]
             writes = [[Op.PUT, put] if put[2] in (0, *self.leases) else [Op.DELETE_RANGE, put[:1]] for put in puts]
             self._write_unchecked(Op.TXN, None, [[], writes, []])
             self._is_import = False
+
+    def _is_contender(self, key: bytes) -> bool:
+        return key in self.now and self.keeps_lease(key, self.now[key][4])
 
     def set_version(self, version: int) -> None:
         """Change the cluster version, unless the release of that version would not know all of the state."""

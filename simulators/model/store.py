@@ -223,16 +223,29 @@ class Model:
         if before is None and (ignore_value or ignore_lease):
             raise _no_key()
         mod = self.revision + 1
-        pair = [key, mod, mod, 1, lease, value]
+        pair: Pair = [key, mod, mod, 1, lease, value]
         if before is not None:
             pair[1], pair[3] = before[1], before[3] + 1
             if ignore_value:
                 pair[5] = before[5]
             if ignore_lease:
                 pair[4] = before[4]
+            if pair[4] != before[4] and self.keeps_lease(key, before[4]):
+                raise Refused(
+                    "FailedPrecondition",
+                    f"coord: a key that is named after its lease, here {before[4]:x}, holds or awaits a lock and must "
+                    "keep that lease: put it with the lease or with ignore_lease, or delete it",
+                )
+            if pair[4] != before[4] and self.keeps_lease(key, pair[4]):
+                self._delete(key)
+                pair[1], pair[3] = mod, 1
         self._draft[key] = pair
         self._change(0, pair)
         return before if prev_kv else None
+
+    def keeps_lease(self, key: bytes, lease: int) -> bool:
+        """Return whether a key with this lease is a contender that S56 protects."""
+        return self.version >= 6 and lease > 0 and key.split(b"/")[1:][-1:] == [b"%x" % lease]
 
     def _delete(self, key: bytes, range_end: bytes = b"", prev_kv: bool = False) -> Any:
         gone = [name for name in sorted(self._draft) if _is_in(name, key, range_end)]

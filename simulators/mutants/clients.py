@@ -156,7 +156,7 @@ MUTANTS: Final = (
     _mutant(
         "give out one permit too many",
         "S25",
-        ("coord.node.locks.queue", ">= wait.permits", "> wait.permits"),
+        ("coord.node.locks.queue", ">= self.rivals.permits(", "> self.rivals.permits("),
         setting="owners",
     ),
     _mutant(

@@ -468,6 +468,14 @@ def written_meanwhile(revision: int) -> ApiError:
     return FailedPrecondition(f"coord: somebody wrote there after revision {revision}, so nothing was reverted")
 
 
+def contender_keeps_lease(lease: int) -> ApiError:
+    """A put is refused, because it would take a contender's key from its lease (S56)."""
+    return FailedPrecondition(
+        f"coord: a key that is named after its lease, here {lease:x}, holds or awaits a lock and must keep that lease: "
+        "put it with the lease or with ignore_lease, or delete it"
+    )
+
+
 def lease_ttl_too_large() -> ApiError:
     """The TTL is above 9 000 000 000 s."""
     return _etcd(OutOfRange, "too large lease TTL")

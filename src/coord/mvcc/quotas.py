@@ -260,7 +260,7 @@ class Quotas:
         keys, above = puts.keys, self._above
         places = map(bisect, repeat(self._bounds), keys)
         sizes = map(add, map(len, keys), map(len, puts.values))
-        # After a bug there are fewer old states than puts.
+        # After a failed put there are fewer old states than puts.
         for key, place, size, old_size in zip(keys, places, sizes, sizes_of(puts.old_states), strict=False):
             for quota in above[place] if size != old_size else ():
                 if quota.cursor is None or key < quota.cursor:

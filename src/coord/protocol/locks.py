@@ -55,12 +55,24 @@ class LockWait(NamedTuple):
 _PLAIN_KINDS: Final = (int(LockKind.PLAIN), int(LockKind.ETCD), int(LockKind.ELECTION))
 _READ_KIND: Final = int(LockKind.READ)
 _KIND_MAX: Final = int(max(LockKind))
+_ID_AT_END: Final = re.compile(rb"/([1-7][0-9a-f]{15}|[1-9a-f][0-9a-f]{0,14})\Z")
 _OTHER_RECIPES_KEY: Final = re.compile(rb"/(?:read|write|instance|party)/[^/]*+\Z")
 
 
 def contender_key(prefix: bytes, lease: int) -> bytes:
     """Return the key of a lease's contender below `prefix`. etcd's clients use the same form (S25)."""
     return prefix + b"%x" % lease
+
+
+def is_named_after(key: bytes, lease: int) -> bool:
+    """Return whether a key is a contender while it has this lease (S25)."""
+    return lease > 0 and key.endswith(b"/%x" % lease)
+
+
+def lease_in_name(key: bytes) -> int:
+    """Return the lease with which a key would be a contender, or 0."""
+    found = _ID_AT_END.search(key[-17:])
+    return int(found[1], 16) if found else 0
 
 
 def interval_of(prefix: bytes, kind: int = LockKind.PLAIN) -> tuple[bytes, bytes]:
@@ -72,11 +84,16 @@ def interval_of(prefix: bytes, kind: int = LockKind.PLAIN) -> tuple[bytes, bytes
 
 
 def rivals_of(prefix: bytes, kind: int) -> tuple[bytes, ...]:
-    """Return the prefixes of the keys that a contender below `prefix` waits for."""
+    """Return the prefixes of the keys that a contender below `prefix` waits for, in its own kind of lock."""
     if kind in _PLAIN_KINDS:
         return (prefix,)
-    name = prefix_of(prefix[:-1])
+    name = name_of(prefix, kind)
     return (name + WRITE,) if kind == _READ_KIND else (name + READ, name + WRITE)
+
+
+def name_of(prefix: bytes, kind: int) -> bytes:
+    """Return the name of the lock that has contenders below `prefix`, with its slash."""
+    return prefix if kind in _PLAIN_KINDS else prefix_of(prefix[:-1])
 
 
 def prefix_of(key: bytes) -> bytes:

@@ -21,6 +21,7 @@ from coord.types import EventType, SortOrder, SortTarget
 _LEASE_S: Final = 60
 """The TTL for a caller without a lease. Nobody renews that lease."""
 _CREATE, _MOD, _EQUAL, _GREATER = 1, 2, 0, 1
+_LEASE = 4
 """Codes of a compare."""
 
 
@@ -52,7 +53,8 @@ def _if_unchanged(target: int, key: bytes, revision: int, operation: list[Any]) 
 def _enqueue(name: bytes, lease: int, value: bytes | None) -> Steps[Contender]:
     """Create the contender's key.
 
-    If the lease has one already, it keeps its place, and its value unless a new one is given.
+    If the lease has one already, it keeps its place, and its value unless a new one is given. S56: a copy without the
+    lease keeps neither.
     """
     if not lease:
         _, (lease, _) = yield Request(Op.LEASE_GRANT, [_LEASE_S])
@@ -62,7 +64,8 @@ def _enqueue(name: bytes, lease: int, value: bytes | None) -> Steps[Contender]:
     put = [int(Op.PUT), [key, value or b"", lease]]
     # The key is always written. `_withdraw` then recognizes whether another call of the same contender came later.
     again = [int(Op.PUT), [key, value or b"", 0, False, value is None, True]]
-    revision, (_, results) = yield Request(Op.TXN, [[[_CREATE, _EQUAL, key, 0]], [put, read], [again, read]])
+    is_contender = [_LEASE, _EQUAL, key, lease]
+    revision, (_, results) = yield Request(Op.TXN, [[is_contender], [again, read], [put, read]])
     (own,) = results[1][2][0]
     return Contender(prefix, key, lease, revision, own[1])
 

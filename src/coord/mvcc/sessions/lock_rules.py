@@ -1,4 +1,4 @@
-"""Finds the contenders that are first by coord's rule (S25), and may still wait by etcd's.
+"""Finds the contenders that are first in their queue (S25), and may still wait: for another kind, or by etcd's rule.
 
 A client of etcd waits for every older key below `name/`, also for those of a lock `name/a`. Its key looks the same.
 A lease that a client of coord has granted proves nothing, since anybody can use it. Only a note on the key does.
@@ -12,8 +12,9 @@ from typing import Final, NamedTuple
 
 from coord.mvcc.index.key_index import CREATE
 from coord.mvcc.sessions.locks import Contender, LockQueue, Locks
+from coord.mvcc.sessions.rivals import other_kinds
 from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
-from coord.protocol.locks import LockKind, interval_of, prefix_of
+from coord.protocol.locks import WRITE, LockKind, interval_of, prefix_of
 
 _USER_AGENT: Final = re.compile(r"\w/\d+\.\d")
 """As in `grpc-go/1.59.0` or `curl/8.5.0`."""
@@ -37,8 +38,11 @@ def obstacles(
 ) -> Steps[dict[Contender, Obstacle]]:
     """Return what is ahead of those that `queue` takes for holders. `etcd_calls` has keys of known callers."""
     found: dict[Contender, Obstacle] = {}
+    other_fence, other_key = yield from _oldest_of_other_kinds(locks, queue, budget)
     for place, one in enumerate(queue.contenders[: queue.held]):
-        if not locks.leases.note_of(one.lease, one.key, one.fence).permits:
+        if 0 < other_fence < one.fence:
+            found[one] = Obstacle(other_key, True)
+        elif not locks.leases.note_of(one.lease, one.key, one.fence).permits:
             is_etcd = one.key in etcd_calls or is_of_etcd_client(locks, one)
             if place and is_etcd:
                 found[one] = Obstacle(queue.contenders[0].key, True)  # etcd's rule has one holder
@@ -47,6 +51,20 @@ def obstacles(
         if place and budget.should_yield(1):
             yield
     return found
+
+
+def _oldest_of_other_kinds(locks: Locks, queue: LockQueue, budget: SliceBudget) -> Steps[tuple[int, bytes]]:
+    """Return the fence and the key of the oldest contender that has the queue's name but is not in it. 0 is none."""
+    name = queue.name + b"/"
+    prefix, kind = (name + WRITE, LockKind.WRITE) if queue.kind == "read_write" else (name, LockKind.PLAIN)
+    found = []
+    for rivals in other_kinds(locks, prefix, kind, 1):
+        for key in list(locks.leases.named.get(rivals.prefix, ())):
+            if fence := rivals.create_revision(locks, key):
+                found.append((fence, key))
+            if budget.should_yield(1):
+                yield
+    return min(found, default=(0, b""))
 
 
 def _older_key(locks: Locks, one: Contender, budget: SliceBudget) -> Steps[bytes]:

@@ -18,6 +18,7 @@ from attrs import define, frozen
 
 from coord.limits import LOCKS_NOTED_PER_COMPACTION
 from coord.mvcc.backend import Backend
+from coord.mvcc.cluster import ClusterState
 from coord.mvcc.index.key_index import CREATE, LEASE, KeyIndex
 from coord.mvcc.records import decode_record
 from coord.mvcc.sessions.leases import LeaseTable, LiveNotes, LockNote
@@ -33,7 +34,7 @@ _RUN: Final = 16_384
 """So many names are sorted at once."""
 
 LockId = tuple[bytes, bool]
-"""A name, and whether it is that of a read-write lock. A plain lock of the same name is another one."""
+"""A name, and whether it is that of a read-write lock. A plain lock of the same name is listed apart."""
 _Save = Callable[[int, bytes, LockNote, int, bool], None]
 """Takes a lease, its key, the old note, a time, and whether the key holds its lock."""
 
@@ -71,6 +72,7 @@ class Locks:
     backend: Backend
     index: KeyIndex
     leases: LeaseTable
+    cluster: ClusterState
     time_ms: Callable[[int], int]
 
     def names(self, prefixes: list[bytes], budget: SliceBudget) -> Steps[Iterator[LockId]]:
@@ -92,7 +94,7 @@ class Locks:
 
     def lock_of(self, prefix: bytes, lease: int) -> LockId | None:
         """Return the lock that a lease's key below `prefix` contends for, or None if it is something else."""
-        if not prefix.endswith(_AMBIGUOUS) or self._has_permits(contender_key(prefix, lease)):
+        if not prefix.endswith(_AMBIGUOUS) or self.noted_permits(contender_key(prefix, lease)):
             return prefix[:-1], False
         return (prefix_of(prefix[:-1])[:-1], True) if prefix.endswith(_SIDES) else None
 
@@ -133,6 +135,11 @@ class Locks:
         held = next((place for place, one in enumerate(contenders) if place >= (own[one.key] or permits)), len(own))
         kind = "semaphore" if permits > 1 else "election" if is_election else "lock"
         return LockQueue(lock[0], kind, permits, contenders, held)
+
+    def noted_permits(self, key: bytes) -> int:
+        """Return the permits in the note of a contender, or 0 if it has none."""
+        state = self.index.state(key)
+        return 0 if state is None else self.leases.note_of(state[LEASE], key, state[CREATE]).permits
 
     def has_other_keys(self, prefix: bytes) -> bool:
         """Return True if a key below `prefix` is no contender there. Clients of etcd wait for such a key too."""
@@ -270,7 +277,7 @@ class Locks:
         for notes in self.leases.notes():
             for key, note in notes.items():
                 is_claimed = note.permits and (prefix := prefix_of(key)).endswith(_AMBIGUOUS)
-                if is_claimed and key in named.get(prefix, ()) and self._has_permits(key):
+                if is_claimed and key in named.get(prefix, ()) and self.noted_permits(key):
                     found.add(prefix)
             if budget.should_yield(1 + (len(notes) >> 2)):
                 yield
@@ -286,10 +293,6 @@ class Locks:
             if budget.should_yield((len(notes) - begin) >> 2):
                 yield
         return notes
-
-    def _has_permits(self, key: bytes) -> bool:
-        state = self.index.state(key)
-        return state is not None and self.leases.note_of(state[LEASE], key, state[CREATE]).permits > 0
 
     def _note(self, one: Contender) -> LockNote:
         return self.leases.note_of(one.lease, one.key, one.fence)

@@ -188,7 +188,7 @@ class WriteApplier:
             self._apply_puts(context)
 
     def _can_batch(self, frame: Frame, record: ClientRecord | None, count: int) -> bool:
-        """Return True if all puts of a run are new and certain to succeed.
+        """Return True if all puts of a run are new, and no alarm, permission or quota refuses one.
 
         All other writes are checked one by one.
         """
@@ -220,8 +220,7 @@ class WriteApplier:
             end = start + count
             if record is not None:
                 record.keep_puts(number, puts, start, min(end, done))
-            # There is nothing left unless the state machine raised an error. Then each write from there on is applied
-            # by itself.
+            # There is nothing left unless a put has failed. Then each write from there on is applied by itself.
             for place in range(max(start, done), end):
                 context.resolved, context.user = None, SYSTEM.name  # its permission is checked already
                 write = [number and number + place - start, _PUT, None, [keys[place], values[place]]]
@@ -293,11 +292,15 @@ class WriteApplier:
         found, puts, others = part
         applied.importer = found.user
         context = EntryContext(applied, is_checked=True, is_import=True)
+        # S56: a contender is left alone. One refused put would take the whole part with it.
+        is_contender = self.writer.is_contender
         for op, arguments in others:
-            yield from self._apply_write(context, [0, op, None, arguments])
+            if op != Op.DELETE_RANGE or not is_single_key(arguments) or not is_contender(arguments[0]):
+                yield from self._apply_write(context, [0, op, None, arguments])
             if self.writer.budget.should_yield(WRITE_WORK):
                 yield
         puts = self.imports.without_spared(lease, found, puts, self.writer.index)
+        puts = [one for one in puts if not is_contender(one[0])]
         # If a lease has ended since an earlier part, these keys would have ended with it.
         leases = self.writer.leases
         writes = [[_PUT, one] if not one[2] or one[2] in leases else [int(Op.DELETE_RANGE), one[:1]] for one in puts]

@@ -7,14 +7,17 @@ from functools import partial
 from operator import add
 from typing import Any
 
-from coord.errors import NodeError
+from coord.errors import NodeError, contender_keeps_lease
 from coord.mvcc.apply_result import Changes, PutRun
 from coord.mvcc.backend import Backend, Position
+from coord.mvcc.cluster import ClusterState
 from coord.mvcc.index.key_index import LEASE, MOD, KeyIndex, State, size_of, unpack_state
 from coord.mvcc.records import VALUE, decode_record, encode_record, encode_tombstone
 from coord.mvcc.sessions.leases import LeaseTable
 from coord.mvcc.slicing import SliceBudget, Steps
+from coord.protocol.features import KEPT_LEASES
 from coord.protocol.intervals import interval
+from coord.protocol.locks import is_named_after
 from coord.types import EventType
 
 _PUT = int(EventType.PUT)
@@ -35,10 +38,13 @@ class Writer:
     `budget`, and the caller yields when a slice is full.
     """
 
-    __slots__ = ("_backend", "_stored", "budget", "draft", "index", "leases", "revision")
+    __slots__ = ("_backend", "_cluster", "_stored", "budget", "draft", "index", "leases", "revision")
 
-    def __init__(self, backend: Backend, index: KeyIndex, leases: LeaseTable, budget: SliceBudget) -> None:
+    def __init__(
+        self, backend: Backend, index: KeyIndex, leases: LeaseTable, cluster: ClusterState, budget: SliceBudget
+    ) -> None:
         self._backend = backend
+        self._cluster = cluster
         self.index = index
         self.leases = leases
         self.budget = budget
@@ -68,13 +74,30 @@ class Writer:
         self.budget.work += 1 + (len(record or b"") >> 10)
         return record
 
+    def is_contender(self, key: bytes) -> bool:
+        """Return True if a key is a contender that must keep its lease (S56)."""
+        state = self.index.state(key)
+        return state is not None and self._binds(key, state[LEASE])
+
+    def _binds(self, key: bytes, lease: int) -> bool:
+        return is_named_after(key, lease) and KEPT_LEASES.is_on(self._cluster.version)
+
     def put(self, key: bytes, value: bytes, lease: int = 0) -> None:
-        """Set a key. The lease must exist or be 0."""
+        """Set a key. The lease must exist or be 0. Raises `ApiError`, and the caller then rolls the draft back.
+
+        S56: a key is a contender from its creation to its deletion, or never. If a holder's key lost its lease, the
+        next contender would pass it while its fence still holds. If a copy without a lease got one, its old create
+        revision would put it ahead of the holder.
+        """
+        if lease and (state := self.index.state(key)) and state[LEASE] != lease and self._binds(key, lease):
+            self.delete(key)
         draft, mod = self.draft, self.revision + 1
         create, version, old_lease, packed = self.index.put(key, mod, len(draft) >> 2, lease, len(key) + len(value))
         # S15: the draft has the change before anything else can raise, so that `rollback` finds it.
         draft += (key, _PUT, b"", packed)
         if old_lease != lease:
+            if old_lease and self._binds(key, old_lease):
+                raise contender_keeps_lease(old_lease)
             self.leases.move(key, old_lease, lease)
         record = draft[-2] = encode_record(key, create, mod, version, lease, value)
         self.budget.work += 1 + (len(record) >> 10)
@@ -150,8 +173,8 @@ class Writer:
     def put_each(self, keys: Sequence[bytes], values: Sequence[bytes]) -> PutRun:
         """Put keys without a lease, with one revision each. For many, this is faster than `put` and `commit`.
 
-        If a bug raises an error, the result has fewer puts than keys. The failed put and all after it have changed
-        nothing (S15).
+        If a put is refused, or a bug raises an error, the result has fewer puts than keys. The failed put and all after
+        it have changed nothing (S15).
         """
         put, leases = self.index.put, self.leases
         first = self.revision + 1
@@ -163,6 +186,8 @@ class Writer:
             for mod, (key, value, size) in enumerate(zip(keys, values, sizes, strict=True), first):
                 create, version, lease, old = put(key, mod, 0, 0, size)
                 if lease:
+                    if self._binds(key, lease):
+                        raise contender_keeps_lease(lease)  # it is undone like any failed put
                     leases.move(key, lease, 0)
                 records.append(encode_record(key, create, mod, version, 0, value))
                 old_states.append(old)

@@ -11,17 +11,13 @@ from typing import Final
 from attrs import define, field
 
 from coord.errors import ApiError
-from coord.mvcc.index.key_index import CREATE, LEASE, KeyIndex
+from coord.mvcc.sessions.locks import Locks
+from coord.mvcc.sessions.rivals import Rivals
 from coord.node.ports import Sink
-from coord.protocol.locks import LockKind, LockWait, contender_key
+from coord.protocol.locks import LockWait
 
 SCAN_SLICE_KEYS: Final = 256
 _CREATED: Final = attrgetter("wait.create_revision")
-
-
-def is_contender(key: bytes, prefix: bytes, lease: int, kind: int) -> bool:
-    """Return whether a key below `prefix` counts. S25: it must be named after its lease, except in etcd's services."""
-    return kind == LockKind.ETCD or (lease > 0 and key == contender_key(prefix, lease))
 
 
 @define(eq=False)
@@ -31,8 +27,8 @@ class LockWaiter:
     sink: Sink
     request_id: int
     wait: LockWait
-    rivals: tuple[bytes, ...]
-    """The prefixes below which it may still be behind. Nobody can get ahead later, so it passes them one by one."""
+    rivals: tuple[Rivals, ...]
+    """Those whom it may still be behind. Nobody can get ahead later, so it passes them one by one."""
     queue: Queue | None = None
     """That of the first of `rivals`."""
     is_parked: bool = False
@@ -46,9 +42,7 @@ class LockWaiter:
 class Queue:
     """A copy of what the key index says of a prefix. It lives while somebody waits, so that a release needs no scan."""
 
-    prefix: bytes
-    kind: int
-    """`PLAIN`, or `ETCD` if every key counts."""
+    rivals: Rivals
     _unread: Iterator[bytes]
     """The keys that may have contended when it was made."""
     waiters: dict[LockWaiter, None] = field(factory=dict)
@@ -63,38 +57,38 @@ class Queue:
         """How many contenders it knows."""
         return len(self._order)
 
-    def scan(self, index: KeyIndex) -> bool:
+    def scan(self, locks: Locks) -> bool:
         """Read one more slice of the keys, and return whether all are known. Meanwhile, `update` each that changes."""
         keys = list(islice(self._unread, SCAN_SLICE_KEYS))
         for key in keys:
-            self.update(key, index)
+            self.update(key, locks)
         return len(keys) < SCAN_SLICE_KEYS
 
-    def update(self, key: bytes, index: KeyIndex) -> None:
+    def update(self, key: bytes, locks: Locks) -> None:
         """Take over the present state of a key."""
         if old := self._created.pop(key, 0):
             del self._order[bisect_left(self._order, old)]
-        state = index.state(key)
-        if state is not None and is_contender(key, self.prefix, state[LEASE], self.kind):
-            self._created[key] = state[CREATE]
-            insort(self._order, state[CREATE])
+        if created := self.rivals.create_revision(locks, key):
+            self._created[key] = created
+            insort(self._order, created)
 
     def is_behind(self, wait: LockWait) -> bool:
         """Return whether as many keys as there are permits are older than the waiting one."""
-        return bisect_left(self._order, wait.create_revision) >= wait.permits
+        return bisect_left(self._order, wait.create_revision) >= self.rivals.permits(wait.permits)
 
     def park(self, waiter: LockWaiter) -> None:
         """Keep a waiter for `ready`."""
         waiter.is_parked = True
-        insort(self._parked.setdefault(waiter.wait.permits, []), waiter, key=_CREATED)
+        insort(self._parked.setdefault(self.rivals.permits(waiter.wait.permits), []), waiter, key=_CREATED)
 
     def unpark(self, waiter: LockWaiter) -> None:
         """Undo `park`."""
         waiter.is_parked = False
-        parked = self._parked[waiter.wait.permits]
+        permits = self.rivals.permits(waiter.wait.permits)
+        parked = self._parked[permits]
         del parked[parked.index(waiter, bisect_left(parked, waiter.wait.create_revision, key=_CREATED))]
         if not parked:
-            del self._parked[waiter.wait.permits]
+            del self._parked[permits]
 
     def ready(self) -> list[LockWaiter]:
         """Return the parked waiters that are behind no more."""

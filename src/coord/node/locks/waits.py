@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
-from itertools import chain
+from itertools import chain, islice
 from typing import Final
 
 from attrs import define, field
@@ -24,12 +24,13 @@ from coord.limits import KIB, LOCK_CONTENDERS_MAX, LOCK_WAITERS_MAX, TURN_BUDGET
 from coord.mvcc.apply_result import ApplyResult, PutRun
 from coord.mvcc.index.key_index import CREATE, LEASE
 from coord.mvcc.index.watch_index import WatchIndex
+from coord.mvcc.sessions.rivals import Counted, Rivals, other_kinds, own_kind
 from coord.mvcc.slicing import Steps, slice_keys
 from coord.node.clients.replies import reply_error, reply_ok
 from coord.node.context import Part
-from coord.node.locks.queue import LockWaiter, Queue, is_contender
+from coord.node.locks.queue import LockWaiter, Queue
 from coord.node.ports import Refused, Sink
-from coord.protocol.locks import LockKind, LockState, LockWait, interval_of, prefix_of, rivals_of
+from coord.protocol.locks import READ, WRITE, LockKind, LockState, LockWait, interval_of, is_named_after, prefix_of
 from coord.protocol.ops import Method
 from coord.types import prefix_end
 
@@ -50,7 +51,7 @@ class LockWaits(Part):
     _waiters: dict[Sink, dict[int, LockWaiter]] = field(factory=dict)
     due: OrderedDict[LockWaiter, None] = field(factory=OrderedDict)
     """Those that the next turn examines. All others are parked in a queue."""
-    queues: dict[tuple[bytes, int], Queue] = field(factory=dict)
+    queues: dict[Rivals, Queue] = field(factory=dict)
     _by_key: WatchIndex[Queue | LockWaiter] = field(factory=WatchIndex)
     """The queues by their prefixes, and the queued waiters by their own keys."""
 
@@ -64,7 +65,9 @@ class LockWaits(Part):
         if self._is_alone(wait) and (not self.machine.auth.is_enabled or self._is_permitted(sink, wait)):
             self._reply(sink, request_id, wait, _OWNED)
             return
-        waiter = LockWaiter(sink, request_id, wait, rivals_of(prefix_of(wait.key), wait.kind))
+        prefix = prefix_of(wait.key)
+        rivals = own_kind(prefix, wait.kind) + other_kinds(self.machine.locks, prefix, wait.kind, wait.permits)
+        waiter = LockWaiter(sink, request_id, wait, rivals)
         self._waiters.setdefault(sink, {})[request_id] = waiter
         self.due[waiter] = None
 
@@ -75,7 +78,11 @@ class LockWaits(Part):
             return False
         state = machine.index.state(key)
         is_own = state is not None and state[CREATE] == wait.create_revision
-        return is_own and machine.locks.leases.named.get(prefix_of(key)) == {key: None}
+        named = machine.locks.leases.named
+        prefix = prefix_of(key)
+        return (
+            is_own and named.get(prefix) == {key: None} and prefix + READ not in named and prefix + WRITE not in named
+        )
 
     def _is_permitted(self, sink: Sink, wait: LockWait) -> bool:
         """Return False if the wait is refused, or its check takes slices. Both are left to the turn."""
@@ -95,12 +102,12 @@ class LockWaits(Part):
         """
         if applied.auth_changed:
             self.due.update(dict.fromkeys(self._all()))
-        index, changed, keys_left = self.machine.index, dict[Queue, None](), slice_keys()
+        locks, changed, keys_left = self.machine.locks, dict[Queue, None](), slice_keys()
         for change in applied.changes:
             for key in change.keys if isinstance(change, PutRun) else change.items[::4]:
                 for found in self._by_key.match(key):
                     if isinstance(found, Queue):
-                        found.update(key, index)
+                        found.update(key, locks)
                         changed[found] = None
                     else:
                         self.due[found] = None
@@ -113,13 +120,13 @@ class LockWaits(Part):
 
     def keys_of_etcd_calls(self, prefix: bytes) -> set[bytes]:
         """Return the keys below `prefix` with which etcd's `Lock` or `Campaign` waits at this member."""
-        queue = self.queues.get((prefix, LockKind.ETCD))
+        queue = self.queues.get(Rivals(prefix, Counted.KEYS))
         return {waiter.wait.key for waiter in queue.waiters} if queue else set()
 
     def restart(self) -> None:
         """Forget the queues, and examine all waiters again: anything may have changed."""
         for queue in self.queues.values():
-            self._by_key.remove(queue.prefix, prefix_end(queue.prefix), queue)
+            self._by_key.remove(queue.rivals.prefix, prefix_end(queue.rivals.prefix), queue)
         self.queues.clear()
         for waiter in self._all():
             waiter.queue, waiter.is_parked = None, False
@@ -191,7 +198,7 @@ class LockWaits(Part):
             return
         while waiter.rivals:
             if (queue := waiter.queue or self._join(waiter)) is not None:
-                is_complete = queue.scan(self.machine.index)
+                is_complete = queue.scan(self.machine.locks)
                 if queue.key_count > LOCK_CONTENDERS_MAX:
                     raise ResourceExhausted(f"coord: more than {LOCK_CONTENDERS_MAX} keys contend for this name")
                 if not is_complete:
@@ -209,26 +216,31 @@ class LockWaits(Part):
         # S25: a key that was deleted and created again has lost its place. Nobody waits for one with another lease.
         if state is None or state[CREATE] != wait.create_revision:
             return False
-        return is_contender(wait.key, prefix_of(wait.key), state[LEASE], wait.kind)
+        return wait.kind == LockKind.ETCD or is_named_after(wait.key, state[LEASE])
 
     def _join(self, waiter: LockWaiter) -> Queue | None:
         """Add a waiter to the queue of its next rivals. Return None if there are none."""
-        prefix, kind = waiter.rivals[0], LockKind.ETCD if waiter.wait.kind == LockKind.ETCD else LockKind.PLAIN
-        queue = self.queues.get((prefix, kind))
+        rivals = waiter.rivals[0]
+        queue = self.queues.get(rivals)
         if queue is None:
-            if self.machine.index.keys.slice(*interval_of(prefix, kind), 2) in ([waiter.wait.key], []):
+            if self._first_two(rivals) in ([waiter.wait.key], []):
                 return None
-            queue = self.queues[prefix, kind] = Queue(prefix, kind, self._keys_of(prefix, kind))
-            self._by_key.add(prefix, prefix_end(prefix), queue)
+            queue = self.queues[rivals] = Queue(rivals, self._keys_of(rivals))
+            self._by_key.add(rivals.prefix, prefix_end(rivals.prefix), queue)
         waiter.queue, queue.waiters[waiter] = queue, None
         return queue
 
-    def _keys_of(self, prefix: bytes, kind: int) -> Iterator[bytes]:
+    def _first_two(self, rivals: Rivals) -> list[bytes]:
+        if rivals.counted is Counted.KEYS:
+            return self.machine.index.keys.slice(*interval_of(rivals.prefix, LockKind.ETCD), 2)
+        return list(islice(self.machine.locks.leases.named.get(rivals.prefix, ()), 2))
+
+    def _keys_of(self, rivals: Rivals) -> Iterator[bytes]:
         """Yield the keys that may contend. A lock may guard any number of others below its name."""
-        if kind != LockKind.ETCD:
-            yield from list(self.machine.locks.leases.named.get(prefix, ()))
+        if rivals.counted is not Counted.KEYS:
+            yield from list(self.machine.locks.leases.named.get(rivals.prefix, ()))
             return
-        start, end = interval_of(prefix, kind)
+        start, end = interval_of(rivals.prefix, LockKind.ETCD)
         while keys := self.machine.index.keys.slice(start, end, slice_keys()):
             yield from keys
             start = keys[-1] + b"\0"
@@ -239,8 +251,8 @@ class LockWaits(Part):
         waiter.queue = None
         del queue.waiters[waiter]
         if not queue.waiters:
-            del self.queues[queue.prefix, queue.kind]
-            self._by_key.remove(queue.prefix, prefix_end(queue.prefix), queue)
+            del self.queues[queue.rivals]
+            self._by_key.remove(queue.rivals.prefix, prefix_end(queue.rivals.prefix), queue)
 
     def _hold(self, waiter: LockWaiter, queue: Queue) -> None:
         """Let a waiter wait behind others."""

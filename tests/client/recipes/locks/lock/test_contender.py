@@ -350,9 +350,9 @@ def a_watching_owner(node):
     return owner, stepper
 
 
-@pytest.mark.parametrize("leases", [(0, 5), (5, 0, 5), (0, 5, 5), (6, 5)])
+@pytest.mark.parametrize("leases", [(0,), (5, 0), (6,)])
 @pytest.mark.parametrize("earlier_puts", [0, 2])
-def test_an_owner_learns_of_a_lost_lease_that_a_later_put_has_given_back(leases, earlier_puts) -> None:
+def test_beside_older_members_an_owner_learns_that_its_key_has_lost_its_lease(leases, earlier_puts) -> None:
     node = MachineNode()
     a_lock(node, 6)
     owner, stepper = a_watching_owner(node)
@@ -383,35 +383,14 @@ def test_an_owner_does_not_fetch_the_value_of_its_key() -> None:
     assert stepper.step.request.arguments == range_arguments(owner.key, {"keys_only": True, "revision": 0}, 0)
 
 
-def test_an_owner_reads_each_version_of_its_key_once() -> None:
-    node = MachineNode()
-    owner, stepper = a_watching_owner(node)
-    for puts in (1, 3, 1):
-        for _ in range(puts):
-            node.guarded(None, Op.PUT, [owner.key, b"new", 5])
-        stepper.go_on()
-    assert not stepper.is_done
-    assert len(stepper.asked) == 5
-
-
-def test_many_puts_do_not_keep_an_owner_from_watching_its_key() -> None:
+def test_an_owner_reads_its_key_once_after_many_puts() -> None:
     node = MachineNode()
     owner, stepper = a_watching_owner(node)
     for _ in range(100):
         node.guarded(None, Op.PUT, [owner.key, b"new", 5])
     stepper.go_on()
     assert stepper.is_blocked
-    assert len(stepper.asked) == 1 + 16
-
-
-def test_an_owner_keeps_its_name_if_the_earlier_versions_of_its_key_are_compacted() -> None:
-    node = MachineNode()
-    owner, stepper = a_watching_owner(node)
-    for _ in range(3):
-        node.guarded(None, Op.PUT, [owner.key, b"new", 5])
-    node.guarded(None, Op.COMPACT, [node.revision])
-    stepper.go_on()
-    assert not stepper.is_done
+    assert len(stepper.asked) == 1
 
 
 def test_an_owner_that_cannot_delete_its_key_still_learns_of_the_loss() -> None:

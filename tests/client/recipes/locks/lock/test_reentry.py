@@ -18,7 +18,7 @@ KINDS = {
     "read": lambda source, **options: source.read_lock("a", **options),
     "write": lambda source, **options: source.write_lock("a", **options),
 }
-RIVALS = [*product(["lock", "semaphore"], repeat=2), *product(["read", "write"], repeat=2)]
+RIVALS = list(product(KINDS, repeat=2))
 sources = pytest.mark.parametrize("is_session", [False, True], ids=["client", "session"])
 
 
@@ -29,7 +29,7 @@ def test_a_task_enters_again_or_fails_at_once(is_session, outer, inner, reentran
     async def scenario(node, network, opened):
         async with opened[0].session() if is_session else nullcontext(opened[0]) as source:
             async with KINDS[outer](source) as first:
-                if reentrant and (outer in (inner, "write")):
+                if reentrant and outer in (inner, "write", "lock"):
                     async with KINDS[inner](source, reentrant=True) as second:
                         assert (second.key, second.fence) == (first.key, first.fence)
                         await opened[0].put("k", b"", fence=second)
@@ -42,6 +42,26 @@ def test_a_task_enters_again_or_fails_at_once(is_session, outer, inner, reentran
             assert node.keys_below(b"a/") == []
             await hold(KINDS[inner](source, wait=0), 0)
             assert not (source._holders if is_session else source._sessions.holders)
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize(
+    ("outer", "inner", "is_refused"),
+    [
+        (("lock", "a"), ("lock", "a/write"), False),
+        (("lock", "a/read"), ("lock", "a"), False),
+        (("write_lock", "a"), ("write_lock", "a/write"), False),
+        (("read_lock", "a"), ("lock", "a/write"), False),
+        (("lock", "a/write"), ("read_lock", "a"), True),
+        (("lock", "a/read/write"), ("write_lock", "a/read/write"), True),
+    ],
+)
+def test_a_name_that_ends_like_a_side_is_refused_only_if_the_task_would_wait(outer, inner, is_refused):
+    async def scenario(node, network, opened):
+        async with getattr(opened[0], outer[0])(outer[1]):
+            with pytest.raises(ValueError, match="already holds") if is_refused else nullcontext():
+                await hold(getattr(opened[0], inner[0])(inner[1], wait=0), 0)
 
     run_scenario(scenario)
 

@@ -7,7 +7,7 @@ holders.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder
 from coord.client.recipes.locks.lease.claims import reentry_error
@@ -15,7 +15,9 @@ from coord.client.recipes.locks.lock.ownership import Owned, Ownership
 from coord.client.recipes.locks.lock.state import RELEASED, Asker, Terms
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.errors import LockTaken
-from coord.protocol.locks import LockKind
+from coord.protocol.locks import READ, WRITE, name_of, prefix_of
+
+_SIDES: Final = (b"/" + READ, b"/" + WRITE)
 
 
 class TakenByCaller(LockTaken, ValueError):
@@ -35,14 +37,26 @@ class Holding(NamedTuple):
 
 
 def _name_of(contender: Contender) -> bytes:
-    # The readers and the writers of a name have the same last rival.
-    return contender.rivals[-1]
+    return name_of(contender.prefix, contender.kind)
+
+
+def _root_of(contender: Contender) -> bytes:
+    """Return what all contenders have in common that can wait for each other."""
+    root = contender.prefix
+    while root.endswith(_SIDES):
+        root = prefix_of(root[:-1])
+    return root
+
+
+def _waits_for(asked: Contender, held: Contender) -> bool:
+    # The lock `x/write` has its keys among those of the writers of `x`.
+    return _name_of(asked) == _name_of(held) or held.prefix in asked.rivals
 
 
 def _keys_of(asker: Asker, held: Ownership) -> list[tuple[object, bytes]]:
     # A session may hold many claims of one queue. They, and the runs of jobs, are of subclasses.
-    names = [_name_of(one) for one in held._contenders if type(one) is Contender]
-    return [(task, name) for task in (asker.task, asker.beside) if task is not None for name in names]
+    roots = [_root_of(one) for one in held._contenders if type(one) is Contender]
+    return [(task, root) for task in (asker.task, asker.beside) if task is not None for root in roots]
 
 
 def add_holder(holders: Holders, asker: Asker, held: Ownership) -> None:
@@ -60,8 +74,12 @@ def remove_holder(holders: Holders, asker: Asker, held: Ownership) -> None:
 
 def holdings_of(holders: Holders, asker: Asker, terms: Terms) -> list[Holding]:
     """Return the locks with one of these names that cannot be released while the asker waits."""
-    found = (holders.get((asker.task, _name_of(template)), {}) for template in terms.templates)
-    return [Holding(other, held) for some in found for held, other in some.items()]
+    return [
+        Holding(other, held)
+        for template in terms.templates
+        for held, other in holders.get((asker.task, _root_of(template)), {}).items()
+        if any(_waits_for(template, one) for one in held._contenders)
+    ]
 
 
 def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) -> Ownership | None:
@@ -88,7 +106,7 @@ def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) ->
 def _covers(held: Ownership, template: Contender) -> bool:
     return any(
         (one.prefix, one.kind, one.permits) == (template.prefix, template.kind, template.permits)
-        or (one.kind == LockKind.WRITE and _name_of(one) == _name_of(template))
+        or (one.is_exclusive and _name_of(one) == _name_of(template))
         for one in held._contenders
     )
 

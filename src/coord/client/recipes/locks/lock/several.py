@@ -14,7 +14,8 @@ from coord.client.recipes.outages import is_outage
 from coord.client.recipes.runner.steps import Steps
 from coord.client.txn import Key, create_revision
 from coord.errors import AnswerGone, CoordError, LockLost, OutcomeUnknown
-from coord.protocol.locks import interval_of, needs_note
+from coord.limits import MAX_TXN_OPS_DEFAULT
+from coord.protocol.locks import READ, WRITE, interval_of, needs_note
 
 
 def locks_of(lease_deadline: LeaseDeadline, names: Sequence[Key], value: bytes) -> list[Contender]:
@@ -42,8 +43,11 @@ def enter_if_free(contenders: Sequence[Contender], tries_once: bool) -> Steps[bo
     for one in contenders:
         if needs_note(one.key, one.kind, one.permits):
             return False
-        start, end = interval_of(one.prefix)
-        are_free.append(create_revision(start, range_end=end) == 0)
+        intervals = [interval_of(one.prefix + side) for side in (b"", READ, WRITE)]
+        if len(intervals) * len(contenders) > MAX_TXN_OPS_DEFAULT:
+            # One compare for both sides also fails for keys like `name/state`, but it fits into the transaction.
+            intervals[1:] = [(intervals[1][0], intervals[2][1])]
+        are_free += [create_revision(start, range_end=end) == 0 for start, end in intervals]
     puts = [op.put(one.key, one.value, lease=first.lease_deadline.lease) for one in contenders]
     request = requests.txn(are_free, puts, [])
     try:

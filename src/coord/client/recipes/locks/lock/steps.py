@@ -9,6 +9,8 @@ contender when it owns the name. With a node before 0.3, each contender watches 
 | semaphore | `name/<lease>` | fewer than `permits` are ahead in `name/` |
 | read lock | `name/read/<lease>` | nobody is ahead in `name/write/` |
 | write lock | `name/write/<lease>` | nobody is ahead in either |
+
+The node also lets a contender wait for older ones of another kind with the same name (`mvcc/sessions/rivals.py`).
 """
 
 from __future__ import annotations
@@ -33,7 +35,6 @@ from coord.errors import (
     AnswerGone,
     ApiError,
     ClientError,
-    Compacted,
     CoordError,
     FenceLost,
     LeadershipLost,
@@ -52,8 +53,6 @@ _NEAREST_FIRST: Final[RangeOptions] = {"sort_target": SortTarget.CREATE, "sort_o
 _PLAIN: Final = int(LockKind.PLAIN)
 _GROWTH: Final = 8
 """If keys that are no contenders fill a read, the next read is larger by this factor."""
-_EARLIER_VERSIONS_MAX: Final = 16
-"""Many tasks can proclaim faster than an owner reads. Without a limit, it would fall ever further behind."""
 _DELETE_TIMEOUT_S: Final = 0.5
 """An owner that has lost its name learns of it only after this delete."""
 
@@ -169,21 +168,20 @@ class Contender:
     def watch_key(self) -> Steps[str]:
         """Wait until an owner's key is no longer its own, and return why (S25)."""
         since = self.create_revision + 1
-        checked_version = 1
         while True:
-            # A put counts too. Without its lease the key is no contender, so the next one gets the name.
+            # A put counts too. It can take the lease from the key of a claim, and below cluster version 6 from any key.
             yield AwaitChange(self.owner_key, since)
-            found = yield from self._read_owner_key()
+            read = requests.range_(self.owner_key, {"keys_only": True}, 0)
+            found = (yield from call_with_lease(self.lease_deadline, read)).answer
             if not found.kvs or found.kvs[0].create_revision != self.create_revision:
                 return "its key was deleted"
-            if not (yield from self._has_kept_lease(found.kvs[0], checked_version)):
+            if found.kvs[0].lease != self.lease_deadline.lease:
                 # S27: the cluster accepts the fence until the key is gone, and a thread may stay in its block for long.
                 # If this delete fails, `leave` removes the key.
                 delete = requests.delete_key(self.owner_key, KeyFence(self.owner_key, self.create_revision))
                 with suppress(CoordError):
                     yield from call(delete, _DELETE_TIMEOUT_S)
                 return "somebody has put its key without its lease"
-            checked_version = found.kvs[0].version
             since = found.header.revision + 1
 
     def proclaim(self, value: bytes) -> Steps[Revision]:
@@ -218,24 +216,6 @@ class Contender:
         if isinstance(error, BaseExceptionGroup):
             return any(map(self.is_fenced_off, error.exceptions))
         return isinstance(error, FenceLost) and error.details[:2] == (self.owner_key, self.create_revision)
-
-    # -- watching an owner's key
-
-    def _read_owner_key(self, revision: int = 0) -> Steps[RangeResponse]:
-        read = requests.range_(self.owner_key, {"keys_only": True, "revision": revision}, 0)
-        return (yield from call_with_lease(self.lease_deadline, read)).answer
-
-    def _has_kept_lease(self, kv: KeyValue, checked_version: int) -> Steps[bool]:
-        """Return whether `kv`, and its recent versions after `checked_version`, have the session's lease.
-
-        The newest version is not enough. One put takes the lease away, and the next contender gets the name. A second
-        put gives the lease back before the owner reads its key.
-        """
-        oldest_version = max(checked_version + 1, kv.version - _EARLIER_VERSIONS_MAX)
-        with suppress(Compacted):
-            while kv.lease == self.lease_deadline.lease and kv.version > oldest_version:
-                (kv,) = (yield from self._read_owner_key(kv.mod_revision - 1)).kvs
-        return kv.lease == self.lease_deadline.lease
 
     # -- waiting on the node
 

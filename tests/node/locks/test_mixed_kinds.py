@@ -1,0 +1,93 @@
+"""Kinds of one name wait for each other, and different names do not."""
+
+from collections import namedtuple
+from itertools import product
+
+import pytest
+import trio
+
+from coord import LockTaken
+from simulators.nodes.scenarios import play
+from tests.client.recipes.locks.session_pool.test_client_locks import hold
+
+Program = namedtuple("Program", "client session")
+KINDS = {
+    "lock": lambda source, name, **options: source.session.lock(name, **options),
+    "several": lambda source, name, **options: source.client.lock(name, "z", **options),
+    "many": lambda source, name, **options: source.client.lock(
+        name, *(f"z{number}" for number in range(50)), **options
+    ),
+    "election": lambda source, name, **options: source.session.lead(name, **options),
+    "semaphore": lambda source, name, **options: source.session.semaphore(name, 3, **options),
+    "read": lambda source, name, **options: source.session.read_lock(name, **options),
+    "write": lambda source, name, **options: source.session.write_lock(name, **options),
+}
+
+
+def with_sessions(scenario):
+    async def opened(cluster):
+        async with (
+            cluster.client() as first,
+            cluster.client() as second,
+            first.session(600) as one,
+            second.session(600) as other,
+        ):
+            await scenario(first, Program(first, one), Program(second, other))
+
+    play(opened, size=1, founds_newest=True)
+
+
+@pytest.mark.parametrize("name", ["x", "x/write", "x/read"])
+def test_a_later_kind_waits_until_the_earlier_one_is_released(name):
+    async def scenario(client, one, other):
+        for first, second in product(KINDS, repeat=2):
+            if first == second and first in ("semaphore", "read"):
+                async with KINDS[first](one, name):
+                    await hold(KINDS[second](other, name, wait=0), 0)
+                continue
+            async with trio.open_nursery() as nursery, KINDS[first](one, name):
+                with pytest.raises(LockTaken):
+                    await hold(KINDS[second](other, name, wait=0), 0)
+                nursery.start_soon(hold, KINDS[second](other, name, wait=5), 0)
+                await trio.sleep(0.5)
+                keys = (await client.range_response(f"{name}/", prefix=True)).kvs
+                assert len(keys) == 2, (first, second)
+
+    with_sessions(scenario)
+
+
+@pytest.mark.parametrize("below", ["x/y", "x/read", "x/write"])
+def test_a_name_below_another_is_another_lock(below):
+    async def scenario(client, one, other):
+        pairs = [*product(["lock", "several", "semaphore"], ["lock", "semaphore", "election"])]
+        for upper, lower in [*pairs, *product(["lock", "read", "write"], ["read", "write"])]:
+            for order in (1, -1):
+                first, second = [KINDS[upper](one, "x", wait=0), KINDS[lower](other, below, wait=0)][::order]
+                async with first:
+                    await hold(second, 0)
+
+    with_sessions(scenario)
+
+
+def test_a_list_shows_the_later_kind_as_a_waiter():
+    async def scenario(client, one, other):
+        for first, second in (("lock", "write"), ("read", "lock"), ("write", "semaphore")):
+            async with trio.open_nursery() as nursery, KINDS[first](one, "x") as held:
+                nursery.start_soon(hold, KINDS[second](other, "x"), 0)
+                await trio.sleep(0.5)
+                locks = (await client.locks()).locks
+                assert [holder.key for lock in locks for holder in lock.holders] == [held.key]
+                assert [waiter.may_hold for lock in locks for waiter in lock.waiters] == [False]
+                assert (await client.holder("x")).key == held.key
+
+    with_sessions(scenario)
+
+
+@pytest.mark.parametrize("kind", ["several", "many"])
+def test_free_names_are_still_taken_in_one_write(kind):
+    async def scenario(client, one, other):
+        await client.put("x/state" if kind == "several" else "x/name", b"")
+        async with KINDS[kind](one, "x") as held:
+            assert len(set(held.fences.values())) == 1
+
+    with_sessions(scenario)
