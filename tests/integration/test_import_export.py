@@ -52,7 +52,7 @@ def test_settings_are_edited_as_text(node: NodeProcess, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("count", "version", "loses_answer"),
-    [(300, 5, False), (300, 4, False), (300, 5, True), (5_000, 5, False), (5_000, 4, False)],
+    [(300, NEWEST, False), (300, 4, False), (300, NEWEST, True), (5_000, NEWEST, False), (5_000, 4, False)],
     ids=["one transaction", "before the upgrade", "without its answer", "in parts", "in parts before the upgrade"],
 )
 def test_a_lock_that_is_taken_between_the_read_and_the_write_keeps_its_lease(
@@ -117,6 +117,22 @@ def test_a_snapshot_takes_no_key_from_another_owner(node: NodeProcess, tmp_path:
         status, output = run(node, "import", str(file))
         assert (status, client.lease_time_to_live(lease, keys=True).keys) == (0, [b"leased"])
         assert output.startswith("502 keys were written, 0 are the same\nThe file has 503 keys")
+
+
+def test_a_snapshot_brings_locks_only_with_new_leases_and_in_their_order(node: NodeProcess, tmp_path: Path) -> None:
+    node.start()
+    file = tmp_path / "etcd.snapshot"
+    with coord.connect_sync(node.endpoint) as client:
+        for lease in (3, 1, 2):
+            client.put(f"lock/{lease}", b"", lease=client.lease_grant(600, lease=lease).id)
+        assert run(node, "export", f"--etcd={file}")[0] == 0
+        client.delete("lock/1")
+        client.lease_revoke(2)
+        client.lease_revoke(3)
+        status, output = run(node, "import", str(file))
+        assert (status, "1 keys with a lease were left out" in output) == (0, True)
+        assert client.get("lock/1") is None
+        assert client.get("lock/3").create_revision < client.get("lock/2").create_revision
 
 
 def test_all_data_of_an_etcd_snapshot_is_imported(node: NodeProcess, tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ import pytest
 from bench.launcher import until
 
 from .mirrors import TIMEOUT_S, Two, emptied, mirror, run, sides, wait_equal
+from .processes import ProcessCluster
 
 pytestmark = pytest.mark.slow
 
@@ -161,6 +162,45 @@ def test_it_goes_on_with_keys_that_an_interrupted_finish_has_leased(two: Two) ->
     assert "lease" not in target.pairs()["changed"]
     assert run(source, target, "--finish").returncode == 0
     assert target.pairs()["lock"]["create_revision"] == fence, "or a waiter could come before the holder"
+
+
+def test_a_lock_of_the_target_is_left_alone_and_the_mirror_goes_on(two: Two) -> None:
+    source, target = two
+    lease = target.call("lease/grant", TTL="600")["ID"]
+    key = f"lock/{int(lease):x}"
+    source.put(key, "copy")
+    target.put(key, "holder", lease=lease)
+    held = target.pairs()[key]
+    with mirror(source, target, "--replace"):
+        source.txn(*(f"many/{number:x}" for number in range(1, 128)))
+        wait_equal(source, target, "many/")
+        source.put(key, "again")
+        source.delete(key)
+        source.put("later")
+        wait_equal(source, target, "later")
+    assert run(source, target, "--finish").returncode == 0
+    assert target.pairs()[key] == held
+
+
+def test_finishing_keeps_the_order_of_contenders_and_brings_no_released_lock_back(two: Two) -> None:
+    source, target = two
+    keys = []
+    for lease in (0xA3, 0xA1, 0xA2):
+        source.call("lease/grant", ID=str(lease), TTL="600")
+        keys.append(f"lock/{lease:x}")
+        source.put(keys[-1], lease=str(lease))
+    with mirror(source, target):
+        wait_equal(source, target)
+    target.call("lease/grant", ID=str(0xA3), TTL="600")  # as after a cutover that was interrupted
+    assert run(source, target, "--finish").returncode == 0
+    pairs = target.pairs()
+    assert [pairs[key]["lease"] for key in keys] == ["163", "161", "162"]
+    if type(target.cluster) is ProcessCluster:
+        places = [int(pairs[key]["create_revision"]) for key in keys]
+        assert places == sorted(set(places))
+    target.delete(keys[0])
+    assert run(source, target, "--finish", "--replace").returncode == 0
+    assert target.pairs() == {key: pairs[key] for key in keys[1:]}
 
 
 def test_keys_of_others_are_not_touched(two: Two) -> None:

@@ -21,6 +21,10 @@ def put(key: bytes, value: bytes = b"") -> Change:
     return Change(key, value)
 
 
+def is_nobodys(pair: tuple[bytes, bytes, int]) -> bool:
+    return False
+
+
 def steps(history: list[list[bytes]]) -> list[RevisionChanges]:
     return [
         RevisionChanges(number, [put(key, b"%d" % number) for key in keys])
@@ -32,7 +36,9 @@ def steps(history: list[list[bytes]]) -> list[RevisionChanges]:
 def test_the_differences_make_two_ranges_equal_and_touch_nothing_else(
     wanted: dict[bytes, bytes], found: dict[bytes, bytes]
 ) -> None:
-    changes = list(differences(*([(*pair, 0) for pair in sorted(side.items())] for side in (wanted, found))))
+    changes = list(
+        differences(*([(*pair, 0) for pair in sorted(side.items())] for side in (wanted, found)), is_nobodys)
+    )
     after = dict(found)
     for change in changes:
         assert found.get(change.key) != change.value, "it was right already"
@@ -46,12 +52,38 @@ def test_the_differences_make_two_ranges_equal_and_touch_nothing_else(
 
 def test_the_key_of_another_owner_is_deleted_in_a_transaction_before_its_copy() -> None:
     wanted = [(b"copy", b"v", 0), (b"other", b"v", 7), (b"same", b"v", 5)]
-    changes = differences(wanted, [(key, value, 5) for key, value, _ in wanted])
+    changes = differences(wanted, [(key, value, 5) for key, value, _ in wanted], is_nobodys)
     assert list(TxnLimits(100, 1000).fill(changes)) == [
         [Change(b"copy", None)],
         [Change(b"copy", b"v"), Change(b"other", None)],
         [Change(b"other", b"v"), Change(b"same", b"v")],
     ]
+
+
+def test_contenders_of_the_target_are_left_alone_and_released_ones_stay_away() -> None:
+    wanted = [(b"a/2", b"new", 0), (b"b/3", b"", 3), (b"b/4", b"", 4), (b"c/5", b"new", 5)]
+    found = [(b"a/1", b"", 1), (b"a/2", b"", 2), (b"c/5", b"", 0), (b"d/6", b"", 6), (b"d/7", b"", 6)]
+    changes = differences(wanted, found, lambda pair: pair[2] != 4)
+    assert list(changes) == [Change(b"b/4", b""), Change(b"c/5", b"new"), Change(b"d/7", None)]
+
+
+@pytest.mark.parametrize(
+    ("key", "lease"),
+    [
+        (b"a/1f", 31),
+        (b"/7" + b"f" * 15, 2**63 - 1),
+        (b"a/" + b"f" * 15, 2**60 - 1),
+        *((key, 0) for key in (b"1f", b"a/01", b"a/1F", b"a/1\n", b"a/", b"a/8" + b"0" * 15, b"a/1" + b"0" * 16)),
+    ],
+)
+def test_a_change_knows_with_which_lease_its_key_is_a_contender(key: bytes, lease: int) -> None:
+    assert put(key).spared_lease == lease
+
+
+def test_a_group_leaves_room_for_its_compares() -> None:
+    keys = [b"a", b"b", b"c", b"x/1", b"d", b"e", b"f", b"g", b"h", b"i", b"x/2"]
+    assert list(map(len, TxnLimits(3, 1000).fill(map(put, keys)))) == [3, 2, 3, 2, 1]
+    assert put(b"x/1", b"v").size_bytes == 2 * put(b"x/y").size_bytes + 1
 
 
 @given(HISTORY, st.integers(1, 6))

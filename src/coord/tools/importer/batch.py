@@ -22,6 +22,7 @@ from coord.client.sync.client import BlockingClient
 from coord.client.txn import Operation, lease_of
 from coord.errors import AnswerGone, CoordError, FailedPrecondition, NotFound, Unimplemented
 from coord.limits import KIB, MIB
+from coord.protocol.locks import is_named_after, prefix_of
 from coord.protocol.ops import Op
 from coord.tools.errors import CommandError
 from coord.tools.wait import Wait
@@ -65,6 +66,8 @@ class Batch:
     _puts: list[Item] = field(factory=list)
     _others: list[list[Any]] = field(factory=list)
     """In a part, they are applied before the puts."""
+    _locks: set[bytes] = field(factory=set)
+    """The prefixes of the contenders in `_puts`."""
     _size_bytes: int = 0
     _lease: int = 0
     """What the stored parts belong to, once there are any."""
@@ -76,8 +79,12 @@ class Batch:
         """Put a key."""
         # The key is in a compare too.
         size_bytes = 2 * (len(self._client.namespace.encode()) + len(item[0])) + len(item[1])
-        if len(self._puts) == _WHOLE or self._size_bytes + size_bytes > _WHOLE_BYTES:
+        lock = prefix_of(item[0]) if is_named_after(item[0], item[2]) else None
+        # S25: two contenders with one create revision would both be first.
+        if len(self._puts) == _WHOLE or self._size_bytes + size_bytes > _WHOLE_BYTES or lock in self._locks:
             self.store()
+        if lock is not None:
+            self._locks.add(lock)
         self._puts.append(item)
         self._size_bytes += size_bytes
 
@@ -120,6 +127,7 @@ class Batch:
             self._sent.append(self._pool.submit(self._through_limit, _call, self._client, Op.IMPORT_PART, part))
             self._parts, self._others = self._parts + 1, []
         self._puts, self._size_bytes = [], 0
+        self._locks.clear()
 
     def _through_limit(self, call: Callable[..., _Result], *arguments: object) -> _Result:
         """S53: a command that ended at a limit would begin from nothing again, and never get further."""

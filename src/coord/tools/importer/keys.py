@@ -13,6 +13,7 @@ from coord.client.recipes.catalog import Catalog, Entry
 from coord.client.responses import RangeResponse
 from coord.client.sync.client import BlockingClient
 from coord.errors import DeadlineExceeded, ResourceExhausted
+from coord.protocol.locks import is_named_after
 from coord.protocol.ops import Op
 from coord.tools.errors import CommandError
 from coord.tools.importer.batch import Batch, Item
@@ -62,15 +63,17 @@ class LeaseGranter:
 
     changes: Batch
     ttl_s_of: Callable[[int], int]
-    existing: set[int]
+    living: Container[int] = ()
+    """The leases that the cluster had before."""
+    granted: set[int] = field(factory=set)
 
     def need(self, lease: int) -> None:
         """Make sure that the lease exists. Raises `CommandError` for an id that only etcd takes."""
         if lease < 0:
             raise CommandError(f"coord cannot have the lease {lease:x}", hint="revoke it in etcd, and repeat this")
-        if lease not in self.existing:
+        if lease not in self.living and lease not in self.granted:
             self.changes.write(Op.LEASE_GRANT, self.ttl_s_of(lease), lease)
-            self.existing.add(lease)
+            self.granted.add(lease)
 
 
 def import_keys(
@@ -90,10 +93,10 @@ def import_keys(
         if found is not None and found.value == value and (not lease or found.lease == lease):
             result.same += 1
             continue
-        # S51: the export of a standby has owners' keys without their leases. If such a copy replaced the key of an
-        # owner that still runs, the next contender would take the key for a copy, and pass it. An owner can
-        # also come after this read, so the batch checks again as it writes.
-        if found is not None and found.lease not in (0, lease):
+        # S51: a lease that lives here has an owner, who may have released the lock since the file was written.
+        is_owners = leases is not None and lease in leases.living and is_named_after(key, lease)
+        # A key can also get its lease after this read, so the batch checks again as it writes.
+        if is_owners or (found is not None and found.lease not in (0, lease)):
             result.left_out += 1
             continue
         if owner := spared.owner_of(key):

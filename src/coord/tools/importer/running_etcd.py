@@ -78,7 +78,7 @@ def _end(mirror: AtomicMirror, auth: StoredAuth, result: ImportResult) -> int:
     Users come only now, because an import never removes a permission or a password that the source has dropped since.
     """
     with mirror.batch() as changes:
-        leases = LeaseGranter(changes, partial(ttl_s_of, mirror.source), set())
+        leases = LeaseGranter(changes, partial(ttl_s_of, mirror.source))
         import_users(mirror.client, changes, auth, result, is_dry_run=False)
         for key, value, lease in leased(mirror):
             leases.need(lease)
@@ -88,4 +88,4 @@ def _end(mirror: AtomicMirror, auth: StoredAuth, result: ImportResult) -> int:
         # The next command waits for this batch while it finds the checkpoint.
         changes.store()
         changes.delete(mirror.mapping.checkpoint_key)
-    return len(leases.existing)
+    return len(leases.granted)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from attrs import define, field, frozen
+
+from coord.protocol.locks import is_named_after, lease_in_name
 
 Pair = tuple[bytes, bytes, int]
 """A key, its value and its lease."""
@@ -20,11 +22,17 @@ class Change:
 
     key: bytes
     value: bytes | None
+    spared_lease: int = field(init=False, repr=False)
+    """If the key has this lease in the target, it is a contender there, and is left alone (S56). 0 is none."""
+
+    @spared_lease.default
+    def _lease_in_name(self) -> int:
+        return lease_in_name(self.key)
 
     @property
     def size_bytes(self) -> int:
-        """The size in a request."""
-        return CHANGE_BYTES + len(self.key) + len(self.value or b"")
+        """The size in a request, with the compare of its lease."""
+        return (CHANGE_BYTES + len(self.key)) * (2 if self.spared_lease else 1) + len(self.value or b"")
 
 
 @frozen
@@ -78,11 +86,15 @@ class TxnLimits:
         """
         group: list[Change] = []
         size = 0
+        is_nested = False  # the nested transactions of a group count as one more operation
         for change in changes:
             size += change.size_bytes
-            if group and (len(group) == self.ops or size > self.size_bytes or group[-1].key == change.key):
+            is_nested |= change.spared_lease > 0
+            is_full = len(group) + is_nested >= self.ops or size > self.size_bytes
+            if group and (is_full or group[-1].key == change.key):
                 yield group
                 group, size = [], change.size_bytes
+                is_nested = change.spared_lease > 0
             group.append(change)
         if group:
             yield group
@@ -138,27 +150,36 @@ class Backlog:
         return Batch(changes, step.revision, 0)
 
 
-def differences(wanted: Iterable[Pair], found: Iterable[Pair]) -> Iterator[Change]:
-    """Yield what makes the pairs `found` equal to those `wanted`, without leases. Both are in the order of keys."""
+def differences(wanted: Iterable[Pair], found: Iterable[Pair], is_owners: Callable[[Pair], bool]) -> Iterator[Change]:
+    """Yield what makes the pairs `found` equal to those `wanted`, without leases. Both are in the order of keys.
+
+    Contenders among `found` are left alone (S56). A missing pair is not created if it `is_owners`.
+    """
     rest = iter(found)
     pair = next(rest, None)
-    for key, value, lease in wanted:
+    for one in wanted:
+        key, value, lease = one
         while pair is not None and pair[0] < key:
-            yield Change(pair[0], None)
+            yield from _changed(pair, None)
             pair = next(rest, None)
-        if pair is None or pair[0] > key:
+        if pair is not None and pair[0] == key:
+            yield from _changed(pair, value, lease)
+            pair = next(rest, None)
+        elif not is_owners(one):
             yield Change(key, value)
-            continue
-        _, found_value, found_lease = pair
-        # The source's own lease is from a cutover that was interrupted. A delete would change the order of contenders.
-        if found_lease not in (0, lease):
-            # S51: a put alone keeps the create revision. The owner of a lock would notice nothing, and its fence would
-            # hold, while the next contender passes the key as a copy.
-            yield Change(key, None)
-        # An old lease would take the copy away when it ends.
-        if found_lease or found_value != value:
-            yield Change(key, value)
-        pair = next(rest, None)
     while pair is not None:
-        yield Change(pair[0], None)
+        yield from _changed(pair, None)
         pair = next(rest, None)
+
+
+def _changed(found: Pair, value: bytes | None, source_lease: int = 0) -> Iterator[Change]:
+    key, found_value, lease = found
+    if is_named_after(key, lease):
+        return
+    # S51: the owner of a claim or a partition has a fence on its key, which a put alone would keep. The source's own
+    # lease is from a cutover that was interrupted.
+    if value is not None and lease not in (0, source_lease):
+        yield Change(key, None)
+    # An old lease would take the copy away when it ends.
+    if lease or found_value != value:
+        yield Change(key, value)

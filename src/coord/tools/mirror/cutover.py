@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from attrs import frozen
 
 from coord.errors import Kind
+from coord.protocol.locks import is_named_after
 from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Change, Pair
 from coord.tools.mirror.engine import Mirror
@@ -48,11 +49,26 @@ def _make_equal(mirror: Mirror) -> None:
 
 
 def leased(mirror: Mirror) -> Iterator[Pair]:
-    """Yield the copies that have a lease in the source. Until the end, the source alone decides when they go."""
+    """Yield the copies that have a lease in the source. Until the end, the source alone decides when they go.
+
+    S56: a contender gets its place in the target with its lease. So the contenders come last, the oldest first.
+    """
+    contenders: list[tuple[int, Pair]] = []
     # With their values, because etcd 3.7 leaves out the leases too if only keys are asked for.
-    for key, value, lease in mirror.source.pairs(mirror.mapping.source, mirror.checkpoint.revision):
-        if lease and not mirror.skips(key):
-            yield mirror.mapping.target_key(key), value, lease
+    for (key, value, lease), created in mirror.source.dated_pairs(mirror.mapping.source, mirror.checkpoint.revision):
+        if not lease or mirror.skips(key):
+            continue
+        pair = mirror.mapping.target_key(key), value, lease
+        if not is_named_after(pair[0], lease):
+            yield pair
+        elif not mirror.is_owners(pair) or _has_copy(mirror.target, pair[0]):
+            contenders.append((created, pair))
+    yield from (pair for _, pair in sorted(contenders))
+
+
+def _has_copy(target: Cluster, key: bytes) -> bool:
+    """Return whether a key is there without a lease, as after a cutover that was interrupted."""
+    return any(not int(one.get("lease", 0)) for one in target.call("kv/range", {"key": text(key)}).get("kvs", ()))
 
 
 def ttl_s_of(source: Cluster, lease: int) -> int:
@@ -63,9 +79,13 @@ def ttl_s_of(source: Cluster, lease: int) -> int:
 def end_mirror(mirror: Mirror) -> int:
     """Attach the keys to leases with the ids and TTLs of the source. Their owners can renew them in the target."""
     leases: dict[int, list[Change]] = {}
+    contenders: list[tuple[int, list[Change]]] = []
     for key, _, lease in leased(mirror):
-        leases.setdefault(lease, []).append(Change(key, None))
-    for lease, changes in leases.items():
+        if is_named_after(key, lease):
+            contenders.append((lease, [Change(key, None)]))
+        else:
+            leases.setdefault(lease, []).append(Change(key, None))
+    for lease, changes in (*leases.items(), *contenders):
         try:
             mirror.target.call("lease/grant", {"ID": str(lease), "TTL": str(ttl_s_of(mirror.source, lease))})
         except MirrorError as error:
@@ -77,4 +97,4 @@ def end_mirror(mirror: Mirror) -> int:
             puts = [{"key": text(change.key), "lease": str(lease), "ignore_value": True} for change in group]
             mirror.write([{"request_put": put} for put in puts], mirror.checkpoint)
     mirror.forget()
-    return len(leases)
+    return len(leases | dict(contenders))

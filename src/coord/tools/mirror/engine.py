@@ -12,6 +12,7 @@ from typing import Any, Final, NoReturn
 from attrs import define, evolve, field
 
 from coord.errors import Compacted, ResourceExhausted
+from coord.protocol.locks import is_named_after
 from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Backlog, Change, Pair, Reassembler, RevisionChanges, TxnLimits, differences
 from coord.tools.mirror.checkpoint import Checkpoint, Lag
@@ -69,6 +70,16 @@ class Mirror:
     def skips(self, key: bytes) -> bool:
         """Return True for a key that is neither copied, nor compared or deleted in the target."""
         return is_skipped(key)
+
+    def is_owners(self, pair: Pair) -> bool:
+        """Return True for a contender of the source whose lease lives in the target.
+
+        S51: its owner may have moved there, and released the lock. Only the owner may create that key again.
+        """
+        key, _, lease = pair
+        if not is_named_after(key, lease):
+            return False
+        return int(self.target.call("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0)) > 0
 
     def run(self) -> None:
         """Mirror until another one takes over. Raises `CommandError` then, and if a cluster refuses something."""
@@ -137,7 +148,8 @@ class Mirror:
             self.lag.observe(revision, time.monotonic())
             before, self.keys = self.written, 0
             try:
-                self._write_all(differences(self._source_pairs(revision), self._target_pairs()), revision)
+                changes = differences(self._source_pairs(revision), self._target_pairs(), self.is_owners)
+                self._write_all(changes, revision)
             except Compacted:
                 continue
             self.lag.reached(revision)
@@ -261,6 +273,11 @@ class Mirror:
 
 
 def _operation(change: Change) -> Json:
-    if change.value is None:
-        return {"request_delete_range": {"key": text(change.key)}}
-    return {"request_put": {"key": text(change.key), "value": text(change.value)}}
+    key = text(change.key)
+    operation: Json = {"request_delete_range": {"key": key}}
+    if change.value is not None:
+        operation = {"request_put": {"key": key, "value": text(change.value)}}
+    if not change.spared_lease:
+        return operation
+    is_no_contender = {"target": "LEASE", "result": "NOT_EQUAL", "key": key, "lease": str(change.spared_lease)}
+    return {"request_txn": {"compare": [is_no_contender], "success": [operation]}}

@@ -194,12 +194,17 @@ class Cluster:
 
     def pairs(self, prefix: bytes, revision: int = 0, *, keys_only: bool = False) -> Iterator[Pair]:
         """Yield the pairs with a prefix in the order of their keys, page by page."""
+        return (pair for pair, _ in self.dated_pairs(prefix, revision, keys_only=keys_only))
+
+    def dated_pairs(self, prefix: bytes, revision: int = 0, *, keys_only: bool = False) -> Iterator[tuple[Pair, int]]:
+        """Yield what `pairs` does, each with its create revision."""
         asked: Json = {**interval(prefix), "revision": str(revision), "keys_only": keys_only}
         size = PageSize()
         while True:
             answer = self._page(prefix, asked, size)
-            pairs = [_pair(one) for one in answer.get("kvs", ())]
-            yield from pairs
+            kvs = answer.get("kvs", ())
+            pairs = [_pair(one) for one in kvs]
+            yield from zip(pairs, (int(one.get("create_revision", 0)) for one in kvs), strict=True)
             if not answer.get("more"):
                 return
             asked["key"] = text(pairs[-1][0] + b"\0")

@@ -190,6 +190,18 @@ def test_one_key_goes_back_with_its_lease_while_that_lives(client: coord.Blockin
     assert (client.get("one").value, client.get("one more").value) == (b"1", b"2")
 
 
+def test_not_even_one_key_of_a_lock_goes_back(client: coord.BlockingClient) -> None:
+    before = client.put("before", b"")
+    with client.session() as session:
+        with session.lock("guard") as lock:
+            revert = f"revert {lock.key.decode()} --one-key --yes --to"
+            assert "Only its owner puts it" in say(client, f"{revert} {before}")[1]
+            client.put("k", b"", fence=lock)
+        assert "is left alone" in say(client, f"{revert} {lock.fence}")[1]
+    assert "has ended" not in say(client, f"{revert} {lock.fence}")[1]
+    assert client.get(lock.key) is None
+
+
 @pytest.mark.parametrize("line", ["revert --dry-run --to", "diff --from", "diff --from 1 --to"])
 def test_a_command_says_which_moment_it_has_read(client: coord.BlockingClient, line: str) -> None:
     client.put("t", b"1")

@@ -8,7 +8,7 @@ from typing import Final
 from coord.cli.catalog import HOW_TO_INCLUDE, WITH_QUEUES_AND_JOBS, spared
 from coord.cli.command import Command
 from coord.cli.commands.history.output import Output, change_line, change_object, counts_text, kind_of
-from coord.cli.commands.history.revert_plan import Plan, make_plan
+from coord.cli.commands.history.revert_plan import Plan, is_of_lock, make_plan
 from coord.cli.commands.history.revert_write import write_plan
 from coord.cli.commands.history.revisions import moment_value, prefix_of, revision_of
 from coord.cli.confirmation import confirm
@@ -48,7 +48,9 @@ def _revert(line: Parsed, settings: Settings) -> None:
         output.row(f"{entry.kind:<7}  {quote(entry.name)}  is left alone", {"change": entry.kind, "key": entry.name})
     if plan.left_alone:
         show_message(HOW_TO_INCLUDE)
-    if prefix in plan.leased:
+    if prefix in plan.leased and is_of_lock(plan.leased[prefix]):
+        show_message("That key holds or awaits a lock, or has done so. Only its owner puts it.")
+    elif prefix in plan.leased:
         show_message("With --one-key, a key is put back in spite of a lease.")
     counts, revision = counts_text(Counter(map(kind_of, plan.changes.values()))), None
     if not plan.changes:

@@ -13,6 +13,7 @@ from coord.client.recipes.catalog import Catalog, Entry
 from coord.client.sync.client import BlockingClient
 from coord.errors import Compacted
 from coord.limits import MAX_REQUEST_BYTES_MAX, REVERT_KEYS_MAX
+from coord.protocol.locks import is_named_after
 from coord.tools.errors import CommandError
 from coord.tools.quoting import quote
 from coord.types import KeyValue, LeaseId
@@ -42,7 +43,8 @@ class Plan:
             self.left_alone.add(owner)
         else:
             is_leased = any(pair and pair.lease for pair in (change.before, change.after))
-            (self.leased if is_leased and not with_leases else self.changes)[change.key] = change
+            is_left = is_of_lock(change) if with_leases else is_leased
+            (self.leased if is_left else self.changes)[change.key] = change
 
     def advance(self, client: BlockingClient, revision: int = 0) -> bytes | None:
         """Move `seen` to a revision, or to the newest. If a key's change alters the plan, return that key instead."""
@@ -60,8 +62,13 @@ class Plan:
         return None
 
 
+def is_of_lock(change: KeyChange) -> bool:
+    """Return True if the key is or was a contender. Only its owner may create or delete that (S56)."""
+    return any(pair and is_named_after(pair.key, pair.lease) for pair in (change.before, change.after))
+
+
 def make_plan(client: BlockingClient, prefix: bytes, target: int, spared: Catalog, *, is_one_key: bool) -> Plan:
-    """Return the plan for a prefix, or for one key whatever its leases are. Raises `CommandError`."""
+    """Return the plan for a prefix, or for one key that may have a lease. Raises `CommandError`."""
     plan = Plan(prefix, target, spared, is_one_key)
     with revision_errors(target):
         try:
@@ -94,11 +101,18 @@ def _of_prefix(client: BlockingClient, plan: Plan) -> Plan:
 
 def _of_key(client: BlockingClient, plan: Plan, then: KeyValue | None) -> Plan:
     key, with_leases = plan.prefix, plan.is_one_key
-    if with_leases and then and then.lease and client.lease_time_to_live(then.lease).ttl_s < 0:
+    change = KeyChange(key, client.get(key), then)
+    if (
+        with_leases
+        and not is_of_lock(change)
+        and then
+        and then.lease
+        and client.lease_time_to_live(then.lease).ttl_s < 0
+    ):
         show_message("Warning: the lease of that version has ended. The key gets none, and stays until it is deleted")
-        then = then._replace(lease=LeaseId(0))
+        change = KeyChange(key, change.before, then._replace(lease=LeaseId(0)))
     plan.is_one_key = True
-    plan.add(KeyChange(key, client.get(key), then), with_leases=with_leases)
+    plan.add(change, with_leases=with_leases)
     return plan
 
 
