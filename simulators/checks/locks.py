@@ -8,9 +8,11 @@ ends. So no two hold a name at once (S25, S37). Fencing tokens must rise from ho
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import combinations
 
 from attrs import define
 
+from coord.protocol.features import KEPT_LEASES
 from coord.testing.checks.ledger import Ledger
 from simulators.model.replay import Replay
 from simulators.model.store import State
@@ -40,6 +42,35 @@ class Holding:
 
     def __str__(self) -> str:
         return f"{self.client} held {self.key!r} from {self.answered_at:.3f} to {self.released_at:.3f}"
+
+
+@define
+class Fenced:
+    """A client was given a fence. Those of one name may pass together only if they have the same `shared`."""
+
+    name: str
+    shared: str
+    key: bytes
+    fence: int
+    answered_at: float
+
+
+def check_exclusion(given: Sequence[Fenced], played: Replay, ledger: Ledger) -> Iterator[str]:
+    """S56: yield fences of one name that pass together, if the cluster version has protected both keys all along."""
+    for first, later in combinations(sorted(given, key=lambda one: one.answered_at), 2):
+        if first.name != later.name or (first.shared and first.shared == later.shared) or first.key == later.key:
+            continue
+        # A fence that has failed once fails for ever. So only the moment of the later answer matters.
+        made = [one for one, index in played.made_by.items() if ledger.committed_at[index] <= later.answered_at]
+        state = played.model.past[max(made)] if made else {}
+        if not all(one.key in state and state[one.key][1] == one.fence for one in (first, later)):
+            continue
+        since = played.made_by.get(min(first.fence, later.fence), 0)
+        entries = [
+            index for index in played.versions if since <= index and ledger.committed_at[index] <= later.answered_at
+        ]
+        if since and all(KEPT_LEASES.is_on(played.versions[index]) for index in entries):
+            yield f"two fences of one name pass: {first} and {later} (S56)"
 
 
 def check_locks(holdings: Sequence[Holding], played: Replay, ledger: Ledger) -> list[str]:

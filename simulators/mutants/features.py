@@ -106,6 +106,39 @@ MUTANTS: Final = (
         finds="than the model",
         setting="imports",
     ),
+    *(
+        Mutant(name, "S56", (Patch(module, old, new),), SEEDS_MAX, finds=finds, setting="copies")
+        for name, finds, module, old, new in (
+            (
+                "let a put take the lease of a contender",
+                "than the model",
+                "coord.mvcc.writes.writer",
+                "if old_lease and self._binds(key, old_lease):",
+                "if False:",
+            ),
+            (
+                "let a copy keep its place when it gets its lease",
+                "than the model",
+                "coord.mvcc.writes.writer",
+                " and self._binds(key, lease):\n            self.delete",
+                " and False:\n            self.delete",
+            ),
+            (
+                "let a campaign go on with a copy of its key",
+                "two fences of one name",
+                "coord.etcd.services.concurrency",
+                "[_LEASE, _EQUAL, key, lease]",
+                "[_CREATE, _GREATER, key, 0]",
+            ),
+            (
+                "let kinds of one name pass each other",
+                "two fences of one name",
+                "coord.mvcc.sessions.rivals",
+                "if kind == LockKind.ETCD or not",
+                "if True or not",
+            ),
+        )
+    ),
     Mutant(
         "subtract a refused watch twice",
         "S30",

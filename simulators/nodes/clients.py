@@ -23,7 +23,7 @@ from coord.testing.checks.history import History, Kind, Operation, WatchEnd, Wat
 from coord.testing.cluster import Member
 from coord.testing.sim.connection import Connection, ConnectionLost
 from simulators.checks.auth import Access
-from simulators.checks.locks import Holding
+from simulators.checks.locks import Fenced, Holding
 from simulators.nodes.etcd_connection import WRITES, EtcdConnection
 
 EVERYTHING: Final = (b"\0", b"\0")
@@ -54,6 +54,7 @@ class World:
     """When the restore ended; infinite while it runs."""
     wrong_lists: list[str] = field(factory=list)
     holdings: list[Holding] = field(factory=list)
+    fences: list[Fenced] = field(factory=list)
     applying: list[tuple[float, float]] = field(factory=list)
     """The times in which the leader worked on entries, if slices take time."""
     happened: Counter[str] = field(factory=Counter)

@@ -22,7 +22,7 @@ from simulators.nodes.etcd_connection import EtcdConnection
 
 _TTL_S: Final = 2
 _LOCK: Final = ("v3lockpb.Lock/Lock", "v3lockpb.Lock/Unlock")
-_ELECTION: Final = ("v3electionpb.Election/Campaign", "v3electionpb.Election/Resign")
+ELECTION: Final = ("v3electionpb.Election/Campaign", "v3electionpb.Election/Resign")
 
 
 async def contend_by_etcd(caller: Caller, names: Sequence[bytes]) -> None:
@@ -34,21 +34,21 @@ async def contend_by_etcd(caller: Caller, names: Sequence[bytes]) -> None:
         called_at = trio.current_time()
         if not (await caller.write(Op.LEASE_GRANT, [_TTL_S, lease], exactly_once=False)).is_done:
             continue
-        acquire, release = _ELECTION if is_election else _LOCK
+        acquire, release = ELECTION if is_election else _LOCK
         for attempt in range(randomness.randint(2, 5)):
-            if (answer := await _call(caller, acquire, name, lease, caller.tag())) is not None:
+            if (answer := await call_once(caller, acquire, name, lease, caller.tag())) is not None:
                 world.happened["elections by etcd's API" if is_election else "locks by etcd's API"] += 1
                 world.happened["owners that had given up a call"] += attempt > 0
                 key, fence = answer[1][1:3] if is_election else (answer[1], 0)
                 await _hold(caller, Holding(caller.name, key, called_at, trio.current_time(), fence))
-                await _call(caller, release, answer[1])
+                await call_once(caller, release, answer[1])
                 break
             await caller.renew([lease])
         if randomness.random() < 0.95:
             await caller.write(Op.LEASE_REVOKE, [lease], exactly_once=False)
 
 
-async def _call(caller: Caller, method: str, *fields: Any) -> list[Any] | None:
+async def call_once(caller: Caller, method: str, *fields: Any) -> list[Any] | None:
     """Make a call with a short timeout. It may be delayed so long that it arrives after the next one."""
     randomness, connection = caller.randomness, caller.connect()
     assert isinstance(connection, EtcdConnection)

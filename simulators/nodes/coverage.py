@@ -12,6 +12,7 @@ from coord.protocol.ops import Op
 from coord.testing.checks.history import History, Kind, WatchEnd
 from coord.testing.cluster import Cluster
 from simulators.model.replay import Replay
+from simulators.nodes.copies import RECREATED, REFUSED
 from simulators.nodes.imports import ImportOutcome
 from simulators.nodes.old_release import COMMITS, COMPARED, old_source
 from simulators.nodes.plan import EVERYTHING
@@ -75,6 +76,8 @@ OF_FEATURES: Final = (
     "elections by etcd's API",
     "owners that had given up a call",
     "locks by coord's recipe",
+    REFUSED,
+    RECREATED,
     *(end.value for end in ImportOutcome),
     *RECOUNTS,
     "backups",

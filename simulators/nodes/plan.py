@@ -17,7 +17,19 @@ from simulators.nodes.restores import RestoreMethod
 EVERYTHING: Final[dict[str, Fault]] = {**FAULTS, **CHANGES, **PARTIAL_FAULTS, **LOSSES}
 ALONE: Final = ("kill", "crash", "blackout", "pause", "slow disk", "fail disk", "stop", "grow", "silence", "starve")
 """The faults for a single member."""
-FEATURES: Final = ("users", "etcd", "locks", "imports", "restore", "releases", "slices", "past", "quotas", "limits")
+FEATURES: Final = (
+    "users",
+    "etcd",
+    "locks",
+    "imports",
+    "restore",
+    "releases",
+    "slices",
+    "past",
+    "quotas",
+    "limits",
+    "copies",
+)
 
 
 @define
@@ -82,7 +94,7 @@ class Plan:
     def of(seed: int) -> Plan:
         """Draw a whole plan. Every fourth seed has all features at once, and the others have about half of them."""
         plan, randomness = Plan.plain(seed), random.Random(f"features {seed}")
-        plan.features = tuple(name for name in FEATURES[:-3] if randomness.random() < 0.5 or seed % 4 == 0)
+        plan.features = tuple(name for name in FEATURES[:-4] if randomness.random() < 0.5 or seed % 4 == 0)
         partial = [name for name in PARTIAL_FAULTS if randomness.random() < 0.5]
         plan.faults += tuple(name for name in partial if plan.size > 1 or name in ALONE)
         plan.restore_method, plan.version = (
@@ -96,6 +108,7 @@ class Plan:
         plan.features += ("past",) * (seed % 2 == 0)
         plan.features += ("quotas",) * (bool(plan.features) and seed % 4 < 2)
         plan.features += ("limits",) * ("users" in plan.features and seed % 4 in (0, 3))
+        plan.features += ("copies",) * (seed % 4 in (0, 2) and "locks" in plan.features)
         return plan
 
     @staticmethod
@@ -116,8 +129,8 @@ class Plan:
         plan.lasting_fault = fault or tuple(LASTING_FAULTS)[seed % len(LASTING_FAULTS)]
         plan.size, plan.seconds, plan.workers, plan.watchers = randomness.choice((3, 3, 3, 5)), 3.0, 2, 1
         plan.slice_s, plan.lock_names = randomness.choice((0.001, 0.005)), (b"n/1", b"n/1/a")
-        # A refusal by a quota or a limit would look like a lack of progress.
-        plan.features = tuple(name for name in plan.features if name not in ("quotas", "limits"))
+        # A refusal by a quota or a limit, or a wait for a copy, would look like a lack of progress.
+        plan.features = tuple(name for name in plan.features if name not in ("quotas", "limits", "copies"))
         # All members stay voters, so that any majority of them is a quorum.
         plan.faults = tuple(name for name in plan.faults if name not in CHANGES)
         plan.options |= {"snapshot_count": randomness.choice((10, 30)), "catch_up_entries": 20}

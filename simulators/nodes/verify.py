@@ -14,7 +14,7 @@ from simulators.checks.auth import check_users
 from simulators.checks.histories import check_history, check_real_time, check_sessions
 from simulators.checks.leases import LeaseDurations, check_durations, check_leases
 from simulators.checks.linearizability import check_linearizable
-from simulators.checks.locks import check_fences, check_locks
+from simulators.checks.locks import check_exclusion, check_fences, check_locks
 from simulators.checks.watches import check_watches
 from simulators.model.replay import Replay
 from simulators.model.store import State
@@ -64,6 +64,8 @@ def check_lifetime(lifetime: Lifetime, world: World) -> Iterator[str]:
     yield from check_linearizable(history, {key: pair[5] for key, pair in lifetime.initial.items()})
     holdings = [one for one in world.holdings if lifetime.begins_at <= one.answered_at < lifetime.ends_at]
     yield from check_locks(holdings, played, ledger)
+    fences = [one for one in world.fences if lifetime.begins_at <= one.answered_at < lifetime.ends_at]
+    yield from check_exclusion(fences, played, ledger)
     accesses = [
         one for one in world.accesses if lifetime.begins_at <= one.called_at and one.ended_at < lifetime.ends_at
     ]

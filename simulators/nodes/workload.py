@@ -19,6 +19,7 @@ from simulators.nodes import clients
 from simulators.nodes.auth import GUESSED, LIMITED, TRUSTED, guess_passwords, manage_users
 from simulators.nodes.clients import Caller, World
 from simulators.nodes.contenders import contend_by_etcd, contend_by_recipe
+from simulators.nodes.copies import campaign_with_one_lease, hold_any_kind, write_keys_of_locks
 from simulators.nodes.etcd_connection import EtcdConnection
 from simulators.nodes.grpc import Channel
 from simulators.nodes.holders import list_and_break
@@ -83,6 +84,11 @@ class Workload:
             start(change_limits, ROOT)
             start(write_in_bursts, TRUSTED, cluster)
             start(take_sessions, LIMITED, cluster, is_etcd=self._draws("etcd"))
+        if "copies" in plan.features:
+            for _ in range(2):
+                start(hold_any_kind, ROOT, cluster)
+            start(campaign_with_one_lease, ROOT, is_etcd=True)
+            start(write_keys_of_locks, ROOT)
 
     def caller(self, name: str, user: str, *, is_etcd: bool) -> Caller:
         """Return a new client. It has a user only if the plan has users."""
