@@ -202,6 +202,21 @@ def test_a_failure_forbids_a_later_lock_only_within_the_same_job(client, pool):
     assert held.is_lost
 
 
+def test_release_frees_no_block_and_nothing_after_any_other_failure(client, pool, monkeypatch):
+    shared = client.lock("a")
+    with shared as held:
+        with pytest.raises(RuntimeError, match="has not taken"):
+            shared.release()
+        assert not held.is_lost
+    held = pool.submit(shared.acquire).result()
+    monkeypatch.setattr(shared, "_enter", lambda frame: sys.exit())
+    with suppress(SystemExit):
+        shared.acquire()
+    with pytest.raises(RuntimeError, match="has not taken"):
+        shared.release()
+    assert not held.is_lost
+
+
 def test_a_failure_is_forgotten_after_a_success(client, pool):
     shared = client.lock("a", wait=0)
     held = pool.submit(shared.acquire).result()

@@ -22,6 +22,17 @@ def client():
         yield client
 
 
+def test_a_bound_method_and_a_partial_are_functions_too(client):
+    class Account:
+        def pay(self, number):
+            return list(coord.current_lock().fences)
+
+    for function in (Account().pay, functools.partial(Account.pay, None)):
+        assert client.lock("a/{number}")(function)(7) == ["a/7"]
+    with pytest.raises(ValueError, match="it has none"):
+        client.lock("a/{number}")(lambda: None)
+
+
 def test_the_name_is_made_from_the_arguments(client):
     @client.lock("account/{account_id}/{currency}")
     def pay(account_id, amount, *, currency="EUR"):

@@ -272,6 +272,28 @@ def test_a_crowded_lock_of_a_healthy_cluster_is_never_unreachable(make):
     play(scenario, size=1)
 
 
+@pytest.mark.parametrize(("stall_s", "expected"), [(0, LockTaken), (1, LockUnreachable)])
+def test_a_task_behind_one_that_withdraws_waits_to_see_whether_that_ends(stall_s, expected):
+    async def scenario(cluster):
+        async def give_up():
+            with trio.move_on_after(0.1):
+                await hold(client.lock("a"), 0)
+
+        async with cluster.client() as client, trio.open_nursery() as nursery:
+            await hold(client.lock("a"), 0)
+            cluster.hang_disk("n1")
+            nursery.start_soon(give_up)
+            await trio.sleep(0.05)
+            nursery.start_soon(repair_after, cluster, 0.2 + stall_s)
+            assert type((await failure_of(client.lock("a", wait=0.1)))[0]) is expected
+
+    async def repair_after(cluster, seconds):
+        await trio.sleep(seconds)
+        cluster.repair_disk("n1")
+
+    play(scenario, size=1)
+
+
 @pytest.mark.slow
 def test_a_far_client_believes_what_the_node_has_said():
     async def scenario(cluster):
